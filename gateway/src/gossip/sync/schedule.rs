@@ -72,6 +72,8 @@ struct PeerSchedule {
     deep: bool,
     /// There are changes that a reconciliation initiated by the peer may have missed.
     called: bool,
+    /// A user waits for the result of a reconciliation that we initiate.
+    requested: bool,
     count: u32,
     failures: u32,
     /// When to send a hint to the neighbor.
@@ -96,6 +98,7 @@ impl PeerSchedule {
             running: false,
             deep: true,
             called: false,
+            requested: false,
             count: 0,
             failures: 0,
             hint: None,
@@ -239,7 +242,7 @@ impl SyncSchedule {
         if let Some(plan) = self.plans.get_mut(peer) {
             plan.last = Some(now);
             plan.failures = 0;
-            if !plan.called {
+            if !plan.called && !plan.requested {
                 plan.due = now + interval;
             }
         }
@@ -249,6 +252,7 @@ impl SyncSchedule {
     pub fn all(&mut self, now: Instant) {
         self.plans.values_mut().for_each(|plan| {
             plan.due = plan.due.min(now);
+            plan.requested = true;
             plan.rests_until = None;
             plan.deep = true;
         });
@@ -265,6 +269,7 @@ impl SyncSchedule {
         let interval = self.interval(random);
         let Some(plan) = self.plans.get_mut(peer) else { return };
         plan.running = false;
+        plan.requested &= ended == SessionOutcome::Failed;
         plan.last = Some(now);
         match ended {
             SessionOutcome::Done { gained, lost } => {
@@ -401,6 +406,24 @@ mod tests {
         // A user can still request a reconciliation.
         plans.all(now);
         assert!(plans.start(now, random).is_some());
+    }
+
+    #[test]
+    fn a_request_survives_a_reconciliation_that_the_peer_initiated() {
+        let random = &mut StdRng::seed_from_u64(5);
+        let (mut plans, peer, mut now) = plans(random);
+        plans.all(now);
+        plans.followed(&peer, now, random);
+        assert_eq!(plans.start(now, random), Some((peer, true)));
+        // Refused, because the peer's own session is running.
+        plans.ended(&peer, SessionOutcome::Failed, now, random);
+        plans.followed(&peer, now, random);
+        now += RETRY_DELAY;
+        assert_eq!(plans.start(now, random), Some((peer, true)));
+        plans.ended(&peer, SessionOutcome::Done { gained: false, lost: false }, now, random);
+        now += INTERVAL * 2;
+        plans.followed(&peer, now, random);
+        assert_eq!(plans.start(now, random), None, "the request is done");
     }
 
     #[test]

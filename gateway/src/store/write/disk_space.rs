@@ -60,7 +60,8 @@ impl DiskSpace {
     /// Releases the reserve if there is too little space to open the database. Must be called before that.
     pub fn open(database: &Path, on_disk: DurableSeq) -> Self {
         // SQLite follows links and keeps its other files next to the real one.
-        let database = fs::canonicalize(database).unwrap_or_else(|_| database.to_owned());
+        let database =
+            crate::files::real_path(&std::path::absolute(database).unwrap_or(database.into()));
         let mut file = database.clone().into_os_string();
         file.push("-reserve");
         let folder = database.parent().unwrap_or(Path::new("/")).to_owned();

@@ -338,7 +338,7 @@ fn can_read(file: &Path) -> io::Result<()> {
 /// Accepts a database if this version knows all of its migrations: it may be older, but not newer.
 fn check_version(file: &Path, source: &Connection) -> Result<(), BackupError> {
     let not_one = |why: String| BackupError::NotOne { path: file.to_owned(), why };
-    let ours: BTreeMap<i64, Vec<u8>> = sqlx::migrate!("../migrations")
+    let ours: BTreeMap<i64, Vec<u8>> = super::open::migrations()
         .iter()
         .map(|migration| (migration.version, migration.checksum.to_vec()))
         .collect();

@@ -8,7 +8,8 @@ use std::{
 
 use rusqlite::{Connection, OpenFlags};
 use sqlx::{
-    ConnectOptions, Connection as _,
+    ConnectOptions, Connection as _, SqlStr,
+    migrate::{Migration, MigrationType, Migrator},
     sqlite::{SqliteAutoVacuum, SqliteConnectOptions, SqliteJournalMode},
 };
 
@@ -40,6 +41,15 @@ impl OpenError {
     }
 }
 
+/// The files in `/migrations`, as `build.rs` lists them.
+pub(super) fn migrations() -> Migrator {
+    let files = include!(concat!(env!("OUT_DIR"), "/migrations.rs"));
+    let migrations = files.map(|(version, name, sql)| {
+        Migration::new(version, name.into(), MigrationType::Simple, SqlStr::from_static(sql), false)
+    });
+    Migrator::with_migrations(migrations.into())
+}
+
 /// Applies the migrations and returns the number of stored events.
 pub(super) async fn migrate(path: &Path) -> Result<u64, OpenError> {
     sqlite::check_version(rusqlite::version_number()).map_err(|why| OpenError::new(path, why))?;
@@ -68,7 +78,7 @@ pub(super) async fn migrate(path: &Path) -> Result<u64, OpenError> {
         .connect()
         .await
         .map_err(failed)?;
-    sqlx::migrate!("../migrations").run(&mut connection).await.map_err(|error| {
+    migrations().run(&mut connection).await.map_err(|error| {
         use sqlx::migrate::MigrateError::{VersionMismatch, VersionMissing};
         match error {
             VersionMissing(_) | VersionMismatch(_) => OpenError::new(

@@ -233,7 +233,7 @@ fn first_version(dir: &tempfile::TempDir) -> rusqlite::Connection {
     let old = rusqlite::Connection::open(dir.path().join("gateway.db")).unwrap();
     old.pragma_update(None, "journal_mode", "WAL").unwrap();
     old.execute_batch(FIRST_VERSION).unwrap();
-    let migrations = sqlx::migrate!("../migrations");
+    let migrations = super::open::migrations();
     let first = migrations.iter().next().unwrap();
     old.execute_batch(
         "CREATE TABLE _sqlx_migrations (version BIGINT PRIMARY KEY, description TEXT NOT NULL, \

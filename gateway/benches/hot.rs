@@ -9,16 +9,16 @@ use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use nostr_gateway::{
-    cli::bench::{
-        dataset::{Spec, keypair, sign},
-        generator::Generator,
-    },
     protocol::{
         Event, Filter, PublicKey, VerifiedEvent,
         client_message::{self, ClientMessage},
         event::compute_id,
     },
     subscriptions::index::Index,
+};
+use nostr_gateway_bench::{
+    dataset::{Spec, keypair, sign},
+    generator::Generator,
 };
 
 const EVENTS: u64 = 2_000;

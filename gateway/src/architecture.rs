@@ -12,9 +12,6 @@ const SRC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
 
 /// The modules of this crate that each module may use.
 const ALLOWED: &[(&str, &[&str])] = &[
-    ("protocol", &[]),
-    ("tasks", &[]),
-    ("clock", &[]),
     ("allocator", &[]),
     ("ca_certs", &[]),
     ("permissions", &[]),
@@ -32,8 +29,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("admin", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
 ];
 
-/// Crates that the pure `protocol` module must not use.
-const IMPURE: &[&str] = &["tokio", "sqlx", "rusqlite", "iroh", "iroh_gossip", "hyper", "wasmtime"];
+/// Crates that the pure `protocol` package must not use.
+const IMPURE: &[&str] = &["tokio", "sqlx", "rusqlite", "iroh", "hyper", "wasmtime"];
 
 fn sources(path: &Path) -> Vec<PathBuf> {
     if path.is_file() {
@@ -44,8 +41,8 @@ fn sources(path: &Path) -> Vec<PathBuf> {
 }
 
 /// The module in a file, as a path: `store/write/writer`.
-fn module_of(file: &Path) -> PathBuf {
-    let module = file.strip_prefix(SRC).unwrap().with_extension("");
+fn module_of(src: &Path, file: &Path) -> PathBuf {
+    let module = file.strip_prefix(src).unwrap().with_extension("");
     if module.ends_with("mod") { module.parent().unwrap().to_owned() } else { module }
 }
 
@@ -114,20 +111,23 @@ fn modules_use_only_allowed_modules() {
         for file in sources(&place) {
             let text = fs::read_to_string(&file).unwrap();
             // In the tests at the end of a file, `super` is the file itself.
-            for import in imports(&module_of(&file).join("tests"), &text) {
+            for import in imports(&module_of(Path::new(SRC), &file).join("tests"), &text) {
                 let name = import.iter().next().and_then(OsStr::to_str).unwrap_or_default();
                 if name != *module && !allowed.contains(&name) {
                     wrong.push(format!("{} names crate::{name}", file.display()));
                 }
             }
-            for name in IMPURE.iter().filter(|_| *module == "protocol") {
-                if text.contains(&format!("{name}::")) || text.contains(&format!("use {name}")) {
-                    wrong.push(format!("{} names {name}", file.display()));
-                }
-            }
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_protocol_package_does_no_io() {
+    let manifest = include_str!("../protocol/Cargo.toml");
+    for name in IMPURE {
+        assert!(!manifest.contains(name), "the protocol package depends on {name}");
+    }
 }
 
 /// The imports of each module.
@@ -158,11 +158,17 @@ fn find_cycle(mut imports: Imports) -> Vec<PathBuf> {
 
 #[test]
 fn no_files_import_each_other_in_a_cycle() {
-    let mut files = sources(Path::new(SRC));
+    for src in ["src", "protocol/src", "bench/src"] {
+        assert_no_cycle(&Path::new(env!("CARGO_MANIFEST_DIR")).join(src));
+    }
+}
+
+fn assert_no_cycle(src: &Path) {
+    let mut files = sources(src);
     files.retain(|file| file.extension().is_some_and(|extension| extension == "rs"));
-    let modules: BTreeSet<_> = files.iter().map(|file| module_of(file)).collect();
+    let modules: BTreeSet<_> = files.iter().map(|file| module_of(src, file)).collect();
     let imports_of = |file: &PathBuf| {
-        let (module, text) = (module_of(file), fs::read_to_string(file).unwrap());
+        let (module, text) = (module_of(src, file), fs::read_to_string(file).unwrap());
         let code = text.split("#[cfg(test)]\nmod tests").next().unwrap();
         let named = imports(&module, code);
         let mut others: BTreeSet<_> = named

@@ -2,7 +2,6 @@
 //! standard error.
 
 pub mod backup;
-pub mod bench;
 mod command_target;
 mod config;
 mod control;
@@ -14,7 +13,6 @@ mod json_fields;
 mod logging;
 mod peers;
 pub mod plugin;
-mod progress;
 pub mod restore;
 pub mod run;
 mod status;
@@ -28,6 +26,8 @@ pub mod upstream;
 use std::{io, path::PathBuf, process::ExitCode};
 
 use clap::{Args, Parser, Subcommand};
+use nostr_gateway_bench as bench;
+use nostr_gateway_util::progress;
 
 use crate::config::{ConfigErrors, Flags, Loaded, Sources, load};
 
@@ -286,7 +286,13 @@ pub fn main() -> ExitCode {
             Ok(loaded) => doctor::run(&loaded, args.output),
             Err(code) => code,
         },
-        Command::Bench(args) => bench::run(args, places.data_dir),
+        Command::Bench(args) => match bench::run(args, places.data_dir) {
+            Ok(report) => print(&report),
+            Err(error) => {
+                eprintln!("{error}");
+                ExitCode::FAILURE
+            }
+        },
         Command::Config(args) => match args.command {
             ConfigCommand::Show(args) => match read(&sources(places, args.overrides)) {
                 Ok(loaded) => print(&crate::config::show(&loaded)),

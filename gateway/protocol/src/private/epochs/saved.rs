@@ -1,0 +1,256 @@
+//! Encodes the state in two parts: one for the database, and one for the secret store.
+//!
+//! Two places cannot be written at once. So the secrets of both the old and the new state are saved first
+//! ([`Epochs::secret_state_over`]), then the database, and then the secrets of the new state alone. After a
+//! crash, the state in the database always has its secret. Unused secrets are dropped at the next start.
+
+use std::collections::BTreeMap;
+
+use ed25519_dalek::SigningKey;
+use zeroize::{Zeroize, Zeroizing};
+
+use super::{
+    Chain, EpochId, Epochs, Held, MAX_HELD,
+    admin::{AdminAction, AdminActionKind},
+    epoch_id,
+    members::Source,
+};
+use crate::private::{
+    MAX_MEMBERS, Malformed, MemberId, Topic,
+    bytes::{Reader, write_count, write_name},
+    derive::{EpochSecret, TopicKey, commitment},
+    message::{MAX_CHAIN, read_admissions, read_optional, write_admissions, write_optional},
+    roster::{Header, MAX_GRACE, RosterHash, UnverifiedRoster, Uses},
+};
+
+const VERSION: u8 = 1;
+
+/// The longest secret part, in bytes. It fits into one entry of every keyring.
+pub const MAX_SECRET_BYTES: usize = 2 + 32 + 32 + 1 + MAX_HELD * (8 + 32 + 9);
+
+impl Epochs {
+    /// Returns the part for the database: rosters, admissions and public keys.
+    pub fn open_state(&self) -> Vec<u8> {
+        let mut out = vec![VERSION];
+        out.extend_from_slice(&self.topic.admin);
+        write_name(&self.topic.name, &mut out);
+        write_optional(self.admission.as_ref(), &mut out);
+        out.push(u8::from(self.chain.is_some()));
+        if let Some(chain) = &self.chain {
+            let headers = chain.whole();
+            write_count(headers.len(), &mut out);
+            headers.iter().for_each(|header| header.write(&mut out));
+            chain.head().unverified().write(&mut out);
+        }
+        let admissions: Vec<_> = self.admissions.values().copied().collect();
+        write_admissions(&admissions, &mut out);
+        write_count(self.wishes.len(), &mut out);
+        self.wishes.iter().for_each(|wish| wish.write(&mut out));
+        out
+    }
+
+    /// Returns the topic of a saved [`Self::open_state`].
+    ///
+    /// # Errors
+    /// If the state is damaged.
+    pub fn topic_of(open: &[u8]) -> Result<Topic, Malformed> {
+        let mut reader = Reader::new(open);
+        if reader.u8()? != VERSION {
+            return Err(Malformed);
+        }
+        Ok(Topic { admin: reader.array()?, name: reader.name()? })
+    }
+
+    /// Returns the part for the secret store: at most [`MAX_SECRET_BYTES`].
+    pub fn secret_state(&self) -> Zeroizing<Vec<u8>> {
+        self.write_secrets(&self.held)
+    }
+
+    /// Returns the secrets to store while the database may have either this state or the one `before` it. The
+    /// limit of [`Self::secret_state`] applies as well.
+    pub fn secret_state_over(&self, before: &Self) -> Zeroizing<Vec<u8>> {
+        let mut held = self.held.clone();
+        let newest = |epochs: &Self| {
+            let newest = epochs.held.iter().find(|held| held.until.is_none());
+            newest.map(|held| held.id)
+        };
+        let (own, earlier) = (newest(self), newest(before));
+        for old in &before.held {
+            if !held.iter().any(|held| held.id == old.id) {
+                // Expired, unless the roster in the database turns out to need it.
+                held.push(Held { until: old.until.or(Some(0)), ..old.clone() });
+            }
+        }
+        while held.len() > MAX_HELD {
+            let spare = |held: &Held| Some(held.id) != own && Some(held.id) != earlier;
+            let spare = (0..held.len()).filter(|at| held.get(*at).is_some_and(spare));
+            let first = spare.min_by_key(|at| held.get(*at).and_then(|held| held.until));
+            let Some(first) = first else { break };
+            held.remove(first);
+        }
+        self.write_secrets(&held)
+    }
+
+    fn write_secrets(&self, held: &[Held]) -> Zeroizing<Vec<u8>> {
+        let mut out = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES));
+        out.push(VERSION);
+        out.extend_from_slice(self.topic_key.expose());
+        out.push(u8::from(self.admin.is_some()));
+        if let Some(admin) = &self.admin {
+            out.extend_from_slice(admin.as_bytes());
+        }
+        out.push(held.len() as u8);
+        for held in held {
+            out.extend_from_slice(&held.id.number.to_be_bytes());
+            out.extend_from_slice(held.secret.expose());
+            out.push(u8::from(held.until.is_some()));
+            if let Some(until) = held.until {
+                out.extend_from_slice(&until.to_be_bytes());
+            }
+        }
+        out
+    }
+
+    /// Whether a saved [`Self::secret_state`] contains the admin's key, or might contain it because it is
+    /// damaged.
+    pub fn may_have_admin_key(secret: &[u8]) -> bool {
+        // Version, topic key, flag.
+        !matches!((secret.first(), secret.get(33)), (Some(&VERSION), Some(0)))
+    }
+
+    /// Restores a saved state. Verifies the signatures again, because a database can be edited.
+    ///
+    /// # Errors
+    /// If the parts are damaged or do not match.
+    pub fn restore(me: MemberId, open: &[u8], secret: &[u8], now: u64) -> Result<Self, Malformed> {
+        let mut reader = Reader::new(open);
+        if reader.u8()? != VERSION {
+            return Err(Malformed);
+        }
+        let topic = Topic { admin: reader.array()?, name: reader.name()? };
+        let admission = read_optional(&mut reader)?;
+        if admission.is_some_and(|one| one.member != me || !one.is_valid(&topic)) {
+            return Err(Malformed);
+        }
+        let chain = if reader.flag()? { Some(read_chain(&topic, &mut reader)?) } else { None };
+        let admissions = read_admissions(&mut reader)?;
+        let count = usize::from(reader.u16()?);
+        let wishes =
+            (0..count).map(|_| AdminAction::read(&mut reader)).collect::<Result<_, _>>()?;
+        reader.end()?;
+
+        let (topic_key, admin, held) = read_secrets(&topic, secret)?;
+        let mut epochs = Self {
+            me,
+            topic,
+            topic_key,
+            admin,
+            chain,
+            admission,
+            held,
+            admissions: BTreeMap::new(),
+            wishes,
+        };
+        epochs.settle_held(now)?;
+        for admission in admissions {
+            epochs.admit(admission, Source::Member);
+        }
+        Ok(epochs)
+    }
+
+    /// Adapts the stored secrets to the newest roster.
+    fn settle_held(&mut self, now: u64) -> Result<(), Malformed> {
+        let Some(newest) = self.roster().map(epoch_id) else {
+            // Not admitted yet: only the invite's secret counts. Others belong to an earlier or later state.
+            self.held.retain(|held| held.until.is_none());
+            return if self.held.len() == 1 { Ok(()) } else { Err(Malformed) };
+        };
+        for held in &mut self.held {
+            if held.id == newest {
+                held.until = None;
+            } else if let Some(until) = &mut held.until {
+                // The clock may have been set back by years meanwhile.
+                *until = (*until).min(now.saturating_add(MAX_GRACE.into()));
+            }
+        }
+        self.held.retain(|held| held.id == newest || held.until.is_some());
+        self.held.sort_by_key(|held| held.until.unwrap_or(u64::MAX));
+        if self.held.iter().any(|held| held.id == newest) { Ok(()) } else { Err(Malformed) }
+    }
+}
+
+fn read_chain(topic: &Topic, reader: &mut Reader<'_>) -> Result<Chain, Malformed> {
+    let count = reader.count(MAX_CHAIN)?;
+    let headers: Vec<_> = (0..count).map(|_| Header::read(reader)).collect::<Result<_, _>>()?;
+    let head = UnverifiedRoster::read(reader)?.verify(topic)?;
+    Chain::new(topic, &headers, head)
+}
+
+type Secrets = (TopicKey, Option<SigningKey>, Vec<Held>);
+
+fn read_secrets(topic: &Topic, bytes: &[u8]) -> Result<Secrets, Malformed> {
+    let mut reader = Reader::new(bytes);
+    if reader.u8()? != VERSION {
+        return Err(Malformed);
+    }
+    let topic_key = TopicKey::new(reader.array()?);
+    let admin = if reader.flag()? {
+        let mut seed: [u8; 32] = reader.array()?;
+        let key = SigningKey::from_bytes(&seed);
+        seed.zeroize();
+        if key.verifying_key().to_bytes() != topic.admin {
+            return Err(Malformed);
+        }
+        Some(key)
+    } else {
+        None
+    };
+    let count = usize::from(reader.u8()?);
+    if count > MAX_HELD {
+        return Err(Malformed);
+    }
+    let mut held = Vec::with_capacity(count);
+    for _ in 0..count {
+        let number = reader.u64()?;
+        let secret = EpochSecret::new(reader.array()?);
+        let until = if reader.flag()? { Some(reader.u64()?) } else { None };
+        let id = EpochId { number, commitment: commitment(topic, number, &secret) };
+        held.push(Held { id, secret, until });
+    }
+    reader.end()?;
+    Ok((topic_key, admin, held))
+}
+
+impl AdminAction {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.roster.0);
+        out.extend_from_slice(&self.made_at.to_be_bytes());
+        match &self.what {
+            AdminActionKind::LeftOut(members) => {
+                out.push(1);
+                write_count(members.len(), out);
+                members.iter().for_each(|member| out.extend_from_slice(&member.0));
+            }
+            AdminActionKind::Invited(key, uses) => {
+                out.push(if *uses == Uses::Once { 2 } else { 3 });
+                out.extend_from_slice(key);
+            }
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let roster = RosterHash(reader.array()?);
+        let made_at = reader.u64()?;
+        let what = match reader.u8()? {
+            1 => {
+                let count = reader.count(MAX_MEMBERS)?;
+                let members = (0..count).map(|_| reader.array().map(MemberId));
+                AdminActionKind::LeftOut(members.collect::<Result<_, _>>()?)
+            }
+            2 => AdminActionKind::Invited(reader.array()?, Uses::Once),
+            3 => AdminActionKind::Invited(reader.array()?, Uses::Many),
+            _ => return Err(Malformed),
+        };
+        Ok(Self { roster, made_at, what })
+    }
+}

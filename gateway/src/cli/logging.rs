@@ -12,9 +12,9 @@ const VARIABLE: &str = "RUST_LOG";
 /// The default filter: messages of the gateway, and those of libraries that an operator can act upon. Network
 /// libraries warn each time a peer connects or leaves.
 const DEFAULT: &str = "info,iroh=warn,iroh::socket::transports::relay=off,iroh_gossip=error,iroh_relay=warn,iroh_dns=error,\
-    iroh_mainline_address_lookup=warn,iroh_mdns_address_lookup=warn,net_report=error,\
+    iroh_mdns_address_lookup=warn,net_report=error,\
     netwatch=error,portmapper=error,swarm_discovery=error,noq=warn,noq_proto=warn,noq_udp=error,\
-    mainline=warn,n0_mainline=warn,pkarr=error,hickory_proto=error,hickory_resolver=error,\
+    mainline=warn,pkarr=error,hickory_proto=error,hickory_resolver=error,\
     nostr_relay_pool=off,nostr_sdk=warn,distributed_topic_tracker=warn,sqlx=warn,hyper=warn,\
     rustls=warn,tungstenite=warn,wasmtime=warn,cranelift_codegen=warn,zbus=warn,i18n_embed=off";
 

@@ -95,13 +95,13 @@ async fn build(
         match attempt(names.clone()).await {
             Ok((client, bootstrap)) => {
                 tracing::info!(bootstrap = bootstrap.len(), "the Mainline DHT client is ready");
-                drop(ready.send_replace(Ok(client)));
+                drop(ready.send_replace(Ok(client.clone())));
                 let mut stacks = net.subscribe();
                 loop {
                     {
                         // Dropped before waiting, so that the old endpoint can close.
                         let endpoint = stacks.borrow_and_update().endpoint.clone();
-                        endpoint::add_dht(&endpoint, links, &bootstrap, private_too);
+                        endpoint::add_dht(&endpoint, links, client.clone(), private_too);
                     }
                     if stacks.changed().await.is_err() {
                         return;

@@ -11,12 +11,13 @@ use iroh::{
     endpoint::{BindError, BindOpts, PortmapperConfig, QuicTransportConfig, VarInt, presets},
     tls::CaTlsConfig,
 };
-use iroh_mainline_address_lookup::DhtAddressLookup;
 use iroh_mdns_address_lookup::MdnsAddressLookup;
+use mainline::async_dht::AsyncDht;
 use url::Url;
 
 use super::{
-    address_filter, connection_tracker::ConnectionTracker, throttled_lookup::ThrottledLookup,
+    address_filter, connection_tracker::ConnectionTracker, dht_lookup::DhtLookup,
+    throttled_lookup::ThrottledLookup,
 };
 use crate::{
     ca_certs,
@@ -37,10 +38,6 @@ const STREAM_WINDOW: u32 = 1 << 20;
 /// unidirectional one for each of at most 100 topics, and a closed one counts until all of it has arrived.
 const BIDI_STREAMS: u32 = 64;
 const UNI_STREAMS: u32 = 128;
-
-/// How often our addresses are published in the DHT. The lookup retries a failed put only in the next round,
-/// so this is also how long a gateway that started without a network stays hidden.
-const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Opens the endpoint's sockets. Needs no network: nothing is resolved or contacted before it returns.
 ///
@@ -123,26 +120,15 @@ pub fn add_hints(endpoint: &Endpoint, hints: MemoryLookup) {
     }
 }
 
-/// Adds the address lookup in the Mainline DHT. `bootstrap` holds addresses, because names would be resolved
-/// here, blocking this thread. `links` are those of the endpoint.
-pub fn add_dht(
-    endpoint: &Endpoint,
-    links: &ConnectionTracker,
-    bootstrap: &[SocketAddr],
-    private_too: bool,
-) {
-    let mut dht = n0_mainline::DhtBuilder::default();
-    dht.bootstrap(bootstrap);
-    let lookup = DhtAddressLookup::builder()
-        .dht_builder(dht)
-        .republish_delay(REPUBLISH_INTERVAL)
-        .addr_filter(address_filter::filter(private_too))
-        .secret_key(endpoint.secret_key().clone())
-        .build();
-    match lookup {
-        Ok(lookup) => add(endpoint, links, "Mainline DHT", lookup),
-        Err(error) => tracing::warn!(%error, "cannot look addresses up in the Mainline DHT"),
-    }
+/// Adds the address lookup in the Mainline DHT. `links` are those of the endpoint.
+pub fn add_dht(endpoint: &Endpoint, links: &ConnectionTracker, dht: AsyncDht, private_too: bool) {
+    let filter = address_filter::filter(private_too);
+    add(
+        endpoint,
+        links,
+        "Mainline DHT",
+        DhtLookup::new(dht, endpoint.secret_key().clone(), filter),
+    );
 }
 
 /// Adds a lookup that queries other machines, throttled for lost neighbors. If it cannot start, the gateway

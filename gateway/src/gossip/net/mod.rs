@@ -3,6 +3,7 @@
 pub(super) mod address_filter;
 pub(super) mod connection_limits;
 pub(super) mod connection_tracker;
+mod dht_lookup;
 pub(super) mod endpoint;
 pub(super) mod health;
 pub(super) mod identity;

@@ -110,7 +110,7 @@ impl App {
             kept: Arc::new(JoinedTable::new(data_dir.path())),
             peers: Arc::new(PeerTable::new(data_dir.path())),
             visits: VisitRules {
-                most: config.topics.join_on_visit,
+                max: config.topics.join_on_visit,
                 idle: Duration::from_secs(config.topics.visit_idle_s),
             },
             visit_policy: plugins.clone(),

@@ -83,7 +83,7 @@ impl DataDir {
         Self::lock(path, timeout.unwrap_or(LOCK_TIMEOUT), &Trust::of_process())
     }
 
-    fn lock(path: &Path, patience: Duration, trust: &Trust) -> Result<Self, DataDirError> {
+    fn lock(path: &Path, max_wait: Duration, trust: &Trust) -> Result<Self, DataDirError> {
         let unusable = |error| DataDirError::Unusable { path: path.to_owned(), error };
         let insecure = |insecure| DataDirError::Insecure { path: path.to_owned(), insecure };
         // Checked before writing anything, and again when the directory exists: in a place like /tmp,
@@ -100,7 +100,7 @@ impl DataDir {
             .map_err(unusable)?;
         let begun = Instant::now();
         let mut tried = lock.try_lock();
-        while matches!(tried, Err(TryLockError::WouldBlock)) && begun.elapsed() < patience {
+        while matches!(tried, Err(TryLockError::WouldBlock)) && begun.elapsed() < max_wait {
             thread::sleep(LOCK_RETRY_INTERVAL);
             tried = lock.try_lock();
         }

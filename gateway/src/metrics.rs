@@ -143,7 +143,7 @@ pub struct Metrics {
     pub sync_rounds: Counter,
     pub sync_bytes: Family<CauseLabels, Counter>,
     pub sync_events: Family<CauseLabels, Counter>,
-    pub lies: Family<CauseLabels, Counter>,
+    pub violations: Family<CauseLabels, Counter>,
     pub upstream_events: Counter,
     pub upstream_connects: Counter,
     pub upstream_received: Family<StreamOutcomeLabels, Counter>,
@@ -303,7 +303,7 @@ impl Default for Metrics {
                 "sync_events",
                 "Events fetched after reconciliation, offered to peers, and discarded there",
             ),
-            lies: register(&mut registry, "lies", "Protocol violations on direct streams"),
+            violations: register(&mut registry, "lies", "Protocol violations on direct streams"),
             upstream_events: register(
                 &mut registry,
                 "upstream_events",

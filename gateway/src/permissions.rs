@@ -72,7 +72,7 @@ impl Trust {
     pub fn check(&self, path: &Path) -> Result<(), Insecure> {
         let resolved = resolve(path);
         resolved.steps.iter().try_for_each(|(path, found)| {
-            self.judge(path, found, resolved.target.as_ref() == Some(path))
+            self.begin_evaluation(path, found, resolved.target.as_ref() == Some(path))
         })
     }
 
@@ -91,7 +91,7 @@ impl Trust {
                     self.check(&path)?;
                     continue;
                 }
-                self.judge(&path, &found, true)?;
+                self.begin_evaluation(&path, &found, true)?;
                 if found.is_dir() {
                     folders.push(path);
                 }
@@ -112,7 +112,12 @@ impl Trust {
     }
 
     /// `path` has no links in it. `is_target` means that its content matters, not only its location.
-    fn judge(&self, path: &Path, found: &Metadata, is_target: bool) -> Result<(), Insecure> {
+    fn begin_evaluation(
+        &self,
+        path: &Path,
+        found: &Metadata,
+        is_target: bool,
+    ) -> Result<(), Insecure> {
         let is_open = self.is_open(path, found);
         if !self.accounts.trusts(found.uid()) {
             let is_deliberate = found.is_dir() && !is_target && !is_open;

@@ -41,7 +41,7 @@ use signing::Place;
 
 use nostr_gateway_protocol as protocol;
 use nostr_gateway_util::{
-    clock::{self, unix_now},
+    clock::unix_now,
     progress::{self, Progress},
     tasks,
 };

@@ -97,8 +97,8 @@ impl Tally {
 
     /// The most frequent reason.
     fn main_reason(&self) -> String {
-        let most = self.reasons.iter().max_by_key(|(_, count)| **count);
-        most.map_or_else(String::new, |(reason, _)| reason.clone())
+        let max = self.reasons.iter().max_by_key(|(_, count)| **count);
+        max.map_or_else(String::new, |(reason, _)| reason.clone())
     }
 
     /// Returns an error if no event was accepted.

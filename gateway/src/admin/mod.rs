@@ -97,7 +97,7 @@ impl Admin {
         }
         let path = request.uri().path();
         if let Some(command) = api::readable(path) {
-            return self.carry_out(command).await;
+            return self.execute(command).await;
         }
         match path {
             "/metrics" => {
@@ -117,7 +117,7 @@ impl Admin {
         }
     }
 
-    async fn carry_out(&self, command: Command) -> Answer {
+    async fn execute(&self, command: Command) -> Answer {
         http::reply(self.control.clone().run(command).await)
     }
 }

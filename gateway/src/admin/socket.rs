@@ -158,7 +158,7 @@ impl Admin {
         match command {
             Ok(command) => {
                 tracing::debug!(?command, "a command");
-                let answer = tokio::time::timeout(DEADLINE, self.carry_out(command)).await;
+                let answer = tokio::time::timeout(DEADLINE, self.execute(command)).await;
                 answer.unwrap_or_else(|_| {
                     http::refused(&CommandError::new(
                         CommandErrorKind::Failed,

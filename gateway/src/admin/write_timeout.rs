@@ -16,14 +16,14 @@ use tokio::{
 /// Fails with [`io::ErrorKind::TimedOut`] when nothing could be written for the given time.
 pub(super) struct TimeoutStream<S> {
     stream: S,
-    patience: Duration,
+    max_wait: Duration,
     /// Runs while a write is pending.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> TimeoutStream<S> {
-    pub fn new(stream: S, patience: Duration) -> Self {
-        Self { stream, patience, stalled: None }
+    pub fn new(stream: S, max_wait: Duration) -> Self {
+        Self { stream, max_wait, stalled: None }
     }
 
     fn bounded<T>(
@@ -35,8 +35,8 @@ impl<S> TimeoutStream<S> {
             self.stalled = None;
             return written;
         }
-        let patience = self.patience;
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(patience)));
+        let max_wait = self.max_wait;
+        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(max_wait)));
         ready!(stalled.as_mut().poll(context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }

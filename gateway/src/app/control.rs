@@ -69,12 +69,12 @@ const COUNTING: u32 = 20;
 
 impl Control for Commands {
     fn run(self: Arc<Self>, command: Command) -> BoxFuture<'static, Reply> {
-        async move { self.carry_out(command).await.unwrap_or_else(Reply::Refused) }.boxed()
+        async move { self.execute(command).await.unwrap_or_else(Reply::Refused) }.boxed()
     }
 }
 
 impl Commands {
-    async fn carry_out(&self, command: Command) -> Result<Reply, CommandError> {
+    async fn execute(&self, command: Command) -> Result<Reply, CommandError> {
         let membership = self.gossip.membership();
         let done = match command {
             Command::Status => self.status().await?,
@@ -148,7 +148,7 @@ impl Commands {
             | Command::Export { .. }
             | Command::Scan { .. }
             | Command::Delete { .. }
-            | Command::Backup { .. } => return self.tools.carry_out(command).await,
+            | Command::Backup { .. } => return self.tools.execute(command).await,
             Command::Sync { .. } => return self.sync_with_relay(command).await,
             Command::Restore { file, force } => {
                 // With an invalid configuration the gateway could not restart.
@@ -220,7 +220,7 @@ impl Commands {
             }
             _ => None,
         };
-        let reply = self.tools.carry_out(command).await?;
+        let reply = self.tools.execute(command).await?;
         Ok(match (reply, brings) {
             (Reply::Lines(lines), Some((url, since))) => {
                 let streams = self.streams.clone();
@@ -286,10 +286,10 @@ impl Commands {
         {
             return Ok(last.events);
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let events = self.store.count_events().await;
         let events = events.map_err(|error| CommandError::new(CommandErrorKind::Failed, error))?;
-        *last = Some(Counted { events, at: Instant::now(), took: began.elapsed() });
+        *last = Some(Counted { events, at: Instant::now(), took: started_at.elapsed() });
         Ok(events)
     }
 

@@ -60,7 +60,7 @@ impl GatewayCore {
     ) -> anyhow::Result<Self> {
         let links = links(config).await?;
         let store = Store::open(data_dir.path(), &config.storage, metrics.clone()).await?;
-        store.start_upkeep(&config.retention)?;
+        store.start_maintenance(&config.retention)?;
         let store = Arc::new(store);
         let rules = Box::new(store.moderation());
         let moderation =
@@ -85,7 +85,7 @@ impl GatewayCore {
         let private = PrivateTopics::new(
             config.private_topic.iter().map(|topic| (topic.name.clone(), topic.readers.clone())),
         );
-        store.private_are(private.clone());
+        store.set_private_topics(private.clone());
         let routing = Arc::new(Routing::new(routes(config), joined.clone(), private.clone()));
         let policy: Arc<dyn Policy> = plugins.clone();
         let ingest = Ingest::start(StartIngest {
@@ -200,7 +200,7 @@ impl RulesFingerprint {
         plugins::fingerprint(&self.plugins).hash(&mut hash);
         // Not a live database: `grants.toml`.
         std::fs::read(&self.grants).unwrap_or_default().hash(&mut hash);
-        let told = self.store.rules_are(hash.finish().cast_signed());
+        let told = self.store.set_rules_fingerprint(hash.finish().cast_signed());
         told.context("cannot save the fingerprint of the rules")
     }
 }

@@ -49,7 +49,8 @@ impl Offline {
         let path = data_dir.path().to_owned();
         if needs == RequiredParts::Store {
             let store = Store::open(&path, &config.storage, metrics).await?;
-            let tools = DataCommands { store: Arc::new(store), data_dir: path, entrance: None };
+            let tools =
+                DataCommands { store: Arc::new(store), data_dir: path, ingest_access: None };
             return Ok(Self { tools, local: None, _data_dir: data_dir });
         }
         let secrets = match needs {
@@ -61,8 +62,8 @@ impl Offline {
         let local = GatewayCore::start(config, &data_dir, own_urls, metrics).await?;
         let tools = DataCommands::new(&local, path, secrets);
         let offline = Self { tools, local: Some(local), _data_dir: data_dir };
-        if let Some(entrance) = &offline.tools.entrance
-            && let Err(error) = offline.rejoin(entrance).await
+        if let Some(ingest_access) = &offline.tools.ingest_access
+            && let Err(error) = offline.rejoin(ingest_access).await
         {
             offline.stop().await;
             return Err(error.into());
@@ -72,16 +73,19 @@ impl Offline {
 
     /// Adds the topics that were joined by command to those of the configuration. Events imported into them
     /// reach other gateways when the gateway runs and synchronizes with its neighbors.
-    async fn rejoin(&self, entrance: &IngestAccess) -> Result<(), crate::pipeline::StoreError> {
+    async fn rejoin(
+        &self,
+        ingest_access: &IngestAccess,
+    ) -> Result<(), crate::pipeline::StoreError> {
         let kept = JoinedTable::new(&self.tools.data_dir);
         for topic in kept.private().await? {
             // This includes private topics that were left: their events stay private.
-            entrance.private.insert(&topic.name);
-            entrance.joined.remove(&topic.name);
+            ingest_access.private.insert(&topic.name);
+            ingest_access.joined.remove(&topic.name);
         }
         for topic in kept.load().await? {
-            if !topic.private && !entrance.private.contains(&topic.name) {
-                entrance.joined.insert(topic.name);
+            if !topic.private && !ingest_access.private.contains(&topic.name) {
+                ingest_access.joined.insert(topic.name);
             }
         }
         Ok(())
@@ -89,7 +93,7 @@ impl Offline {
 
     /// Runs a command like the running gateway would.
     pub async fn run(&self, command: Command) -> Reply {
-        self.tools.carry_out(command).await.unwrap_or_else(Reply::Refused)
+        self.tools.execute(command).await.unwrap_or_else(Reply::Refused)
     }
 
     /// Stops all parts. Acknowledged events are already on disk.

@@ -156,7 +156,7 @@ mod exchange {
 
     /// Longest silence of the gateway, before the reply and between two parts of it. A command with progress
     /// lines may take any time.
-    fn patience(command: &Command) -> Duration {
+    fn max_wait(command: &Command) -> Duration {
         Duration::from_secs(match command {
             // These send a line every few seconds, except when a backup is completed and verified.
             Command::TopicSync { .. }
@@ -216,7 +216,7 @@ mod exchange {
             }
             _ => broken(error.to_string()),
         })?;
-        let patience = patience(&command);
+        let max_wait = max_wait(&command);
         let (text, kind) = body(command).map_err(|error| broken(error.to_string()))?;
         let talk = async {
             let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -228,14 +228,14 @@ mod exchange {
                 .expect("the parts of the request are valid");
             let answer = async {
                 let sent = sender.send_request(request);
-                let Ok(answer) = tokio::time::timeout(patience, sent).await else {
+                let Ok(answer) = tokio::time::timeout(max_wait, sent).await else {
                     return Ok(Err(broken(SILENT.to_owned())));
                 };
                 let answer = answer?;
                 let code = answer.status();
                 let is_lines =
                     answer.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == LINES);
-                let body = Body { body: answer.into_body(), patience };
+                let body = Body { body: answer.into_body(), max_wait };
                 let answer = match is_lines {
                     true => body.lines(&mut progress).await,
                     false => body.whole(code).await,
@@ -274,14 +274,14 @@ mod exchange {
     /// Reads the body of the reply.
     struct Body {
         body: Incoming,
-        patience: Duration,
+        max_wait: Duration,
     }
 
     impl Body {
         /// The next part, or `None` at the end.
         async fn next(&mut self) -> Result<Option<Bytes>, String> {
             loop {
-                let frame = tokio::time::timeout(self.patience, self.body.frame()).await;
+                let frame = tokio::time::timeout(self.max_wait, self.body.frame()).await;
                 let Some(frame) = frame.map_err(|_| SILENT.to_owned())? else { return Ok(None) };
                 if let Ok(data) = frame.map_err(|error| error.to_string())?.into_data() {
                     return Ok(Some(data));

@@ -227,11 +227,11 @@ impl Importing<'_> {
         mut parts: mpsc::Receiver<io::Result<ImportChunk>>,
         begin: Position,
     ) -> (ImportTotals, Option<ImportStop>) {
-        let mut under_way: FuturesOrdered<LocalBoxFuture<'_, Answered>> = FuturesOrdered::new();
+        let mut in_flight: FuturesOrdered<LocalBoxFuture<'_, Answered>> = FuturesOrdered::new();
         let mut sum =
             ImportTotals { refused_before: self.refused_before, ..ImportTotals::default() };
         let (mut broken, mut ended) = (None, false);
-        let most = if self.reached.is_running() { PARTS_OF_A_RUNNING } else { PARTS };
+        let max = if self.reached.is_running() { PARTS_OF_A_RUNNING } else { PARTS };
         // Set to false by the first chunk that failed or has undecided events. From there on, the saved
         // position must not move.
         let mut is_whole = true;
@@ -240,7 +240,7 @@ impl Importing<'_> {
         let (mut signal, mut is_interrupted) = (StopSignal::new().ok(), false);
         loop {
             let more = !ended && broken.is_none();
-            if !more && under_way.is_empty() {
+            if !more && in_flight.is_empty() {
                 break;
             }
             tokio::select! {
@@ -256,7 +256,7 @@ impl Importing<'_> {
                         broken = Some(ImportStop::Interrupted);
                     }
                 }
-                Some((part, answer)) = under_way.next(), if !under_way.is_empty() => {
+                Some((part, answer)) = in_flight.next(), if !in_flight.is_empty() => {
                     match answer.and_then(|value| self.understood(value)) {
                         Ok(imported) => {
                             self.progress.add(part.end.offset - reached.offset);
@@ -285,8 +285,8 @@ impl Importing<'_> {
                         }
                     }
                 }
-                part = parts.recv(), if more && under_way.len() < most => match part {
-                    Some(Ok(part)) => under_way.push_back(self.hand_over(part).boxed_local()),
+                part = parts.recv(), if more && in_flight.len() < max => match part {
+                    Some(Ok(part)) => in_flight.push_back(self.hand_over(part).boxed_local()),
                     Some(Err(error)) => broken = Some(ImportStop::Reading(error)),
                     None => ended = true,
                 },

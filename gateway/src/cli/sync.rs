@@ -100,12 +100,12 @@ pub fn sync(args: SyncArgs, places: &GlobalArgs) -> ExitCode {
         ControlFlow::Continue(())
     });
     drop(bar);
-    let print_figures = |figures: &Value| match output.json {
-        true => print(&format!("{figures}\n")),
-        false => print(&said(figures, dry_run, direction)),
+    let print_figures = |stats: &Value| match output.json {
+        true => print(&format!("{stats}\n")),
+        false => print(&said(stats, dry_run, direction)),
     };
     let code = match answer {
-        Ok(figures) => print_figures(&figures),
+        Ok(stats) => print_figures(&stats),
         Err(failure) => {
             let last = last.into_inner();
             let crossed =
@@ -158,8 +158,8 @@ fn day(text: &str) -> Option<u64> {
     days.checked_sub(719_468).map(|days| days * 86_400)
 }
 
-fn said(figures: &Value, dry_run: bool, direction: Direction) -> String {
-    let count = |name: &str| number(&figures[name]);
+fn said(stats: &Value, dry_run: bool, direction: Direction) -> String {
+    let count = |name: &str| number(&stats[name]);
     let mut text = String::new();
     if direction != Direction::Up {
         if dry_run {
@@ -175,7 +175,7 @@ fn said(figures: &Value, dry_run: bool, direction: Direction) -> String {
                 count("known"),
                 count("refused")
             ));
-            text.push_str(&reasons(&figures["reasons"]));
+            text.push_str(&reasons(&stats["reasons"]));
             if count("cut_seconds") > 0 {
                 let seconds = pluralize(count("cut_seconds"), "second", "seconds");
                 text.push_str(&format!(
@@ -197,7 +197,7 @@ fn said(figures: &Value, dry_run: bool, direction: Direction) -> String {
                 count("not_taken"),
                 count("stayed")
             ));
-            text.push_str(&reasons(&figures["reasons_there"]));
+            text.push_str(&reasons(&stats["reasons_there"]));
         }
     }
     text
@@ -225,13 +225,13 @@ fn reasons(reasons: &Value) -> String {
 struct Bar(RefCell<Option<(Progress, u64, u64)>>);
 
 impl Bar {
-    fn set(&self, figures: &Value) {
-        let count = |name: &str| number(&figures[name]);
+    fn set(&self, stats: &Value) {
+        let count = |name: &str| number(&stats[name]);
         let missing = count("missing_here") + count("missing_there");
         let done = count("received") + count("sent") + count("not_taken") + count("stayed");
         let mut bar = self.0.borrow_mut();
         // Without NIP-77, the total is known only at the end.
-        let known = if figures["by"] == "negentropy" { missing } else { 0 };
+        let known = if stats["by"] == "negentropy" { missing } else { 0 };
         let (progress, _, before) = match bar.take().filter(|(_, of, _)| *of == known) {
             Some(shown) => bar.insert(shown),
             None => bar.insert((Progress::new("transferring", known), known, 0)),

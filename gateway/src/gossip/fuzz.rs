@@ -115,10 +115,10 @@ pub fn record(input: &[u8]) {
     let record = Record::from_bytes(record).unwrap();
     let Ok(value) = record.encrypt(&KEYS.encryption(MINUTE)).to_bytes() else { return };
     match KEYS.open(MINUTE, &value) {
-        Ok(sighting) => {
-            assert_eq!(sighting.publisher.as_bytes(), &publisher);
-            assert!(sighting.neighbors.len() <= MAX_RECORD_PEERS);
-            assert!(!sighting.neighbors.contains(&sighting.publisher));
+        Ok(advertisement) => {
+            assert_eq!(advertisement.publisher.as_bytes(), &publisher);
+            assert!(advertisement.neighbors.len() <= MAX_RECORD_PEERS);
+            assert!(!advertisement.neighbors.contains(&advertisement.publisher));
         }
         Err(_) => assert!(value.len() > MAX_ITEM_BYTES),
     }

@@ -136,7 +136,7 @@ pub struct StartGossip<'a> {
 pub struct Gossip {
     id: EndpointId,
     net: Arc<StackHandle>,
-    keeper: Arc<StackSupervisor>,
+    supervisor: Arc<StackSupervisor>,
     membership: Arc<Membership>,
     links: ConnectionTracker,
     dht: Option<DhtHandle>,
@@ -168,7 +168,7 @@ impl Gossip {
         let key = net::identity::load_or_create(&*start.secrets, start.data_dir).await?;
         let (configured, addresses) =
             discovery::configured_peers::parse_all(&start.discovery.peers)?;
-        let circles = PrivateTopicRegistry::new(MemberId(*key.public().as_bytes()));
+        let private_registry = PrivateTopicRegistry::new(MemberId(*key.public().as_bytes()));
         let known = addresses.clone();
         let links = ConnectionTracker::default();
         let hints = MemoryLookup::with_provenance("remembered");
@@ -188,7 +188,7 @@ impl Gossip {
         let (connections, opened) = ConnectionPool::new(net.clone());
         let connections = Arc::new(connections);
         let max_event_bytes = start.limits.max_event_bytes + MAX_EXTRA_BYTES;
-        let library = SyncContext::new(SyncContextConfig {
+        let sync_context = SyncContext::new(SyncContextConfig {
             me: id,
             reader: start.reader.clone(),
             writer: start.writer,
@@ -203,9 +203,9 @@ impl Gossip {
         });
         let server = SyncServer::new(
             start.joined.clone(),
-            circles.clone(),
+            private_registry.clone(),
             start.reader.clone(),
-            library.clone(),
+            sync_context.clone(),
             trust.clone(),
             start.metrics.clone(),
         );
@@ -213,7 +213,7 @@ impl Gossip {
         let health: Arc<StackHealth> = Arc::default();
         let metrics = start.metrics.clone();
         tasks.spawn("connections", server.clone().listen(opened, tasks.clone()));
-        let keeper = StackSupervisor::new(
+        let supervisor = StackSupervisor::new(
             plan,
             net.clone(),
             server,
@@ -233,12 +233,12 @@ impl Gossip {
         }
         let local = (start.discovery.mdns)
             .then(|| discovery::mdns::start(net.clone(), &start.discovery.mdns_service, &tasks));
-        let (knock, knocks) = mpsc::channel(discovery::join_retry::QUEUE);
+        let (join_retries, retry_requests) = mpsc::channel(discovery::join_retry::QUEUE);
         let shared = Shared {
             net: net.clone(),
             connections,
             trust,
-            library: library.clone(),
+            sync_context: sync_context.clone(),
             me: signing_key(&key),
             id,
             config: Arc::new(start.discovery.clone()),
@@ -252,31 +252,31 @@ impl Gossip {
             ingest: start.ingest.clone(),
             reader: start.reader.clone(),
             metrics: start.metrics.clone(),
-            knock,
+            join_retries,
             budgets: Arc::default(),
             health,
             tasks: tasks.clone(),
         };
         let health = shared.health.clone();
-        tasks.spawn("watch", keeper.clone().run(tasks.token().clone()));
+        tasks.spawn("watch", supervisor.clone().run(tasks.token().clone()));
         let (publisher, lanes) = LogPublisher::new(
             start.reader,
             start.ingest.subscribe_ephemeral(),
             start.metrics.clone(),
         );
         tasks.spawn("publisher", publisher.run(tasks.token().clone()));
-        let knocker = JoinRetrier { net: net.clone(), swarms: swarms.clone() };
-        tasks.spawn("knocker", knocker.run(knocks, tasks.token().clone()));
-        let seeker = Reconnector {
+        let join_retrier = JoinRetrier { net: net.clone(), swarms: swarms.clone() };
+        tasks.spawn("join retries", join_retrier.run(retry_requests, tasks.token().clone()));
+        let reconnector = Reconnector {
             net: net.clone(),
             swarms: swarms.clone(),
             links: links.clone(),
-            knock: shared.knock.clone(),
+            join_retries: shared.join_retries.clone(),
         };
-        tasks.spawn("lost neighbors", seeker.run(tasks.token().clone()));
+        tasks.spawn("lost neighbors", reconnector.run(tasks.token().clone()));
         let membership = Arc::new(Membership {
             shared,
-            circles,
+            private_registry,
             known,
             net: net.clone(),
             links: links.clone(),
@@ -303,7 +303,7 @@ impl Gossip {
             tasks.spawn("rotation policy", asking);
         }
         let metrics = start.metrics;
-        Ok(Self { id, net, keeper, membership, links, dht, health, metrics, tasks })
+        Ok(Self { id, net, supervisor, membership, links, dht, health, metrics, tasks })
     }
 
     /// Joins and leaves topics.
@@ -398,7 +398,7 @@ impl Gossip {
             Ok(Ok(())) => tracing::info!("left all topics"),
             _ => tracing::warn!("could not notify neighbors before leaving"),
         }
-        if timeout(CLOSE, self.keeper.router().shutdown()).await.is_err() {
+        if timeout(CLOSE, self.supervisor.router().shutdown()).await.is_err() {
             tracing::warn!("the endpoint did not close in time");
         }
     }
@@ -409,7 +409,7 @@ struct Shared {
     net: Arc<StackHandle>,
     connections: Arc<ConnectionPool>,
     trust: Arc<PeerReputation>,
-    library: Arc<SyncContext>,
+    sync_context: Arc<SyncContext>,
     me: SigningKey,
     id: EndpointId,
     config: Arc<DiscoveryConfig>,
@@ -424,7 +424,7 @@ struct Shared {
     ingest: Ingest,
     reader: Arc<dyn EventReader>,
     metrics: Arc<Metrics>,
-    knock: mpsc::Sender<Unanswered>,
+    join_retries: mpsc::Sender<Unanswered>,
     budgets: Arc<ReceiveLimiter>,
     health: Arc<StackHealth>,
     tasks: Tasks,
@@ -443,34 +443,34 @@ impl Shared {
         let (queue, outgoing) = mpsc::channel(broadcast::send_queue::QUEUE);
         let (join, found) = mpsc::channel(JOIN_QUEUE);
         let (announced, announcements) = mpsc::channel(ANNOUNCED_QUEUE);
-        let (retell, retold) = Rebroadcaster::new(state.clone());
+        let (rebroadcaster, rebroadcasts) = Rebroadcaster::new(state.clone());
         let topic = TopicActor {
             me: self.id,
             id: keys.gossip_id(),
             net: self.net.clone(),
             state: state.clone(),
             ingest: self.ingest.clone(),
-            voice: TopicOutput::Own(Box::new(TopicSender::new(
+            topic_output: TopicOutput::Own(Box::new(TopicSender::new(
                 outgoing,
-                retold,
+                rebroadcasts,
                 state.clone(),
                 self.metrics.clone(),
             ))),
             seal: None,
             join: found,
-            knock: self.knock.clone(),
+            join_retries: self.join_retries.clone(),
             announced,
             budgets: self.budgets.clone(),
             health: self.health.clone(),
             metrics: self.metrics.clone(),
         };
-        let puller = AnnouncementFetcher {
+        let fetcher = AnnouncementFetcher {
             state: state.clone(),
             reader: self.reader.clone(),
             ingest: self.ingest.clone(),
             connections: self.connections.clone(),
             trust: self.trust.clone(),
-            retell: retell.clone(),
+            rebroadcaster: rebroadcaster.clone(),
             max_event_bytes: self.max_event_bytes,
             metrics: self.metrics.clone(),
         };
@@ -487,13 +487,13 @@ impl Shared {
             metrics: self.metrics.clone(),
         };
         let earlier = self.saved_peer_method(&state, &join);
-        let (desk, calls) = self.library.open(state.clone(), retell);
-        let sync = TopicSync { library: self.library.clone(), desk };
+        let (topic_sync, calls) = self.sync_context.open(state.clone(), rebroadcaster);
+        let sync = TopicSync { sync_context: self.sync_context.clone(), topic_sync };
         let tasks = self.tasks.child();
         let token = || tasks.token().clone();
         let span = tracing::info_span!("topic", %name);
         tasks.spawn("topic", topic.run(token()).instrument(span.clone()));
-        tasks.spawn("fetch", puller.run(announcements, token()).instrument(span.clone()));
+        tasks.spawn("fetch", fetcher.run(announcements, token()).instrument(span.clone()));
         tasks.spawn("sync", sync.run(calls, token()).instrument(span.clone()));
         tasks.spawn("discovery", discovery.run(token()).instrument(span.clone()));
         tasks.spawn("remembered", earlier.run(token()).instrument(span));
@@ -519,22 +519,22 @@ impl Shared {
     /// Starts the tasks of a private topic. `first` are the peers named in the invite, if it was just joined.
     fn join_private(
         &self,
-        circle: &Arc<PrivateTopic>,
+        private_topic: &Arc<PrivateTopic>,
         first: Vec<EndpointId>,
     ) -> (TopicEntry, mpsc::Sender<Outgoing>) {
-        let state = Arc::new(TopicState::private(circle.clone(), self.metrics.clone()));
+        let state = Arc::new(TopicState::private(private_topic.clone(), self.metrics.clone()));
         let (queue, outgoing) = mpsc::channel(broadcast::send_queue::QUEUE);
         let (meet, found) = mpsc::channel(JOIN_QUEUE);
         let (announced, announcements) = mpsc::channel(ANNOUNCED_QUEUE);
-        let retell = Rebroadcaster::off(state.clone());
+        let rebroadcaster = Rebroadcaster::off(state.clone());
         let tasks = self.tasks.child();
-        let puller = AnnouncementFetcher {
+        let fetcher = AnnouncementFetcher {
             state: state.clone(),
             reader: self.reader.clone(),
             ingest: self.ingest.clone(),
             connections: self.connections.clone(),
             trust: self.trust.clone(),
-            retell: retell.clone(),
+            rebroadcaster: rebroadcaster.clone(),
             max_event_bytes: self.max_event_bytes,
             metrics: self.metrics.clone(),
         };
@@ -545,7 +545,7 @@ impl Shared {
             config: self.config.clone(),
             dht: self.dht.clone(),
             ingest: self.ingest.clone(),
-            knock: self.knock.clone(),
+            join_retries: self.join_retries.clone(),
             announced,
             budgets: self.budgets.clone(),
             health: self.health.clone(),
@@ -554,8 +554,8 @@ impl Shared {
             meet: meet.clone(),
             tasks: tasks.clone(),
         };
-        let tender = PrivateTopicActor {
-            circle: circle.clone(),
+        let actor = PrivateTopicActor {
+            private_topic: private_topic.clone(),
             parts,
             connections: self.connections.clone(),
             outbound: TopicSender::new(
@@ -567,16 +567,16 @@ impl Shared {
             found,
             first,
         };
-        let (desk, calls) = self.library.open(state.clone(), retell);
-        let sync = TopicSync { library: self.library.clone(), desk };
+        let (topic_sync, calls) = self.sync_context.open(state.clone(), rebroadcaster);
+        let sync = TopicSync { sync_context: self.sync_context.clone(), topic_sync };
         let token = || tasks.token().clone();
         let span = tracing::info_span!("topic", name = %state.name());
-        tasks.spawn("private topic", tender.run(token()).instrument(span.clone()));
-        tasks.spawn("fetch", puller.run(announcements, token()).instrument(span.clone()));
+        tasks.spawn("private topic", actor.run(token()).instrument(span.clone()));
+        tasks.spawn("fetch", fetcher.run(announcements, token()).instrument(span.clone()));
         tasks.spawn("sync", sync.run(calls, token()).instrument(span.clone()));
         let earlier = self.saved_peer_method(&state, &meet);
         tasks.spawn("remembered", earlier.run(token()).instrument(span));
-        let (how, joined_at) = (JoinSource::Command, circle.keep().joined_at());
+        let (how, joined_at) = (JoinSource::Command, private_topic.keep().joined_at());
         (TopicEntry { state, join: meet, how, joined_at, tasks }, queue)
     }
 }

@@ -70,7 +70,7 @@ impl MemoryLog {
         let event = VerifiedEvent::from_store(event.json()).unwrap();
         let done = Box::new(|_: Result<WriteOutcome, StoreError>| {});
         let (private, vanish) = (false, false);
-        self.write(Write { event, topics, private, vanish, under_way: 1, origin, done }).unwrap();
+        self.write(Write { event, topics, private, vanish, in_flight: 1, origin, done }).unwrap();
     }
 
     fn origin(&self, id: &EventId) -> String {
@@ -419,7 +419,7 @@ impl Gateway {
             private: PrivateTopics::new([(name("hidden"), [])]),
             kept: kept.clone(),
             peers: Arc::<MemoryPeers>::default(),
-            visits: VisitRules { most: visits, idle: Duration::from_secs(1) },
+            visits: VisitRules { max: visits, idle: Duration::from_secs(1) },
             visit_policy: Arc::new(Open),
             limits: &limits,
             ingest: ingest.clone(),
@@ -544,10 +544,10 @@ async fn events_of_every_size_and_in_any_number_arrive() {
     let ids: Vec<_> = many.iter().map(|event| event.id).collect();
     b.log.waits_for(&ids, &topic).await;
 
-    let mut passing = b.ingest.subscribe_ephemeral();
+    let mut ephemerals = b.ingest.subscribe_ephemeral();
     let ephemeral = event(20_001, "now");
     assert_eq!(a.publish(&ephemeral).await, Outcome::Passed);
-    let passed = timeout(Duration::from_secs(30), passing.recv()).await.unwrap().unwrap();
+    let passed = timeout(Duration::from_secs(30), ephemerals.recv()).await.unwrap().unwrap();
     assert_eq!(passed.event.id, ephemeral.id);
 
     // Events from a topic are not sent back into it: B sent only its own event.
@@ -618,8 +618,8 @@ async fn a_stuck_topic_does_not_delay_others_and_loses_no_events() {
     let log = MemoryLog::new();
     let (slow_queue, mut slow_end) = mpsc::channel(64);
     let (fast_queue, mut fast_end) = mpsc::channel(1_000);
-    let (_passing, passing) = tokio::sync::broadcast::channel(1);
-    let (publisher, lanes) = LogPublisher::new(log.clone(), passing, Default::default());
+    let (_passing, ephemerals) = tokio::sync::broadcast::channel(1);
+    let (publisher, lanes) = LogPublisher::new(log.clone(), ephemerals, Default::default());
     let tasks = Tasks::new();
     tasks.spawn("publisher", publisher.run(tasks.token().clone()));
     let neighbors = watch::Sender::new(1);
@@ -755,11 +755,11 @@ async fn topics_are_joined_and_left_at_run_time() {
     let state = a.gossip.topic(&first).unwrap().state;
     assert!(matches!(state, TopicPhase::Joined | TopicPhase::Syncing), "{state:?}");
     a.gossip.measure();
-    let figures = a.metrics.render();
+    let stats = a.metrics.render();
     let gauge =
         |state: &str, value: u8| format!("topic_state{{topic=\"late\",state=\"{state}\"}} {value}");
-    assert!(figures.contains(&gauge("disconnected", 1)), "{figures}");
-    assert!(figures.contains(&gauge("joined", 0)), "{figures}");
+    assert!(stats.contains(&gauge("disconnected", 1)), "{stats}");
+    assert!(stats.contains(&gauge("joined", 0)), "{stats}");
 
     // A change runs to completion even if its caller is cancelled.
     for _ in 0..3 {

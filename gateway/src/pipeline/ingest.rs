@@ -77,7 +77,7 @@ pub struct Ingest {
     queue: Arc<crossbeam_channel::Sender<Job>>,
     /// One per worker: tells it to drop state of the previous policy.
     wakes: Arc<[crossbeam_channel::Sender<()>]>,
-    passing: broadcast::Sender<EphemeralEvent>,
+    ephemerals: broadcast::Sender<EphemeralEvent>,
     /// Number of policy changes.
     changes: Arc<AtomicU64>,
     metrics: Arc<Metrics>,
@@ -110,7 +110,7 @@ impl Ingest {
         // The semaphore limits the queue; the channel has extra capacity for the stop jobs.
         let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let (queue, jobs) = crossbeam_channel::bounded(MAX_IN_FLIGHT + threads);
-        let (passing, _) = broadcast::channel(EPHEMERAL_QUEUE);
+        let (ephemerals, _) = broadcast::channel(EPHEMERAL_QUEUE);
         let queue = Arc::new(queue);
         let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let shared = Arc::new(Shared {
@@ -119,7 +119,7 @@ impl Ingest {
             jobs: Arc::downgrade(&queue),
             aside: Arc::default(),
             routing: routing.clone(),
-            passing: passing.clone(),
+            ephemerals: ephemerals.clone(),
             recent: RecentEphemeral::default(),
             metrics: metrics.clone(),
             permits: permits.clone(),
@@ -147,7 +147,7 @@ impl Ingest {
             imports: Arc::new(Semaphore::new(MAX_IMPORTS_IN_FLIGHT)),
             queue,
             wakes: wakes.into(),
-            passing,
+            ephemerals,
             changes: Arc::default(),
             metrics,
             workers: Arc::new(Mutex::new(workers)),
@@ -156,7 +156,7 @@ impl Ingest {
 
     /// Subscribes to ephemeral events. A slow consumer loses the oldest ones.
     pub fn subscribe_ephemeral(&self) -> broadcast::Receiver<EphemeralEvent> {
-        self.passing.subscribe()
+        self.ephemerals.subscribe()
     }
 
     /// Returns a function that reports a policy change: idle workers then drop state of the previous policy.

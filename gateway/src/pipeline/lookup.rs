@@ -8,7 +8,7 @@ use crate::protocol::PublicKey;
 /// The budget of a plugin's queries: rows and time.
 #[derive(Debug)]
 pub struct LookupBudget {
-    most: u64,
+    max: u64,
     read: u64,
     until: Instant,
 }
@@ -18,8 +18,8 @@ const ROWS_PER_CLOCK_READ: u64 = 64;
 
 impl LookupBudget {
     /// A budget of this many rows that ends at this time.
-    pub fn new(most: u64, until: Instant) -> Self {
-        Self { most, read: 0, until }
+    pub fn new(max: u64, until: Instant) -> Self {
+        Self { max, read: 0, until }
     }
 
     /// Charges for rows before they are read, or for an equivalent amount of other work.
@@ -29,8 +29,8 @@ impl LookupBudget {
     pub fn spend(&mut self, rows: u64) -> Result<(), LookupError> {
         let before = self.read;
         self.read = self.read.saturating_add(rows);
-        if self.read > self.most {
-            self.read = self.most;
+        if self.read > self.max {
+            self.read = self.max;
             return Err(LookupError::Cost);
         }
         let look = before == 0 || before / ROWS_PER_CLOCK_READ != self.read / ROWS_PER_CLOCK_READ;
@@ -69,19 +69,19 @@ pub struct AuthorStats {
 /// Queries that run on the calling thread, a pipeline worker. They never wait for the writer. They cover all
 /// stored events, whoever may read them.
 pub trait Lookup: Send + Sync + 'static {
-    /// Summarizes what is stored of an author; counting stops at `most` events.
+    /// Summarizes what is stored of an author; counting stops at `max` events.
     ///
     /// # Errors
     /// When the budget is used up, or the store fails.
     fn author(
         &self,
         author: &PublicKey,
-        most: u32,
+        max: u32,
         cost: &mut LookupBudget,
     ) -> Result<AuthorStats, LookupError>;
 
     /// Counts events of these authors and kinds that are not older than `since`; an empty list means all.
-    /// Counting stops at `most`.
+    /// Counting stops at `max`.
     ///
     /// # Errors
     /// When the budget is used up, or the store fails.
@@ -90,7 +90,7 @@ pub trait Lookup: Send + Sync + 'static {
         authors: &[PublicKey],
         kinds: &[u16],
         since: u64,
-        most: u32,
+        max: u32,
         cost: &mut LookupBudget,
     ) -> Result<u32, LookupError>;
 
@@ -101,7 +101,7 @@ pub trait Lookup: Send + Sync + 'static {
     fn follows(
         &self,
         author: &PublicKey,
-        most: usize,
+        max: usize,
         cost: &mut LookupBudget,
     ) -> Result<Vec<PublicKey>, LookupError>;
 
@@ -124,7 +124,7 @@ pub trait Lookup: Send + Sync + 'static {
         &self,
         author: &PublicKey,
         kind: u16,
-        most: usize,
+        max: usize,
         cost: &mut LookupBudget,
     ) -> Result<Vec<Vec<String>>, LookupError>;
 }

@@ -66,7 +66,7 @@ pub trait PolicyWorker {
     fn evaluate(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> Decision;
 
     /// Decides about an inbound event without waiting for anything outside this process.
-    fn judge(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> PolicyStep {
+    fn begin_evaluation(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> PolicyStep {
         PolicyStep::Decided(self.evaluate(event, context))
     }
 
@@ -100,21 +100,21 @@ pub trait PolicyWorker {
     ) -> Result<Vec<TopicName>, Withheld>;
 }
 
-/// Blocks until an event is decided, for workers whose [`PolicyWorker::judge`] makes external queries.
+/// Blocks until an event is decided, for workers whose [`PolicyWorker::begin_evaluation`] makes external queries.
 pub fn wait_for_decision(
     worker: &mut dyn PolicyWorker,
     event: &VerifiedEvent,
     context: &Context<'_>,
 ) -> Decision {
-    let mut judged = worker.judge(event, context);
+    let mut evaluated = worker.begin_evaluation(event, context);
     loop {
-        let question = match judged {
+        let question = match evaluated {
             PolicyStep::Decided(decision) => return decision,
             PolicyStep::Asks(question) => question,
         };
         let (answered, answer) = mpsc::sync_channel(1);
         question.put(Box::new(move |answer| drop(answered.send(answer))));
-        judged = match answer.recv() {
+        evaluated = match answer.recv() {
             Ok(answer) => worker.resume(event, context, answer),
             Err(_) => {
                 PolicyStep::Decided(Decision::Reject(Reason::error("the plugin did not answer")))

@@ -263,8 +263,8 @@ impl ScanSender {
             return Err(ScanStopped);
         }
         let is_needed = self.sharing.as_ref().is_some_and(|sharing| sharing.is_thread_needed());
-        let patience = if is_needed { READER_TIMEOUT_CONTENDED } else { READER_TIMEOUT };
-        if self.waited.get() > patience {
+        let max_wait = if is_needed { READER_TIMEOUT_CONTENDED } else { READER_TIMEOUT };
+        if self.waited.get() > max_wait {
             self.fail(StoreError(
                 "query cancelled: the client did not read the results".to_owned(),
             ));

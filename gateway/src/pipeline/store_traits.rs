@@ -53,7 +53,7 @@ pub struct Write {
     pub vanish: bool,
     /// Number of events in flight in the pipeline at that time, including this one. Tells the group commit
     /// how many more writes to expect.
-    pub under_way: usize,
+    pub in_flight: usize,
     pub origin: Origin,
     /// Called once, after the commit or on failure.
     pub done: Box<dyn FnOnce(Result<WriteOutcome, StoreError>) + Send>,

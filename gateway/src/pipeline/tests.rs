@@ -30,7 +30,7 @@ use crate::{
 /// Commits every event at once, and records the reported number of events in flight.
 #[derive(Default)]
 struct Quick {
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
 }
 
 impl EventWriter for Quick {
@@ -43,7 +43,7 @@ impl EventWriter for Quick {
     }
 
     fn write(&self, write: Write) -> Result<(), StoreError> {
-        self.under_way.store(write.under_way, Ordering::Relaxed);
+        self.in_flight.store(write.in_flight, Ordering::Relaxed);
         (write.done)(Ok(WriteOutcome::New(1)));
         Ok(())
     }
@@ -93,7 +93,7 @@ impl PolicyWorker for Asking {
         Decision::Accept
     }
 
-    fn judge(&mut self, event: &VerifiedEvent, _: &Context<'_>) -> PolicyStep {
+    fn begin_evaluation(&mut self, event: &VerifiedEvent, _: &Context<'_>) -> PolicyStep {
         match event.kind {
             7 => PolicyStep::Asks(Box::new(self.clone())),
             _ => PolicyStep::Decided(Decision::Accept),
@@ -182,7 +182,7 @@ async fn waiting_events_do_not_block_others() {
         let other = ingest.submit(candidate(1, &n.to_string()));
         assert_eq!(soon(other).await, Outcome::Stored(1));
         // Waiting events do not delay the store. The previous event may still be in flight.
-        assert!(writer.under_way.load(Ordering::Relaxed) <= 2);
+        assert!(writer.in_flight.load(Ordering::Relaxed) <= 2);
     }
     assert!((&mut asked).now_or_never().is_none());
     answered(decided(Decision::Reject(Reason::blocked("no"))));

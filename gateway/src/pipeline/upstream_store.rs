@@ -33,8 +33,8 @@ pub struct PublishCursor {
     /// Every event up to here was acknowledged, or did not have to be sent.
     pub seq: Seq,
     /// The head of the log when the stream started with this relay.
-    pub began: Seq,
-    /// Of the events stored up to `began`, only those created since this Unix time are sent.
+    pub started_at: Seq,
+    /// Of the events stored up to `started_at`, only those created since this Unix time are sent.
     pub since: u64,
 }
 

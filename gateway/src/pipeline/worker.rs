@@ -35,7 +35,7 @@ pub(super) struct Shared {
     /// Number of events that wait for an answer from outside this process.
     pub aside: Arc<AtomicUsize>,
     pub routing: Arc<Routing>,
-    pub passing: broadcast::Sender<EphemeralEvent>,
+    pub ephemerals: broadcast::Sender<EphemeralEvent>,
     pub recent: RecentEphemeral,
     pub metrics: Arc<Metrics>,
     /// One permit per event that may be in flight.
@@ -78,11 +78,11 @@ pub(super) fn run(
         // If an event causes a panic, only its reply is lost; the thread continues.
         let run = panic::AssertUnwindSafe(|| match job {
             Job::Evaluate(job) => evaluate(*job, shared, &mut verifier, &mut *worker),
-            Job::Resume(judging, answer) => {
-                if let Some(judging) = recheck_after_wait(*judging, shared) {
-                    let judged =
-                        worker.resume(&judging.event, &judging.context(Direction::In), answer);
-                    continue_policy(judging, judged, shared, &mut *worker);
+            Job::Resume(deciding, answer) => {
+                if let Some(deciding) = recheck_after_wait(*deciding, shared) {
+                    let evaluated =
+                        worker.resume(&deciding.event, &deciding.context(Direction::In), answer);
+                    continue_policy(deciding, evaluated, shared, &mut *worker);
                 }
             }
             Job::Stop => {}
@@ -253,7 +253,7 @@ fn evaluate(
         }
     }
 
-    let judging = PendingDecision {
+    let deciding = PendingDecision {
         event,
         origin,
         topics,
@@ -268,19 +268,19 @@ fn evaluate(
         reply,
         held,
     };
-    let judged = policy.judge(&judging.event, &judging.context(Direction::In));
-    continue_policy(judging, judged, shared, policy);
+    let evaluated = policy.begin_evaluation(&deciding.event, &deciding.context(Direction::In));
+    continue_policy(deciding, evaluated, shared, policy);
 }
 
 /// Sends the policy's external query, or applies its decision.
 fn continue_policy(
-    judging: PendingDecision,
-    judged: PolicyStep,
+    deciding: PendingDecision,
+    evaluated: PolicyStep,
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
 ) {
-    let question = match judged {
-        PolicyStep::Decided(decision) => return conclude(judging, decision, shared, policy),
+    let question = match evaluated {
+        PolicyStep::Decided(decision) => return conclude(deciding, decision, shared, policy),
         PolicyStep::Asks(question) => question,
     };
     // During shutdown no worker can continue with the event.
@@ -289,7 +289,7 @@ fn continue_policy(
     question.put(Box::new(move |answer| {
         drop(aside);
         // Never blocks: the queue has capacity for every event in flight.
-        let _ = jobs.send(Job::Resume(Box::new(judging), answer));
+        let _ = jobs.send(Job::Resume(Box::new(deciding), answer));
     }));
 }
 
@@ -312,26 +312,26 @@ impl Drop for AwaitingPlugin {
 /// Rechecks an event that may have waited for seconds. Refuses it if the operator has banned it, or if one of
 /// its topics was left: without that topic it might reach others than intended. The store rechecks its own
 /// conditions.
-fn recheck_after_wait(mut judging: PendingDecision, shared: &Shared) -> Option<PendingDecision> {
-    if let Some(reason) = shared.moderation.refusal(&judging.event) {
-        if !judging.is_hidden {
-            judging.answer(Outcome::Refused(reason));
+fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<PendingDecision> {
+    if let Some(reason) = shared.moderation.refusal(&deciding.event) {
+        if !deciding.is_hidden {
+            deciding.answer(Outcome::Refused(reason));
             return None;
         }
-        judging.obstacle = Some(Obstacle::Banned);
+        deciding.obstacle = Some(Obstacle::Banned);
     }
-    let ours = shared.routing.ours(&judging.topics);
-    if !judging.topics.iter().all(|topic| ours.contains(topic)) {
+    let ours = shared.routing.ours(&deciding.topics);
+    if !deciding.topics.iter().all(|topic| ours.contains(topic)) {
         let reason = Reason::error("this gateway has left the topic");
-        judging.answer(Outcome::Refused(reason));
+        deciding.answer(Outcome::Refused(reason));
         return None;
     }
-    Some(judging)
+    Some(deciding)
 }
 
 /// Applies the policy's decision.
 fn conclude(
-    mut judging: PendingDecision,
+    mut deciding: PendingDecision,
     decision: Decision,
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
@@ -341,59 +341,59 @@ fn conclude(
         Decision::Reject(reason) => {
             let refused = Outcome::Refused(reason);
             if refused.is_settled() {
-                record_refusal(&judging.event, &judging.origin, shared);
+                record_refusal(&deciding.event, &deciding.origin, shared);
             }
-            return judging.answer(refused);
+            return deciding.answer(refused);
         }
         Decision::ShadowReject => {
-            record_refusal(&judging.event, &judging.origin, shared);
-            return judging.answer(Outcome::Shadowed);
+            record_refusal(&deciding.event, &deciding.origin, shared);
+            return deciding.answer(Outcome::Shadowed);
         }
         Decision::Route(chosen) => {
             let mut topics = shared.routing.ours(&chosen);
-            judging.for_all = false;
-            if kinds::barred_from_public_topics(&judging.event, judging.received_at).is_some() {
+            deciding.for_all = false;
+            if kinds::barred_from_public_topics(&deciding.event, deciding.received_at).is_some() {
                 topics.retain(|topic| shared.routing.private.contains(topic));
             }
-            if judging.confined {
-                topics.retain(|topic| judging.affected.topics.contains(topic));
+            if deciding.confined {
+                topics.retain(|topic| deciding.affected.topics.contains(topic));
             }
             // An event from a swarm stays in the topic that delivered it.
-            if let Some(own) = own_topic(&judging.event, &judging.origin)
+            if let Some(own) = own_topic(&deciding.event, &deciding.origin)
                 && !topics.contains(own)
             {
                 topics.push(own.clone());
             }
-            judging.topics = topics;
+            deciding.topics = topics;
         }
     }
 
     // An event published for everyone does not become private by affecting events in a private topic.
-    let stays_public = judging.for_all && judging.affected.public;
-    let confined = judging.confined;
+    let stays_public = deciding.for_all && deciding.affected.public;
+    let confined = deciding.confined;
     let is_private = |topics: &[TopicName]| {
         confined || shared.routing.private.are_all_private(topics) && !stays_public
     };
-    let was_private = is_private(&judging.topics);
-    if let Err(stays) = filter_outbound_topics(&mut judging, policy) {
+    let was_private = is_private(&deciding.topics);
+    if let Err(stays) = filter_outbound_topics(&mut deciding, policy) {
         // Without its private topics the event would be public. A client that published it to topics did not
         // want that either.
-        if was_private || judging.for_topics {
-            return judging.answer(match stays {
+        if was_private || deciding.for_topics {
+            return deciding.answer(match stays {
                 Withheld::Because(reason) => Outcome::Refused(reason),
                 Withheld::Silently => Outcome::Shadowed,
             });
         }
     }
-    let private = is_private(&judging.topics);
-    let is_ephemeral = judging.is_ephemeral();
-    let hides_newer = client(&judging.origin).is_some_and(|viewer| {
-        let Affected { topics, public, .. } = &judging.affected;
+    let private = is_private(&deciding.topics);
+    let is_ephemeral = deciding.is_ephemeral();
+    let hides_newer = client(&deciding.origin).is_some_and(|viewer| {
+        let Affected { topics, public, .. } = &deciding.affected;
         !public && !topics.is_empty() && !topics.iter().any(|t| viewer.may_read_topic(t))
     });
     let PendingDecision {
         event, origin, mut topics, is_hidden, obstacle, vanish, reply, held, ..
-    } = judging;
+    } = deciding;
     match obstacle {
         None => {}
         Some(Obstacle::Banned) => return answer(reply, Outcome::Shadowed),
@@ -406,8 +406,12 @@ fn conclude(
             return answer(reply, known);
         };
         // Sending fails only when there are no subscribers.
-        let _ =
-            shared.passing.send(EphemeralEvent { event, topics: topics.into(), audience, origin });
+        let _ = shared.ephemerals.send(EphemeralEvent {
+            event,
+            topics: topics.into(),
+            audience,
+            origin,
+        });
         return answer(reply, Outcome::Passed);
     }
 
@@ -437,9 +441,9 @@ fn conclude(
         drop(held);
     });
     // Events that wait for external answers will not reach the store soon.
-    let under_way = (MAX_IN_FLIGHT - shared.permits.available_permits())
+    let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
         .saturating_sub(shared.aside.load(Ordering::Relaxed));
-    let write = Write { event, topics, private, vanish, under_way, origin, done };
+    let write = Write { event, topics, private, vanish, in_flight, origin, done };
     if let Err(error) = shared.writer.write(write) {
         // The write took the reply with it, so the submitter sees a closed channel.
         tracing::error!(%error, "the store no longer accepts events");
@@ -454,13 +458,13 @@ fn conclude(
 /// # Errors
 /// When no topic is left.
 fn filter_outbound_topics(
-    judging: &mut PendingDecision,
+    deciding: &mut PendingDecision,
     policy: &mut dyn PolicyWorker,
 ) -> Result<(), Withheld> {
-    if judging.topics.is_empty() || !policy.has_plugins_for(Direction::ToTopics) {
+    if deciding.topics.is_empty() || !policy.has_plugins_for(Direction::ToTopics) {
         return Ok(());
     }
-    let PendingDecision { event, origin, topics, received_at, .. } = judging;
+    let PendingDecision { event, origin, topics, received_at, .. } = deciding;
     let own = origin.topic();
     let out: Vec<_> = topics.iter().filter(|topic| Some(*topic) != own).cloned().collect();
     if out.is_empty() {

@@ -37,12 +37,12 @@ pub(super) struct FrameWriter<S = ClientStream> {
     /// Whole frames that are not written yet.
     frames: Vec<u8>,
     /// How long a write may wait for the client to read.
-    patience: Duration,
+    max_wait: Duration,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
-    pub fn new(socket: WebSocketStream<Metered<S>>, patience: Duration) -> Self {
-        Self { socket, frames: Vec::new(), patience }
+    pub fn new(socket: WebSocketStream<Metered<S>>, max_wait: Duration) -> Self {
+        Self { socket, frames: Vec::new(), max_wait }
     }
 
     /// Queues a text message; it is sent at the latest by [`Self::flush`].
@@ -59,7 +59,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
 
     /// Writes the rest of a frame that direct delivery started. This comes first, even before pongs.
     pub async fn finish(&mut self, rest: &[u8]) -> Result<(), ClientGone> {
-        write_all(self.socket.get_mut(), rest, self.patience).await
+        write_all(self.socket.get_mut(), rest, self.max_wait).await
     }
 
     /// Whether no frames are pending.
@@ -77,7 +77,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
 
     pub async fn ping(&mut self) -> Result<(), ClientGone> {
         self.write().await?;
-        within(self.patience, self.socket.send(Message::Ping(Default::default()))).await
+        within(self.max_wait, self.socket.send(Message::Ping(Default::default()))).await
     }
 
     /// Closes with a code and a reason (RFC 6455 §7.4).
@@ -85,7 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
         // If writing fails, the client cannot receive the close frame either.
         if self.write().await.is_ok() {
             let frame = CloseFrame { code, reason: reason.into() };
-            let _ = within(self.patience, self.socket.send(Message::Close(Some(frame)))).await;
+            let _ = within(self.max_wait, self.socket.send(Message::Close(Some(frame)))).await;
         }
     }
 
@@ -108,10 +108,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
     /// Writes everything. After an error or a cancelled call the connection is unusable, because part of a
     /// frame may have been sent.
     async fn write(&mut self) -> Result<(), ClientGone> {
-        let Self { socket, frames, patience } = self;
+        let Self { socket, frames, max_wait } = self;
         // Part of a pong may still be pending there.
-        within(*patience, socket.flush()).await?;
-        write_all(socket.get_mut(), frames, *patience).await?;
+        within(*max_wait, socket.flush()).await?;
+        write_all(socket.get_mut(), frames, *max_wait).await?;
         frames.clear();
         Ok(())
     }
@@ -121,11 +121,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
 async fn write_all(
     to: &mut (impl AsyncWrite + Unpin),
     mut bytes: &[u8],
-    patience: Duration,
+    max_wait: Duration,
 ) -> Result<(), ClientGone> {
     while !bytes.is_empty() {
         let write = async { Ok(to.write(bytes).await?) };
-        let written = within(patience, write).await?;
+        let written = within(max_wait, write).await?;
         if written == 0 {
             return Err(ClientGone);
         }
@@ -135,10 +135,10 @@ async fn write_all(
 }
 
 async fn within<T>(
-    patience: Duration,
+    max_wait: Duration,
     write: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, ClientGone> {
-    match tokio::time::timeout(patience, write).await {
+    match tokio::time::timeout(max_wait, write).await {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(error)) => {
             tracing::debug!(%error, "cannot write to the client");

@@ -228,7 +228,7 @@ mod tests {
             }
         };
         assert!(is_endless(&error) && !is_endless(&io::Error::other("else")), "{error}");
-        let most = 2 * 10_000 + HEADERS;
-        assert!((most - AHEAD..=most + 1_000).contains(&read), "{read}");
+        let max = 2 * 10_000 + HEADERS;
+        assert!((max - AHEAD..=max + 1_000).contains(&read), "{read}");
     }
 }

@@ -85,7 +85,7 @@ impl RateLimits {
             config: self.config.clone(),
             messages: per_second(self.config.messages_per_s, burst_s),
             bytes: per_second(self.config.bytes_per_s, burst_s),
-            patience: DefaultDirectRateLimiter::direct(Quota::per_minute(MAX_REFUSALS_PER_MINUTE)),
+            max_wait: DefaultDirectRateLimiter::direct(Quota::per_minute(MAX_REFUSALS_PER_MINUTE)),
             connection,
         }))
     }
@@ -250,7 +250,7 @@ pub struct ClientRateLimits {
     config: RatesConfig,
     messages: Bucket,
     bytes: Bucket,
-    patience: DefaultDirectRateLimiter,
+    max_wait: DefaultDirectRateLimiter,
     connection: CountPermit,
 }
 
@@ -325,7 +325,7 @@ impl ClientRateLimits {
     }
 
     fn refused(&self, reason: Reason) -> RateLimited {
-        RateLimited { reason, flooding: self.patience.check().is_err() }
+        RateLimited { reason, flooding: self.max_wait.check().is_err() }
     }
 }
 
@@ -354,7 +354,7 @@ mod tests {
     }
 
     /// How many messages in a row are accepted.
-    fn passing(client: &ClientRateLimits, bytes: usize) -> usize {
+    fn ephemerals(client: &ClientRateLimits, bytes: usize) -> usize {
         (0..10_000).take_while(|_| client.message(bytes).is_ok()).count()
     }
 
@@ -362,7 +362,7 @@ mod tests {
     fn zero_is_unlimited() {
         let rates = RateLimits::new(none());
         let client = rates.connect(ip("203.0.113.7")).unwrap();
-        assert_eq!(passing(&client, 1 << 20), 10_000);
+        assert_eq!(ephemerals(&client, 1 << 20), 10_000);
         let held: Vec<_> = (0..5_000).map(|_| client.subscribe(50).unwrap()).collect();
         assert_eq!(held.len(), 5_000);
         assert!((0..5_000).all(|_| client.event().is_ok()));
@@ -373,16 +373,16 @@ mod tests {
     fn messages_beyond_the_burst_are_refused() {
         let rates = RateLimits::new(RatesConfig { messages_per_s: 1, burst_s: 20, ..none() });
         let client = rates.connect(ip("203.0.113.7")).unwrap();
-        assert_eq!(passing(&client, 10), 20);
+        assert_eq!(ephemerals(&client, 10), 20);
         let limited = client.message(10).unwrap_err();
         let text = "rate-limited: limit of 1 reached (rates.messages_per_s)";
         assert_eq!(limited.reason.to_string(), text);
         // Each connection has its own bucket.
-        assert_eq!(passing(&rates.connect(ip("203.0.113.7")).unwrap(), 10), 20);
+        assert_eq!(ephemerals(&rates.connect(ip("203.0.113.7")).unwrap(), 10), 20);
 
         let rates = RateLimits::new(RatesConfig { bytes_per_s: 1_000, burst_s: 5, ..none() });
         let client = rates.connect(ip("203.0.113.7")).unwrap();
-        assert_eq!(passing(&client, 1_000), 5);
+        assert_eq!(ephemerals(&client, 1_000), 5);
         assert!(client.message(5_001).is_err(), "more than the bucket ever holds");
     }
 
@@ -392,9 +392,9 @@ mod tests {
         let rates = RateLimits::new(config);
         let (one, two) =
             (rates.connect(ip("2001:db8::1")).unwrap(), rates.connect(ip("2001:db8::2")).unwrap());
-        assert_eq!(passing(&one, 1) + passing(&two, 1), 20, "one /64 is one address");
+        assert_eq!(ephemerals(&one, 1) + ephemerals(&two, 1), 20, "one /64 is one address");
         assert!(rates.request(ip("2001:db8::3")).is_err());
-        assert_eq!(passing(&rates.connect(ip("2001:db8:0:1::1")).unwrap(), 1), 20);
+        assert_eq!(ephemerals(&rates.connect(ip("2001:db8:0:1::1")).unwrap(), 1), 20);
 
         let rates = RateLimits::new(RatesConfig { events_per_minute_per_ip: 3, ..none() });
         let client = rates.connect(ip("203.0.113.7")).unwrap();

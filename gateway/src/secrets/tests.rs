@@ -229,14 +229,14 @@ async fn auto_uses_the_file_without_a_keyring() {
 
     world.dir = tempfile::tempdir().unwrap();
     world.config.timeout_ms = 200;
-    let began = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     let hangs = |_: &Path, _| {
         std::thread::sleep(Duration::from_secs(20));
         Err(SecretsError::Keyring("was waited for".to_owned()))
     };
     let store = world.opening(StoreChoice::Auto).open(hangs).await.unwrap();
     assert_eq!(store.location(), SecretLocation::File);
-    assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(15), "{:?}", started_at.elapsed());
 }
 
 /// Three secrets, whose names come in this order.

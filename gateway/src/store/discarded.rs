@@ -265,12 +265,12 @@ pub(super) fn find(
 pub(super) fn trim(
     connection: &Connection,
     writes: &WriteQueue,
-    most: u64,
+    max: u64,
 ) -> Result<u64, StoreError> {
     let mut total = 0;
     for (topic, mut count) in totals::discarded(connection)? {
-        while count > most {
-            let drop = (count - most).min(CHUNK).cast_signed();
+        while count > max {
+            let drop = (count - max).min(CHUNK).cast_signed();
             let change = Box::new(move |connection: &Connection, changed: &ChangeTracker| {
                 changed.topic(topic);
                 let dropped = connection.execute(
@@ -419,10 +419,10 @@ fn forget_refused(
     let mut delete = connection.prepare_cached(
         "DELETE FROM gone WHERE topic = ?1 AND part = ?2 AND created_at = ?3 AND id = ?4",
     )?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut forgotten = 0;
     while let Some((topic, part, at, id)) = *after
-        && began.elapsed() < MAX_STEP_TIME
+        && started_at.elapsed() < MAX_STEP_TIME
     {
         let asked = params![topic, part, at, id.0, STEP.cast_signed()];
         let rows = next.query_map(asked, |row| {

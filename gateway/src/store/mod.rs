@@ -83,7 +83,7 @@ pub struct Store {
     failing: Arc<Failing>,
     on_disk: DurableSeq,
     stored_at_start: u64,
-    door: RetentionFilter,
+    retention_filter: RetentionFilter,
     refusals: discarded::DiscardQueue,
     /// The private topics; none until they are set.
     private: OnceLock<PrivateTopics>,
@@ -170,8 +170,8 @@ impl Store {
             })
         };
         let thread = thread.map_err(|e| OpenError::system(&path, &e))?;
-        let breather = LongQueryThrottle::default();
-        let readers = Readers::start(&path, read, &breather);
+        let query_throttle = LongQueryThrottle::default();
+        let readers = Readers::start(&path, read, &query_throttle);
         let readers = readers.map_err(|e| OpenError::system(&path, &e))?;
         let writes = Arc::new(WriteQueue::new(queue, thread));
         let mut background = Background::default();
@@ -182,7 +182,7 @@ impl Store {
             durability,
             on_disk.clone(),
             tail.clone(),
-            breather,
+            query_throttle,
             metrics.clone(),
         );
         background.checkpointing = Some(checkpointing.map_err(|e| OpenError::system(&path, &e))?);
@@ -207,7 +207,7 @@ impl Store {
             failing,
             on_disk,
             stored_at_start,
-            door: RetentionFilter::default(),
+            retention_filter: RetentionFilter::default(),
             refusals: discarded::DiscardQueue::default(),
             private: OnceLock::new(),
             background: Mutex::new(background),
@@ -218,7 +218,7 @@ impl Store {
     }
 
     /// Sets which topics are private. If one becomes public, its earlier events stay hidden there.
-    pub fn private_are(&self, private: PrivateTopics) {
+    pub fn set_private_topics(&self, private: PrivateTopics) {
         let _ = self.private.set(private);
     }
 
@@ -230,19 +230,19 @@ impl Store {
     ///
     /// # Errors
     /// When the database cannot be opened again, or the thread cannot be started.
-    pub fn start_upkeep(&self, retention: &[RetentionConfig]) -> Result<(), OpenError> {
+    pub fn start_maintenance(&self, retention: &[RetentionConfig]) -> Result<(), OpenError> {
         let path = self.data_dir.join("gateway.db");
-        let upkeep = Maintenance::new(
+        let maintenance = Maintenance::new(
             &self.data_dir,
             &self.config,
             retention,
             self.writes.clone(),
             self.memory.clone(),
             self.metrics.clone(),
-            &self.door,
+            &self.retention_filter,
         );
-        let (upkeep, stop) = upkeep.map_err(|e| OpenError::sqlite(&path, &e))?;
-        let keeping = upkeep.start(stop).map_err(|e| OpenError::system(&path, &e))?;
+        let (maintenance, stop) = maintenance.map_err(|e| OpenError::sqlite(&path, &e))?;
+        let keeping = maintenance.start(stop).map_err(|e| OpenError::system(&path, &e))?;
         let mut background = self.background.lock();
         background.keeping = Some(keeping);
         Ok(())
@@ -253,7 +253,7 @@ impl Store {
     ///
     /// # Errors
     /// When the database cannot be written.
-    pub fn rules_are(&self, rules: i64) -> Result<(), StoreError> {
+    pub fn set_rules_fingerprint(&self, rules: i64) -> Result<(), StoreError> {
         let forgotten = discarded::set_rules_fingerprint(&self.writes, rules)?;
         if forgotten > 0 {
             tracing::info!(
@@ -334,7 +334,7 @@ impl Store {
 
 impl EventWriter for Store {
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
-        if self.door.refuses(event, topics, unix_now) {
+        if self.retention_filter.refuses(event, topics, unix_now) {
             return Ok(Presence::PastRetention);
         }
         if read::presence::is_surely_new(&self.memory, event) {
@@ -501,7 +501,7 @@ impl EventReader for Store {
     }
 
     fn kept_since(&self, topic: &TopicName) -> u64 {
-        self.door.open_since(topic, unix_now())
+        self.retention_filter.open_since(topic, unix_now())
     }
 
     fn version(&self, topic: &TopicName) -> u64 {

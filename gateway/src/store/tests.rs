@@ -71,7 +71,7 @@ async fn try_to_write(
         event: event.clone(),
         topics: topics.iter().map(|name| topic(name)).collect(),
         private,
-        under_way: 1,
+        in_flight: 1,
         vanish: event.kind == kinds::VANISH,
         origin,
         done: Box::new(move |result| drop(done.send(result))),

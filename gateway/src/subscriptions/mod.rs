@@ -81,7 +81,7 @@ impl Subscriptions {
     /// Delivers committed and ephemeral events until the token is cancelled.
     pub async fn run(
         self: Arc<Self>,
-        mut passing: broadcast::Receiver<EphemeralEvent>,
+        mut ephemerals: broadcast::Receiver<EphemeralEvent>,
         token: CancellationToken,
     ) {
         let mut head = self.reader.head_first();
@@ -100,7 +100,7 @@ impl Subscriptions {
                         head.mark_changed();
                     }
                 }
-                passed = passing.recv(), if ephemeral_open => match passed {
+                passed = ephemerals.recv(), if ephemeral_open => match passed {
                     Ok(passed) => {
                         let touched = self.lock().deliver_ephemeral(&passed, unix_now());
                         flush_queues(touched);

@@ -112,8 +112,8 @@ fn answer(questions: &Receiver<EgressCheck>, policy: &dyn Policy) {
             continue;
         }
         // If a plugin panics, only this event gets no answer; the thread continues.
-        let judge = panic::AssertUnwindSafe(|| judge(&mut *worker, &question));
-        match panic::catch_unwind(judge) {
+        let evaluate = panic::AssertUnwindSafe(|| evaluate(&mut *worker, &question));
+        match panic::catch_unwind(evaluate) {
             // Fails if the stream has ended, which needs no answer.
             Ok(verdict) => drop(question.reply.send(verdict)),
             Err(_) => {
@@ -124,7 +124,7 @@ fn answer(questions: &Receiver<EgressCheck>, policy: &dyn Policy) {
     }
 }
 
-fn judge(worker: &mut dyn PolicyWorker, question: &EgressCheck) -> Result<(), Withheld> {
+fn evaluate(worker: &mut dyn PolicyWorker, question: &EgressCheck) -> Result<(), Withheld> {
     // Stored events were verified before.
     let broken = |_| Withheld::Because(Reason::error("the store contains an invalid event"));
     let event = VerifiedEvent::from_store(question.event.json()).map_err(broken)?;

@@ -173,14 +173,14 @@ impl IntakeResult {
 /// Events of one request in flight, each with a mark chosen by the caller.
 pub(super) struct IntakeBatch<'s> {
     source: &'s IntakeSource,
-    under_way: FuturesUnordered<BoxFuture<'s, (u64, IntakeResult)>>,
+    in_flight: FuturesUnordered<BoxFuture<'s, (u64, IntakeResult)>>,
     /// Results that were not collected yet.
     settled: Vec<(u64, IntakeResult)>,
 }
 
 impl<'s> IntakeBatch<'s> {
     pub fn new(source: &'s IntakeSource) -> Self {
-        Self { source, under_way: FuturesUnordered::new(), settled: Vec::new() }
+        Self { source, in_flight: FuturesUnordered::new(), settled: Vec::new() }
     }
 
     /// Submits an event; waits while too many are in flight.
@@ -197,7 +197,7 @@ impl<'s> IntakeBatch<'s> {
         if let Some(due) = due {
             self.drain_while(sleep_until(due)).await;
         }
-        while self.under_way.len() >= MAX_IN_FLIGHT {
+        while self.in_flight.len() >= MAX_IN_FLIGHT {
             self.settle_one().await;
         }
         let kib = (event.json().len() / 1_024 + 1).min(MAX_KIB_IN_FLIGHT);
@@ -207,12 +207,12 @@ impl<'s> IntakeBatch<'s> {
             Ok(permit) => Some(permit),
             Err(_) => self.drain_while(room.acquire_many_owned(kib)).await.ok(),
         };
-        self.under_way.push(Box::pin(async move {
+        self.in_flight.push(Box::pin(async move {
             let _permit = permit;
             (mark, source.submit(event).await)
         }));
         // The submission starts when it is first polled.
-        if let Some(Some(settled)) = self.under_way.next().now_or_never() {
+        if let Some(Some(settled)) = self.in_flight.next().now_or_never() {
             self.settled.push(settled);
         }
     }
@@ -224,20 +224,20 @@ impl<'s> IntakeBatch<'s> {
             tokio::select! {
                 biased;
                 value = &mut other => return value,
-                Some(settled) = self.under_way.next() => self.settled.push(settled),
+                Some(settled) = self.in_flight.next() => self.settled.push(settled),
             }
         }
     }
 
     async fn settle_one(&mut self) {
-        if let Some(settled) = self.under_way.next().await {
+        if let Some(settled) = self.in_flight.next().await {
             self.settled.push(settled);
         }
     }
 
     /// Waits until no event is in flight.
     pub async fn drain(&mut self) {
-        while !self.under_way.is_empty() {
+        while !self.in_flight.is_empty() {
             self.settle_one().await;
         }
     }

@@ -187,10 +187,10 @@ impl RelayStatusTracker {
     /// Records the end of the connection.
     pub fn lost(&self, link: &RelayClient) {
         self.link.send_replace(None);
-        let figures = link.figures();
+        let stats = link.stats();
         self.with(|now| {
             now.notice = link.last_notice().map(|text| text.to_string()).or(now.notice.take());
-            now.ended = now.ended + figures;
+            now.ended = now.ended + stats;
         });
     }
 
@@ -267,13 +267,13 @@ impl RelayStatusTracker {
 
     pub fn status(&self, url: &str, taken: &IntakeStats) -> RelayStatus {
         let link = self.link.borrow().clone();
-        let (figures, notice) = match &link {
-            Some(link) => (link.figures(), link.last_notice().map(|text| text.to_string())),
+        let (stats, notice) = match &link {
+            Some(link) => (link.stats(), link.last_notice().map(|text| text.to_string())),
             None => (RelayClientStats::default(), None),
         };
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let now = self.now.lock();
-        let figures = now.ended + figures;
+        let stats = now.ended + stats;
         RelayStatus {
             url: url.to_owned(),
             state: now.state,
@@ -290,11 +290,11 @@ impl RelayStatusTracker {
             known: of(&taken.known),
             refused: taken.refused(),
             catch_up: now.catch_up.clone(),
-            mismatched: figures.mismatched,
-            unasked: figures.unasked,
-            malformed: figures.malformed,
-            bytes_in: figures.bytes_in,
-            bytes_out: figures.bytes_out,
+            mismatched: stats.mismatched,
+            unasked: stats.unasked,
+            malformed: stats.malformed,
+            bytes_in: stats.bytes_in,
+            bytes_out: stats.bytes_out,
         }
     }
 }
@@ -306,38 +306,38 @@ mod tests {
     /// The planner gives up relays that refuse.
     #[test]
     fn a_relay_that_serves_in_part_is_live_and_has_an_error() {
-        let standing = RelayStatusTracker::new();
-        let error = || standing.status("ws://a", &IntakeStats::default()).error;
-        standing.refuses("too many subscriptions".to_owned());
-        assert_eq!(standing.state(), RelayState::Refusing);
-        standing.serves_in_part(None);
-        assert_eq!(standing.state(), RelayState::Live);
+        let status_tracker = RelayStatusTracker::new();
+        let error = || status_tracker.status("ws://a", &IntakeStats::default()).error;
+        status_tracker.refuses("too many subscriptions".to_owned());
+        assert_eq!(status_tracker.state(), RelayState::Refusing);
+        status_tracker.serves_in_part(None);
+        assert_eq!(status_tracker.state(), RelayState::Live);
         assert_eq!(error().as_deref(), Some("too many subscriptions"));
-        standing.serves_in_part(Some("not this one".to_owned()));
+        status_tracker.serves_in_part(Some("not this one".to_owned()));
         assert_eq!(
-            (standing.state(), error().as_deref()),
+            (status_tracker.state(), error().as_deref()),
             (RelayState::Live, Some("not this one"))
         );
-        standing.serves();
+        status_tracker.serves();
         assert_eq!(error(), None);
     }
 
     /// A repeated backfill finds the same seconds again.
     #[test]
     fn an_incomplete_second_is_new_once_and_shown_until_a_sync() {
-        let standing = RelayStatusTracker::new();
-        let shown = || standing.status("ws://a", &IntakeStats::default()).catch_up.crowded_at;
-        let news = [500, 400, 500, 450].map(|second| standing.crowded(second));
+        let status_tracker = RelayStatusTracker::new();
+        let shown = || status_tracker.status("ws://a", &IntakeStats::default()).catch_up.crowded_at;
+        let news = [500, 400, 500, 450].map(|second| status_tracker.crowded(second));
         assert_eq!((news, shown()), ([true, true, false, true], Some(500)));
-        standing.synced(501);
+        status_tracker.synced(501);
         assert_eq!(shown(), Some(500));
-        standing.synced(0);
-        assert!(!standing.crowded(500));
+        status_tracker.synced(0);
+        assert!(!status_tracker.crowded(500));
         assert_eq!(shown(), None);
-        assert!(standing.crowded(600));
+        assert!(status_tracker.crowded(600));
         assert_eq!(shown(), Some(600));
         // Not each of thousands needs to be logged.
-        let told = (1_000..2_000).rev().filter(|second| standing.crowded(*second)).count();
+        let told = (1_000..2_000).rev().filter(|second| status_tracker.crowded(*second)).count();
         assert_eq!(told, MAX_INCOMPLETE_SECONDS);
     }
 }

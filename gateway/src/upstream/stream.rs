@@ -56,7 +56,7 @@ pub struct Stream {
     config: Arc<UpstreamConfig>,
     setup: Arc<StreamSetup>,
     /// Head of the event log, and Unix seconds, when the stream started.
-    began: (Seq, u64),
+    started_at: (Seq, u64),
     /// Chooses the relays of a stream that follows public keys.
     follow: Option<Arc<Follow>>,
     /// Events of its relays that the current rules refuse.
@@ -135,7 +135,7 @@ impl StreamStatus {
         let sum = |figure: fn(&RelayStatus) -> u64| -> u64 {
             relays.iter().map(|relay| figure(&relay.down)).sum()
         };
-        let most = |figure: fn(&PublishStatus) -> u64| {
+        let max = |figure: fn(&PublishStatus) -> u64| {
             relays.iter().filter_map(|relay| relay.up.as_ref()).map(figure).max().unwrap_or(0)
         };
         let mut refused = past.refused;
@@ -151,8 +151,8 @@ impl StreamStatus {
             known: past.known + sum(|relay| relay.known),
             refused,
             sent: relays.iter().filter_map(|relay| relay.up.as_ref()).map(|up| up.sent).sum(),
-            waiting: most(|up| up.waiting),
-            lag_s: most(|up| up.lag_s),
+            waiting: max(|up| up.waiting),
+            lag_s: max(|up| up.lag_s),
             relays,
             follow: follow.map(Follow::status),
         }
@@ -162,9 +162,9 @@ impl StreamStatus {
 impl Stream {
     pub fn new(config: Arc<UpstreamConfig>, setup: &Arc<StreamSetup>) -> Arc<Self> {
         let follow = (!config.follow.is_empty()).then(Follow::new);
-        let began = (*setup.reader.head().borrow(), unix_now());
+        let started_at = (*setup.reader.head().borrow(), unix_now());
         let (refusals, state) = (Arc::new(RefusedEvents::new()), Mutex::default());
-        Arc::new(Self { config, setup: setup.clone(), began, follow, refusals, state })
+        Arc::new(Self { config, setup: setup.clone(), started_at, follow, refusals, state })
     }
 
     pub fn name(&self) -> &str {
@@ -295,14 +295,14 @@ impl Stream {
                     private: setup.private.clone(),
                 },
                 history: config.history_up(),
-                began: self.began,
+                started_at: self.started_at,
                 per_second: config.rates.up_events_per_s,
                 links: relay.link(),
                 seen: Box::new(move |id| seen.seen().contains(id)),
                 reader: setup.reader.clone(),
                 store: setup.store.clone(),
                 gate: setup.gate.clone(),
-                passing: setup.ingest.subscribe_ephemeral(),
+                ephemerals: setup.ingest.subscribe_ephemeral(),
                 metrics: setup.metrics.clone(),
             };
             tasks.spawn("upstream outbox", up.run(status.clone(), tasks.token().clone()));

@@ -6,17 +6,17 @@ use std::{
 };
 
 thread_local! {
-    static STANDS_AT: Cell<Option<u64>> = const { Cell::new(None) };
+    static FROZEN_AT: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Seconds since the Unix epoch; 0 if the clock is before that.
 pub fn unix_now() -> u64 {
-    STANDS_AT.get().unwrap_or_else(|| {
+    FROZEN_AT.get().unwrap_or_else(|| {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
     })
 }
 
 /// Freezes this thread's clock. Tests of plugins use this to always get the same result for old events.
 pub fn freeze_at(seconds: u64) {
-    STANDS_AT.set(Some(seconds));
+    FROZEN_AT.set(Some(seconds));
 }

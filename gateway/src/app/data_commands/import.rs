@@ -25,10 +25,10 @@ pub(super) async fn import(
     let mut imported = Imported::default();
     let target = topics.map_or(Target::Routed, Target::Topics);
     let mut lines = (first..).zip(lines.lines());
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         // Lines are parsed on demand, so that the first events are verified before the last are parsed.
-        while under_way.len() < MAX_IN_FLIGHT
+        while in_flight.len() < MAX_IN_FLIGHT
             && let Some((number, line)) = lines.next()
         {
             match Event::parse(line.trim()) {
@@ -36,12 +36,12 @@ pub(super) async fn import(
                 Ok(event) => {
                     let target = target.clone();
                     let candidate = Candidate { event, origin: Origin::Import, target };
-                    under_way.push(submit(ingest, number, candidate));
+                    in_flight.push(submit(ingest, number, candidate));
                 }
                 Err(error) => imported.refuse(number, format!("invalid: {error}"), MAX_REPORTED),
             }
         }
-        let Some((number, outcome)) = under_way.next().await else { return imported };
+        let Some((number, outcome)) = in_flight.next().await else { return imported };
         match outcome {
             Outcome::Stored(_) | Outcome::Passed => imported.added += 1,
             Outcome::Joined(_) | Outcome::Duplicate => imported.known += 1,

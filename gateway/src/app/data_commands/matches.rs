@@ -215,7 +215,7 @@ pub(super) mod tests {
                         topics: Vec::new(),
                         private: false,
                         vanish: false,
-                        under_way: 1,
+                        in_flight: 1,
                         origin: Origin::Import,
                         done: Box::new(move |result| done.send(result.is_ok()).unwrap()),
                     };

@@ -30,7 +30,7 @@ pub(super) struct DataCommands {
     pub store: Arc<Store>,
     pub data_dir: PathBuf,
     /// Absent when a command needs only the store.
-    pub entrance: Option<IngestAccess>,
+    pub ingest_access: Option<IngestAccess>,
 }
 
 /// The ingest pipeline and what else import and sync need.
@@ -51,22 +51,22 @@ impl DataCommands {
         secrets: Option<Arc<dyn SecretStore>>,
     ) -> Self {
         let GatewayCore { ingest, joined, private, links, gate, store, .. } = local.clone();
-        let entrance = IngestAccess { ingest, joined, private, links, gate, secrets };
-        Self { store, data_dir, entrance: Some(entrance) }
+        let ingest_access = IngestAccess { ingest, joined, private, links, gate, secrets };
+        Self { store, data_dir, ingest_access: Some(ingest_access) }
     }
 
     /// Runs a command.
     ///
     /// # Errors
     /// With the reason when it fails or needs a running gateway.
-    pub async fn carry_out(&self, command: Command) -> Result<Reply, CommandError> {
+    pub async fn execute(&self, command: Command) -> Result<Reply, CommandError> {
         match command {
             Command::Import { events: Lines(events), first, topics } => {
-                let entrance = self.entrance.as_ref().ok_or_else(only_running)?;
+                let ingest_access = self.ingest_access.as_ref().ok_or_else(only_running)?;
                 for name in topics.iter().flatten() {
-                    entrance.check(name)?;
+                    ingest_access.check(name)?;
                 }
-                let imported = import::import(&entrance.ingest, &events, first, topics).await;
+                let imported = import::import(&ingest_access.ingest, &events, first, topics).await;
                 Ok(Reply::Done(json!(imported)))
             }
             Command::Export { filter, topic } => {
@@ -92,10 +92,10 @@ impl DataCommands {
                 Ok(Reply::Lines(lines))
             }
             Command::Sync { url, down, up, filter, topic, dry_run, auth } => {
-                let entrance = self.entrance.as_ref().ok_or_else(only_running)?;
+                let ingest_access = self.ingest_access.as_ref().ok_or_else(only_running)?;
                 if let Some(name) = &topic {
-                    entrance.check(name)?;
-                    if up && entrance.private.contains(name) {
+                    ingest_access.check(name)?;
+                    if up && ingest_access.private.contains(name) {
                         let why = "private topics are never sent to relays; use --direction down";
                         return Err(CommandError::new(CommandErrorKind::Refused, why));
                     }
@@ -103,8 +103,8 @@ impl DataCommands {
                 let filter = filter.as_deref().map(read).transpose()?.unwrap_or_default();
                 let url = sync::address(&url.0)?;
                 let wanted = SyncRequest { url, down, up, filter, topic, dry_run };
-                let key = if auth { Some(entrance.key().await?) } else { None };
-                sync::sync(entrance, key, self.store.clone(), wanted).map(Reply::Lines)
+                let key = if auth { Some(ingest_access.key().await?) } else { None };
+                sync::sync(ingest_access, key, self.store.clone(), wanted).map(Reply::Lines)
             }
             Command::Backup { file, with_key } => Ok(Reply::Lines(self.backup(file, with_key))),
             _ => Err(only_running()),

@@ -38,7 +38,7 @@ pub(super) fn address(url: &str) -> Result<Url, CommandError> {
 /// # Errors
 /// When the filter cannot be used for this.
 pub(super) fn sync(
-    entrance: &IngestAccess,
+    ingest_access: &IngestAccess,
     key: Option<Arc<Keys>>,
     store: Arc<Store>,
     wanted: SyncRequest,
@@ -47,15 +47,15 @@ pub(super) fn sync(
         let why = "`search` and `limit` cannot be used in a sync filter";
         return Err(CommandError::new(CommandErrorKind::Wrong, why));
     }
-    let mut options = entrance.links.clone();
+    let mut options = ingest_access.links.clone();
     options.auth = key;
     let tally = SharedSyncCounts::default();
     let parts = SyncServices {
-        ingest: entrance.ingest.clone(),
+        ingest: ingest_access.ingest.clone(),
         reader: store,
-        private: entrance.private.clone(),
+        private: ingest_access.private.clone(),
         options,
-        gate: entrance.gate.clone(),
+        gate: ingest_access.gate.clone(),
     };
     // A separate task, so that the transfer continues while a line is written. It ends when this stream is
     // dropped.
@@ -70,17 +70,17 @@ pub(super) fn sync(
         tokio::select! {
             biased;
             result = &mut running => {
-                let figures = Line::Progress(json!(tally.figures()));
+                let stats = Line::Progress(json!(tally.stats()));
                 let last = match result {
-                    Some(Ok(())) => return Some((Line::Done(json!(tally.figures())), None)),
+                    Some(Ok(())) => return Some((Line::Done(json!(tally.stats())), None)),
                     Some(Err(error)) => Line::Refused(CommandError::new(cause(&error), error)),
                     None => Line::Refused(CommandError::new(CommandErrorKind::Failed, "the task stopped \
                                                                        unexpectedly")),
                 };
-                Some((figures, Some((running, tick, tally, Some(last)))))
+                Some((stats, Some((running, tick, tally, Some(last)))))
             }
             _ = tick.tick() => {
-                let line = Line::Progress(json!(tally.figures()));
+                let line = Line::Progress(json!(tally.stats()));
                 Some((line, Some((running, tick, tally, None))))
             }
         }

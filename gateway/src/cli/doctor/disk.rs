@@ -125,10 +125,10 @@ fn try_write(data_dir: &Path) -> io::Result<Duration> {
     let path = data_dir.join("doctor.tmp");
     let written = (|| {
         let mut file = File::create(&path)?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         file.write_all(&[0x5a; 4_096])?;
         file.sync_all()?;
-        Ok(began.elapsed())
+        Ok(started_at.elapsed())
     })();
     match fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -200,7 +200,7 @@ impl TestEnvironment {
             topics: arrival.topics.clone(),
             private: false,
             vanish: false,
-            under_way: 1,
+            in_flight: 1,
             origin: arrival.origin.clone(),
             done: Box::new(move |committed| drop(done.send(committed))),
         })?;

@@ -33,7 +33,7 @@ const ALONE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 pub struct LogPublisher {
     reader: Arc<dyn EventReader>,
     head: watch::Receiver<Seq>,
-    passing: broadcast::Receiver<EphemeralEvent>,
+    ephemerals: broadcast::Receiver<EphemeralEvent>,
     changes: mpsc::Receiver<PublisherCommand>,
     lanes: BTreeMap<TopicName, TopicQueue>,
     cursor: Seq,
@@ -99,7 +99,7 @@ impl LogPublisher {
     /// Starts at the log's head, without topics. Older events are not sent again.
     pub fn new(
         reader: Arc<dyn EventReader>,
-        passing: broadcast::Receiver<EphemeralEvent>,
+        ephemerals: broadcast::Receiver<EphemeralEvent>,
         metrics: Arc<Metrics>,
     ) -> (Self, PublisherHandle) {
         let (lanes, changes) = mpsc::channel(COMMAND_QUEUE_LEN);
@@ -107,7 +107,7 @@ impl LogPublisher {
         let mut head = reader.head();
         let cursor = *head.borrow_and_update();
         let publisher =
-            Self { reader, head, passing, changes, lanes: BTreeMap::new(), cursor, metrics };
+            Self { reader, head, ephemerals, changes, lanes: BTreeMap::new(), cursor, metrics };
         (publisher, PublisherHandle(lanes))
     }
 
@@ -125,7 +125,7 @@ impl LogPublisher {
                     let newest = *self.head.borrow_and_update();
                     self.advance(newest).await;
                 }
-                event = self.passing.recv(), if !passing_ended => match event {
+                event = self.ephemerals.recv(), if !passing_ended => match event {
                     Ok(event) => self.publish_ephemeral(&event),
                     Err(broadcast::error::RecvError::Lagged(_)) => self.dropped("ephemeral lagged"),
                     Err(broadcast::error::RecvError::Closed) => passing_ended = true,
@@ -215,16 +215,16 @@ impl LogPublisher {
     }
 
     /// Queues an ephemeral event, best effort: it is dropped where it does not fit.
-    fn publish_ephemeral(&self, passing: &EphemeralEvent) {
+    fn publish_ephemeral(&self, ephemerals: &EphemeralEvent) {
         let now = unix_now();
-        for topic in passing.topics.iter() {
+        for topic in ephemerals.topics.iter() {
             let Some(lane) = self.lanes.get(topic) else { continue };
-            if passing.origin.topic() == Some(topic) || is_barred(&passing.event, now) {
+            if ephemerals.origin.topic() == Some(topic) || is_barred(&ephemerals.event, now) {
                 continue;
             }
-            if passing.event.json().len() > MAX_GOSSIP_BYTES {
+            if ephemerals.event.json().len() > MAX_GOSSIP_BYTES {
                 self.dropped("ephemeral too long");
-            } else if lane.queue.try_send(outgoing(passing.event.shared(), true)).is_err() {
+            } else if lane.queue.try_send(outgoing(ephemerals.event.shared(), true)).is_err() {
                 self.dropped("ephemeral, queue full");
             }
         }

@@ -35,8 +35,8 @@ pub struct Rebroadcaster {
 
 impl Rebroadcaster {
     pub fn new(state: Arc<TopicState>) -> (Self, mpsc::Receiver<Outgoing>) {
-        let (queue, retold) = mpsc::channel(QUEUE);
-        (Self { queue: Some(queue), state }, retold)
+        let (queue, rebroadcasts) = mpsc::channel(QUEUE);
+        (Self { queue: Some(queue), state }, rebroadcasts)
     }
 
     /// Rebroadcasts nothing.
@@ -93,21 +93,21 @@ mod tests {
     async fn a_full_queue_delays_briefly_and_counts_dropped_events() {
         let metrics = Arc::new(Metrics::default());
         let state = Arc::new(TopicState::new(TopicName::new("x").unwrap(), metrics.clone()));
-        let (retell, mut retold) = Rebroadcaster::new(state);
+        let (rebroadcaster, mut rebroadcasts) = Rebroadcaster::new(state);
         let event = Arc::new(Author::new(1).sign(1, 1, &[], ""));
         let dropped = || metrics.frames_dropped.get_or_create(&CauseLabels { cause: FULL }).get();
-        (0..QUEUE).for_each(|_| retell.try_send(event.clone()));
+        (0..QUEUE).for_each(|_| rebroadcaster.try_send(event.clone()));
         assert_eq!(dropped(), 0);
-        retell.try_send(event.clone());
+        rebroadcaster.try_send(event.clone());
         assert_eq!(dropped(), 1);
         let begin = Instant::now();
-        retell.send(event.clone()).await;
+        rebroadcaster.send(event.clone()).await;
         assert_eq!((dropped(), begin.elapsed().as_millis() / 100), (2, 10));
-        retold.recv().await.unwrap();
-        retell.send(event.clone()).await;
-        drop(retold);
-        retell.try_send(event.clone());
-        retell.send(event).await;
+        rebroadcasts.recv().await.unwrap();
+        rebroadcaster.send(event.clone()).await;
+        drop(rebroadcasts);
+        rebroadcaster.try_send(event.clone());
+        rebroadcaster.send(event).await;
         assert_eq!(dropped(), 2, "a topic that ended drops nothing");
     }
 }

@@ -84,7 +84,7 @@ pub struct SendQueue {
     /// neighbors.
     pub(super) whole_too: VecDeque<Outgoing>,
     /// There is a gossip-only neighbor.
-    deaf: bool,
+    gossip_only: bool,
     /// The queue of the frame that [`Self::next`] returned last.
     pub(super) line: QueueKind,
     pace: FrameRate,
@@ -95,7 +95,7 @@ impl SendQueue {
     pub fn new(now: Instant) -> Self {
         let (frames, whole_too) = (VecDeque::new(), VecDeque::new());
         let (pace, load) = (FrameRate::new(now), LoadMeter::new(now));
-        Self { frames, whole_too, deaf: false, line: QueueKind::Frames, pace, load }
+        Self { frames, whole_too, gossip_only: false, line: QueueKind::Frames, pace, load }
     }
 
     /// Whether no frame is pending.
@@ -114,13 +114,13 @@ impl SendQueue {
     }
 
     /// Sets whether there is a gossip-only neighbor. Returns how many events may be added.
-    pub fn set_gossip_only_neighbor(&mut self, deaf: bool) -> usize {
-        self.deaf = deaf;
-        if !deaf {
+    pub fn set_gossip_only_neighbor(&mut self, gossip_only: bool) -> usize {
+        self.gossip_only = gossip_only;
+        if !gossip_only {
             self.whole_too.clear();
         }
         let room = MAX_GOSSIP_ONLY_QUEUE.saturating_sub(self.whole_too.len());
-        if deaf { room.min(QUEUE) } else { QUEUE }
+        if gossip_only { room.min(QUEUE) } else { QUEUE }
     }
 
     /// Plans the frames for a batch of events; none is longer than `longest` bytes.
@@ -135,7 +135,7 @@ impl SendQueue {
         batch.retain(|event| event.is_due(now, unix, &mut dropped));
         self.load.add(batch.len(), now);
         let under_load = batch.len() > MAX_UNLOADED_QUEUE || self.load.is_high;
-        let plan = plan(batch, longest, self.deaf, under_load);
+        let plan = plan(batch, longest, self.gossip_only, under_load);
         (0..plan.too_long).for_each(|_| dropped("ephemeral too long"));
         self.frames.extend(plan.frames);
         self.whole_too.extend(plan.whole_too);
@@ -143,7 +143,7 @@ impl SendQueue {
 
     /// Adds events that other gateways announced, for gossip-only neighbors.
     pub(super) fn push_rebroadcast(&mut self, events: Vec<Outgoing>) {
-        if self.deaf {
+        if self.gossip_only {
             self.whole_too.extend(events);
         }
     }
@@ -214,9 +214,9 @@ struct Plan {
     too_long: usize,
 }
 
-/// Plans the frames for a batch. `longest` is the maximum size in bytes; `deaf` means that there is a
+/// Plans the frames for a batch. `longest` is the maximum size in bytes; `gossip_only` means that there is a
 /// gossip-only neighbor.
-fn plan(batch: Vec<Outgoing>, longest: usize, deaf: bool, under_load: bool) -> Plan {
+fn plan(batch: Vec<Outgoing>, longest: usize, gossip_only: bool, under_load: bool) -> Plan {
     let (mut plan, mut ids) = (Plan::default(), Vec::new());
     for event in batch {
         // An oversize message silently breaks the neighbor that receives it, so none may pass here.
@@ -227,7 +227,7 @@ fn plan(batch: Vec<Outgoing>, longest: usize, deaf: bool, under_load: bool) -> P
             (false, true) if !under_load => plan.frames.push(Frame::Whole(event)),
             (false, _) => {
                 ids.push(event.event.id);
-                if deaf && fits {
+                if gossip_only && fits {
                     plan.whole_too.push(event);
                 }
             }
@@ -366,23 +366,23 @@ pub mod tests {
 
     #[test]
     fn a_high_event_rate_is_load_until_it_drops() {
-        let mut lineup = SendQueue::new(Instant::now());
+        let mut send_queue = SendQueue::new(Instant::now());
         let mut now = Instant::now();
-        let mut say = |lineup: &mut SendQueue, per_second: f64, seconds: f64| {
+        let mut say = |send_queue: &mut SendQueue, per_second: f64, seconds: f64| {
             (0..(per_second * seconds) as usize)
                 .filter(|n| {
                     now += Duration::from_secs_f64(1.0 / per_second);
-                    lineup.frames.clear();
-                    lineup.add(vec![event(*n, 300, false)], MAX_GOSSIP_BYTES, now, 0, |_| ());
-                    matches!(lineup.frames[0], Frame::Ids(_))
+                    send_queue.frames.clear();
+                    send_queue.add(vec![event(*n, 300, false)], MAX_GOSSIP_BYTES, now, 0, |_| ());
+                    matches!(send_queue.frames[0], Frame::Ids(_))
                 })
                 .count()
         };
-        assert_eq!(say(&mut lineup, 200.0, 10.0), 0);
-        let announced = say(&mut lineup, 400.0, 10.0);
+        assert_eq!(say(&mut send_queue, 200.0, 10.0), 0);
+        let announced = say(&mut send_queue, 400.0, 10.0);
         assert!(announced > 3_800, "{announced}");
-        assert!(lineup.is_loaded());
-        let announced = say(&mut lineup, 200.0, 10.0);
-        assert!(announced < 1_100 && !lineup.is_loaded(), "{announced}");
+        assert!(send_queue.is_loaded());
+        let announced = say(&mut send_queue, 200.0, 10.0);
+        assert!(announced < 1_100 && !send_queue.is_loaded(), "{announced}");
     }
 }

@@ -49,8 +49,8 @@ impl FrameSink for GossipSender {
 pub struct TopicSender {
     queue: mpsc::Receiver<Outgoing>,
     /// Fetched events, which gossip-only neighbors need in full.
-    retold: mpsc::Receiver<Outgoing>,
-    lineup: SendQueue,
+    rebroadcasts: mpsc::Receiver<Outgoing>,
+    send_queue: SendQueue,
     /// When events were last taken off the queues.
     taken: Instant,
     /// In a private topic: encrypts frames for the epoch to publish in.
@@ -62,13 +62,13 @@ pub struct TopicSender {
 impl TopicSender {
     pub fn new(
         queue: mpsc::Receiver<Outgoing>,
-        retold: mpsc::Receiver<Outgoing>,
+        rebroadcasts: mpsc::Receiver<Outgoing>,
         state: Arc<TopicState>,
         metrics: Arc<Metrics>,
     ) -> Self {
         let now = Instant::now();
-        let (lineup, seal) = (SendQueue::new(now), None);
-        Self { queue, retold, lineup, taken: now, seal, state, metrics }
+        let (send_queue, seal) = (SendQueue::new(now), None);
+        Self { queue, rebroadcasts, send_queue, taken: now, seal, state, metrics }
     }
 
     /// Switches to another epoch of a private topic: frames are encrypted for it, and sent while its swarm
@@ -79,7 +79,7 @@ impl TopicSender {
     }
 
     /// Sends until gossip fails. Cancel safe: no frame is lost.
-    pub async fn run(&mut self, mouth: &impl FrameSink) -> SendError {
+    pub async fn run(&mut self, frame_sink: &impl FrameSink) -> SendError {
         let labels = TopicLabels { topic: self.state.name().to_string() };
         // Created once, so that a frame sent just after the topic was left does not recreate its metric.
         let sent = self.metrics.frames_sent.get_or_create_owned(&labels);
@@ -87,8 +87,8 @@ impl TopicSender {
         loop {
             // Without neighbors, a broadcast is lost. The log keeps the events for the first neighbor.
             let _ = neighbors.wait_for(|count| *count > 0).await;
-            if !self.lineup.has_frames() {
-                let idle = self.lineup.is_empty();
+            if !self.send_queue.has_frames() {
+                let idle = self.send_queue.is_empty();
                 self.fill_queue(idle).await;
                 if idle {
                     // The neighbors may have left meanwhile.
@@ -100,9 +100,9 @@ impl TopicSender {
             if at > Instant::now() {
                 tokio::time::sleep_until(at).await;
             }
-            match timeout(BROADCAST, mouth.send(bytes)).await {
+            match timeout(BROADCAST, frame_sink.send(bytes)).await {
                 Ok(Ok(())) => {
-                    self.lineup.sent(Instant::now());
+                    self.send_queue.sent(Instant::now());
                     sent.inc();
                 }
                 Ok(Err(error)) => {
@@ -120,7 +120,7 @@ impl TopicSender {
 
     /// Turns all queued events into frames. With `wait`, waits for the first one.
     async fn fill_queue(&mut self, wait: bool) {
-        if self.lineup.is_loaded() {
+        if self.send_queue.is_loaded() {
             let enough = self.taken + ANNOUNCE_INTERVAL;
             if wait {
                 // The events stay in the queues meanwhile.
@@ -130,32 +130,32 @@ impl TopicSender {
             }
         }
         // All members of a private topic support the sync protocol.
-        let deaf = self.seal.is_none() && self.state.has_gossip_only_neighbor();
-        let most = self.lineup.set_gossip_only_neighbor(deaf);
-        let (mut batch, mut retold) = (Vec::new(), Vec::new());
+        let gossip_only = self.seal.is_none() && self.state.has_gossip_only_neighbor();
+        let max = self.send_queue.set_gossip_only_neighbor(gossip_only);
+        let (mut batch, mut rebroadcasts) = (Vec::new(), Vec::new());
         if wait {
             tokio::select! {
                 Some(event) = self.queue.recv() => batch.push(event),
-                Some(event) = self.retold.recv() => retold.push(event),
+                Some(event) = self.rebroadcasts.recv() => rebroadcasts.push(event),
                 else => std::future::pending().await,
             }
         }
-        while batch.len() < most
+        while batch.len() < max
             && let Ok(next) = self.queue.try_recv()
         {
             batch.push(next);
         }
-        while batch.len() + retold.len() < most
-            && let Ok(next) = self.retold.try_recv()
+        while batch.len() + rebroadcasts.len() < max
+            && let Ok(next) = self.rebroadcasts.try_recv()
         {
-            retold.push(next);
+            rebroadcasts.push(next);
         }
         self.taken = Instant::now();
         let metrics = &self.metrics;
         let longest = if self.seal.is_some() { MAX_SEALABLE_BYTES } else { MAX_GOSSIP_BYTES };
         let dropped = |cause| dropped(metrics, cause);
-        self.lineup.add(batch, longest, self.taken, unix_now(), dropped);
-        self.lineup.push_rebroadcast(retold);
+        self.send_queue.add(batch, longest, self.taken, unix_now(), dropped);
+        self.send_queue.push_rebroadcast(rebroadcasts);
     }
 
     /// Like [`Self::next`], but encrypted if the topic is private.
@@ -167,7 +167,7 @@ impl TopicSender {
             Err(_) => {
                 // Unexpected, because frames are planned with room for the encryption.
                 self.dropped("too long to seal");
-                self.lineup.pop();
+                self.send_queue.pop();
                 None
             }
         }
@@ -175,7 +175,7 @@ impl TopicSender {
 
     fn next(&mut self) -> Option<(Bytes, Instant)> {
         let metrics = &self.metrics;
-        self.lineup.next(Instant::now(), unix_now(), |cause| dropped(metrics, cause))
+        self.send_queue.next(Instant::now(), unix_now(), |cause| dropped(metrics, cause))
     }
 
     fn dropped(&self, cause: &'static str) {
@@ -228,7 +228,7 @@ mod tests {
         queue.try_send(event(1, 500, false)).unwrap();
         let saying = LeftMeanwhile(state);
         let _ = timeout(BROADCAST / 2, outbound.run(&saying)).await;
-        assert!(outbound.lineup.is_empty(), "it was sent");
+        assert!(outbound.send_queue.is_empty(), "it was sent");
         assert!(!metrics.render().contains("left"), "{}", metrics.render());
     }
 
@@ -246,12 +246,12 @@ mod tests {
             queue.try_send(event).unwrap();
         }
         outbound.fill_queue(true).await;
-        assert_eq!(outbound.lineup.frames.len(), 2);
+        assert_eq!(outbound.send_queue.frames.len(), 2);
         assert_eq!(outbound.next().unwrap().0, full_event(&stored));
         assert_eq!(outbound.next().unwrap().0, full_event(&stored), "it stays until it was sent");
-        outbound.lineup.pop();
+        outbound.send_queue.pop();
         // A planned frame can become outdated, too.
-        let Some(Frame::Whole(ephemeral)) = outbound.lineup.frames.front_mut() else {
+        let Some(Frame::Whole(ephemeral)) = outbound.send_queue.frames.front_mut() else {
             panic!("whole")
         };
         ephemeral.since = before;
@@ -274,10 +274,10 @@ mod tests {
         let (queue, receiver) = mpsc::channel(8);
         let mut outbound = outbound(receiver, state);
         queue.try_send(event(1, 500, false)).unwrap();
-        let began = Instant::now();
+        let started_at = Instant::now();
         assert_eq!(outbound.run(&Stuck).await, SendError::Wedged);
-        assert_eq!(began.elapsed().as_secs(), BROADCAST.as_secs());
-        assert_eq!(outbound.lineup.frames.len(), 1, "the next subscription sends it");
+        assert_eq!(started_at.elapsed().as_secs(), BROADCAST.as_secs());
+        assert_eq!(outbound.send_queue.frames.len(), 1, "the next subscription sends it");
     }
 
     #[tokio::test(start_paused = true)]
@@ -285,8 +285,8 @@ mod tests {
         let state = state();
         let peer = |n: u8| iroh::SecretKey::from_bytes(&[n; 32]).public();
         let (queue, receiver) = mpsc::channel(QUEUE);
-        let (retell, retold) = mpsc::channel(2);
-        let mut outbound = TopicSender::new(receiver, retold, state.clone(), Arc::default());
+        let (rebroadcaster, rebroadcasts) = mpsc::channel(2);
+        let mut outbound = TopicSender::new(receiver, rebroadcasts, state.clone(), Arc::default());
         let load = |of: usize| {
             (0..20)
                 .map(|n| event(of + n, if n == 0 { 5_000 } else { 300 }, false))
@@ -295,40 +295,43 @@ mod tests {
         // A neighbor that was not tried yet may be gossip-only.
         state.up(peer(1));
         load(100);
-        retell.try_send(event(1, 300, false)).unwrap();
+        rebroadcaster.try_send(event(1, 300, false)).unwrap();
         outbound.fill_queue(true).await;
-        assert_eq!(outbound.lineup.frames.iter().map(announced).collect::<Vec<_>>(), [20]);
-        assert_eq!(outbound.lineup.whole_too.len(), 20, "all that fit, and the fetched one");
+        assert_eq!(outbound.send_queue.frames.iter().map(announced).collect::<Vec<_>>(), [20]);
+        assert_eq!(outbound.send_queue.whole_too.len(), 20, "all that fit, and the fetched one");
         let line = |outbound: &mut TopicSender| {
             outbound.next().unwrap();
-            outbound.lineup.line
+            outbound.send_queue.line
         };
         assert_eq!(line(&mut outbound), QueueKind::Frames);
-        outbound.lineup.pop();
+        outbound.send_queue.pop();
         assert_eq!(line(&mut outbound), QueueKind::WholeToo);
         // Further ids do not wait for full events.
         load(200);
         tokio::time::advance(ANNOUNCE_INTERVAL).await;
         outbound.fill_queue(false).await;
         assert_eq!(line(&mut outbound), QueueKind::Frames);
-        assert_eq!(outbound.lineup.whole_too.len(), 39);
-        outbound.lineup.frames.clear();
+        assert_eq!(outbound.send_queue.whole_too.len(), 39);
+        outbound.send_queue.frames.clear();
         // Once all neighbors can fetch, no event is sent in full after its id.
         state.set_supports_sync(peer(1), true);
         load(300);
-        retell.try_send(event(2, 300, false)).unwrap();
+        rebroadcaster.try_send(event(2, 300, false)).unwrap();
         tokio::time::advance(ANNOUNCE_INTERVAL).await;
         outbound.fill_queue(false).await;
-        assert_eq!((outbound.lineup.frames.len(), outbound.lineup.whole_too.len()), (1, 0));
+        assert_eq!((outbound.send_queue.frames.len(), outbound.send_queue.whole_too.len()), (1, 0));
         // Events that do not fit stay in the queue.
         state.set_supports_sync(peer(1), false);
-        outbound.lineup.frames.clear();
-        outbound.lineup.whole_too.extend((0..MAX_GOSSIP_ONLY_QUEUE).map(|n| event(n, 300, false)));
+        outbound.send_queue.frames.clear();
+        outbound
+            .send_queue
+            .whole_too
+            .extend((0..MAX_GOSSIP_ONLY_QUEUE).map(|n| event(n, 300, false)));
         load(400);
         tokio::time::advance(ANNOUNCE_INTERVAL).await;
         outbound.fill_queue(false).await;
         assert_eq!(
-            (outbound.lineup.frames.len(), outbound.lineup.whole_too.len()),
+            (outbound.send_queue.frames.len(), outbound.send_queue.whole_too.len()),
             (0, MAX_GOSSIP_ONLY_QUEUE)
         );
     }

@@ -22,8 +22,8 @@ use crate::{
 };
 
 /// Backoff between attempts to resolve the bootstrap nodes.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The reason that is given until the first attempt has ended.
 const NOT_TRIED_YET: &str = "the names of its bootstrap nodes (discovery.dht_bootstrap) are not resolved yet; \
@@ -89,7 +89,7 @@ async fn build(
     private_too: bool,
     ready: &watch::Sender<Result<AsyncDht, String>>,
 ) {
-    let mut pause = FIRST_PAUSE;
+    let mut pause = MIN_BACKOFF;
     let mut told = false;
     loop {
         match attempt(names.clone()).await {
@@ -119,7 +119,7 @@ async fn build(
             }
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = (pause * 2).min(MAX_BACKOFF);
     }
 }
 

@@ -196,8 +196,8 @@ mod tests {
         assert!(item.value().len() <= MAX_ITEM_BYTES, "{}", item.value().len());
         let (key, salt) = keys("global").slot_address(MINUTE);
         assert_eq!((item.key(), item.salt()), (&key, Some(salt.as_slice())));
-        let sighting = keys("global").open(MINUTE, item.value()).unwrap();
-        assert_eq!(sighting, PeerAdvertisement { publisher: id(&me()), neighbors: peers(3) });
+        let advertisement = keys("global").open(MINUTE, item.value()).unwrap();
+        assert_eq!(advertisement, PeerAdvertisement { publisher: id(&me()), neighbors: peers(3) });
     }
 
     #[test]

@@ -25,7 +25,7 @@ struct Left {
     minute: u64,
     at: Instant,
     /// How long to wait before it is published again, if it was overwritten.
-    patience: Duration,
+    max_wait: Duration,
     /// At the last lookup, its slot held only records of others.
     is_overwritten: bool,
 }
@@ -33,15 +33,15 @@ struct Left {
 impl PublishedRecord {
     /// Records that it was published in this slot.
     pub fn published(&mut self, minute: u64, now: Instant, random: &mut impl Rng) {
-        let patience = REWRITE_DELAY.mul_f64(1.0 + 2.0 * random.random::<f64>());
-        self.0 = Some(Left { minute, at: now, patience, is_overwritten: false });
+        let max_wait = REWRITE_DELAY.mul_f64(1.0 + 2.0 * random.random::<f64>());
+        self.0 = Some(Left { minute, at: now, max_wait, is_overwritten: false });
     }
 
-    /// Records whether a lookup in this slot, which began at `began`, found only records of others.
-    pub fn observed(&mut self, minute: u64, began: Instant, others_alone: bool) {
+    /// Records whether a lookup in this slot, which began at `started_at`, found only records of others.
+    pub fn observed(&mut self, minute: u64, started_at: Instant, others_alone: bool) {
         if let Some(left) = &mut self.0
             && left.minute == minute
-            && left.at <= began
+            && left.at <= started_at
         {
             left.is_overwritten = others_alone;
         }
@@ -53,7 +53,7 @@ impl PublishedRecord {
         let Some(left) = &self.0 else { return true };
         let ago = now.saturating_duration_since(left.at);
         if left.minute == minute {
-            return neighbors == 0 && left.is_overwritten && ago >= left.patience;
+            return neighbors == 0 && left.is_overwritten && ago >= left.max_wait;
         }
         // A record is in the slot of one minute only, so we publish in each of them while we need neighbors.
         neighbors < LOW_NEIGHBORS || ago >= republish

@@ -24,12 +24,12 @@ const MAX_TRACKED_PEERS: usize = 256;
 pub struct JoinAttempts {
     step: DiscoveryMethod,
     limit: Duration,
-    under_way: Option<Attempt>,
+    in_flight: Option<Attempt>,
     has_told: bool,
 }
 
 struct Attempt {
-    began: Instant,
+    started_at: Instant,
     /// What the method chose from, as the beginning of the status text.
     chosen_from: String,
     asked: BTreeSet<EndpointId>,
@@ -51,32 +51,33 @@ impl Attempt {
 impl JoinAttempts {
     /// `limit` is the timeout of one attempt (`discovery.timeout_ms`).
     pub const fn new(step: DiscoveryMethod, limit: Duration) -> Self {
-        Self { step, limit, under_way: None, has_told: false }
+        Self { step, limit, in_flight: None, has_told: false }
     }
 
     /// Records which peers the method asks to join, and what it chose from. A round that finds no peer to ask
     /// ends at once. It is reported only if it is the first, or while there are no neighbors; otherwise the
     /// previous result stays, which tells how the neighbors were found.
     pub fn record_join(&mut self, state: &TopicState, chosen_from: &str, asked: &[EndpointId]) {
-        let began = Instant::now();
-        if let Some(attempt) = self.under_way.as_mut().filter(|attempt| !attempt.given_up) {
+        let started_at = Instant::now();
+        if let Some(attempt) = self.in_flight.as_mut().filter(|attempt| !attempt.given_up) {
             chosen_from.clone_into(&mut attempt.chosen_from);
             let room = MAX_TRACKED_PEERS.saturating_sub(attempt.asked.len());
             attempt.asked.extend(asked.iter().take(room));
         } else if asked.is_empty() {
             if !self.has_told || state.neighbors().is_empty() {
-                self.report(state, began, Ok(format!("{chosen_from}asked no peers")));
+                self.report(state, started_at, Ok(format!("{chosen_from}asked no peers")));
             }
         } else {
             state.begin(self.step);
             let mut earlier = BTreeSet::new();
-            if let Some(before) = self.under_way.take() {
+            if let Some(before) = self.in_flight.take() {
                 earlier
                     .extend(before.asked.into_iter().chain(before.earlier).take(MAX_TRACKED_PEERS));
             }
             let asked = asked.iter().copied().take(MAX_TRACKED_PEERS).collect();
             let chosen_from = chosen_from.to_owned();
-            self.under_way = Some(Attempt { began, chosen_from, asked, earlier, given_up: false });
+            self.in_flight =
+                Some(Attempt { started_at, chosen_from, asked, earlier, given_up: false });
         }
     }
 
@@ -94,9 +95,9 @@ impl JoinAttempts {
     /// Waits until the attempt in flight ends, or a peer of a failed one connects late, and records the
     /// result. Never returns if no peer was asked. Cancel safe.
     pub async fn finished(&mut self, state: &TopicState) {
-        let Some(attempt) = &mut self.under_way else { return pending().await };
+        let Some(attempt) = &mut self.in_flight else { return pending().await };
         let mut count = state.count();
-        let mut over = pin!(sleep_until((attempt.began + self.limit).into()));
+        let mut over = pin!(sleep_until((attempt.started_at + self.limit).into()));
         let mut is_over = false;
         let came = loop {
             let came = attempt.came(&state.neighbors());
@@ -108,7 +109,7 @@ impl JoinAttempts {
                 changed = count.changed() => if changed.is_err() { pending().await },
             }
         };
-        let (began, asked) = (attempt.began, attempt.asked.len());
+        let (started_at, asked) = (attempt.started_at, attempt.asked.len());
         let text = format!("{}asked {asked}", attempt.chosen_from);
         let result = match (came, attempt.given_up) {
             (0, _) => Err(format!("{text}, none connected within {} ms", self.limit.as_millis())),
@@ -117,14 +118,14 @@ impl JoinAttempts {
         };
         match result {
             Err(_) => attempt.given_up = true,
-            Ok(_) => self.under_way = None,
+            Ok(_) => self.in_flight = None,
         }
-        self.report(state, began, result);
+        self.report(state, started_at, result);
     }
 
-    fn report(&mut self, state: &TopicState, began: Instant, result: Result<String, String>) {
+    fn report(&mut self, state: &TopicState, started_at: Instant, result: Result<String, String>) {
         self.has_told = true;
-        state.step(self.step, began, result);
+        state.step(self.step, started_at, result);
     }
 }
 
@@ -180,12 +181,12 @@ mod tests {
     async fn an_attempt_fails_on_timeout() {
         let (state, [a, _, stranger]) = (state(), peers());
         let mut asking = JoinAttempts::new(DiscoveryMethod::Configured, LIMIT);
-        let began = Instant::now();
+        let started_at = Instant::now();
         state.up(stranger);
         asking.record_join(&state, "found 1, ", &[a]);
         // An interrupted wait does not end the attempt.
         asking.wait_recording(&state, tokio::time::sleep(LIMIT / 4)).await;
-        assert!(told(&state).is_none() || began.elapsed() >= LIMIT);
+        assert!(told(&state).is_none() || started_at.elapsed() >= LIMIT);
         let is_told = async {
             while told(&state).is_none() {
                 tokio::time::sleep(Duration::from_millis(5)).await;

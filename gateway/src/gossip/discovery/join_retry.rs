@@ -100,8 +100,8 @@ impl PendingJoins {
         self.since.retain(|peer, _| !neighbors.contains(peer));
         let me = self.me;
         let is_over = |peer: &EndpointId, since: &mut Instant| {
-            let patience = if me < *peer { JOIN_TIMEOUT } else { JOIN_TIMEOUT_HIGHER_ID };
-            now.saturating_duration_since(*since) >= patience
+            let max_wait = if me < *peer { JOIN_TIMEOUT } else { JOIN_TIMEOUT_HIGHER_ID };
+            now.saturating_duration_since(*since) >= max_wait
         };
         let over: Vec<_> = self.since.extract_if(.., is_over).map(|(peer, _)| peer).collect();
         if neighbors.len() < LOW_NEIGHBORS { over } else { Vec::new() }
@@ -156,7 +156,7 @@ pub async fn join(
     found: &mut mpsc::Receiver<Vec<EndpointId>>,
     sender: &GossipSender,
     state: &TopicState,
-    knock: &mpsc::Sender<Unanswered>,
+    join_retries: &mpsc::Sender<Unanswered>,
 ) -> Infallible {
     let mut asked = PendingJoins::new(me);
     let mut check = interval(CHECK);
@@ -173,7 +173,7 @@ pub async fn join(
                 let neighbors = state.neighbors();
                 for peer in asked.overdue(&neighbors, Instant::now()) {
                     let (topic, needed) = (state.name().clone(), neighbors.is_empty());
-                    let _ = knock.try_send(Unanswered { topic, peer, needed });
+                    let _ = join_retries.try_send(Unanswered { topic, peer, needed });
                 }
             }
             // Discovery has ended and no join is pending. Without this branch, select! panics.
@@ -191,13 +191,13 @@ pub struct JoinRetrier {
 impl JoinRetrier {
     /// Handles retry requests until shutdown.
     pub async fn run(self, mut queue: mpsc::Receiver<Unanswered>, token: CancellationToken) {
-        let mut disturbed = RetryBackoff::default();
+        let mut retry_backoff = RetryBackoff::default();
         let mut handed: HashMap<EndpointId, WeakConnectionHandle> = HashMap::new();
-        let mut knocks = FuturesUnordered::new();
+        let mut retry_requests = FuturesUnordered::new();
         loop {
             tokio::select! {
                 () = token.cancelled() => return,
-                Some((peer, connection)) = knocks.next(), if !knocks.is_empty() => {
+                Some((peer, connection)) = retry_requests.next(), if !retry_requests.is_empty() => {
                     if handed.len() >= MAX_TRACKED_PEERS {
                         handed.retain(|_, handle| handle.upgrade().is_some());
                     }
@@ -205,16 +205,16 @@ impl JoinRetrier {
                         Some(connection) => {
                             handed.insert(peer, connection);
                         }
-                        None => disturbed.reset(&peer),
+                        None => retry_backoff.reset(&peer),
                     }
                 }
-                unanswered = queue.recv(), if knocks.len() < MAX_CONCURRENT_RETRIES => {
+                unanswered = queue.recv(), if retry_requests.len() < MAX_CONCURRENT_RETRIES => {
                     let Some(unanswered) = unanswered else { return };
-                    if disturbed.try_acquire(unanswered.peer, Instant::now(), &mut rand::rng()) {
+                    if retry_backoff.try_acquire(unanswered.peer, Instant::now(), &mut rand::rng()) {
                         let before = handed.remove(&unanswered.peer);
                         let this = &self;
                         let peer = unanswered.peer;
-                        knocks.push(async move { (peer, this.retry(unanswered, before).await) });
+                        retry_requests.push(async move { (peer, this.retry(unanswered, before).await) });
                     }
                 }
             }
@@ -315,15 +315,15 @@ mod tests {
 
     #[test]
     fn retries_with_one_peer_have_a_minimum_interval() {
-        let (start, mut disturbed) = (Instant::now(), RetryBackoff::default());
+        let (start, mut retry_backoff) = (Instant::now(), RetryBackoff::default());
         let r = &mut rand::rng();
-        assert!(disturbed.try_acquire(id(1), start, r));
-        assert!(!disturbed.try_acquire(id(1), start + MIN_RETRY_INTERVAL / 2, r));
-        assert!(disturbed.try_acquire(id(2), start + MIN_RETRY_INTERVAL / 2, r));
-        assert!(disturbed.try_acquire(id(1), start + MIN_RETRY_INTERVAL * 2, r));
-        disturbed.reset(&id(1));
+        assert!(retry_backoff.try_acquire(id(1), start, r));
+        assert!(!retry_backoff.try_acquire(id(1), start + MIN_RETRY_INTERVAL / 2, r));
+        assert!(retry_backoff.try_acquire(id(2), start + MIN_RETRY_INTERVAL / 2, r));
+        assert!(retry_backoff.try_acquire(id(1), start + MIN_RETRY_INTERVAL * 2, r));
+        retry_backoff.reset(&id(1));
         assert!(
-            disturbed.try_acquire(id(1), start + MIN_RETRY_INTERVAL * 2, r),
+            retry_backoff.try_acquire(id(1), start + MIN_RETRY_INTERVAL * 2, r),
             "the last retry did not reach it"
         );
     }

@@ -142,13 +142,13 @@ impl Discovery {
     /// Waits for the DHT client. Until it is ready, lookups are reported as failed. `None` at shutdown.
     async fn ready(&self, dht: &mut DhtHandle, token: &CancellationToken) -> Option<AsyncDht> {
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             if let Ok(ready) = tokio::time::timeout(self.timeout(), dht.ready(token)).await {
                 return ready;
             }
             if let Err(reason) = dht.now() {
                 let error = format!("DHT not available yet: {reason}");
-                self.state.step(DiscoveryMethod::DhtLookup, began, Err(error));
+                self.state.step(DiscoveryMethod::DhtLookup, started_at, Err(error));
             }
             tokio::select! {
                 ready = dht.ready(token) => return ready,
@@ -160,7 +160,7 @@ impl Discovery {
     async fn lookup_loop(&self, dht: &AsyncDht, looked: &Notify, ours: &Mutex<PublishedRecord>) {
         let mut failed = 0;
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let minute = unix_minute();
             let choice = Mutex::default();
             let (now, before) = tokio::join!(
@@ -179,9 +179,9 @@ impl Discovery {
                 _ => Ok(format!("found {records} records of other gateways")),
             };
             failed = if result.is_ok() { 0 } else { failed + 1 };
-            self.state.step(DiscoveryMethod::DhtLookup, began, result);
+            self.state.step(DiscoveryMethod::DhtLookup, started_at, result);
             if let Some(slot) = now {
-                lock(ours).observed(minute, began.into(), slot.holds_others_alone());
+                lock(ours).observed(minute, started_at.into(), slot.holds_others_alone());
             }
             looked.notify_one();
             if (1..=self.config.retries).contains(&failed) {
@@ -205,9 +205,9 @@ impl Discovery {
         let mut items = dht.get_mutable(&key, Some(&salt), None);
         let deadline = tokio::time::Instant::now() + self.timeout();
         let (mut seen, mut slot) = (HashSet::new(), SlotContents::default());
-        let most = self.config.records_per_minute;
-        while slot.others.len() < most
-            && seen.len() < most.saturating_mul(DECRYPT_ATTEMPTS_PER_RECORD)
+        let max = self.config.records_per_minute;
+        while slot.others.len() < max
+            && seen.len() < max.saturating_mul(DECRYPT_ATTEMPTS_PER_RECORD)
         {
             let item = match tokio::time::timeout_at(deadline, items.next()).await {
                 Ok(Some(item)) => item,
@@ -220,10 +220,10 @@ impl Discovery {
                 continue;
             }
             match self.keys.open(minute, item.value()) {
-                Ok(sighting) if sighting.publisher == self.id => slot.has_ours = true,
-                Ok(sighting) => {
-                    self.join_publisher(&sighting, choice);
-                    slot.others.push(sighting);
+                Ok(advertisement) if advertisement.publisher == self.id => slot.has_ours = true,
+                Ok(advertisement) => {
+                    self.join_publisher(&advertisement, choice);
+                    slot.others.push(advertisement);
                 }
                 Err(error) => {
                     let cause = CauseLabels { cause: error.cause() };
@@ -234,9 +234,9 @@ impl Discovery {
         Some(slot)
     }
 
-    fn join_publisher(&self, sighting: &PeerAdvertisement, choice: &Mutex<RoundSelection>) {
+    fn join_publisher(&self, advertisement: &PeerAdvertisement, choice: &Mutex<RoundSelection>) {
         if lock(choice).should_join_publisher(self.neighbors()) {
-            self.join([sighting.publisher], FoundBy::Dht);
+            self.join([advertisement.publisher], FoundBy::Dht);
         }
     }
 
@@ -265,7 +265,7 @@ impl Discovery {
     }
 
     async fn publish(&self, dht: &AsyncDht, minute: u64) -> bool {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut reason = String::new();
         for attempt in 0..=self.config.retries {
             if attempt > 0 {
@@ -286,14 +286,14 @@ impl Discovery {
                 Ok(Ok(_)) => {
                     self.metrics.records_published.inc();
                     let text = format!("published with {} neighbors", neighbors.len());
-                    self.state.step(DiscoveryMethod::DhtPublish, began, Ok(text));
+                    self.state.step(DiscoveryMethod::DhtPublish, started_at, Ok(text));
                     return true;
                 }
                 Ok(Err(error)) => reason = error.to_string(),
                 Err(_) => "timed out".clone_into(&mut reason),
             }
         }
-        self.state.step(DiscoveryMethod::DhtPublish, began, Err(reason));
+        self.state.step(DiscoveryMethod::DhtPublish, started_at, Err(reason));
         false
     }
 

@@ -41,7 +41,7 @@ pub struct Reconnector {
     pub swarms: Arc<TopicRegistry>,
     pub links: ConnectionTracker,
     /// Unanswered joins to retry.
-    pub knock: mpsc::Sender<Unanswered>,
+    pub join_retries: mpsc::Sender<Unanswered>,
 }
 
 impl Reconnector {
@@ -102,7 +102,7 @@ impl Reconnector {
         for (state, _) in topics {
             if !state.neighbors().contains(&peer) {
                 let topic = state.name().clone();
-                let _ = self.knock.try_send(Unanswered { topic, peer, needed: true });
+                let _ = self.join_retries.try_send(Unanswered { topic, peer, needed: true });
             }
         }
     }

@@ -69,14 +69,15 @@ impl RoundSelection {
         sightings: impl Iterator<Item = &'a PeerAdvertisement>,
         random: &mut impl Rng,
     ) -> Vec<EndpointId> {
-        let most = match neighbors.len() {
+        let max = match neighbors.len() {
             0 => MAX_REFERRED,
             1..LOW_NEIGHBORS => 1,
             _ => usize::from(random.random_ratio(1, EXPLORE_ONE_IN)),
         };
-        let all =
-            sightings.flat_map(|sighting| sighting.neighbors.iter().chain([&sighting.publisher]));
-        some(most, unconnected(me, neighbors, all.copied()), random)
+        let all = sightings.flat_map(|advertisement| {
+            advertisement.neighbors.iter().chain([&advertisement.publisher])
+        });
+        some(max, unconnected(me, neighbors, all.copied()), random)
     }
 }
 
@@ -87,19 +88,19 @@ pub fn known(
     peers: impl IntoIterator<Item = EndpointId>,
     random: &mut impl Rng,
 ) -> Vec<EndpointId> {
-    let most = match neighbors.len() {
+    let max = match neighbors.len() {
         0 => KNOWN,
         1..LOW_NEIGHBORS => 1,
         _ => 0,
     };
-    some(most, unconnected(me, neighbors, peers), random)
+    some(max, unconnected(me, neighbors, peers), random)
 }
 
-/// Selects at most `most` peers at random.
-pub fn some(most: usize, peers: Vec<EndpointId>, random: &mut impl Rng) -> Vec<EndpointId> {
+/// Selects at most `max` peers at random.
+pub fn some(max: usize, peers: Vec<EndpointId>, random: &mut impl Rng) -> Vec<EndpointId> {
     // A set ordered by a random key, so that no id is preferred.
     let peers: BTreeSet<_> = peers.into_iter().map(|peer| (random.random::<u64>(), peer)).collect();
-    peers.into_iter().map(|(_, peer)| peer).take(most).collect()
+    peers.into_iter().map(|(_, peer)| peer).take(max).collect()
 }
 
 /// The `peers` without ourselves and our neighbors.

@@ -40,11 +40,11 @@ impl SavedPeerMethod {
 
     async fn join_saved_peers(&self) {
         let (remembered, state) = (&self.remembered, &self.state);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut has_told = false;
         if let Err(error) = remembered.load_saved().await {
             tracing::warn!(%error, "cannot read saved peers");
-            state.step(DiscoveryMethod::Remembered, began, Err(error.to_string()));
+            state.step(DiscoveryMethod::Remembered, started_at, Err(error.to_string()));
             has_told = true;
         }
         let mut asked = DialHistory::default();

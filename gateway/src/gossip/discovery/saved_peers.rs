@@ -36,7 +36,7 @@ const DIAL_FAILED_AFTER: Duration = Duration::from_secs(15);
 /// The delay between two attempts is this fraction of the time that a peer has been away: after a minute, it
 /// is asked every four seconds.
 const BACKOFF_DIVISOR: u32 = 16;
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// Maximum number of addresses saved for a peer.
 const ADDRESSES: usize = 8;
@@ -155,7 +155,9 @@ impl SavedPeers {
     /// Whether a peer belongs to the topic. An excluded member of a private topic may still be a neighbor
     /// during the grace period, but is not saved or asked any more.
     fn belongs(&self, peer: PeerId) -> bool {
-        self.state.private_topic().is_none_or(|circle| circle.is_member(MemberId(peer.0)))
+        self.state
+            .private_topic()
+            .is_none_or(|private_topic| private_topic.is_member(MemberId(peer.0)))
     }
 
     fn known(&self) -> MutexGuard<'_, Vec<SavedPeer>> {
@@ -234,7 +236,7 @@ impl DialHistory {
 
 impl FailedDial {
     fn is_due(&self, now: Instant) -> bool {
-        let pause = (now.duration_since(self.since) / BACKOFF_DIVISOR).min(LONGEST_PAUSE);
+        let pause = (now.duration_since(self.since) / BACKOFF_DIVISOR).min(MAX_BACKOFF);
         now.duration_since(self.asked) >= pause
     }
 }

@@ -78,16 +78,16 @@ async fn dht_operations_use_the_configured_timeout_and_retries() {
         let discovery = discovery(1, config);
         let dht = client(&address);
         let limit = Duration::from_millis(timeout_ms);
-        let began = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         assert!(discovery.read_slot(&dht, MINUTE, &Mutex::default()).await.is_none());
         // Tokio's clock has a resolution of one millisecond.
         let tick = Duration::from_millis(2);
-        let took = began.elapsed();
+        let took = started_at.elapsed();
         assert!(took >= limit && took <= limit + tick, "{took:?}");
 
-        let began = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         assert!(!discovery.publish(&dht, MINUTE).await);
-        let took = began.elapsed();
+        let took = started_at.elapsed();
         let pauses = RETRY_PAUSE * retries;
         assert!(took >= pauses, "{retries} retries: {took:?}");
         assert!(took <= pauses + limit * (retries + 1) + tick * (2 * retries + 1), "{took:?}");
@@ -119,7 +119,7 @@ async fn records_per_minute_limits_the_peers_of_one_slot() {
         let reader = discovery(1, config);
         let found = reader.read_slot(&both, MINUTE, &Mutex::default()).await.unwrap().others;
         assert_eq!(found.len(), expected, "{found:?}");
-        assert!(found.iter().all(|sighting| writers.contains(&sighting.publisher)));
+        assert!(found.iter().all(|advertisement| writers.contains(&advertisement.publisher)));
     }
 }
 

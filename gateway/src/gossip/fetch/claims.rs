@@ -28,7 +28,7 @@ pub struct Claim {
 
 impl Claims {
     /// Claims up to `max` ids of the queue, for at most `time`. Ids that are already being fetched go to
-    /// `busy`, unless that fetch has taken longer than `patience`: a slow peer must not block events that
+    /// `busy`, unless that fetch has taken longer than `max_wait`: a slow peer must not block events that
     /// other peers have.
     pub fn take(
         &self,
@@ -36,11 +36,11 @@ impl Claims {
         busy: &mut Vec<EventId>,
         max: usize,
         time: Duration,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Claim {
         let now = Instant::now();
         let when = Claimed { since: now, until: now + time };
-        let is_busy = |other: &Claimed| other.until > now && other.since + patience > now;
+        let is_busy = |other: &Claimed| other.until > now && other.since + max_wait > now;
         let mut claims = self.lock();
         let mut ids = Vec::new();
         while ids.len() < max

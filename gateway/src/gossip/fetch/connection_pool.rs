@@ -142,13 +142,13 @@ async fn connect_shared<C: Clone>(
     is_open: impl Fn(&C) -> bool,
     dial: impl Future<Output = Result<C, String>>,
 ) -> Result<C, String> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut line = line.lock().await;
     if let Some(open) = line.open.as_ref().filter(|open| is_open(open)) {
         return Ok(open.clone());
     }
     if let Some((at, error)) = &line.failed
-        && began < *at
+        && started_at < *at
     {
         return Err(error.clone());
     }

@@ -79,7 +79,7 @@ pub struct AnnouncementFetcher {
     pub connections: Arc<ConnectionPool>,
     pub trust: Arc<PeerReputation>,
     /// Rebroadcasts fetched events to neighbors that support only gossip.
-    pub retell: Rebroadcaster,
+    pub rebroadcaster: Rebroadcaster,
     /// The largest accepted event, in bytes.
     pub max_event_bytes: usize,
     pub metrics: Arc<Metrics>,
@@ -218,12 +218,12 @@ impl AnnouncementFetcher {
         let topic = self.state.name().clone();
         let target = Target::Topics(vec![topic.clone()]);
         let origin = Origin::Fetch { topic, peer: peer_id(&peer) };
-        let copy = self.retell.should_rebroadcast(&event).then(|| event.clone());
+        let copy = self.rebroadcaster.should_rebroadcast(&event).then(|| event.clone());
         let outcome = self.ingest.submit(Candidate { event, origin, target }).await;
         if let Some(event) = copy
             && matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_))
         {
-            self.retell.send(event.into()).await;
+            self.rebroadcaster.send(event.into()).await;
         }
         (id, outcome)
     }

@@ -33,7 +33,7 @@ pub enum TransferDirection {
 }
 
 struct PeerRecord {
-    lies: u32,
+    violations: u32,
     first_lie: Instant,
     banned_until: Option<Instant>,
     out: Bucket,
@@ -69,19 +69,19 @@ impl PeerReputation {
 
     /// Records a protocol violation.
     pub fn report_violation(&self, peer: EndpointId, what: &'static str) {
-        self.metrics.lies.get_or_create(&CauseLabels { cause: what }).inc();
+        self.metrics.violations.get_or_create(&CauseLabels { cause: what }).inc();
         let now = Instant::now();
         let mut peers = self.lock();
         let record = record(&mut peers, peer, now);
         if now.saturating_duration_since(record.first_lie) > BAN_WINDOW {
-            record.lies = 0;
+            record.violations = 0;
         }
-        if record.lies == 0 {
+        if record.violations == 0 {
             record.first_lie = now;
         }
-        record.lies += 1;
-        if record.lies >= MAX_VIOLATIONS {
-            record.lies = 0;
+        record.violations += 1;
+        if record.violations >= MAX_VIOLATIONS {
+            record.violations = 0;
             record.banned_until = Some(now + BAN_WINDOW);
             tracing::warn!(
                 peer = %peer.fmt_short(), what,
@@ -93,22 +93,22 @@ impl PeerReputation {
     /// Counts bytes of events. Returns whether the peer has exceeded its quota.
     pub fn record_bytes(&self, peer: EndpointId, way: TransferDirection, bytes: usize) -> bool {
         let now = Instant::now();
-        let most = self.bytes_per_minute;
+        let max = self.bytes_per_minute;
         let mut peers = self.lock();
         let bucket = record(&mut peers, peer, now).bucket(way);
-        bucket.drain(most, now);
+        bucket.drain(max, now);
         bucket.level += bytes as f64;
-        bucket.level > most
+        bucket.level > max
     }
 
     /// Returns the delay before more may be sent or fetched, usually zero.
     pub fn throttle_delay(&self, peer: EndpointId, way: TransferDirection) -> Duration {
         let now = Instant::now();
-        let most = self.bytes_per_minute;
+        let max = self.bytes_per_minute;
         let mut peers = self.lock();
         let bucket = record(&mut peers, peer, now).bucket(way);
-        bucket.drain(most, now);
-        Duration::from_secs_f64((bucket.level - most).max(0.0) / most * MINUTE)
+        bucket.drain(max, now);
+        Duration::from_secs_f64((bucket.level - max).max(0.0) / max * MINUTE)
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<EndpointId, PeerRecord>> {
@@ -139,7 +139,7 @@ fn record(
         oldest.and_then(|oldest| peers.remove(&oldest));
     }
     let record = peers.entry(peer).or_insert_with(|| PeerRecord {
-        lies: 0,
+        violations: 0,
         first_lie: now,
         banned_until: None,
         out: Bucket { level: 0.0, at: now },

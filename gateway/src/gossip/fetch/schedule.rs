@@ -165,7 +165,7 @@ pub struct Schedule {
     fresh: VecDeque<PendingFetch>,
     /// Pending retries, each with its earliest start.
     retries: VecDeque<(Instant, PendingFetch)>,
-    under_way: HashSet<EventId>,
+    in_flight: HashSet<EventId>,
     refused: RefusedIds,
     /// Requests in flight: first attempts, retries, and all by peer.
     first: usize,
@@ -179,7 +179,7 @@ impl Schedule {
         Self {
             fresh: VecDeque::new(),
             retries: VecDeque::new(),
-            under_way: HashSet::new(),
+            in_flight: HashSet::new(),
             refused: RefusedIds::default(),
             first: 0,
             later: 0,
@@ -191,11 +191,11 @@ impl Schedule {
     /// Adds an announcement.
     pub fn add(&mut self, last_hop: EndpointId, mut ids: Vec<EventId>, now: Instant) {
         ids.truncate(MAX_IDS);
-        ids.retain(|id| !self.refused.contains(id) && self.under_way.insert(*id));
+        ids.retain(|id| !self.refused.contains(id) && self.in_flight.insert(*id));
         if ids.is_empty() {
             return;
         }
-        while self.under_way.len() > MAX_IDS_IN_FLIGHT {
+        while self.in_flight.len() > MAX_IDS_IN_FLIGHT {
             let oldest = self.retries.pop_front().map(|(_, pull)| pull);
             let Some(oldest) = oldest.or_else(|| self.fresh.pop_front()) else { break };
             self.drop(&oldest, "too many under way");
@@ -271,7 +271,7 @@ impl Schedule {
         self.answered(&mut job);
         let FetchRequest { mut pull, settled, refused, .. } = job;
         settled.iter().for_each(|id| {
-            self.under_way.remove(id);
+            self.in_flight.remove(id);
         });
         refused.into_iter().for_each(|id| self.refused.insert(id));
         pull.ids.retain(|id| !settled.contains(id));
@@ -316,7 +316,7 @@ impl Schedule {
 
     fn drop(&mut self, pull: &PendingFetch, cause: &'static str) {
         pull.ids.iter().for_each(|id| {
-            self.under_way.remove(id);
+            self.in_flight.remove(id);
         });
         self.metrics.fetches.get_or_create(&CauseLabels { cause }).inc();
         tracing::debug!(left = pull.ids.len(), cause, "gave up fetching some announced events");

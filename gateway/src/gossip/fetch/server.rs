@@ -57,7 +57,7 @@ const CHUNK_TAKEN: usize = 64;
 /// After this time a response is cut short, so that a peer on a slow link can keep what it received.
 const SOFT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest delay for a peer over its quota. If more is needed, it gets an empty response, marked as cut.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// How long the response to a fetch waits for events that are not here yet. We forward announcements before
 /// we have fetched the events ourselves.
 const WAIT: Duration = Duration::from_secs(1);
@@ -78,9 +78,9 @@ pub struct SyncServer(Arc<Shared>);
 
 struct Shared {
     joined: JoinedTopics,
-    circles: PrivateTopicRegistry,
+    private_registry: PrivateTopicRegistry,
     reader: Arc<dyn EventReader>,
-    library: Arc<SyncContext>,
+    sync_context: Arc<SyncContext>,
     trust: Arc<PeerReputation>,
     metrics: Arc<Metrics>,
     places: ConnectionLimiter,
@@ -109,17 +109,17 @@ impl Default for RequestSlots {
 impl SyncServer {
     pub fn new(
         joined: JoinedTopics,
-        circles: PrivateTopicRegistry,
+        private_registry: PrivateTopicRegistry,
         reader: Arc<dyn EventReader>,
-        library: Arc<SyncContext>,
+        sync_context: Arc<SyncContext>,
         trust: Arc<PeerReputation>,
         metrics: Arc<Metrics>,
     ) -> Self {
         Self(Arc::new(Shared {
             joined,
-            circles,
+            private_registry,
             reader,
-            library,
+            sync_context,
             trust,
             metrics,
             places: ConnectionLimiter::new(CONNECTIONS, CONNECTIONS_PER_PEER),
@@ -165,7 +165,7 @@ impl ProtocolHandler for SyncServer {
         };
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(STREAMS_PER_CONNECTION as u32));
         connection.set_max_concurrent_uni_streams(VarInt::from_u32(0));
-        shared.library.start.connections.add_inbound(&connection);
+        shared.sync_context.start.connections.add_inbound(&connection);
         shared.serve(&connection).await;
         connection.close(DONE, b"done");
         Ok(())
@@ -274,15 +274,18 @@ impl Shared {
         receive: &mut RecvStream,
     ) -> Result<Served, WireError> {
         let peer = connection.remote_id();
-        let circle = match private::respond(&self.circles, connection, send, receive).await {
-            Ok(circle) => circle,
-            Err(HandshakeError::Malformed) => return Err(WireError::Malformed("a private stream")),
-            Err(error) => {
-                tracing::debug!(%error, peer = %peer.fmt_short(), "refused a private stream");
-                return Ok(Served::Unknown);
-            }
-        };
-        let name = &circle.topic().name;
+        let private_topic =
+            match private::respond(&self.private_registry, connection, send, receive).await {
+                Ok(private_topic) => private_topic,
+                Err(HandshakeError::Malformed) => {
+                    return Err(WireError::Malformed("a private stream"));
+                }
+                Err(error) => {
+                    tracing::debug!(%error, peer = %peer.fmt_short(), "refused a private stream");
+                    return Ok(Served::Unknown);
+                }
+            };
+        let name = &private_topic.topic().name;
         let mut kind = [0];
         match timeout(REQUEST, receive.read(&mut kind)).await.map_err(|_| slow())? {
             Ok(Some(1)) => {}
@@ -311,10 +314,10 @@ impl Shared {
     ) -> Result<(), WireError> {
         match kind {
             // Reconciliation has its own timeouts.
-            wire::RECONCILE => self.library.respond(peer, topic, is_ours, send, receive).await,
+            wire::RECONCILE => self.sync_context.respond(peer, topic, is_ours, send, receive).await,
             wire::HINT => {
                 if is_ours {
-                    self.library.hinted(peer, topic);
+                    self.sync_context.hinted(peer, topic);
                 }
                 Ok(())
             }
@@ -343,14 +346,14 @@ impl Shared {
         // Looking up missing events has a cost, too.
         self.trust.record_bytes(peer, TransferDirection::Out, ids.len() * ID_COST);
         let mut rest = ResponseEnd::default();
-        if taken && !is_ours && self.library.left_lately(topic) {
+        if taken && !is_ours && self.sync_context.left_lately(topic) {
             // We offered these events before we left. An empty response would look like a violation.
             return Err(WireError::Io(io::ErrorKind::NotConnected.into()));
         }
         if is_ours {
             let pause = self.trust.throttle_delay(peer, TransferDirection::Out);
-            tokio::time::sleep(pause.min(LONGEST_PAUSE)).await;
-            let room = if pause > LONGEST_PAUSE { 0 } else { ANSWER_BYTES };
+            tokio::time::sleep(pause.min(MAX_BACKOFF)).await;
+            let room = if pause > MAX_BACKOFF { 0 } else { ANSWER_BYTES };
             let trust = Some((&*self.trust, peer));
             let mut answer = ResponseWriter { longest, trust, ..ResponseWriter::new(send, room) };
             let _turn = turns.acquire().await;
@@ -373,16 +376,16 @@ impl Shared {
                     let late: Vec<_> =
                         missing.into_iter().filter(|id| !gone.contains(id)).collect();
                     self.send_when_stored(&mut answer, topic, &late, head, seen).await?;
-                } else if let Some(desk) = self.library.topic(topic) {
+                } else if let Some(topic_sync) = self.sync_context.topic(topic) {
                     // The peer discarded these events itself and told us so, but has forgotten it.
-                    rest.gone.extend(desk.gone_at(peer, &missing));
+                    rest.gone.extend(topic_sync.gone_at(peer, &missing));
                 }
                 rest.gone.append(&mut answer.too_long);
                 // Compare by id alone: the sources may have different times.
                 rest.gone.sort_unstable_by_key(|(_, id)| *id);
                 rest.gone.dedup_by_key(|(_, id)| *id);
             }
-            self.library.bytes("events out", answer.bytes);
+            self.sync_context.bytes("events out", answer.bytes);
             rest.cut = answer.room == 0 && answer.sent.len() < ids.len();
         }
         // The response for a topic that we are not in is the same as for missing events.

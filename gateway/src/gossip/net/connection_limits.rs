@@ -136,22 +136,22 @@ impl InboundConnections {
 pub struct GossipAcceptor {
     gossip: Gossip,
     swarms: Arc<TopicRegistry>,
-    guests: Mutex<(InboundConnections, HashMap<u64, WeakConnectionHandle>)>,
+    inbound: Mutex<(InboundConnections, HashMap<u64, WeakConnectionHandle>)>,
 }
 
 impl GossipAcceptor {
     pub fn new(gossip: Gossip, swarms: Arc<TopicRegistry>) -> Self {
-        Self { gossip, swarms, guests: Mutex::default() }
+        Self { gossip, swarms, inbound: Mutex::default() }
     }
 
     /// Returns the number of the connection, and the connections that it replaces.
     fn add(&self, connection: &Connection) -> Option<(u64, Vec<Connection>)> {
         let neighbors: HashSet<_> =
             self.swarms.handles().iter().flat_map(|(state, _)| state.neighbors()).collect();
-        let mut guests = self.guests.lock();
-        let (guests, handles) = &mut *guests;
+        let mut inbound = self.inbound.lock();
+        let (inbound, handles) = &mut *inbound;
         let is_neighbor = |peer: &EndpointId| neighbors.contains(peer);
-        let entered = guests.add(connection.remote_id(), Instant::now(), is_neighbor)?;
+        let entered = inbound.add(connection.remote_id(), Instant::now(), is_neighbor)?;
         let close = entered.close.iter().filter_map(|number| handles.remove(number)?.upgrade());
         let close = close.collect();
         handles.insert(entered.number, connection.weak_handle());
@@ -159,9 +159,9 @@ impl GossipAcceptor {
     }
 
     fn remove(&self, number: u64) {
-        let mut guests = self.guests.lock();
-        guests.0.remove(number);
-        guests.1.remove(&number);
+        let mut inbound = self.inbound.lock();
+        inbound.0.remove(number);
+        inbound.1.remove(&number);
     }
 }
 
@@ -230,9 +230,9 @@ mod tests {
             SecretKey::from_bytes(&key).public()
         };
         let start = Instant::now();
-        let (friend, mut guests) = (peer(0), InboundConnections::default());
+        let (friend, mut inbound) = (peer(0), InboundConnections::default());
         let mut enter = |n: u64, at: Duration| {
-            guests.add(peer(n), start + at, |peer| *peer == friend).map(|entered| entered.close)
+            inbound.add(peer(n), start + at, |peer| *peer == friend).map(|entered| entered.close)
         };
         assert_eq!(enter(0, Duration::ZERO), Some(vec![]));
         assert_eq!(enter(1, Duration::ZERO), Some(vec![]));

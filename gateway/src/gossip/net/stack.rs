@@ -33,8 +33,8 @@ const WRONG_PORT: &str = "the endpoint is not at endpoint.bind";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff between two replacements. It doubles each time, and is reset after
 /// [`BACKOFF_RESET_AFTER`] without a problem.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const MIN_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(600);
 /// Time for the old endpoint to close.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -163,7 +163,7 @@ impl StackSupervisor {
     }
 
     async fn watch(&self) {
-        let mut pause = FIRST_PAUSE;
+        let mut pause = MIN_BACKOFF;
         let mut tried: Option<Instant> = None;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -172,7 +172,7 @@ impl StackSupervisor {
             }
             let Some(trouble) = self.health.problem().or_else(|| self.displaced()) else {
                 if tried.is_some_and(|at| at.elapsed() > BACKOFF_RESET_AFTER) {
-                    (pause, tried) = (FIRST_PAUSE, None);
+                    (pause, tried) = (MIN_BACKOFF, None);
                 }
                 continue;
             };
@@ -180,7 +180,7 @@ impl StackSupervisor {
                 if at.elapsed() < pause {
                     continue;
                 }
-                pause = (pause * 2).min(LONGEST_PAUSE);
+                pause = (pause * 2).min(MAX_BACKOFF);
             }
             tried = Some(Instant::now());
             tracing::error!("{trouble}; recreating the endpoint");

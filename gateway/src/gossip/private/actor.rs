@@ -54,7 +54,7 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs one private topic.
 pub struct PrivateTopicActor {
-    pub circle: Arc<PrivateTopic>,
+    pub private_topic: Arc<PrivateTopic>,
     pub parts: SwarmContext,
     pub connections: Arc<ConnectionPool>,
     pub outbound: TopicSender,
@@ -65,7 +65,7 @@ pub struct PrivateTopicActor {
 }
 
 struct Swarms {
-    lanes: Vec<EpochSwarm>,
+    epoch_swarms: Vec<EpochSwarm>,
     /// How many swarms were joined so far.
     entered: u64,
     places: watch::Sender<Option<PublishTarget>>,
@@ -75,13 +75,13 @@ impl PrivateTopicActor {
     /// Runs until the topic is left or the gateway stops.
     pub async fn run(mut self, token: CancellationToken) {
         let (places, heard) = watch::channel(None);
-        let mut swarms = Swarms { lanes: Vec::new(), entered: 0, places };
+        let mut swarms = Swarms { epoch_swarms: Vec::new(), entered: 0, places };
         let speaking = epoch_sender::run(self.outbound, heard, token.clone());
         let span = tracing::Span::current();
         self.parts.tasks.spawn("voice", speaking.instrument(span));
-        let (circle, parts) = (&self.circle, &self.parts);
+        let (private_topic, parts) = (&self.private_topic, &self.parts);
         let connections = &self.connections;
-        let mut guests = HandshakeQueue::new(parts.id);
+        let mut inbound = HandshakeQueue::new(parts.id);
         let mut meetings = FuturesUnordered::new();
         let mut rotating: Option<(ActivityGuard, Instant)> = None;
         let limit = Duration::from_millis(parts.config.timeout_ms);
@@ -90,48 +90,49 @@ impl PrivateTopicActor {
         let mut looks = 0;
         let mut look_at = Instant::now();
         // Handle the epochs that ended while the gateway was not running.
-        let mut no_tick_before = tick(circle).await;
-        follow(circle, parts, &mut swarms).await;
+        let mut no_tick_before = tick(private_topic).await;
+        follow(private_topic, parts, &mut swarms).await;
         loop {
             while meetings.len() < MAX_CONCURRENT_HANDSHAKES
-                && let Some(peer) = guests.next()
+                && let Some(peer) = inbound.next()
             {
-                meetings
-                    .push(async move { (peer, start_handshakes(circle, connections, peer).await) });
+                meetings.push(async move {
+                    (peer, start_handshakes(private_topic, connections, peer).await)
+                });
             }
             // Only the first round shows which members need a handshake.
-            let is_through = looks > 0 && meetings.is_empty() && guests.is_empty();
+            let is_through = looks > 0 && meetings.is_empty() && inbound.is_empty();
             if rotating.as_ref().is_some_and(|(_, since)| is_through || since.elapsed() > ROTATING)
             {
                 rotating = None;
             }
-            let ends = circle.next_tick().map(until);
+            let ends = private_topic.next_tick().map(until);
             let ends = ends.unwrap_or_else(|| Instant::now() + WITH_ENOUGH).max(no_tick_before);
             tokio::select! {
                 () = token.cancelled() => break,
-                () = circle.changed.notified() => {
+                () = private_topic.changed.notified() => {
                     let before = swarms.places.borrow().is_some();
-                    if follow(circle, parts, &mut swarms).await && before {
+                    if follow(private_topic, parts, &mut swarms).await && before {
                         let shown = parts.state.busy(Activity::Rotation);
                         rotating = Some((shown, Instant::now()));
                     }
                     looks = 0;
                     look_at = Instant::now();
                 }
-                () = circle.near.notified() => guests.push_update(parts.state.neighbors()),
-                () = circle.far.notified() => {
-                    guests.push_update(parts.state.neighbors());
-                    guests.push_update(members(circle));
+                () = private_topic.near.notified() => inbound.push_update(parts.state.neighbors()),
+                () = private_topic.far.notified() => {
+                    inbound.push_update(parts.state.neighbors());
+                    inbound.push_update(members(private_topic));
                 }
-                Some(peers) = self.found.recv() => guests.push(peers),
+                Some(peers) = self.found.recv() => inbound.push(peers),
                 Some((peer, met)) = meetings.next(), if !meetings.is_empty() => {
-                    guests.finish(peer);
+                    inbound.finish(peer);
                     match met {
                         Ok(()) => {
-                            if let Some(lane) = swarms.lanes.last() {
+                            if let Some(epoch_swarm) = swarms.epoch_swarms.last() {
                                 let by = parts.state.found_by(&peer);
-                                lane.state.found(peer, by.unwrap_or(FoundBy::Member));
-                                lane.join(peer);
+                                epoch_swarm.state.found(peer, by.unwrap_or(FoundBy::Member));
+                                epoch_swarm.join(peer);
                             }
                         }
                         Err(error) => tracing::debug!(
@@ -141,7 +142,7 @@ impl PrivateTopicActor {
                 }
                 () = inviting.finished(&parts.state) => {}
                 () = asking.finished(&parts.state) => {}
-                () = sleep_until(ends) => no_tick_before = tick(circle).await,
+                () = sleep_until(ends) => no_tick_before = tick(private_topic).await,
                 () = sleep_until(look_at) => {
                     let neighbors = newest_neighbors(&swarms);
                     let pause = match neighbors.len() {
@@ -153,7 +154,7 @@ impl PrivateTopicActor {
                     looks += 1;
                     look_at = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
                     if neighbors.len() < LOW_NEIGHBORS {
-                        let members = members(circle);
+                        let members = members(private_topic);
                         let is_new = |peer: &EndpointId| !neighbors.contains(peer);
                         let named = self.first.iter().filter(|peer| !members.contains(peer));
                         let named = some_of(named.copied().filter(is_new).collect());
@@ -167,33 +168,42 @@ impl PrivateTopicActor {
                         if self.first.is_empty() || !members.is_empty() {
                             asking.record_join(&parts.state, "", &chosen);
                         }
-                        guests.push(named.into_iter().chain(chosen));
+                        inbound.push(named.into_iter().chain(chosen));
                     }
                 }
             }
         }
-        for lane in swarms.lanes {
-            lane.leave().await;
+        for epoch_swarm in swarms.epoch_swarms {
+            epoch_swarm.leave().await;
         }
     }
 }
 
 /// Joins and leaves swarms to match the epochs. Returns whether the swarm to publish in has changed.
-async fn follow(circle: &PrivateTopic, parts: &SwarmContext, swarms: &mut Swarms) -> bool {
-    let (reads, publishes) = circle.swarms();
+async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut Swarms) -> bool {
+    let (reads, publishes) = private_topic.swarms();
     for epoch in &reads {
-        if !swarms.lanes.iter().any(|lane| lane.epoch == *epoch)
-            && let Some(keys) = circle.keys(*epoch)
+        if !swarms.epoch_swarms.iter().any(|epoch_swarm| epoch_swarm.epoch == *epoch)
+            && let Some(keys) = private_topic.keys(*epoch)
         {
-            swarms.lanes.push(parts.join_epoch(circle.topic(), *epoch, &keys, swarms.entered));
+            swarms.epoch_swarms.push(parts.join_epoch(
+                private_topic.topic(),
+                *epoch,
+                &keys,
+                swarms.entered,
+            ));
             swarms.entered += 1;
         }
     }
     // In the order of the epochs, the newest last.
-    let order = |lane: &EpochSwarm| reads.iter().position(|epoch| *epoch == lane.epoch);
-    swarms.lanes.sort_by_key(|lane| order(lane).unwrap_or(0));
-    let place =
-        swarms.lanes.iter().find(|lane| Some(lane.epoch) == publishes).map(EpochSwarm::place);
+    let order =
+        |epoch_swarm: &EpochSwarm| reads.iter().position(|epoch| *epoch == epoch_swarm.epoch);
+    swarms.epoch_swarms.sort_by_key(|epoch_swarm| order(epoch_swarm).unwrap_or(0));
+    let place = swarms
+        .epoch_swarms
+        .iter()
+        .find(|epoch_swarm| Some(epoch_swarm.epoch) == publishes)
+        .map(EpochSwarm::place);
     let same = |old: &Option<PublishTarget>| match (old, &place) {
         (Some(old), Some(new)) => Arc::ptr_eq(&old.line, &new.line),
         (None, None) => true,
@@ -206,17 +216,18 @@ async fn follow(circle: &PrivateTopic, parts: &SwarmContext, swarms: &mut Swarms
             tracing::info!(epoch = epoch.number, "publishing in a new epoch");
         }
     }
-    let ended = swarms.lanes.extract_if(.., |lane| !reads.contains(&lane.epoch));
-    for lane in ended.collect::<Vec<_>>() {
-        tracing::info!(epoch = lane.epoch.number, "left the swarm of an epoch");
-        lane.leave().await;
+    let ended =
+        swarms.epoch_swarms.extract_if(.., |epoch_swarm| !reads.contains(&epoch_swarm.epoch));
+    for epoch_swarm in ended.collect::<Vec<_>>() {
+        tracing::info!(epoch = epoch_swarm.epoch.number, "left the swarm of an epoch");
+        epoch_swarm.leave().await;
     }
     is_new
 }
 
 /// Handles epochs that have ended. Returns the earliest time for the next call.
-async fn tick(circle: &Arc<PrivateTopic>) -> Instant {
-    match circle.step(Input::Tick).await {
+async fn tick(private_topic: &Arc<PrivateTopic>) -> Instant {
+    match private_topic.step(Input::Tick).await {
         Ok(_) => return Instant::now(),
         // The task is about to be cancelled.
         Err(PrivateTopicError::Left) => {}
@@ -226,19 +237,19 @@ async fn tick(circle: &Arc<PrivateTopic>) -> Instant {
 }
 
 async fn start_handshakes(
-    circle: &Arc<PrivateTopic>,
+    private_topic: &Arc<PrivateTopic>,
     connections: &ConnectionPool,
     peer: EndpointId,
 ) -> Result<(), String> {
     let connection = connections.connect(peer).await?;
     let (mut send, _receive) =
-        handshake::initiate(circle, &connection).await.map_err(|error| error.to_string())?;
+        handshake::initiate(private_topic, &connection).await.map_err(|error| error.to_string())?;
     let _ = send.finish();
     Ok(())
 }
 
-fn members(circle: &PrivateTopic) -> Vec<EndpointId> {
-    circle.others().into_iter().filter_map(endpoint).collect()
+fn members(private_topic: &PrivateTopic) -> Vec<EndpointId> {
+    private_topic.others().into_iter().filter_map(endpoint).collect()
 }
 
 pub fn member(endpoint: &EndpointId) -> MemberId {
@@ -250,7 +261,7 @@ fn endpoint(member: MemberId) -> Option<EndpointId> {
 }
 
 fn newest_neighbors(swarms: &Swarms) -> Vec<EndpointId> {
-    swarms.lanes.last().map(|lane| lane.state.neighbors()).unwrap_or_default()
+    swarms.epoch_swarms.last().map(|epoch_swarm| epoch_swarm.state.neighbors()).unwrap_or_default()
 }
 
 /// Selects a few peers at random, so that none is preferred because of its id.

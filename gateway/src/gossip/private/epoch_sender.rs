@@ -50,11 +50,11 @@ impl EpochChannel {
     pub async fn speak_by(
         &self,
         outbound: &mut TopicSender,
-        mouth: &impl crate::gossip::broadcast::sender::FrameSink,
+        frame_sink: &impl crate::gossip::broadcast::sender::FrameSink,
     ) {
         let mut ways = self.sender.subscribe();
         let number = ways.wait_for(Option::is_some).await.unwrap().as_ref().unwrap().number;
-        let ended = outbound.run(mouth).await;
+        let ended = outbound.run(frame_sink).await;
         self.ended.send_replace(Some((number, ended)));
     }
 }
@@ -160,18 +160,18 @@ mod tests {
         let topic = gossip.subscribe(TopicId::from_bytes([7; 32]), Vec::new()).await.unwrap();
         let (sender, _receiver) = topic.split();
         let line = EpochChannel::new();
-        let mut voice = TopicOutput::shared(line.clone());
+        let mut topic_output = TopicOutput::shared(line.clone());
         let tells = |number, ended| {
             line.ended.send_replace(Some((number, ended)));
         };
-        assert!(voice.run(&sender).now_or_never().is_none());
+        assert!(topic_output.run(&sender).now_or_never().is_none());
         // The subscription had already ended when this report arrived.
         tells(1, SendError::Wedged);
-        voice.detach();
-        assert!(voice.run(&sender).now_or_never().is_none());
+        topic_output.detach();
+        assert!(topic_output.run(&sender).now_or_never().is_none());
         for (number, ended) in [(3, SendError::Closed), (4, SendError::Wedged)] {
             let told = async { tells(number, ended) };
-            assert_eq!(tokio::join!(voice.run(&sender), told).0, ended);
+            assert_eq!(tokio::join!(topic_output.run(&sender), told).0, ended);
         }
         endpoint.close().await;
     }

@@ -48,7 +48,7 @@ pub enum HandshakeError {
     #[error("timed out")]
     Slow,
     #[error(transparent)]
-    Circle(#[from] PrivateTopicError),
+    PrivateTopic(#[from] PrivateTopicError),
 }
 
 /// Opens a stream for a topic and does the handshake. Afterwards the peer is known to be a member, and both
@@ -57,16 +57,16 @@ pub enum HandshakeError {
 /// # Errors
 /// If the peer is not a member, does not accept us as one, or ends the stream.
 pub async fn initiate(
-    circle: &Arc<PrivateTopic>,
+    private_topic: &Arc<PrivateTopic>,
     connection: &Connection,
 ) -> Result<(SendStream, RecvStream), HandshakeError> {
     let calling = async {
         let (mut send, mut receive) = connection.open_bi().await.map_err(broken)?;
         let role = Role::Initiator;
-        let binding = binding(connection, circle.me(), role)?;
-        let (tag, admission) = (circle.tag(&binding, role), circle.admission());
+        let binding = binding(connection, private_topic.me(), role)?;
+        let (tag, admission) = (private_topic.tag(&binding, role), private_topic.admission());
         let mut talk = Handshake {
-            circle,
+            private_topic,
             peer: binding.responder,
             binding,
             role,
@@ -78,15 +78,15 @@ pub async fn initiate(
         let Message::Welcome { tag, position } = talk.read(MAX_POSITION_BYTES).await? else {
             return Err(HandshakeError::Malformed);
         };
-        if !circle.is_named_by(&talk.binding, Role::Responder, &tag) {
+        if !private_topic.is_named_by(&talk.binding, Role::Responder, &tag) {
             return Err(HandshakeError::Unknown);
         }
-        let wanted =
-            circle.is_behind(&position) || circle.welcomes(talk.peer, position.admission.as_ref());
+        let wanted = private_topic.is_behind(&position)
+            || private_topic.welcomes(talk.peer, position.admission.as_ref());
         if !wanted {
             return Err(HandshakeError::Unknown);
         }
-        talk.write(&Message::Status(circle.position())).await?;
+        talk.write(&Message::Status(private_topic.position())).await?;
         talk.run(position).await?;
         Ok((send, receive))
     };
@@ -99,7 +99,7 @@ pub async fn initiate(
 /// # Errors
 /// All except [`HandshakeError::Malformed`] must look like an unknown topic to the peer.
 pub async fn respond(
-    circles: &PrivateTopicRegistry,
+    private_registry: &PrivateTopicRegistry,
     connection: &Connection,
     send: &mut SendStream,
     receive: &mut RecvStream,
@@ -112,26 +112,32 @@ pub async fn respond(
             return Err(HandshakeError::Malformed);
         };
         let role = Role::Responder;
-        let binding = binding(connection, circles.me(), role)?;
-        let circle = circles.find(&binding, &tag).ok_or(HandshakeError::Unknown)?;
-        if !circle.welcomes(binding.initiator, admission.as_ref()) {
+        let binding = binding(connection, private_registry.me(), role)?;
+        let private_topic = private_registry.find(&binding, &tag).ok_or(HandshakeError::Unknown)?;
+        if !private_topic.welcomes(binding.initiator, admission.as_ref()) {
             return Err(HandshakeError::Unknown);
         }
-        let (tag, position) = (circle.tag(&binding, role), circle.position());
-        let mut talk =
-            Handshake { circle: &circle, peer: binding.initiator, binding, role, send, receive };
+        let (tag, position) = (private_topic.tag(&binding, role), private_topic.position());
+        let mut talk = Handshake {
+            private_topic: &private_topic,
+            peer: binding.initiator,
+            binding,
+            role,
+            send,
+            receive,
+        };
         talk.write(&Message::Welcome { tag, position }).await?;
         let Message::Status(position) = talk.read(MAX_POSITION_BYTES).await? else {
             return Err(HandshakeError::Malformed);
         };
         talk.run(position).await?;
-        Ok(circle)
+        Ok(private_topic)
     };
     timeout(HANDSHAKE_TIMEOUT, answering).await.unwrap_or(Err(HandshakeError::Slow))
 }
 
 struct Handshake<'a> {
-    circle: &'a Arc<PrivateTopic>,
+    private_topic: &'a Arc<PrivateTopic>,
     peer: MemberId,
     binding: Binding,
     role: Role,
@@ -142,10 +148,10 @@ struct Handshake<'a> {
 impl Handshake<'_> {
     /// Updates both sides to the same roster, and lets both prove that they have its secret.
     async fn run(&mut self, theirs: Position) -> Result<(), HandshakeError> {
-        let behind = self.circle.is_behind(&theirs);
+        let behind = self.private_topic.is_behind(&theirs);
         let met = Input::Met { peer: self.peer, position: theirs };
         let mut common = None;
-        for output in self.circle.step(met).await? {
+        for output in self.private_topic.step(met).await? {
             match output {
                 Output::HandOver { handover, .. } => {
                     common = Some(epoch(&handover));
@@ -161,15 +167,15 @@ impl Handshake<'_> {
         if behind {
             common = Some(self.take_over().await?);
         }
-        let newest = self.circle.publishes_in().ok_or(HandshakeError::Apart)?;
+        let newest = self.private_topic.publishes_in().ok_or(HandshakeError::Apart)?;
         if common.is_some_and(|common| common != newest) {
             return Err(HandshakeError::Apart);
         }
         self.prove(newest).await?;
         // The peer may have been excluded meanwhile.
-        match self.circle.is_member(self.peer) {
+        match self.private_topic.is_member(self.peer) {
             true => {
-                self.circle.mark_seen([self.peer]);
+                self.private_topic.mark_seen([self.peer]);
                 Ok(())
             }
             false => Err(HandshakeError::Unknown),
@@ -183,7 +189,7 @@ impl Handshake<'_> {
         };
         let epoch = epoch(&handover);
         let received = Input::Received { peer: self.peer, handover };
-        for output in self.circle.step(received).await? {
+        for output in self.private_topic.step(received).await? {
             if let Output::Refused(refusal) = output {
                 return Err(HandshakeError::Refused(refusal));
             }
@@ -192,7 +198,7 @@ impl Handshake<'_> {
     }
 
     async fn prove(&mut self, epoch: EpochId) -> Result<(), HandshakeError> {
-        let keys = self.circle.keys(epoch).ok_or(HandshakeError::Apart)?;
+        let keys = self.private_topic.keys(epoch).ok_or(HandshakeError::Apart)?;
         let own = Message::Proof(self.binding.prove(&keys, epoch.number, self.role));
         let other = match self.role {
             Role::Initiator => Role::Responder,
@@ -218,12 +224,12 @@ impl Handshake<'_> {
                 Message::Proof(proof) => return Ok(proof),
                 Message::Admissions(admissions) => {
                     let told = Input::Told { peer: self.peer, admissions };
-                    self.circle.step(told).await?;
+                    self.private_topic.step(told).await?;
                 }
                 // The peer received a newer roster during the handshake.
                 Message::Handover(handover) => {
                     let received = Input::Received { peer: self.peer, handover };
-                    self.circle.step(received).await?;
+                    self.private_topic.step(received).await?;
                     return Err(HandshakeError::Apart);
                 }
                 _ => return Err(HandshakeError::Malformed),

@@ -85,34 +85,34 @@ mod tests {
     #[test]
     fn a_change_during_a_handshake_causes_another_one() {
         let [me, a, b] = [1, 2, 3].map(|seed| SecretKey::from_bytes(&[seed; 32]).public());
-        let mut guests = HandshakeQueue::new(me);
-        guests.push([me, a, b, a]);
-        assert_eq!(guests.next(), Some(a));
+        let mut inbound = HandshakeQueue::new(me);
+        inbound.push([me, a, b, a]);
+        assert_eq!(inbound.next(), Some(a));
         // `a` is in a handshake, `b` is pending.
-        guests.push([a, b]);
-        guests.push_update([me, a, b]);
-        guests.push_update([a]);
-        assert_eq!((guests.next(), guests.next()), (Some(b), None));
-        guests.finish(b);
-        assert!(guests.is_empty(), "its handshake began after the change");
-        guests.finish(a);
-        assert_eq!((guests.next(), guests.next()), (Some(a), None));
-        guests.finish(a);
-        assert!(guests.is_empty(), "only one more");
-        guests.push_update([b]);
-        assert_eq!(guests.next(), Some(b));
+        inbound.push([a, b]);
+        inbound.push_update([me, a, b]);
+        inbound.push_update([a]);
+        assert_eq!((inbound.next(), inbound.next()), (Some(b), None));
+        inbound.finish(b);
+        assert!(inbound.is_empty(), "its handshake began after the change");
+        inbound.finish(a);
+        assert_eq!((inbound.next(), inbound.next()), (Some(a), None));
+        inbound.finish(a);
+        assert!(inbound.is_empty(), "only one more");
+        inbound.push_update([b]);
+        assert_eq!(inbound.next(), Some(b));
     }
 
     #[test]
     fn the_queue_is_bounded() {
         let me = SecretKey::from_bytes(&[1; 32]).public();
-        let mut guests = HandshakeQueue::new(me);
+        let mut inbound = HandshakeQueue::new(me);
         let many = (0..MAX_PENDING as u32 + 10).map(|n| {
             let mut seed = [2; 32];
             seed[..4].copy_from_slice(&n.to_be_bytes());
             SecretKey::from_bytes(&seed).public()
         });
-        guests.push_update(many);
-        assert_eq!((guests.waiting.len(), guests.stages.len()), (MAX_PENDING, MAX_PENDING));
+        inbound.push_update(many);
+        assert_eq!((inbound.waiting.len(), inbound.stages.len()), (MAX_PENDING, MAX_PENDING));
     }
 }

@@ -131,10 +131,10 @@ impl Membership {
             own.may_enter(&name, None).await?;
             let (epochs, _) = with_moment(|moment| Epochs::create(own.me(), name.clone(), moment));
             let keep = own.keep_for(&epochs, Vec::new());
-            let circle = own.circle_of(epochs, keep);
-            circle.save().await?;
+            let private_topic = own.circle_of(epochs, keep);
+            private_topic.save().await?;
             tracing::info!(topic = %name, "created a private topic");
-            own.enter_private(circle).await;
+            own.enter_private(private_topic).await;
             Ok(())
         })
         .await
@@ -152,8 +152,8 @@ impl Membership {
         let own = self.clone();
         self.run_to_completion(async move {
             let name = &invite.topic.name;
-            if let Ok(circle) = own.circle(name)
-                && *circle.topic() == invite.topic
+            if let Ok(private_topic) = own.private_topic(name)
+                && *private_topic.topic() == invite.topic
             {
                 return Ok(Joining::Already);
             }
@@ -165,10 +165,10 @@ impl Membership {
                 own.remember(&epochs, &keep).await?;
                 return Err(TopicError::AdminKeyOfBefore(name.clone()));
             }
-            let circle = own.circle_of(epochs, keep);
-            circle.save().await?;
+            let private_topic = own.circle_of(epochs, keep);
+            private_topic.save().await?;
             tracing::info!(topic = %name, "joining a private topic by an invite");
-            own.enter_private(circle).await;
+            own.enter_private(private_topic).await;
             Ok(Joining::Joined)
         })
         .await
@@ -183,10 +183,10 @@ impl Membership {
         name: &TopicName,
         once: bool,
     ) -> Result<Zeroizing<String>, TopicError> {
-        let circle = self.circle(name)?;
+        let private_topic = self.private_topic(name)?;
         let uses = if once { Uses::Once } else { Uses::Many };
         let peers = self.invite_peers(name);
-        let outputs = circle.step(Input::Command(Command::Invite { uses, peers })).await?;
+        let outputs = private_topic.step(Input::Command(Command::Invite { uses, peers })).await?;
         for output in outputs {
             match output {
                 Output::Invited(invite) => return Ok(invite.encode()),
@@ -208,7 +208,7 @@ impl Membership {
         exclude: &[String],
         grace_s: Option<u64>,
     ) -> Result<(), TopicError> {
-        let circle = self.circle(name)?;
+        let private_topic = self.private_topic(name)?;
         let member = |text: &String| {
             let id = text.trim().parse::<EndpointId>();
             id.map(|id| MemberId(*id.as_bytes())).map_err(|_| TopicError::Endpoint(text.clone()))
@@ -217,7 +217,7 @@ impl Membership {
         let grace = u32::try_from(grace_s.unwrap_or(GRACE)).unwrap_or(u32::MAX);
         let left_out = exclude.len();
         let rotate = Input::Command(Command::Rotate { exclude, grace });
-        for output in circle.step(rotate).await? {
+        for output in private_topic.step(rotate).await? {
             if let Output::Refused(refusal) = output {
                 return Err(refusal.into());
             }
@@ -232,7 +232,7 @@ impl Membership {
     /// # Errors
     /// If this gateway does not have the key.
     pub fn export_admin(&self, name: &TopicName) -> Result<Zeroizing<String>, TopicError> {
-        let key = self.circle(name)?.admin_key().ok_or(Refusal::NotAdmin)?;
+        let key = self.private_topic(name)?.admin_key().ok_or(Refusal::NotAdmin)?;
         tracing::info!(topic = %name, "exported the admin key of a private topic");
         Ok(key.encode())
     }
@@ -242,18 +242,18 @@ impl Membership {
     /// # Errors
     /// If it is not in this topic, no member has admitted it yet, or the key cannot be stored.
     pub async fn import_admin(&self, key: AdminKey) -> Result<Joining, TopicError> {
-        let circle = self.circle(&key.name)?;
-        if *circle.topic() != key.topic() {
+        let private_topic = self.private_topic(&key.name)?;
+        if *private_topic.topic() != key.topic() {
             return Err(Refusal::OtherAdmin.into());
         }
-        if circle.publishes_in().is_none() {
+        if private_topic.publishes_in().is_none() {
             return Err(TopicError::NotAdmitted);
         }
-        if circle.is_admin() {
+        if private_topic.is_admin() {
             return Ok(Joining::Already);
         }
         let administer = Command::Administer(Box::new(key.key));
-        for output in circle.step(Input::Command(administer)).await? {
+        for output in private_topic.step(Input::Command(administer)).await? {
             if let Output::Refused(refusal) = output {
                 return Err(refusal.into());
             }
@@ -264,12 +264,12 @@ impl Membership {
 
     /// Returns the members and epochs of a private topic, or `None` for a public one.
     pub fn private_status(&self, name: &TopicName) -> Option<PrivateStatus> {
-        let circle = self.circle(name).ok()?;
-        Some(circle.status())
+        let private_topic = self.private_topic(name).ok()?;
+        Some(private_topic.status())
     }
 
     /// Returns a private topic that this gateway is in.
-    pub(in crate::gossip) fn circle(
+    pub(in crate::gossip) fn private_topic(
         &self,
         name: &TopicName,
     ) -> Result<Arc<PrivateTopic>, TopicError> {
@@ -280,15 +280,15 @@ impl Membership {
     /// Leaves a private topic. The caller holds the lock.
     pub(in crate::gossip) async fn leave_private(
         &self,
-        circle: &Arc<PrivateTopic>,
+        private_topic: &Arc<PrivateTopic>,
         forget_admin_key: bool,
     ) -> Result<(), TopicError> {
-        let name = &circle.topic().name;
-        circle.leave(forget_admin_key).await?;
+        let name = &private_topic.topic().name;
+        private_topic.leave(forget_admin_key).await?;
         // The topic is left even if its secret cannot be deleted. Delete the secret first, because the
         // topic's tasks may take a while to stop.
-        let forgotten = circle.keep().forget_secrets().await;
-        self.circles.remove(name);
+        let forgotten = private_topic.keep().forget_secrets().await;
+        self.private_registry.remove(name);
         if let Some(swarm) = self.swarms.get(name) {
             self.end(&swarm).await;
         }
@@ -318,7 +318,7 @@ impl Membership {
     }
 
     fn me(&self) -> MemberId {
-        self.circles.me()
+        self.private_registry.me()
     }
 
     fn keep_for(&self, epochs: &Epochs, peers: Vec<String>) -> TopicPersistence {
@@ -359,11 +359,11 @@ impl Membership {
         Ok(())
     }
 
-    async fn enter_private(&self, circle: Arc<PrivateTopic>) {
-        let name = circle.topic().name.clone();
+    async fn enter_private(&self, private_topic: Arc<PrivateTopic>) {
+        let name = private_topic.topic().name.clone();
         self.private.insert(&name);
         let mut first = Vec::new();
-        for entry in circle.keep().peers() {
+        for entry in private_topic.keep().peers() {
             let Ok(peer) = configured_peers::parse(entry) else { continue };
             if !first.contains(&peer.id) {
                 first.push(peer.id);
@@ -372,10 +372,10 @@ impl Membership {
                 self.known.add_endpoint_info(peer);
             }
         }
-        let (swarm, queue) = self.shared.join_private(&circle, first);
+        let (swarm, queue) = self.shared.join_private(&private_topic, first);
         // Do this before anything can be committed for the topic, because the log is read from here on.
         self.lanes.open(name, queue, swarm.state.count()).await;
-        self.circles.insert(&circle);
+        self.private_registry.insert(&private_topic);
         self.failed.remove(swarm.state.name());
         self.swarms.insert(swarm);
     }

@@ -33,34 +33,35 @@ pub async fn run(
             continue;
         }
         for swarm in swarms.all() {
-            let Some(circle) = swarm.state.private_topic().filter(|circle| circle.is_admin())
+            let Some(private_topic) =
+                swarm.state.private_topic().filter(|private_topic| private_topic.is_admin())
             else {
                 continue;
             };
             // A neighbor counts as seen even if it sent nothing.
-            circle.mark_seen(swarm.state.neighbors().iter().map(actor::member));
+            private_topic.mark_seen(swarm.state.neighbors().iter().map(actor::member));
             // Save the times, so that a restart does not make members look absent and get them excluded.
-            match circle.save().await {
+            match private_topic.save().await {
                 Ok(()) => {}
                 Err(PrivateTopicError::Left) => continue,
                 Err(error) => tracing::warn!(%error, "cannot save the last-seen times of members"),
             }
-            ask(circle, &policy).await;
+            ask(private_topic, &policy).await;
         }
     }
 }
 
-async fn ask(circle: &Arc<PrivateTopic>, policy: &Arc<dyn RotationPolicy>) {
-    let Some(question) = circle.question(unix_now()) else { return };
+async fn ask(private_topic: &Arc<PrivateTopic>, policy: &Arc<dyn RotationPolicy>) {
+    let Some(question) = private_topic.question(unix_now()) else { return };
     let members: BTreeMap<String, MemberId> =
-        circle.others().into_iter().map(|member| (member.to_string(), member)).collect();
+        private_topic.others().into_iter().map(|member| (member.to_string(), member)).collect();
     let policy = policy.clone();
     let name = question.name.clone();
     let Ok(answer) = tasks::blocking(move || policy.decide(&question)).await else { return };
     let RotationAnswer::Rotate { grace, exclude } = answer else { return };
     let exclude: BTreeSet<_> = exclude.iter().filter_map(|id| members.get(id).copied()).collect();
     let left_out = exclude.len();
-    match circle.step(Input::Command(Command::Rotate { exclude, grace })).await {
+    match private_topic.step(Input::Command(Command::Rotate { exclude, grace })).await {
         Ok(outputs) => {
             for output in outputs {
                 if let Output::Refused(refusal) = output {

@@ -330,26 +330,28 @@ impl PrivateTopicRegistry {
         self.me
     }
 
-    pub fn insert(&self, circle: &Arc<PrivateTopic>) {
-        self.list.rcu(|circles| {
-            let mut circles = Vec::clone(circles);
-            circles.push(circle.clone());
-            circles
+    pub fn insert(&self, private_topic: &Arc<PrivateTopic>) {
+        self.list.rcu(|private_registry| {
+            let mut private_registry = Vec::clone(private_registry);
+            private_registry.push(private_topic.clone());
+            private_registry
         });
     }
 
     pub fn remove(&self, name: &TopicName) {
-        self.list.rcu(|circles| {
-            let others = circles.iter().filter(|circle| circle.topic.name != *name);
+        self.list.rcu(|private_registry| {
+            let others =
+                private_registry.iter().filter(|private_topic| private_topic.topic.name != *name);
             others.cloned().collect::<Vec<_>>()
         });
     }
 
     /// Returns the topic that a tag belongs to. The time does not depend on which topic it is.
     pub fn find(&self, binding: &Binding, tag: &Tag) -> Option<Arc<PrivateTopic>> {
-        let circles = self.list.load();
-        let known = circles.iter().map(|circle| (&circle.topic, &circle.key));
-        binding.find(tag, Role::Initiator, known).and_then(|at| circles.get(at).cloned())
+        let private_registry = self.list.load();
+        let known =
+            private_registry.iter().map(|private_topic| (&private_topic.topic, &private_topic.key));
+        binding.find(tag, Role::Initiator, known).and_then(|at| private_registry.get(at).cloned())
     }
 }
 
@@ -378,22 +380,23 @@ mod tests {
 
     #[tokio::test]
     async fn a_step_notifies_the_topic_even_if_its_caller_is_cancelled() {
-        let circle = den();
+        let private_topic = den();
         // The caller is dropped before anything has happened.
-        assert!(circle.step(rotate()).now_or_never().is_none());
-        let woken = async { tokio::join!(circle.changed.notified(), circle.far.notified()) };
+        assert!(private_topic.step(rotate()).now_or_never().is_none());
+        let woken =
+            async { tokio::join!(private_topic.changed.notified(), private_topic.far.notified()) };
         tokio::time::timeout(Duration::from_secs(30), woken).await.expect("it is woken");
-        assert_eq!(circle.publishes_in().unwrap().number, 2);
+        assert_eq!(private_topic.publishes_in().unwrap().number, 2);
     }
 
     #[tokio::test]
     async fn a_topic_is_not_saved_after_it_was_left() {
-        let circle = den();
-        circle.save().await.unwrap();
-        assert!(matches!(circle.leave(false).await, Err(PrivateTopicError::AdminKeyHere)));
-        circle.leave(true).await.unwrap();
-        assert!(matches!(circle.save().await, Err(PrivateTopicError::Left)));
-        let error = circle.step(rotate()).await.unwrap_err();
+        let private_topic = den();
+        private_topic.save().await.unwrap();
+        assert!(matches!(private_topic.leave(false).await, Err(PrivateTopicError::AdminKeyHere)));
+        private_topic.leave(true).await.unwrap();
+        assert!(matches!(private_topic.save().await, Err(PrivateTopicError::Left)));
+        let error = private_topic.step(rotate()).await.unwrap_err();
         assert!(matches!(error, PrivateTopicError::Left), "{error}");
     }
 }

@@ -50,7 +50,7 @@ pub enum SimEvent {
     },
     /// Reconnects to lost neighbors.
     Seek,
-    Knock {
+    RetryJoin {
         peer: usize,
         forget: bool,
         since: Duration,
@@ -97,7 +97,7 @@ impl SimEvent {
             Self::Look { .. } => 10,
             Self::Looked { .. } => 11,
             Self::Publish { .. } => 12,
-            Self::Knock { .. } => 13,
+            Self::RetryJoin { .. } => 13,
             Self::HandOver { .. } => 14,
             Self::Send => 15,
             Self::Answered { .. } => 16,

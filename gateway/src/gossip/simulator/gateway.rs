@@ -65,11 +65,15 @@ impl World {
         let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
         for peer in here.asked.overdue(&neighbors, now) {
             if self.rules.asks_anew
-                && self.nodes[node].disturbed.try_acquire(peer, now, &mut self.random)
+                && self.nodes[node].retry_backoff.try_acquire(peer, now, &mut self.random)
             {
                 let (peer, forget) =
                     (self.index[&peer], join_retry::must_reconnect(neighbors.is_empty(), false));
-                self.plan(node, Duration::ZERO, SimEvent::Knock { peer, forget, since: self.now });
+                self.plan(
+                    node,
+                    Duration::ZERO,
+                    SimEvent::RetryJoin { peer, forget, since: self.now },
+                );
             }
         }
         let minute = self.unix() / 60;
@@ -167,7 +171,7 @@ impl World {
             // A peer that does not answer is dialed again in the next round.
             if self.answers(node, peer) {
                 let since = self.now;
-                self.plan(node, Duration::ZERO, SimEvent::Knock { peer, forget: false, since });
+                self.plan(node, Duration::ZERO, SimEvent::RetryJoin { peer, forget: false, since });
             }
         }
     }
@@ -203,14 +207,14 @@ impl World {
 
     // `JoinRetrier::retry`, step by step.
 
-    pub fn knock(&mut self, node: usize, peer: usize, forget: bool, since: Duration) {
+    pub fn join_retries(&mut self, node: usize, peer: usize, forget: bool, since: Duration) {
         let latency = self.links.latency(node, peer);
         if !self.answers(node, peer) {
             if self.now + join_retry::CHECK < since + join_retry::DIAL {
-                self.plan(node, join_retry::CHECK, SimEvent::Knock { peer, forget, since });
+                self.plan(node, join_retry::CHECK, SimEvent::RetryJoin { peer, forget, since });
             } else {
                 let id = self.nodes[peer].id;
-                self.nodes[node].disturbed.reset(&id);
+                self.nodes[node].retry_backoff.reset(&id);
             }
         } else if forget {
             if let Some(conn) = self.nodes[node].handed.remove(&peer) {
@@ -222,7 +226,7 @@ impl World {
             self.plan(peer, latency * 3, SimEvent::Accepted { peer: node, conn });
             self.plan(peer, latency * 3, SimEvent::Closed { conn });
             let after = latency * 2 + join_retry::CLOSE_DELAY;
-            self.plan(node, after, SimEvent::Knock { peer, forget: false, since });
+            self.plan(node, after, SimEvent::RetryJoin { peer, forget: false, since });
         } else if let Some(conn) = self.nodes[node].handed.get(&peer).copied()
             && self.conns[conn].end(node).open
         {
@@ -261,22 +265,22 @@ impl World {
             if here.sending || here.neighbors.is_empty() {
                 return;
             }
-            if here.lineup.is_empty() {
+            if here.send_queue.is_empty() {
                 if here.waiting.is_empty() {
                     return;
                 }
-                let most = here.waiting.len().min(send_queue::QUEUE);
-                let batch = here.waiting.drain(..most).collect();
-                here.lineup.add(batch, MAX_GOSSIP_BYTES, now, unix, |_| {});
+                let max = here.waiting.len().min(send_queue::QUEUE);
+                let batch = here.waiting.drain(..max).collect();
+                here.send_queue.add(batch, MAX_GOSSIP_BYTES, now, unix, |_| {});
                 continue;
             }
-            let Some((bytes, at)) = here.lineup.next(now, unix, |_| {}) else { continue };
+            let Some((bytes, at)) = here.send_queue.next(now, unix, |_| {}) else { continue };
             if at > now {
                 here.sending = true;
                 self.plan(node, at - now, SimEvent::Send);
                 return;
             }
-            here.lineup.sent(now);
+            here.send_queue.sent(now);
             self.gossip(node, InEvent::Command(TOPIC, Command::Broadcast(bytes, Scope::Swarm)));
         }
     }

@@ -142,7 +142,7 @@ impl World {
     pub fn accepts(&mut self, node: usize, peer: usize, conn: usize) {
         let now = self.instant();
         let (id, here) = (self.nodes[peer].id, &mut self.nodes[node]);
-        let Some(entered) = here.guests.add(id, now, |peer| here.neighbors.contains(peer)) else {
+        let Some(entered) = here.inbound.add(id, now, |peer| here.neighbors.contains(peer)) else {
             self.refused += 1;
             self.close(node, conn);
             return;
@@ -203,7 +203,7 @@ impl World {
         let end = self.conns[conn].end(node);
         end.open = false;
         if let Some(number) = end.guest.take() {
-            self.nodes[node].guests.remove(number);
+            self.nodes[node].inbound.remove(number);
             self.nodes[node].inside.remove(&number);
         }
     }

@@ -98,7 +98,7 @@ impl World {
         unreachable!("a reconciliation ends")
     }
 
-    pub fn led(&mut self, node: usize, peer: usize, need: Option<Vec<EventId>>) {
+    pub fn initiated(&mut self, node: usize, peer: usize, need: Option<Vec<EventId>>) {
         let (now, id) = (self.instant(), self.nodes[peer].id);
         let gained =
             need.filter(|_| self.answers(node, peer)).map(|need| self.pull(node, peer, &need));

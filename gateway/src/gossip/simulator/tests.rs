@@ -81,13 +81,13 @@ struct Published {
     at: BTreeMap<EventId, Duration>,
 }
 
-fn say(world: &World, began: Instant, what: &str) {
+fn say(world: &World, started_at: Instant, what: &str) {
     println!(
         "{what}: {} nodes, {} s in {:.1} s, {} happenings, {} components ({} to reconcile), {} one-sided links, \
          up to {} connections, {} messages swallowed, {} stuck, {} refused, {} comparisons, {} pulled",
         world.living().count(),
         world.now.as_secs(),
-        began.elapsed().as_secs_f64(),
+        started_at.elapsed().as_secs_f64(),
         world.happened,
         world.components(),
         world.reconciling_components(),
@@ -103,7 +103,7 @@ fn say(world: &World, began: Instant, what: &str) {
 
 #[test]
 fn a_swarm_of_a_hundred_delivers_all_events_in_few_hops() {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let (mut medians, mut hops) = (Vec::new(), Vec::new());
     for seed in 0..5 {
         let mut world = grown(seed, 100, Duration::from_millis(200));
@@ -127,7 +127,7 @@ fn a_swarm_of_a_hundred_delivers_all_events_in_few_hops() {
         say_deliveries(&world, "by all", &by_all);
         medians.push(quantile(&world.deliveries(&published.at).0, 0.5));
         hops.extend(world.deliveries(&by_all.at).0);
-        say(&world, began, "hundred");
+        say(&world, started_at, "hundred");
     }
     assert!(medians.iter().all(|median| *median <= 4), "{medians:?}");
     // A perfect tree with six neighbors for each node has the same median. `overlay.rs` explains the cost of
@@ -218,7 +218,7 @@ fn two_nodes_that_wait_for_each_other_reconnect() {
 #[test]
 fn the_sides_of_a_partition_reconnect() {
     for (seed, count) in [(21, 2), (22, 6), (23, 40), (24, 100)] {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut world = grown(seed, count, Duration::from_millis(200));
         world.run(seconds(60));
         assert_eq!(world.components(), 1);
@@ -236,7 +236,7 @@ fn the_sides_of_a_partition_reconnect() {
         println!(
             "{count} nodes: one again {healed} after {after:?}, equal {equal} after {equal_after:?}"
         );
-        say(&world, began, "parted");
+        say(&world, started_at, "parted");
         assert!(healed && equal && equal_after < seconds(60));
         // No node was alone, so discovery was slow, but the nodes dialed the neighbors that they had lost.
         assert!(count != 6 || after <= seconds(3), "{after:?}");
@@ -245,7 +245,7 @@ fn the_sides_of_a_partition_reconnect() {
 
 #[test]
 fn the_remaining_nodes_reconnect_after_many_are_killed() {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut world = grown(31, 200, Duration::from_millis(100));
     world.run(seconds(60));
     for node in 0..200 {
@@ -262,19 +262,19 @@ fn the_remaining_nodes_reconnect_after_many_are_killed() {
     let published = publish(&mut world, 0, 10, Duration::from_millis(300), None);
     let end = world.now + seconds(90);
     assert!(world.run_until(end, |world| world.missing(&published.events) == 0));
-    say(&world, began, "killed");
+    say(&world, started_at, "killed");
 }
 
 /// `SIM_NODES` sets the number of nodes.
 #[test]
 fn a_swarm_of_thousands_is_connected_and_delivers_all_events() {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let count = std::env::var("SIM_NODES").ok().and_then(|n| n.parse().ok()).unwrap_or(NODES);
     let mut world = grown(3, count, Duration::from_millis(20));
-    say(&world, began, "started");
+    say(&world, started_at, "started");
     let end = world.now + seconds(180);
     assert!(world.run_until(end, |world| world.components() == 1));
-    say(&world, began, "one swarm");
+    say(&world, started_at, "one swarm");
     // This is worse than a bad line with QUIC: whole messages are lost, not packets.
     world.links.loss = 0.02;
     let published = publish(&mut world, 0, 20, Duration::from_millis(500), None);
@@ -284,7 +284,7 @@ fn a_swarm_of_thousands_is_connected_and_delivers_all_events() {
     let has_all = world.run_until(end, |world| world.missing(&published.events) == 0);
     println!("{missed} copies were missed by gossip");
     say_deliveries(&world, "thousands", &published);
-    say(&world, began, "published");
+    say(&world, started_at, "published");
     assert!(has_all);
     assert_eq!(world.reconciling_components(), 1);
 }

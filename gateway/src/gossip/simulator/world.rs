@@ -73,13 +73,13 @@ pub struct Node {
     pub peers: BTreeMap<usize, Peer>,
     pub dialing: BTreeSet<usize>,
     // Our own state.
-    pub guests: InboundConnections,
+    pub inbound: InboundConnections,
     /// The connections that our limits accepted.
     pub inside: BTreeMap<u64, usize>,
     pub neighbors: BTreeSet<EndpointId>,
     pub alone_since: Duration,
     pub asked: PendingJoins,
-    pub disturbed: RetryBackoff,
+    pub retry_backoff: RetryBackoff,
     pub lost: LostNeighbors,
     /// Peers whose last connection timed out.
     pub silent: BTreeSet<EndpointId>,
@@ -94,7 +94,7 @@ pub struct Node {
     pub ask: u64,
     pub record: PublishedRecord,
     pub waiting: Vec<Outgoing>,
-    pub lineup: SendQueue,
+    pub send_queue: SendQueue,
     pub sending: bool,
     pub fetches: Schedule,
     pub fetch_at: Option<Duration>,
@@ -211,12 +211,12 @@ impl World {
             gossip: State::new(id, PeerData::default(), config, random),
             peers: BTreeMap::new(),
             dialing: BTreeSet::new(),
-            guests: InboundConnections::default(),
+            inbound: InboundConnections::default(),
             inside: BTreeMap::new(),
             neighbors: BTreeSet::new(),
             alone_since: self.now,
             asked: PendingJoins::new(id),
-            disturbed: RetryBackoff::default(),
+            retry_backoff: RetryBackoff::default(),
             lost: LostNeighbors::default(),
             silent: BTreeSet::new(),
             handed: BTreeMap::new(),
@@ -226,7 +226,7 @@ impl World {
             ask: 0,
             record: PublishedRecord::default(),
             waiting: Vec::new(),
-            lineup: SendQueue::new(self.instant()),
+            send_queue: SendQueue::new(self.instant()),
             sending: false,
             fetches: Schedule::new(std::sync::Arc::default()),
             fetch_at: None,
@@ -363,7 +363,9 @@ impl World {
             SimEvent::Looked { number, minute } => self.looked(node, number, minute),
             SimEvent::Publish { minute } => self.put_record(node, minute),
             SimEvent::Seek => self.seek(node),
-            SimEvent::Knock { peer, forget, since } => self.knock(node, peer, forget, since),
+            SimEvent::RetryJoin { peer, forget, since } => {
+                self.join_retries(node, peer, forget, since)
+            }
             SimEvent::HandOver { peer, conn } => self.hand_over(node, peer, conn),
             SimEvent::Send => {
                 self.nodes[node].sending = false;
@@ -373,7 +375,7 @@ impl World {
             SimEvent::Fetch => self.fetch(node),
             SimEvent::Compare => self.compare(node),
             SimEvent::Greets { peer } => self.greets(node, peer),
-            SimEvent::Led { peer, need } => self.led(node, peer, need),
+            SimEvent::Led { peer, need } => self.initiated(node, peer, need),
             SimEvent::Followed { by, need } => self.followed(node, by, &need),
             SimEvent::Hinted { by } => self.hinted(node, by),
         }

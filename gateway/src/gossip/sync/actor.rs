@@ -23,15 +23,16 @@ const BUSY: u32 = 3;
 
 /// The actor that reconciles one topic.
 pub struct TopicSync {
-    pub library: Arc<SyncContext>,
-    pub desk: Arc<TopicSyncState>,
+    pub sync_context: Arc<SyncContext>,
+    pub topic_sync: Arc<TopicSyncState>,
 }
 
 impl TopicSync {
     /// Runs until shutdown or until the topic is left.
     pub async fn run(self, mut calls: mpsc::Receiver<SyncTrigger>, token: CancellationToken) {
         let this = &self;
-        let mut plans = SyncSchedule::new(self.library.start.me, self.library.start.interval);
+        let mut plans =
+            SyncSchedule::new(self.sync_context.start.me, self.sync_context.start.interval);
         let mut running = FuturesUnordered::new();
         let mut hints = FuturesUnordered::new();
         loop {
@@ -41,16 +42,16 @@ impl TopicSync {
                 running.push(async move { (peer, this.initiate(peer, deep).await) });
             }
             while let Some(peer) = plans.schedule_hint(now) {
-                hints.push(this.library.hint(peer, this.desk.topic()));
+                hints.push(this.sync_context.hint(peer, this.topic_sync.topic()));
             }
             let wake = plans.wake();
             tokio::select! {
                 () = token.cancelled() => break,
-                Some((peer, led)) = running.next(), if !running.is_empty() => {
-                    self.ended(&mut plans, peer, led);
+                Some((peer, initiated)) = running.next(), if !running.is_empty() => {
+                    self.ended(&mut plans, peer, initiated);
                 }
                 Some(()) = hints.next(), if !hints.is_empty() => {}
-                (arrived, lagged) = self.desk.state.wait_for_sync_trigger() => {
+                (arrived, lagged) = self.topic_sync.state.wait_for_sync_trigger() => {
                     let now = Instant::now();
                     arrived.into_iter().for_each(|peer| plans.arrived(peer, now));
                     if lagged {
@@ -64,59 +65,61 @@ impl TopicSync {
                 () = sleep_until(wake.unwrap_or(now)), if wake.is_some() => {}
             }
         }
-        self.library.close(&self.desk);
+        self.sync_context.close(&self.topic_sync);
     }
 
     fn follow_neighbors(&self, plans: &mut SyncSchedule, now: Instant) {
-        plans.follow(&self.desk.state.neighbors().into_iter().collect(), now);
-        for peer in self.desk.watched() {
+        plans.follow(&self.topic_sync.state.neighbors().into_iter().collect(), now);
+        for peer in self.topic_sync.watched() {
             if !plans.has(&peer) {
-                self.desk.finish_watched(peer, WatchedOutcome::Failed);
+                self.topic_sync.finish_watched(peer, WatchedOutcome::Failed);
             }
         }
     }
 
     async fn initiate(&self, peer: EndpointId, deep: bool) -> Result<SessionReport, SyncError> {
         tracing::debug!(peer = %peer.fmt_short(), deep, "synchronizing");
-        let _busy = self.desk.state.busy(Activity::Sync);
-        self.library.initiate(&self.desk, peer, deep).await
+        let _busy = self.topic_sync.state.busy(Activity::Sync);
+        self.sync_context.initiate(&self.topic_sync, peer, deep).await
     }
 
     fn ended(
         &self,
         plans: &mut SyncSchedule,
         peer: EndpointId,
-        led: Result<SessionReport, SyncError>,
+        initiated: Result<SessionReport, SyncError>,
     ) {
         let now = Instant::now();
-        let busy = matches!(led, Err(SyncError::NotNow)) && plans.failures(&peer) < BUSY;
+        let busy = matches!(initiated, Err(SyncError::NotNow)) && plans.failures(&peer) < BUSY;
         if !busy || !plans.has(&peer) {
-            self.desk.finish_watched(
+            self.topic_sync.finish_watched(
                 peer,
-                match led {
+                match initiated {
                     Ok(_) => WatchedOutcome::Compared,
-                    Err(SyncError::DoesNotSpeak) => WatchedOutcome::GossipOnly,
+                    Err(SyncError::GossipOnly) => WatchedOutcome::GossipOnly,
                     Err(_) => WatchedOutcome::Failed,
                 },
             );
         }
-        let (ended, gained) = match &led {
+        let (ended, gained) = match &initiated {
             Ok(report) => {
                 let (gained, lost) = (report.pulled.gained, report.pulled.lost > 0);
                 (SessionOutcome::Done { gained: gained > 0, lost }, gained)
             }
             Err(SyncError::NotTaken) => (SessionOutcome::Done { gained: false, lost: true }, 0),
-            Err(SyncError::DoesNotSpeak) => (SessionOutcome::Deaf, 0),
+            Err(SyncError::GossipOnly) => (SessionOutcome::GossipOnly, 0),
             Err(_) => (SessionOutcome::Failed, 0),
         };
         plans.ended(&peer, ended, now, &mut rand::rng());
-        let speaks = match &led {
+        let supports_sync = match &initiated {
             Ok(_) | Err(SyncError::NotNow | SyncError::NotTaken) => Some(true),
-            Err(SyncError::DoesNotSpeak) => Some(false),
+            Err(SyncError::GossipOnly) => Some(false),
             Err(_) => None,
         };
-        speaks.into_iter().for_each(|yes| self.desk.state.set_supports_sync(peer, yes));
-        match led {
+        supports_sync
+            .into_iter()
+            .for_each(|yes| self.topic_sync.state.set_supports_sync(peer, yes));
+        match initiated {
             Ok(report) if report.pulled.gained > 0 || report.offered > 0 => tracing::info!(
                 peer = %peer.fmt_short(),
                 gained = report.pulled.gained,
@@ -134,8 +137,9 @@ impl TopicSync {
 
     fn notify_others(&self, plans: &mut SyncSchedule, from: &EndpointId, gained: usize) {
         if gained > 0 {
-            let speaks = |peer: &EndpointId| self.desk.state.supports_sync(peer) != Some(false);
-            plans.hint_others(from, Instant::now(), speaks);
+            let supports_sync =
+                |peer: &EndpointId| self.topic_sync.state.supports_sync(peer) != Some(false);
+            plans.hint_others(from, Instant::now(), supports_sync);
         }
     }
 
@@ -143,11 +147,11 @@ impl TopicSync {
         let now = Instant::now();
         match call {
             SyncTrigger::Hint(peer) => {
-                self.desk.state.set_supports_sync(peer, true);
+                self.topic_sync.state.set_supports_sync(peer, true);
                 plans.hinted(&peer, now, &mut rand::rng());
             }
             SyncTrigger::Followed(peer, gained) => {
-                self.desk.state.set_supports_sync(peer, true);
+                self.topic_sync.state.set_supports_sync(peer, true);
                 plans.followed(&peer, now, &mut rand::rng());
                 self.notify_others(plans, &peer, gained);
             }

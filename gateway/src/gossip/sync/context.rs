@@ -57,7 +57,7 @@ const TRIGGER_QUEUE_LEN: usize = 32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SyncUnavailable {
     #[error("the topic is not synchronized now: it is being left, or the gateway is stopping")]
-    NoDesk,
+    NoSyncState,
     #[error("too many clients already watch this synchronization; wait until one of them ends")]
     TooManyWatch,
 }
@@ -85,7 +85,7 @@ pub struct SyncContext {
     pub start: SyncContextConfig,
     /// Distinguishes our states from those of earlier runs.
     instance: u64,
-    desks: Mutex<HashMap<TopicName, Arc<TopicSyncState>>>,
+    topic_syncs: Mutex<HashMap<TopicName, Arc<TopicSyncState>>>,
     left: Mutex<HashMap<TopicName, Instant>>,
     pub leading: Semaphore,
     pub following: Semaphore,
@@ -106,9 +106,9 @@ pub enum SyncError {
     #[error("the received events cannot be stored at the moment")]
     NotTaken,
     #[error("the peer supports only gossip")]
-    DoesNotSpeak,
+    GossipOnly,
     #[error("protocol violation: {0}")]
-    Lie(WireError),
+    Violation(WireError),
     #[error("{0}")]
     Broken(String),
     #[error("timed out")]
@@ -122,7 +122,7 @@ impl From<WireError> for SyncError {
         match error {
             WireError::Io(error) if error.kind() == std::io::ErrorKind::TimedOut => Self::Slow,
             WireError::Io(error) => Self::Broken(error.to_string()),
-            error if error.is_violation() => Self::Lie(error),
+            error if error.is_violation() => Self::Violation(error),
             error => Self::Broken(error.to_string()),
         }
     }
@@ -137,7 +137,7 @@ impl From<std::io::Error> for SyncError {
 impl From<negentropy::Error> for SyncError {
     /// Our own ids are valid, so the peer's message must be wrong.
     fn from(error: negentropy::Error) -> Self {
-        Self::Lie(WireError::Compared(error.to_string()))
+        Self::Violation(WireError::Compared(error.to_string()))
     }
 }
 
@@ -147,8 +147,8 @@ impl SyncError {
         match self {
             Self::NotNow => "not now",
             Self::NotTaken => "not taken",
-            Self::DoesNotSpeak => "does not speak",
-            Self::Lie(_) => "lie",
+            Self::GossipOnly => "does not speak",
+            Self::Violation(_) => "lie",
             Self::Broken(_) => "broken off",
             Self::Slow => "too slow",
             Self::Store(_) => "store failed",
@@ -162,7 +162,7 @@ impl SyncContext {
         Arc::new(Self {
             start,
             instance: rand::random(),
-            desks: Mutex::default(),
+            topic_syncs: Mutex::default(),
             left: Mutex::default(),
             leading: Semaphore::new(MAX_INITIATED),
             following: Semaphore::new(MAX_RESPONDING),
@@ -178,28 +178,28 @@ impl SyncContext {
     pub fn open(
         &self,
         state: Arc<TopicState>,
-        retell: Rebroadcaster,
+        rebroadcaster: Rebroadcaster,
     ) -> (Arc<TopicSyncState>, mpsc::Receiver<SyncTrigger>) {
         let (calls, queue) = mpsc::channel(TRIGGER_QUEUE_LEN);
-        let desk = Arc::new(TopicSyncState::new(state, retell, calls));
-        let mut desks = self.desks.lock();
-        desks.insert(desk.topic().clone(), desk.clone());
-        (desk, queue)
+        let topic_sync = Arc::new(TopicSyncState::new(state, rebroadcaster, calls));
+        let mut topic_syncs = self.topic_syncs.lock();
+        topic_syncs.insert(topic_sync.topic().clone(), topic_sync.clone());
+        (topic_sync, queue)
     }
 
     /// Removes a topic, unless it was registered again meanwhile.
-    pub fn close(&self, desk: &Arc<TopicSyncState>) {
-        desk.close();
-        let mut desks = self.desks.lock();
-        if desks.get(desk.topic()).is_some_and(|open| Arc::ptr_eq(open, desk)) {
-            desks.remove(desk.topic());
-            if desk.state.private_topic().is_some() {
+    pub fn close(&self, topic_sync: &Arc<TopicSyncState>) {
+        topic_sync.close();
+        let mut topic_syncs = self.topic_syncs.lock();
+        if topic_syncs.get(topic_sync.topic()).is_some_and(|open| Arc::ptr_eq(open, topic_sync)) {
+            topic_syncs.remove(topic_sync.topic());
+            if topic_sync.state.private_topic().is_some() {
                 // Peers that know only the name of a private topic must not learn that we were in it.
                 return;
             }
             let mut left = self.left.lock();
             left.retain(|_, at| at.elapsed() < RECENTLY_LEFT_FOR);
-            left.insert(desk.topic().clone(), Instant::now());
+            left.insert(topic_sync.topic().clone(), Instant::now());
         }
     }
 
@@ -210,16 +210,16 @@ impl SyncContext {
     }
 
     pub fn topic(&self, topic: &TopicName) -> Option<Arc<TopicSyncState>> {
-        self.desks.lock().get(topic).cloned()
+        self.topic_syncs.lock().get(topic).cloned()
     }
 
     /// Handles a peer's hint that it has new events. Only hints of neighbors count.
     pub fn hinted(&self, peer: EndpointId, topic: &TopicName) {
         // Other hints must not fill the short queue.
-        if let Some(desk) = self.topic(topic)
-            && desk.state.neighbors().contains(&peer)
+        if let Some(topic_sync) = self.topic(topic)
+            && topic_sync.state.neighbors().contains(&peer)
         {
-            let _ = desk.calls.try_send(SyncTrigger::Hint(peer));
+            let _ = topic_sync.calls.try_send(SyncTrigger::Hint(peer));
         }
     }
 
@@ -231,19 +231,20 @@ impl SyncContext {
         &self,
         topic: &TopicName,
     ) -> Result<watch::Receiver<SyncProgress>, SyncUnavailable> {
-        let desk = self.topic(topic).ok_or(SyncUnavailable::NoDesk)?;
-        let progress = desk.watch(desk.state.neighbors()).ok_or(SyncUnavailable::TooManyWatch)?;
-        let _ = desk.calls.try_send(SyncTrigger::All);
+        let topic_sync = self.topic(topic).ok_or(SyncUnavailable::NoSyncState)?;
+        let progress =
+            topic_sync.watch(topic_sync.state.neighbors()).ok_or(SyncUnavailable::TooManyWatch)?;
+        let _ = topic_sync.calls.try_send(SyncTrigger::All);
         Ok(progress)
     }
 
     /// Tells a peer that we have new events.
     pub async fn hint(&self, peer: EndpointId, topic: &TopicName) {
-        let Some(desk) = self.topic(topic) else { return };
+        let Some(topic_sync) = self.topic(topic) else { return };
         let bytes = wire::encode_opening(wire::HINT, topic);
         let sending = async {
             let connection = self.start.connections.connect(peer).await.ok()?;
-            let (mut send, _receive) = desk.state.open(&connection).await.ok()?;
+            let (mut send, _receive) = topic_sync.state.open(&connection).await.ok()?;
             send.write_all(&bytes).await.ok()?;
             send.finish().ok()?;
             // Dropping the stream earlier would reset it.
@@ -278,14 +279,15 @@ impl SyncContext {
     /// Returns the ids to reconcile with a peer, and the time from which on they are complete.
     pub async fn set(
         &self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         peer: EndpointId,
         part: TopicPart,
         span: Span,
     ) -> Result<(Arc<IdSet>, u64), SyncError> {
-        let found = self.start.reader.topic_ids(desk.topic().clone(), part, span, RANGE).await?;
+        let found =
+            self.start.reader.topic_ids(topic_sync.topic().clone(), part, span, RANGE).await?;
         let (mut ids, from) = (found.ids, found.from);
-        ids.extend(desk.peer_discards(peer, part, Span { from, until: span.until }));
+        ids.extend(topic_sync.peer_discards(peer, part, Span { from, until: span.until }));
         let sorting =
             tasks::blocking_with_permit(&self.turns, move || IdSet::new(&ids, MAX_MESSAGE));
         Ok((Arc::new(sorting.await??), from))

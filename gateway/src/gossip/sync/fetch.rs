@@ -108,7 +108,7 @@ impl Drop for Tally<'_> {
 
 /// Shared by all requests of one fetch.
 struct FetchSession<'a> {
-    desk: &'a TopicSyncState,
+    topic_sync: &'a TopicSyncState,
     peer: EndpointId,
     part: TopicPart,
     told: Told<'a>,
@@ -121,13 +121,13 @@ impl SyncContext {
     /// failed one.
     pub async fn fetch(
         &self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         peer: EndpointId,
         part: TopicPart,
         ids: Vec<EventId>,
         told: Told<'_>,
     ) -> Result<FetchTotals, SyncError> {
-        let pull = FetchSession { desk, peer, part, told, stop: CancellationToken::new() };
+        let pull = FetchSession { topic_sync, peer, part, told, stop: CancellationToken::new() };
         let mut sum = FetchTotals::default();
         let mut queue = ids.into_iter();
         let mut busy = Vec::new();
@@ -135,7 +135,7 @@ impl SyncContext {
         let mut empty = 0;
         let failure = loop {
             while running.len() < MAX_CONCURRENT_REQUESTS && queue.len() > 0 {
-                let claim = desk.state.claims.take(
+                let claim = topic_sync.state.claims.take(
                     &mut queue,
                     &mut busy,
                     MAX_TAKEN,
@@ -194,7 +194,7 @@ impl SyncContext {
     ) -> Result<RequestResult, SyncError> {
         let reader = &self.start.reader;
         // Gossip or another neighbor may have delivered them meanwhile.
-        let missing = reader.missing(pull.desk.topic().clone(), claim.ids.clone()).await?;
+        let missing = reader.missing(pull.topic_sync.topic().clone(), claim.ids.clone()).await?;
         if missing.is_empty() {
             return Ok(RequestResult::default());
         }
@@ -214,14 +214,14 @@ impl SyncContext {
         pull: &FetchSession<'_>,
         ids: Vec<EventId>,
     ) -> Result<RequestResult, SyncError> {
-        let FetchSession { desk, peer, part, told, ref stop } = *pull;
+        let FetchSession { topic_sync, peer, part, told, ref stop } = *pull;
         let start = &self.start;
         let until = Instant::now() + REQUEST_TIMEOUT;
         let connection = start.connections.connect(peer).await.map_err(SyncError::Broken)?;
-        let request = Request { topic: desk.topic().clone(), ids };
+        let request = Request { topic: topic_sync.topic().clone(), ids };
         let bytes = wire::encode_request(&request, Some(start.max_event_bytes));
         let asking =
-            timeout_at(until, request::send_request(&desk.state, &connection, &bytes)).await;
+            timeout_at(until, request::send_request(&topic_sync.state, &connection, &bytes)).await;
         let answer = asking.map_err(|_| SyncError::Slow)?.map_err(SyncError::Broken)?;
         let mut missing: HashSet<_> = request.ids.iter().copied().collect();
         let mut pieces = pin!(request::pieces(answer, missing.clone(), start.max_event_bytes));
@@ -237,7 +237,7 @@ impl SyncContext {
                 Some(done) = submissions.next(), if !submissions.is_empty() => {
                     refused.extend(note(done, &mut tally.pulled));
                     if refused.len() >= REFUSED {
-                        self.record_refused(desk, peer, std::mem::take(&mut refused)).await;
+                        self.record_refused(topic_sync, peer, std::mem::take(&mut refused)).await;
                     }
                 }
                 piece = pieces.next(), if submissions.len() < MAX_IN_PIPELINE => match piece {
@@ -246,7 +246,7 @@ impl SyncContext {
                         tally.pulled.fetched += 1;
                         bytes += event.json().len();
                         start.trust.record_bytes(peer, TransferDirection::In, event.json().len());
-                        submissions.push(self.submit(desk, peer, event));
+                        submissions.push(self.submit(topic_sync, peer, event));
                     }
                     Some(Ok(ResponseItem::Skipped(size))) => {
                         start.trust.record_bytes(peer, TransferDirection::In, size);
@@ -266,7 +266,7 @@ impl SyncContext {
             ended = Err(slow());
         }
         self.bytes("events in", bytes);
-        self.record_refused(desk, peer, refused).await;
+        self.record_refused(topic_sync, peer, refused).await;
         let rest = match ended {
             Ok(rest) => rest,
             // Events received before the error count.
@@ -279,7 +279,7 @@ impl SyncContext {
         for (_, id) in &rest.gone {
             missing.remove(id);
         }
-        desk.add_peer_discards(peer, part, &rest.gone);
+        topic_sync.add_peer_discards(peer, part, &rest.gone);
         tally.pulled.gone = rest.gone.len();
         if rest.cut {
             taken.again = missing.into_iter().collect();
@@ -295,29 +295,40 @@ impl SyncContext {
         Ok(taken)
     }
 
-    async fn submit(&self, desk: &TopicSyncState, peer: EndpointId, event: Event) -> Submitted {
-        let topic = desk.topic().clone();
+    async fn submit(
+        &self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        event: Event,
+    ) -> Submitted {
+        let topic = topic_sync.topic().clone();
         let target = Target::Topics(vec![topic.clone()]);
         let origin = Origin::Sync { topic, peer: peer_id(&peer) };
         // The event is moved into the pipeline, and copied only for a rebroadcast.
         let json = event.json().clone();
-        let told = desk.retell.should_rebroadcast_synced(&event).then(|| event.clone());
+        let told =
+            topic_sync.rebroadcaster.should_rebroadcast_synced(&event).then(|| event.clone());
         let outcome = self.start.ingest.submit(Candidate { event, origin, target }).await;
         if let Some(event) = told
             && matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_))
         {
-            desk.retell.try_send(event.into());
+            topic_sync.rebroadcaster.try_send(event.into());
         }
         (json, outcome)
     }
 
     /// Records refused events in the store if their signatures are valid. Events from the future are left
     /// out, because they may be accepted later.
-    async fn record_refused(&self, desk: &TopicSyncState, peer: EndpointId, refused: Vec<Refused>) {
+    async fn record_refused(
+        &self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        refused: Vec<Refused>,
+    ) {
         if refused.is_empty() {
             return;
         }
-        let (writer, topic) = (self.start.writer.clone(), desk.topic().clone());
+        let (writer, topic) = (self.start.writer.clone(), topic_sync.topic().clone());
         let ingest = self.start.ingest.clone();
         let forged = tasks::blocking(move || {
             let now = unix_now();

@@ -55,7 +55,7 @@ impl SyncContext {
     /// If the reconciliation fails. Events received before are kept.
     pub async fn initiate(
         &self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         peer: EndpointId,
         deep: bool,
     ) -> Result<SessionReport, SyncError> {
@@ -63,27 +63,27 @@ impl SyncContext {
         // may start a reconciliation with us meanwhile.
         let _place = self.leading_to.acquire(peer).await;
         let _permit = self.leading.acquire().await;
-        let gained = ReceivedCounter::new(desk, peer);
-        let led = async {
+        let gained = ReceivedCounter::new(topic_sync, peer);
+        let initiated = async {
             // Connect before taking the session lock: a peer that we cannot reach may still reach us.
             let connection = self.reach(peer).await?;
-            let _turn = desk.lead(peer).ok_or(SyncError::NotNow)?;
-            let session = self.session(desk, &connection, deep, &gained);
+            let _turn = topic_sync.lead(peer).ok_or(SyncError::NotNow)?;
+            let session = self.session(topic_sync, &connection, deep, &gained);
             timeout(SESSION, session).await.unwrap_or(Err(SyncError::Slow))
         };
-        let led = led.await;
-        if led.is_ok() {
+        let initiated = initiated.await;
+        if initiated.is_ok() {
             gained.settled();
         }
-        if let Err(SyncError::Lie(_)) = led {
+        if let Err(SyncError::Violation(_)) = initiated {
             self.start.trust.report_violation(peer, "comparison");
         }
-        self.ended(match &led {
+        self.ended(match &initiated {
             Ok(report) if report.unchanged => "unchanged",
             Ok(_) => "led",
             Err(failure) => failure.label(),
         });
-        led
+        initiated
     }
 
     /// The first negentropy message about a range.
@@ -99,7 +99,7 @@ impl SyncContext {
         }
         self.start.connections.connect(peer).await.map_err(|error| {
             if is_unsupported_alpn(&error) {
-                SyncError::DoesNotSpeak
+                SyncError::GossipOnly
             } else {
                 SyncError::Broken(error)
             }
@@ -108,29 +108,32 @@ impl SyncContext {
 
     async fn session(
         &self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         connection: &Connection,
         deep: bool,
         gained: &ReceivedCounter<'_>,
     ) -> Result<SessionReport, SyncError> {
         let peer = connection.remote_id();
-        let opened = request::open(&desk.state, connection).await;
+        let opened = request::open(&topic_sync.state, connection).await;
         let (send, receive) = opened.map_err(SyncError::Broken)?;
-        let mut talk = InitiatorSession { library: self, gained, send, receive };
-        let ours = self.state(desk.topic());
-        let spans = self.spans(desk.topic());
-        talk.send.write_all(&encode_opening(RECONCILE, desk.topic())).await.map_err(broken)?;
+        let mut talk = InitiatorSession { sync_context: self, gained, send, receive };
+        let ours = self.state(topic_sync.topic());
+        let spans = self.spans(topic_sync.topic());
+        talk.send
+            .write_all(&encode_opening(RECONCILE, topic_sync.topic()))
+            .await
+            .map_err(broken)?;
         talk.write(&Frame::Hello { state: ours, spans }).await?;
         let (theirs, other) = match talk.read().await? {
             Frame::Hello { state, spans } => (state, spans),
             Frame::NotNow => return Err(SyncError::NotNow),
-            _ => return Err(lie("no hello frame")),
+            _ => return Err(violation("no hello frame")),
         };
         // Record this now, not at the end: fetched events are rebroadcast for gossip-only neighbors.
-        desk.state.set_supports_sync(peer, true);
+        topic_sync.state.set_supports_sync(peer, true);
         let mut report = SessionReport::default();
         let mut whole = true;
-        if desk.is_unchanged(peer, ours, theirs) {
+        if topic_sync.is_unchanged(peer, ours, theirs) {
             report.unchanged = true;
             let _ = talk.send.finish();
             return Ok(report);
@@ -140,7 +143,7 @@ impl SyncContext {
             let mut until = here.until.min(there.until);
             while from <= until {
                 let reached =
-                    talk.range(desk, peer, part, Span { from, until }, &mut report).await?;
+                    talk.range(topic_sync, peer, part, Span { from, until }, &mut report).await?;
                 let Some(next) = reached.checked_sub(1).filter(|_| reached > from) else { break };
                 if !deep && part == TopicPart::Rest {
                     whole = false;
@@ -151,14 +154,14 @@ impl SyncContext {
         }
         let _ = talk.send.finish();
         if whole && report.pulled.lost == 0 {
-            desk.mark_in_sync(peer, ours, theirs);
+            topic_sync.mark_in_sync(peer, ours, theirs);
         }
         Ok(report)
     }
 }
 
 struct InitiatorSession<'a> {
-    library: &'a SyncContext,
+    sync_context: &'a SyncContext,
     /// Counts new events.
     gained: &'a ReceivedCounter<'a>,
     send: SendStream,
@@ -170,22 +173,22 @@ impl InitiatorSession<'_> {
     /// range.
     async fn range(
         &mut self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         peer: EndpointId,
         part: TopicPart,
         span: Span,
         report: &mut SessionReport,
     ) -> Result<u64, SyncError> {
-        let (from, found) = self.compare(desk, peer, part, span).await?;
+        let (from, found) = self.compare(topic_sync, peer, part, span).await?;
         let (needed, offered) = (found.need.len(), found.have.len());
-        desk.update_watchers(peer, |progress| {
+        topic_sync.update_watchers(peer, |progress| {
             progress.needed += needed;
             progress.offered += offered;
         });
-        self.library.events("offered", offered);
-        let pulled = self.exchange(desk, peer, part, found).await?;
-        self.library.events("fetched", pulled.fetched);
-        self.library.events("gone there", pulled.gone);
+        self.sync_context.events("offered", offered);
+        let pulled = self.exchange(topic_sync, peer, part, found).await?;
+        self.sync_context.events("fetched", pulled.fetched);
+        self.sync_context.events("gone there", pulled.gone);
         report.ranges += 1;
         report.offered += offered;
         report.pulled.fetched += pulled.fetched;
@@ -195,39 +198,40 @@ impl InitiatorSession<'_> {
         if report.pulled.gained == 0 && report.pulled.lost > MAX_UNSTORABLE {
             return Err(SyncError::NotTaken);
         }
-        desk.update_watchers(peer, |progress| progress.ranges_done += 1);
+        topic_sync.update_watchers(peer, |progress| progress.ranges_done += 1);
         Ok(from)
     }
 
     async fn compare(
         &mut self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         peer: EndpointId,
         part: TopicPart,
         mut span: Span,
     ) -> Result<(u64, Difference), SyncError> {
-        let library = self.library;
+        let sync_context = self.sync_context;
         let mut found = Difference::default();
-        let (mut set, from) = library.set(desk, peer, part, span).await?;
+        let (mut set, from) = sync_context.set(topic_sync, peer, part, span).await?;
         span.from = from;
-        let message = library.first_message(&set).await?;
+        let message = sync_context.first_message(&set).await?;
         self.write(&Frame::Open { part, span, message }).await?;
         for _ in 0..ROUNDS {
-            library.start.metrics.sync_rounds.inc();
+            sync_context.start.metrics.sync_rounds.inc();
             let next = match self.read().await? {
                 Frame::Compare(response) => {
                     let set = set.clone();
-                    let processing =
-                        tasks::blocking_with_permit(&library.turns, move || set.process(&response));
+                    let processing = tasks::blocking_with_permit(&sync_context.turns, move || {
+                        set.process(&response)
+                    });
                     let (next, new) = processing.await??;
                     found.extend(new);
                     // A correct peer may report the ids that it lacks repeatedly, hence the higher limit.
                     if found.need.len() > MAX_DIFFERENCES || found.have.len() > 2 * MAX_DIFFERENCES
                     {
-                        return Err(lie("more ids than a range can hold"));
+                        return Err(violation("more ids than a range can hold"));
                     }
                     let Some(next) = next else {
-                        let sorted = tasks::blocking_with_permit(&library.turns, move || {
+                        let sorted = tasks::blocking_with_permit(&sync_context.turns, move || {
                             found.deduplicate();
                             found
                         });
@@ -239,32 +243,32 @@ impl InitiatorSession<'_> {
                 Frame::Split(from) if from > span.from && from <= span.until => {
                     span.from = from;
                     found = Difference::default();
-                    set = library.set(desk, peer, part, span).await?.0;
-                    let message = library.first_message(&set).await?;
+                    set = sync_context.set(topic_sync, peer, part, span).await?.0;
+                    let message = sync_context.first_message(&set).await?;
                     Frame::Open { part, span, message }
                 }
-                _ => return Err(lie("unexpected frame while comparing ids")),
+                _ => return Err(violation("unexpected frame while comparing ids")),
             };
             self.write(&next).await?;
         }
-        Err(lie("too many messages"))
+        Err(violation("too many messages"))
     }
 
     /// Both sides fetch at the same time.
     async fn exchange(
         &mut self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         peer: EndpointId,
         part: TopicPart,
         found: Difference,
     ) -> Result<FetchTotals, SyncError> {
-        let library = self.library;
+        let sync_context = self.sync_context;
         let gained = self.gained;
         let told = |pulled: &FetchTotals| {
             gained.add(pulled.gained);
-            desk.update_watchers(peer, |p| p.fetched += pulled.fetched);
+            topic_sync.update_watchers(peer, |p| p.fetched += pulled.fetched);
         };
-        let mut pull = pin!(library.fetch(desk, peer, part, found.need, &told));
+        let mut pull = pin!(sync_context.fetch(topic_sync, peer, part, found.need, &told));
         if !found.have.is_empty() {
             let mut settle = pin!(self.settle(&found.have));
             tokio::select! {
@@ -289,7 +293,7 @@ impl InitiatorSession<'_> {
             match self.read().await? {
                 Frame::Pulling => {}
                 Frame::Settled => return Ok(()),
-                _ => return Err(lie("unexpected frame after an offer")),
+                _ => return Err(violation("unexpected frame after an offer")),
             }
         }
     }
@@ -297,7 +301,7 @@ impl InitiatorSession<'_> {
     async fn write(&mut self, frame: &Frame) -> Result<(), SyncError> {
         let written = timeout(FRAME_TIMEOUT, wire::write(&mut self.send, frame)).await;
         let bytes = written.map_err(|_| SyncError::Slow)??;
-        self.library.bytes("ids out", bytes);
+        self.sync_context.bytes("ids out", bytes);
         Ok(())
     }
 
@@ -306,7 +310,7 @@ impl InitiatorSession<'_> {
         match read.map_err(|_| SyncError::Slow)?? {
             Some(frame) => {
                 let bytes = wire::encode(&frame).len();
-                self.library.bytes("ids in", bytes);
+                self.sync_context.bytes("ids in", bytes);
                 Ok(frame)
             }
             None => Err(SyncError::Broken("the stream ended early".to_owned())),
@@ -314,8 +318,8 @@ impl InitiatorSession<'_> {
     }
 }
 
-fn lie(what: &'static str) -> SyncError {
-    SyncError::Lie(WireError::Malformed(what))
+fn violation(what: &'static str) -> SyncError {
+    SyncError::Violation(WireError::Malformed(what))
 }
 
 fn broken(error: impl std::fmt::Display) -> SyncError {

@@ -11,13 +11,13 @@ const MAX_TRACKED_PEERS: usize = 64;
 
 /// One semaphore for each peer.
 pub struct PeerLimiter {
-    most: usize,
+    max: usize,
     peers: Mutex<HashMap<EndpointId, Arc<Semaphore>>>,
 }
 
 impl PeerLimiter {
-    pub fn new(most: usize) -> Self {
-        Self { most, peers: Mutex::default() }
+    pub fn new(max: usize) -> Self {
+        Self { max, peers: Mutex::default() }
     }
 
     /// Waits for a permit, which is released when dropped.
@@ -36,7 +36,7 @@ impl PeerLimiter {
             // Permits and waiting callers hold references to the semaphore.
             peers.retain(|_, places| Arc::strong_count(places) > 1);
         }
-        peers.entry(peer).or_insert_with(|| Arc::new(Semaphore::new(self.most))).clone()
+        peers.entry(peer).or_insert_with(|| Arc::new(Semaphore::new(self.max))).clone()
     }
 }
 

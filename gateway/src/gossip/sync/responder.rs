@@ -97,27 +97,27 @@ impl SyncContext {
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
-        let desk = self.topic(topic).filter(|_| is_ours);
-        let mut talk = ResponderSession { library: self, send, receive };
+        let topic_sync = self.topic(topic).filter(|_| is_ours);
+        let mut talk = ResponderSession { sync_context: self, send, receive };
         let Frame::Hello { state, spans } = talk.read().await? else {
             return Err(WireError::Malformed("no hello frame"));
         };
-        let Some(desk) = desk else { return talk.reply_busy().await };
-        let Some(_place) = self.try_acquire(&desk, peer) else {
+        let Some(topic_sync) = topic_sync else { return talk.reply_busy().await };
+        let Some(_place) = self.try_acquire(&topic_sync, peer) else {
             tracing::debug!(%topic, peer = %peer.fmt_short(), "too busy to synchronize");
             return talk.reply_busy().await;
         };
         tracing::debug!(%topic, peer = %peer.fmt_short(), "another gateway synchronizes with us");
-        desk.state.set_supports_sync(peer, true);
+        topic_sync.state.set_supports_sync(peer, true);
         // Only reconciliations with neighbors count as activity of the topic.
-        let is_neighbor = desk.state.neighbors().contains(&peer);
-        let _busy = is_neighbor.then(|| desk.state.busy(Activity::Sync));
-        let gained = ReceivedCounter::new(&desk, peer);
+        let is_neighbor = topic_sync.state.neighbors().contains(&peer);
+        let _busy = is_neighbor.then(|| topic_sync.state.busy(Activity::Sync));
+        let gained = ReceivedCounter::new(&topic_sync, peer);
         let followed = tokio::select! {
-            followed = timeout(SESSION, talk.session(&desk, peer, (state, spans), &gained)) => {
+            followed = timeout(SESSION, talk.session(&topic_sync, peer, (state, spans), &gained)) => {
                 followed.unwrap_or(Err(SyncError::Slow))
             }
-            () = desk.closed.cancelled() => Err(SyncError::Broken("the topic was left".to_owned())),
+            () = topic_sync.closed.cancelled() => Err(SyncError::Broken("the topic was left".to_owned())),
         };
         if followed.is_ok() {
             gained.settled();
@@ -134,10 +134,10 @@ impl SyncContext {
                         "fetched missing events that another gateway offered"
                     );
                 }
-                let _ = desk.calls.try_send(SyncTrigger::Followed(peer, pulled.gained));
+                let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, pulled.gained));
                 Ok(())
             }
-            Err(SyncError::Lie(error)) => Err(error),
+            Err(SyncError::Violation(error)) => Err(error),
             Err(error) => {
                 tracing::debug!(%error, peer = %peer.fmt_short(), "synchronization failed");
                 let kind = match error {
@@ -163,23 +163,23 @@ impl SyncContext {
     /// own reconciliation with the peer, nor when it may try again.
     pub fn try_acquire<'a>(
         &'a self,
-        desk: &'a TopicSyncState,
+        topic_sync: &'a TopicSyncState,
         peer: EndpointId,
     ) -> Option<ResponderPermit<'a>> {
         // Peers that are not neighbors have their own limit, because anybody can create endpoint ids.
-        let is_neighbor = desk.state.neighbors().contains(&peer);
+        let is_neighbor = topic_sync.state.neighbors().contains(&peer);
         Some(ResponderPermit {
             _stranger: (!is_neighbor).then(|| self.strangers.try_acquire()).transpose().ok()?,
             _of_peer: self.followed_by.try_acquire(peer)?,
             _following: self.following.try_acquire().ok()?,
             // Last, because it replaces a reconciliation that we initiate.
-            _turn: desk.follow(self.start.me, peer, MIN_SESSION_INTERVAL)?,
+            _turn: topic_sync.follow(self.start.me, peer, MIN_SESSION_INTERVAL)?,
         })
     }
 }
 
 struct ResponderSession<'a> {
-    library: &'a SyncContext,
+    sync_context: &'a SyncContext,
     send: &'a mut SendStream,
     receive: &'a mut RecvStream,
 }
@@ -187,13 +187,13 @@ struct ResponderSession<'a> {
 impl ResponderSession<'_> {
     async fn session(
         &mut self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         peer: EndpointId,
         (their_state, theirs): ([u8; 16], [Span; 3]),
         gained: &ReceivedCounter<'_>,
     ) -> Result<FetchTotals, SyncError> {
-        let spans = self.library.spans(desk.topic());
-        let state = self.library.state(desk.topic());
+        let spans = self.sync_context.spans(topic_sync.topic());
+        let state = self.sync_context.state(topic_sync.topic());
         self.write(&Frame::Hello { state, spans }).await?;
         let mut agreement = Agreement::new(&spans, &theirs);
         let mut sum = FetchTotals::default();
@@ -211,12 +211,12 @@ impl ResponderSession<'_> {
                             && span.until <= ours.until.min(theirs.until)
                     });
                     if ranges > RANGES || !inside || !follows(range.as_ref(), part, span) {
-                        return Err(lie("unexpected range"));
+                        return Err(violation("unexpected range"));
                     }
                     let rounds =
                         range.as_ref().filter(|r| r.part == part && r.span.until == span.until);
                     let rounds = rounds.map_or(0, |range| range.rounds);
-                    let (set, from) = self.library.set(desk, peer, part, span).await?;
+                    let (set, from) = self.sync_context.set(topic_sync, peer, part, span).await?;
                     let open = Range { part, span, set, rounds, split: false, offered: vec![] };
                     let open = range.insert(open);
                     if from > span.from {
@@ -230,30 +230,30 @@ impl ResponderSession<'_> {
                     }
                 }
                 Frame::Compare(message) => {
-                    let open = range.as_mut().ok_or_else(|| lie("no range is open"))?;
+                    let open = range.as_mut().ok_or_else(|| violation("no range is open"))?;
                     self.compare(open, message).await?;
                 }
                 Frame::Offer(ids) => {
-                    let open = range.as_mut().ok_or_else(|| lie("no range is open"))?;
+                    let open = range.as_mut().ok_or_else(|| violation("no range is open"))?;
                     if open.offered.len() + ids.len() > MAX_DIFFERENCES {
-                        return Err(lie("more ids than a range can hold"));
+                        return Err(violation("more ids than a range can hold"));
                     }
                     open.offered.extend(ids);
                 }
                 Frame::Settle => {
-                    let open = range.as_mut().ok_or_else(|| lie("no range is open"))?;
+                    let open = range.as_mut().ok_or_else(|| violation("no range is open"))?;
                     let offered = std::mem::take(&mut open.offered);
-                    let pulled = self.settle(desk, peer, open.part, offered, gained).await?;
+                    let pulled = self.settle(topic_sync, peer, open.part, offered, gained).await?;
                     sum.gained += pulled.gained;
                     sum.fetched += pulled.fetched;
                     self.write(&Frame::Settled).await?;
                 }
-                _ => return Err(lie("unexpected frame")),
+                _ => return Err(violation("unexpected frame")),
             }
         }
         // Otherwise each side would compare everything once more after every change.
-        if agreement.is_complete() && desk.state.neighbors().contains(&peer) {
-            desk.mark_in_sync(peer, state, their_state);
+        if agreement.is_complete() && topic_sync.state.neighbors().contains(&peer) {
+            topic_sync.mark_in_sync(peer, state, their_state);
         }
         Ok(sum)
     }
@@ -262,11 +262,11 @@ impl ResponderSession<'_> {
     async fn compare(&mut self, open: &mut Range, message: Vec<u8>) -> Result<bool, SyncError> {
         open.rounds += 1;
         if open.rounds > ROUNDS {
-            return Err(lie("too many messages"));
+            return Err(violation("too many messages"));
         }
-        self.library.start.metrics.sync_rounds.inc();
+        self.sync_context.start.metrics.sync_rounds.inc();
         let set = open.set.clone();
-        let responding = tasks::blocking_with_permit(&self.library.turns, move || {
+        let responding = tasks::blocking_with_permit(&self.sync_context.turns, move || {
             let response = set.respond(&message)?;
             let is_equal = id_set::are_equal(&message, &response);
             Ok::<_, negentropy::Error>((response, is_equal))
@@ -279,7 +279,7 @@ impl ResponderSession<'_> {
     /// Fetches the offered events, and sends keep-alive frames meanwhile.
     async fn settle(
         &mut self,
-        desk: &TopicSyncState,
+        topic_sync: &TopicSyncState,
         peer: EndpointId,
         part: TopicPart,
         mut offered: Vec<EventId>,
@@ -287,20 +287,20 @@ impl ResponderSession<'_> {
     ) -> Result<FetchTotals, SyncError> {
         offered.sort_unstable();
         offered.dedup();
-        let library = self.library;
+        let sync_context = self.sync_context;
         let told = |pulled: &FetchTotals| gained.add(pulled.gained);
-        let pull = library.fetch(desk, peer, part, offered, &told);
+        let pull = sync_context.fetch(topic_sync, peer, part, offered, &told);
         let pulled =
             with_keep_alive(pull, self, |talk| talk.write(&Frame::Pulling).boxed()).await?;
-        library.events("fetched", pulled.fetched);
-        library.events("gone there", pulled.gone);
+        sync_context.events("fetched", pulled.fetched);
+        sync_context.events("gone there", pulled.gone);
         Ok(pulled)
     }
 
     async fn write(&mut self, frame: &Frame) -> Result<(), SyncError> {
         let written = timeout(FRAME_TIMEOUT, wire::write(self.send, frame)).await;
         let bytes = written.map_err(|_| SyncError::Slow)??;
-        self.library.bytes("ids out", bytes);
+        self.sync_context.bytes("ids out", bytes);
         Ok(())
     }
 
@@ -308,7 +308,7 @@ impl ResponderSession<'_> {
         let read = timeout(FRAME_TIMEOUT, wire::read(self.receive)).await;
         let frame = read.map_err(|_| SyncError::Slow)??;
         if let Some(frame) = &frame {
-            self.library.bytes("ids in", wire::encode(frame).len());
+            self.sync_context.bytes("ids in", wire::encode(frame).len());
         }
         Ok(frame)
     }
@@ -335,8 +335,8 @@ fn follows(before: Option<&Range>, part: TopicPart, span: Span) -> bool {
     span.from <= span.until && (part > before.part || (part == before.part && (older || again)))
 }
 
-fn lie(what: &'static str) -> SyncError {
-    SyncError::Lie(WireError::Malformed(what))
+fn violation(what: &'static str) -> SyncError {
+    SyncError::Violation(WireError::Malformed(what))
 }
 
 #[cfg(test)]

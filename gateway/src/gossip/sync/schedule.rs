@@ -71,7 +71,7 @@ struct PeerSchedule {
     /// The next reconciliation covers the whole topic.
     deep: bool,
     /// There are changes that a reconciliation initiated by the peer may have missed.
-    called: bool,
+    has_changes: bool,
     /// A user waits for the result of a reconciliation that we initiate.
     requested: bool,
     count: u32,
@@ -80,14 +80,14 @@ struct PeerSchedule {
     hint: Option<Instant>,
     hinted: Option<Instant>,
     /// Backoff of hints to the neighbor.
-    told: Backoff,
+    hint_backoff: Backoff,
     /// Backoff of reconciliations that its hints caused and that found nothing.
-    vain: Backoff,
+    empty_syncs: Backoff,
     /// A hint caused the next reconciliation, or the one in progress.
-    heard: bool,
+    hint_pending: bool,
     on_hint: bool,
     /// Its events could not be stored here. Until then, only a user's request starts a reconciliation.
-    rests_until: Option<Instant>,
+    paused_until: Option<Instant>,
 }
 
 impl PeerSchedule {
@@ -97,30 +97,30 @@ impl PeerSchedule {
             last: None,
             running: false,
             deep: true,
-            called: false,
+            has_changes: false,
             requested: false,
             count: 0,
             failures: 0,
             hint: None,
             hinted: None,
-            told: Backoff::default(),
-            vain: Backoff::default(),
-            heard: false,
+            hint_backoff: Backoff::default(),
+            empty_syncs: Backoff::default(),
+            hint_pending: false,
             on_hint: false,
-            rests_until: None,
+            paused_until: None,
         }
     }
 
     /// Schedules a reconciliation for `at`, or later if the last one was too recent. An earlier one stays.
     fn soon(&mut self, at: Instant, apart: Duration) {
         let earliest = self.last.map_or(at, |last| at.max(last + apart));
-        let earliest = self.rests_until.map_or(earliest, |until| earliest.max(until));
+        let earliest = self.paused_until.map_or(earliest, |until| earliest.max(until));
         self.due = self.due.min(earliest);
     }
 
     fn next_hint(&mut self, now: Instant) {
-        self.told.touch(now);
-        let apart = self.told.times(MIN_HINT_INTERVAL);
+        self.hint_backoff.touch(now);
+        let apart = self.hint_backoff.times(MIN_HINT_INTERVAL);
         let earliest = self.hinted.map_or(now, |hinted| now.max(hinted + apart));
         self.hint.get_or_insert(earliest);
     }
@@ -133,7 +133,7 @@ pub enum SessionOutcome {
     /// stored.
     Done { gained: bool, lost: bool },
     /// The peer supports only gossip.
-    Deaf,
+    GossipOnly,
     /// Failed, or refused by a peer that is busy or initiates a reconciliation itself.
     Failed,
 }
@@ -177,8 +177,8 @@ impl SyncSchedule {
         let mut due = self.plans.iter_mut().filter(|(_, plan)| !plan.running && plan.due <= now);
         let (peer, plan) = due.next()?;
         plan.running = true;
-        plan.called = false;
-        plan.on_hint = std::mem::take(&mut plan.heard);
+        plan.has_changes = false;
+        plan.on_hint = std::mem::take(&mut plan.hint_pending);
         // Triggers that arrive from here on are not lost.
         plan.due = now + interval;
         plan.count += 1;
@@ -194,7 +194,7 @@ impl SyncSchedule {
         plan.hint = None;
         // The second hint may follow soon.
         if plan.hinted.is_some() {
-            plan.told.grow();
+            plan.hint_backoff.grow();
         }
         plan.hinted = Some(now);
         Some(*peer)
@@ -219,20 +219,20 @@ impl SyncSchedule {
     pub fn lagged(&mut self, now: Instant) {
         for plan in self.plans.values_mut() {
             plan.soon(now, MIN_SESSION_INTERVAL);
-            plan.called = true;
+            plan.has_changes = true;
         }
     }
 
     /// Handles a neighbor's hint that it has new events.
     pub fn hinted(&mut self, peer: &EndpointId, now: Instant, random: &mut impl Rng) {
         if let Some(plan) = self.plans.get_mut(peer) {
-            plan.vain.touch(now);
-            let apart = plan.vain.times(MIN_SESSION_INTERVAL);
+            plan.empty_syncs.touch(now);
+            let apart = plan.empty_syncs.times(MIN_SESSION_INTERVAL);
             plan.soon(now + MAX_HINT_JITTER.mul_f64(random.random()), apart);
             plan.deep = true;
             // A reconciliation in progress may miss them.
-            plan.called = true;
-            plan.heard = true;
+            plan.has_changes = true;
+            plan.hint_pending = true;
         }
     }
 
@@ -242,7 +242,7 @@ impl SyncSchedule {
         if let Some(plan) = self.plans.get_mut(peer) {
             plan.last = Some(now);
             plan.failures = 0;
-            if !plan.called && !plan.requested {
+            if !plan.has_changes && !plan.requested {
                 plan.due = now + interval;
             }
         }
@@ -253,7 +253,7 @@ impl SyncSchedule {
         self.plans.values_mut().for_each(|plan| {
             plan.due = plan.due.min(now);
             plan.requested = true;
-            plan.rests_until = None;
+            plan.paused_until = None;
             plan.deep = true;
         });
     }
@@ -274,9 +274,9 @@ impl SyncSchedule {
         match ended {
             SessionOutcome::Done { gained, lost } => {
                 if gained {
-                    plan.vain.count = 0;
+                    plan.empty_syncs.count = 0;
                 } else if plan.on_hint {
-                    plan.vain.grow();
+                    plan.empty_syncs.grow();
                 }
                 if lost {
                     // Otherwise the same events would be fetched again and again.
@@ -285,15 +285,15 @@ impl SyncSchedule {
                     plan.failures += 1;
                     plan.deep = true;
                     plan.due = now + pause;
-                    plan.rests_until = Some(plan.due);
+                    plan.paused_until = Some(plan.due);
                 } else {
                     plan.failures = 0;
-                    plan.rests_until = None;
+                    plan.paused_until = None;
                     // Keep a trigger that arrived meanwhile.
                     plan.due = plan.due.max(now + MIN_SESSION_INTERVAL);
                 }
             }
-            SessionOutcome::Deaf => plan.due = now + UNSUPPORTED_RETRY_INTERVAL,
+            SessionOutcome::GossipOnly => plan.due = now + UNSUPPORTED_RETRY_INTERVAL,
             SessionOutcome::Failed => {
                 let pause = RETRY_DELAY.saturating_mul(1 << plan.failures.min(16));
                 plan.failures += 1;
@@ -310,9 +310,11 @@ impl SyncSchedule {
         &mut self,
         from: &EndpointId,
         now: Instant,
-        speaks: impl Fn(&EndpointId) -> bool,
+        supports_sync: impl Fn(&EndpointId) -> bool,
     ) {
-        for (_, plan) in self.plans.iter_mut().filter(|(peer, _)| *peer != from && speaks(peer)) {
+        for (_, plan) in
+            self.plans.iter_mut().filter(|(peer, _)| *peer != from && supports_sync(peer))
+        {
             plan.next_hint(now);
         }
     }
@@ -355,15 +357,15 @@ mod tests {
         let random = &mut StdRng::seed_from_u64(1);
         let (mut plans, peer, mut now) = plans(random);
         let from = key();
-        let mut told = Vec::new();
+        let mut hint_backoff = Vec::new();
         let start = now;
         while now < start + Duration::from_secs(100) {
             plans.hint_others(&from, now, |_| true);
-            told.extend(plans.schedule_hint(now).map(|_| now - start));
+            hint_backoff.extend(plans.schedule_hint(now).map(|_| now - start));
             now += QUICK;
         }
-        assert_eq!(told.first(), Some(&Duration::ZERO), "the first goes at once");
-        assert!(told.len() <= 8, "{told:?}");
+        assert_eq!(hint_backoff.first(), Some(&Duration::ZERO), "the first goes at once");
+        assert!(hint_backoff.len() <= 8, "{hint_backoff:?}");
         now += BACKOFF_RESET_AFTER;
         plans.hint_others(&from, now, |_| true);
         assert_eq!(plans.schedule_hint(now), Some(peer), "after a quiet time at once again");
@@ -385,8 +387,8 @@ mod tests {
             }
             count
         };
-        let (vain, fruitful) = (run(false, random), run(true, random));
-        assert!(vain <= 9 && fruitful > 50, "{vain} {fruitful}");
+        let (empty_syncs, fruitful) = (run(false, random), run(true, random));
+        assert!(empty_syncs <= 9 && fruitful > 50, "{empty_syncs} {fruitful}");
     }
 
     #[test]

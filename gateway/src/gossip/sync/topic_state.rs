@@ -86,7 +86,7 @@ pub enum SyncTrigger {
 pub struct TopicSyncState {
     pub state: Arc<TopicState>,
     pub calls: mpsc::Sender<SyncTrigger>,
-    pub retell: Rebroadcaster,
+    pub rebroadcaster: Rebroadcaster,
     /// Cancelled when the topic is left.
     pub closed: CancellationToken,
     kept: Mutex<SyncStateInner>,
@@ -118,28 +118,28 @@ struct Watcher {
 
 /// The session lock for one peer. Released when dropped.
 pub struct SessionGuard<'a> {
-    desk: &'a TopicSyncState,
+    topic_sync: &'a TopicSyncState,
     peer: EndpointId,
     leads: bool,
 }
 
 impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
-        self.desk.kept().turns.release(&self.peer, self.leads);
+        self.topic_sync.kept().turns.release(&self.peer, self.leads);
     }
 }
 
 /// Counts the new events of a reconciliation. Other neighbors get hints about them even if it fails: dropping
 /// this reports them, unless [`Self::settled`] was called.
 pub struct ReceivedCounter<'a> {
-    desk: &'a TopicSyncState,
+    topic_sync: &'a TopicSyncState,
     peer: EndpointId,
     events: AtomicUsize,
 }
 
 impl<'a> ReceivedCounter<'a> {
-    pub fn new(desk: &'a TopicSyncState, peer: EndpointId) -> Self {
-        Self { desk, peer, events: AtomicUsize::new(0) }
+    pub fn new(topic_sync: &'a TopicSyncState, peer: EndpointId) -> Self {
+        Self { topic_sync, peer, events: AtomicUsize::new(0) }
     }
 
     pub fn add(&self, events: usize) {
@@ -156,7 +156,7 @@ impl Drop for ReceivedCounter<'_> {
     fn drop(&mut self) {
         let gained = *self.events.get_mut();
         if gained > 0 {
-            let _ = self.desk.calls.try_send(SyncTrigger::Gained(self.peer, gained));
+            let _ = self.topic_sync.calls.try_send(SyncTrigger::Gained(self.peer, gained));
         }
     }
 }
@@ -164,11 +164,11 @@ impl Drop for ReceivedCounter<'_> {
 impl TopicSyncState {
     pub fn new(
         state: Arc<TopicState>,
-        retell: Rebroadcaster,
+        rebroadcaster: Rebroadcaster,
         calls: mpsc::Sender<SyncTrigger>,
     ) -> Self {
         let closed = CancellationToken::new();
-        Self { state, calls, retell, closed, kept: Mutex::default() }
+        Self { state, calls, rebroadcaster, closed, kept: Mutex::default() }
     }
 
     pub fn topic(&self) -> &TopicName {
@@ -180,7 +180,7 @@ impl TopicSyncState {
         let takes = self.kept().turns.try_initiate(peer);
         // Not `then_some`: on refusal it would create and drop a `SessionGuard`, and so release the
         // running session.
-        takes.then(|| SessionGuard { desk: self, peer, leads: true })
+        takes.then(|| SessionGuard { topic_sync: self, peer, leads: true })
     }
 
     /// Locks a session that the peer initiates. The peer must wait for `pause` between two sessions.
@@ -191,7 +191,7 @@ impl TopicSyncState {
         pause: Duration,
     ) -> Option<SessionGuard<'_>> {
         let takes = self.kept().turns.try_respond(me, peer, pause, Instant::now());
-        takes.then(|| SessionGuard { desk: self, peer, leads: false })
+        takes.then(|| SessionGuard { topic_sync: self, peer, leads: false })
     }
 
     /// Records ids that a peer reports as discarded. They matter only for reconciliations with this peer.
@@ -200,7 +200,7 @@ impl TopicSyncState {
             return;
         }
         let neighbors: HashSet<_> = self.state.neighbors().into_iter().collect();
-        let most =
+        let max =
             if neighbors.contains(&peer) { MAX_PEER_DISCARDS } else { MAX_NON_NEIGHBOR_DISCARDS };
         let mut kept = self.kept();
         let now = Instant::now();
@@ -216,7 +216,7 @@ impl TopicSyncState {
             .entry(peer)
             .or_insert_with(|| PeerDiscards { since: now, ids: BTreeSet::new() });
         there.ids.extend(gone.iter().map(|(at, id)| (part, *at, *id)));
-        while there.ids.len() > most {
+        while there.ids.len() > max {
             let rest = (TopicPart::Rest, 0, EventId([0; 32]))..;
             let oldest = there.ids.range(rest).next().or_else(|| there.ids.first()).copied();
             let Some(oldest) = oldest else { break };
@@ -345,7 +345,7 @@ mod tests {
     use crate::metrics::Metrics;
 
     /// Returns a topic's state and two peers, the one with the lower id first.
-    fn desk() -> (TopicSyncState, [EndpointId; 2]) {
+    fn topic_sync() -> (TopicSyncState, [EndpointId; 2]) {
         let topic = TopicName::new("x").unwrap();
         let state = Arc::new(TopicState::new(topic, Arc::new(Metrics::default())));
         let mut peers = [0; 2].map(|_| iroh::SecretKey::generate().public());
@@ -355,33 +355,36 @@ mod tests {
 
     #[test]
     fn a_refused_session_lock_keeps_the_running_session() {
-        let (desk, [me, peer]) = desk();
-        let leading = desk.lead(peer).expect("no session is running");
-        assert!(desk.lead(peer).is_none());
-        assert!(desk.lead(peer).is_none(), "the first is still running");
-        assert!(desk.follow(me, peer, Duration::ZERO).is_none(), "the lower id leads");
+        let (topic_sync, [me, peer]) = topic_sync();
+        let leading = topic_sync.lead(peer).expect("no session is running");
+        assert!(topic_sync.lead(peer).is_none());
+        assert!(topic_sync.lead(peer).is_none(), "the first is still running");
+        assert!(topic_sync.follow(me, peer, Duration::ZERO).is_none(), "the lower id leads");
         drop(leading);
-        let following = desk.follow(me, peer, Duration::ZERO).expect("it was released");
-        assert!(desk.follow(me, peer, Duration::ZERO).is_none());
-        assert!(desk.follow(me, peer, Duration::ZERO).is_none(), "the first is still running");
-        assert!(desk.lead(peer).is_none());
+        let following = topic_sync.follow(me, peer, Duration::ZERO).expect("it was released");
+        assert!(topic_sync.follow(me, peer, Duration::ZERO).is_none());
+        assert!(
+            topic_sync.follow(me, peer, Duration::ZERO).is_none(),
+            "the first is still running"
+        );
+        assert!(topic_sync.lead(peer).is_none());
         drop(following);
-        assert!(desk.lead(peer).is_some());
+        assert!(topic_sync.lead(peer).is_some());
     }
 
     #[test]
     fn new_events_are_reported_even_if_a_reconciliation_is_cancelled() {
-        let (_, [_, peer]) = desk();
+        let (_, [_, peer]) = topic_sync();
         let state =
             Arc::new(TopicState::new(TopicName::new("x").unwrap(), Arc::new(Metrics::default())));
         let (calls, mut called) = mpsc::channel(4);
-        let desk = TopicSyncState::new(state.clone(), Rebroadcaster::off(state), calls);
-        drop(ReceivedCounter::new(&desk, peer));
-        let well = ReceivedCounter::new(&desk, peer);
+        let topic_sync = TopicSyncState::new(state.clone(), Rebroadcaster::off(state), calls);
+        drop(ReceivedCounter::new(&topic_sync, peer));
+        let well = ReceivedCounter::new(&topic_sync, peer);
         well.add(1);
         well.settled();
         assert!(called.try_recv().is_err());
-        let gained = ReceivedCounter::new(&desk, peer);
+        let gained = ReceivedCounter::new(&topic_sync, peer);
         let following = async {
             gained.add(2);
             gained.add(3);
@@ -394,35 +397,35 @@ mod tests {
 
     #[test]
     fn discarded_ids_of_a_peer_displace_only_its_own() {
-        let (desk, _) = desk();
+        let (topic_sync, _) = topic_sync();
         let peers: Vec<_> = (0..100).map(|_| iroh::SecretKey::generate().public()).collect();
         let (neighbor, chatty) = (peers[0], peers[1]);
-        desk.state.up(neighbor);
+        topic_sync.state.up(neighbor);
         let id = |n: u32| {
             let mut id = [0; 32];
             id[..4].copy_from_slice(&n.to_be_bytes());
             EventId(id)
         };
-        desk.add_peer_discards(neighbor, TopicPart::Rest, &[(1, id(1))]);
-        desk.add_peer_discards(chatty, TopicPart::Requests, &[(1, id(0))]);
+        topic_sync.add_peer_discards(neighbor, TopicPart::Rest, &[(1, id(1))]);
+        topic_sync.add_peer_discards(chatty, TopicPart::Requests, &[(1, id(0))]);
         for n in 0..20 {
             let ids: Vec<_> = (0..1_000).map(|i| (u64::from(n), id(1 + n * 1_000 + i))).collect();
-            desk.add_peer_discards(chatty, TopicPart::Rest, &ids);
+            topic_sync.add_peer_discards(chatty, TopicPart::Rest, &ids);
         }
         let all = Span { from: 0, until: u64::MAX };
-        let kept = desk.peer_discards(chatty, TopicPart::Rest, all);
+        let kept = topic_sync.peer_discards(chatty, TopicPart::Rest, all);
         assert_eq!(kept.len(), MAX_NON_NEIGHBOR_DISCARDS - 1);
         assert!(kept.iter().all(|(at, _)| *at >= 15), "the oldest were removed");
         assert_eq!(
-            desk.peer_discards(chatty, TopicPart::Requests, all).len(),
+            topic_sync.peer_discards(chatty, TopicPart::Requests, all).len(),
             1,
             "deletion requests are kept"
         );
         peers[2..]
             .iter()
-            .for_each(|peer| desk.add_peer_discards(*peer, TopicPart::Rest, &[(1, id(1))]));
-        assert_eq!(desk.peer_discards(neighbor, TopicPart::Rest, all), [(1, id(1))]);
-        assert_eq!(desk.kept().gone.len(), GONE_PEERS);
-        assert_eq!(desk.gone_at(neighbor, &[id(1), id(2)]), [(1, id(1))]);
+            .for_each(|peer| topic_sync.add_peer_discards(*peer, TopicPart::Rest, &[(1, id(1))]));
+        assert_eq!(topic_sync.peer_discards(neighbor, TopicPart::Rest, all), [(1, id(1))]);
+        assert_eq!(topic_sync.kept().gone.len(), GONE_PEERS);
+        assert_eq!(topic_sync.gone_at(neighbor, &[id(1), id(2)]), [(1, id(1))]);
     }
 }

@@ -57,9 +57,9 @@ async fn a_peer_that_starts_late_is_reached() {
         Gateway::start(DiscoveryConfig { peers, ..alone() }, std::slice::from_ref(&topic)).await;
     tokio::time::sleep(Duration::from_secs(12)).await;
     let running = member.start(&topic).await;
-    let began = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     a.waits_for_neighbors().await;
-    println!("reached after {:?}", began.elapsed());
+    println!("reached after {:?}", started_at.elapsed());
     running.0.shutdown().await.unwrap();
     a.stop().await;
 }

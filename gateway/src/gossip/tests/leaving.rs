@@ -69,10 +69,10 @@ fn failed(gateway: &Gateway, names: &[&str]) -> Vec<String> {
     let shown: Vec<_> = topics.iter().map(|topic| topic.name.as_str()).collect();
     assert_eq!(shown, names);
     gateway.gossip.measure();
-    let figures = gateway.metrics.render();
+    let stats = gateway.metrics.render();
     for name in names {
         let state = format!(r#"topic_state{{topic="{name}",state="failed"}} 1"#);
-        assert!(figures.contains(&state), "{state}: {figures}");
+        assert!(stats.contains(&state), "{state}: {stats}");
     }
     assert!(topics.iter().all(|topic| topic.state == TopicPhase::Failed));
     topics.into_iter().filter_map(|topic| topic.reason).collect()
@@ -178,10 +178,10 @@ async fn a_topic_that_is_not_synchronized_has_its_own_error() {
     membership.sync(&name("test")).unwrap();
     let error = membership.sync(&name("nowhere")).unwrap_err();
     assert!(matches!(error, TopicError::NotJoined(_)), "{error}");
-    let library = &membership.shared.library;
-    library.close(&library.topic(&name("test")).unwrap());
+    let sync_context = &membership.shared.sync_context;
+    sync_context.close(&sync_context.topic(&name("test")).unwrap());
     let error = membership.sync(&name("test")).unwrap_err();
-    assert!(matches!(error, TopicError::CannotSync(SyncUnavailable::NoDesk)), "{error}");
+    assert!(matches!(error, TopicError::CannotSync(SyncUnavailable::NoSyncState)), "{error}");
     assert!(!error.to_string().contains("many"), "{error}");
     a.stop().await;
 }

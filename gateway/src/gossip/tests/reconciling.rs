@@ -144,11 +144,18 @@ async fn a_large_topic_is_reconciled_in_ranges() {
     let state = Arc::new(TopicState::new(topic.clone(), leader.metrics.clone()));
     // Joined only for the pipeline: nothing else reconciles.
     leader.joined.insert(topic.clone());
-    let (desk, _calls) =
-        leader.gossip.membership.shared.library.open(state.clone(), Rebroadcaster::off(state));
+    let (topic_sync, _calls) =
+        leader.gossip.membership.shared.sync_context.open(state.clone(), Rebroadcaster::off(state));
     let peer = follower.gossip.id;
     let lead = async |deep| {
-        leader.gossip.membership.shared.library.initiate(&desk, peer, deep).await.unwrap()
+        leader
+            .gossip
+            .membership
+            .shared
+            .sync_context
+            .initiate(&topic_sync, peer, deep)
+            .await
+            .unwrap()
     };
     let report = lead(true).await;
     assert_eq!((report.pulled.gained, report.offered), (1_500, 0));
@@ -173,15 +180,16 @@ async fn a_peer_may_refuse_events_that_we_forgot_to_have_discarded() {
     let honest = Gateway::start(alone(), std::slice::from_ref(&topic)).await;
     let peers = vec![honest.address()];
     let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
-    let there = honest.gossip.membership.shared.library.topic(&topic).unwrap();
+    let there = honest.gossip.membership.shared.sync_context.topic(&topic).unwrap();
     let forgotten: Vec<_> = (0..20).map(|n| (1_700_000_000, EventId([n; 32]))).collect();
     there.add_peer_discards(a.gossip.id, TopicPart::Rest, &forgotten);
     let state = Arc::new(TopicState::new(topic.clone(), a.metrics.clone()));
-    let (desk, _calls) =
-        a.gossip.membership.shared.library.open(state.clone(), Rebroadcaster::off(state));
+    let (topic_sync, _calls) =
+        a.gossip.membership.shared.sync_context.open(state.clone(), Rebroadcaster::off(state));
     let peer = honest.gossip.id;
-    let lead =
-        async || a.gossip.membership.shared.library.initiate(&desk, peer, true).await.unwrap();
+    let lead = async || {
+        a.gossip.membership.shared.sync_context.initiate(&topic_sync, peer, true).await.unwrap()
+    };
     let report = lead().await;
     assert_eq!((report.pulled.gone, report.pulled.lost), (20, 0));
     assert!(!a.metrics.render().contains("promise"));
@@ -203,15 +211,15 @@ async fn a_reconciliation_ends_when_the_topic_is_left() {
     let (mut send, mut receive) = begin(&connection, &topic).await;
     wire::write(&mut send, &greeting()).await.unwrap();
     assert!(matches!(wire::read(&mut receive).await, Ok(Some(Frame::Hello { .. }))));
-    let library = a.gossip.membership.shared.library.clone();
-    let desk = library.topic(&topic).unwrap();
+    let sync_context = a.gossip.membership.shared.sync_context.clone();
+    let topic_sync = sync_context.topic(&topic).unwrap();
     // A client watches a neighbor with which no reconciliation will start.
-    let progress = desk.watch(vec![endpoint.id()]).unwrap();
+    let progress = topic_sync.watch(vec![endpoint.id()]).unwrap();
     a.gossip.membership().leave(&topic, false).await.unwrap();
     let over = timeout(Duration::from_secs(30), wire::read(&mut receive)).await.expect("it ends");
     assert!(!matches!(over, Ok(Some(_))), "{over:?}");
     assert!(progress.borrow().finished);
-    assert!(library.left_lately(&topic));
+    assert!(sync_context.left_lately(&topic));
     endpoint.close().await;
     a.stop().await;
 }
@@ -231,7 +239,7 @@ async fn peers_that_are_not_neighbors_have_a_lower_limit() {
         assert_eq!(heard == Frame::NotNow, n >= 4, "{n}: {heard:?}");
         open.push((endpoint, connection, send, receive));
     }
-    assert!(a.gossip.membership.shared.library.following.available_permits() >= 12);
+    assert!(a.gossip.membership.shared.sync_context.following.available_permits() >= 12);
     for (endpoint, ..) in open {
         endpoint.close().await;
     }
@@ -242,23 +250,26 @@ async fn peers_that_are_not_neighbors_have_a_lower_limit() {
 async fn a_refused_initiator_holds_no_permits() {
     let topic = name("test");
     let a = Gateway::start(alone(), std::slice::from_ref(&topic)).await;
-    let library = &a.gossip.membership.shared.library;
-    let desk = library.topic(&topic).unwrap();
+    let sync_context = &a.gossip.membership.shared.sync_context;
+    let topic_sync = sync_context.topic(&topic).unwrap();
     let peer = iroh::SecretKey::generate().public();
-    let free = library.following.available_permits();
-    let all = library.following.acquire_many(free as u32).await.unwrap();
-    let ours = desk.lead(peer).unwrap();
-    assert!(library.try_acquire(&desk, peer).is_none());
-    assert!(desk.lead(peer).is_none(), "ours is still running");
+    let free = sync_context.following.available_permits();
+    let all = sync_context.following.acquire_many(free as u32).await.unwrap();
+    let ours = topic_sync.lead(peer).unwrap();
+    assert!(sync_context.try_acquire(&topic_sync, peer).is_none());
+    assert!(topic_sync.lead(peer).is_none(), "ours is still running");
     drop((all, ours));
-    let strangers = library.strangers.available_permits();
+    let strangers = sync_context.strangers.available_permits();
     // This works at once, because a refusal does not start the minimum interval.
-    let place = library.try_acquire(&desk, peer).unwrap();
-    assert_eq!(library.strangers.available_permits(), strangers - 1);
-    assert!(library.try_acquire(&desk, peer).is_none(), "only one with each peer at a time");
-    assert_eq!(library.strangers.available_permits(), strangers - 1);
+    let place = sync_context.try_acquire(&topic_sync, peer).unwrap();
+    assert_eq!(sync_context.strangers.available_permits(), strangers - 1);
+    assert!(
+        sync_context.try_acquire(&topic_sync, peer).is_none(),
+        "only one with each peer at a time"
+    );
+    assert_eq!(sync_context.strangers.available_permits(), strangers - 1);
     drop(place);
-    assert_eq!(library.following.available_permits(), free);
+    assert_eq!(sync_context.following.available_permits(), free);
     a.stop().await;
 }
 
@@ -444,26 +455,26 @@ async fn a_misbehaving_responder_costs_little() {
         let peers = vec![address_of(&bad)];
         let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
         let state = Arc::new(TopicState::new(topic.clone(), a.metrics.clone()));
-        let (desk, _calls) =
-            a.gossip.membership.shared.library.open(state.clone(), Rebroadcaster::off(state));
-        let leading = a.gossip.membership.shared.library.initiate(&desk, bad.id(), true);
+        let (topic_sync, _calls) =
+            a.gossip.membership.shared.sync_context.open(state.clone(), Rebroadcaster::off(state));
+        let leading = a.gossip.membership.shared.sync_context.initiate(&topic_sync, bad.id(), true);
         let following = follow(bad.clone(), how);
-        let led = tokio::select! {
-            led = timeout(Duration::from_secs(20), leading) => led.expect("it ends"),
+        let initiated = tokio::select! {
+            initiated = timeout(Duration::from_secs(20), leading) => initiated.expect("it ends"),
             () = following => panic!("the endpoint is open"),
         };
-        match (how, &led) {
+        match (how, &initiated) {
             (Follows::NotAtAll, Err(SyncError::NotNow))
             | (Follows::UntilTheMiddle | Follows::WithEmptyPromises, Err(SyncError::Broken(_)))
             | (
                 Follows::WithoutGreeting | Follows::Endlessly | Follows::WithSplitsForEver,
-                Err(SyncError::Lie(_)),
+                Err(SyncError::Violation(_)),
             ) => {}
             other => panic!("{other:?}"),
         }
-        let lies = a.metrics.render().contains("lies_total{");
+        let violations = a.metrics.render().contains("lies_total{");
         let honest = matches!(how, Follows::NotAtAll | Follows::UntilTheMiddle);
-        assert_eq!(lies, !honest, "{how:?}");
+        assert_eq!(violations, !honest, "{how:?}");
         a.stop().await;
         bad.close().await;
     }
@@ -478,8 +489,8 @@ async fn events_received_before_a_request_is_cancelled_count() {
     let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
     a.joined.insert(topic.clone());
     let state = Arc::new(TopicState::new(topic.clone(), a.metrics.clone()));
-    let library = &a.gossip.membership.shared.library;
-    let (desk, _calls) = library.open(state.clone(), Rebroadcaster::off(state));
+    let sync_context = &a.gossip.membership.shared.sync_context;
+    let (topic_sync, _calls) = sync_context.open(state.clone(), Rebroadcaster::off(state));
     let events: Vec<_> = (0..3).map(|n| event(1, &format!("{n}"))).collect();
     let ids: Vec<_> = events.iter().map(|event| event.id).collect();
     let serving = async {
@@ -504,7 +515,7 @@ async fn events_received_before_a_request_is_cancelled_count() {
         looks(15, || false).await;
     };
     tokio::select! {
-        pulled = library.fetch(&desk, slow.id(), TopicPart::Rest, ids.clone(), &told) => {
+        pulled = sync_context.fetch(&topic_sync, slow.id(), TopicPart::Rest, ids.clone(), &told) => {
             panic!("it has not ended: {pulled:?}")
         }
         () = serving => {}
@@ -517,27 +528,27 @@ async fn events_received_before_a_request_is_cancelled_count() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gossip_only_peer_is_recognized() {
-    let deaf = Endpoint::builder(iroh::endpoint::presets::Minimal)
+    let gossip_only = Endpoint::builder(iroh::endpoint::presets::Minimal)
         .relay_mode(iroh::RelayMode::Disabled)
         .alpns(vec![iroh_gossip::ALPN.to_vec()])
         .bind()
         .await
         .unwrap();
-    let peers = vec![address_of(&deaf)];
+    let peers = vec![address_of(&gossip_only)];
     let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
     let state = Arc::new(TopicState::new(name("test"), a.metrics.clone()));
-    let (desk, _calls) =
-        a.gossip.membership.shared.library.open(state.clone(), Rebroadcaster::off(state));
+    let (topic_sync, _calls) =
+        a.gossip.membership.shared.sync_context.open(state.clone(), Rebroadcaster::off(state));
     let accepting = async {
-        while let Some(incoming) = deaf.accept().await {
+        while let Some(incoming) = gossip_only.accept().await {
             let _ = incoming.await;
         }
     };
-    let led = tokio::select! {
-        led = a.gossip.membership.shared.library.initiate(&desk, deaf.id(), true) => led,
+    let initiated = tokio::select! {
+        initiated = a.gossip.membership.shared.sync_context.initiate(&topic_sync, gossip_only.id(), true) => initiated,
         () = accepting => panic!("the endpoint is open"),
     };
-    assert!(matches!(led, Err(SyncError::DoesNotSpeak)), "{led:?}");
+    assert!(matches!(initiated, Err(SyncError::GossipOnly)), "{initiated:?}");
     a.stop().await;
-    deaf.close().await;
+    gossip_only.close().await;
 }

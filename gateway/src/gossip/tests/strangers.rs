@@ -76,14 +76,14 @@ async fn a_response_waits_for_an_event_that_arrives_soon() {
         let late = event(1, &format!("late {n}"));
         let barred = event(4, &format!("barred {n}"));
         let [of_late, of_barred] = [&late, &barred].map(|event| request("test", &event.id));
-        let began = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let publish = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
             a.publish(&event(1, &format!("another {n}"))).await;
             a.publish(&late).await;
             let origin = Origin::Gossip { topic: topic.clone(), peer: PeerId([1; 32]) };
             a.log.commit(&barred, vec![topic.clone()], origin);
-            began.elapsed()
+            started_at.elapsed()
         };
         let (answer, refusal, took) =
             tokio::join!(ask(&connection, &of_late), ask(&connection, &of_barred), publish);
@@ -143,7 +143,7 @@ async fn a_failed_or_stuck_gossip_instance_or_endpoint_is_replaced() {
         match n {
             0 => b.gossip.net.gossip().shutdown().await.unwrap(),
             1 => b.gossip.net.endpoint().close().await,
-            _ => (0..3).for_each(|_| b.gossip.keeper.health.send_timed_out()),
+            _ => (0..3).for_each(|_| b.gossip.supervisor.health.send_timed_out()),
         }
         timeout(Duration::from_secs(30), stacks.changed()).await.expect("it is replaced").unwrap();
         assert!(b.metrics.render().contains(trouble), "{}", b.metrics.render());
@@ -169,12 +169,12 @@ async fn a_forged_copy_does_not_prevent_fetching_the_real_event() {
     honest.publish(&real).await;
     let forged = real.json().replace(r#""tags":[]"#, r#""tags":[["-"]]"#);
     assert_eq!(Event::parse(&forged).unwrap().id, real.id);
-    let liar = stranger().await;
-    liar.set_alpns(vec![SYNC_ALPN.to_vec()]);
-    let lies = async {
+    let violator = stranger().await;
+    violator.set_alpns(vec![SYNC_ALPN.to_vec()]);
+    let violations = async {
         loop {
             // Gossip also tries to connect, but this endpoint does not support it.
-            let Ok(connection) = liar.accept().await.unwrap().await else { continue };
+            let Ok(connection) = violator.accept().await.unwrap().await else { continue };
             let (mut send, mut receive) = connection.accept_bi().await.unwrap();
             receive.read_to_end(1_000).await.unwrap();
             send.write_all(&answer_of(&Event::parse(&forged).unwrap())).await.unwrap();
@@ -182,9 +182,9 @@ async fn a_forged_copy_does_not_prevent_fetching_the_real_event() {
             send.stopped().await.unwrap();
         }
     };
-    let at = liar.bound_sockets().into_iter().find(SocketAddr::is_ipv4).unwrap();
+    let at = violator.bound_sockets().into_iter().find(SocketAddr::is_ipv4).unwrap();
     let at = SocketAddr::new([127, 0, 0, 1].into(), at.port());
-    let peers = vec![honest.address(), format!("{}@{at}", liar.id())];
+    let peers = vec![honest.address(), format!("{}@{at}", violator.id())];
     let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
 
     let state = Arc::new(TopicState::new(topic.clone(), a.metrics.clone()));
@@ -192,7 +192,7 @@ async fn a_forged_copy_does_not_prevent_fetching_the_real_event() {
     // Joined only for the pipeline: nothing else fetches.
     a.joined.insert(topic.clone());
     let puller = AnnouncementFetcher {
-        retell: Rebroadcaster::off(state.clone()),
+        rebroadcaster: Rebroadcaster::off(state.clone()),
         state,
         reader: a.log.clone(),
         ingest: a.ingest.clone(),
@@ -202,17 +202,17 @@ async fn a_forged_copy_does_not_prevent_fetching_the_real_event() {
         metrics: a.metrics.clone(),
     };
     let (announced, queue) = mpsc::channel(1);
-    let announcement = Announcement { peer: liar.id(), ids: vec![real.id] };
+    let announcement = Announcement { peer: violator.id(), ids: vec![real.id] };
     announced.send(announcement).await.unwrap();
     let (tasks, wanted) = (Tasks::new(), [real.id]);
     tokio::select! {
         () = a.log.waits_for(&wanted, &topic) => {}
         () = puller.run(queue, tasks.token().clone()) => panic!("the queue is open"),
-        () = lies => {}
+        () = violations => {}
     }
     let text = a.metrics.render();
     assert!(text.contains(r#"fetches_total{cause="failed"} 1"#), "the liar was asked: {text}");
     a.stop().await;
     honest.stop().await;
-    liar.close().await;
+    violator.close().await;
 }

@@ -27,7 +27,7 @@ async fn a_gossip_instance_that_accepts_no_messages_is_replaced() {
     for number in 0..3 {
         let state = Arc::new(TopicState::new(name(&format!("stuck{number}")), a.metrics.clone()));
         let line = EpochChannel::new();
-        let (knock, announced) = (mpsc::channel(1).0, mpsc::channel(1).0);
+        let (join_retries, announced) = (mpsc::channel(1).0, mpsc::channel(1).0);
         let (join, finds) = mpsc::channel(1);
         let topic = TopicActor {
             me: a.gossip.id,
@@ -35,13 +35,13 @@ async fn a_gossip_instance_that_accepts_no_messages_is_replaced() {
             net: a.gossip.net.clone(),
             state: state.clone(),
             ingest: a.ingest.clone(),
-            voice: TopicOutput::shared(line.clone()),
+            topic_output: TopicOutput::shared(line.clone()),
             seal: None,
             join: finds,
-            knock,
+            join_retries,
             announced,
             budgets: Arc::default(),
-            health: a.gossip.keeper.health.clone(),
+            health: a.gossip.supervisor.health.clone(),
             metrics: a.metrics.clone(),
         };
         tasks.spawn("topic", topic.run(tasks.token().clone()));
@@ -49,8 +49,8 @@ async fn a_gossip_instance_that_accepts_no_messages_is_replaced() {
         let event = Arc::new(event(1, "never said"));
         let since = tokio::time::Instant::now();
         queue.try_send(Outgoing { event, is_ephemeral: false, since }).unwrap();
-        let retold = mpsc::channel(1).1;
-        let mut outbound = TopicSender::new(waits, retold, state.clone(), a.metrics.clone());
+        let rebroadcasts = mpsc::channel(1).1;
+        let mut outbound = TopicSender::new(waits, rebroadcasts, state.clone(), a.metrics.clone());
         tasks.spawn("voice", async move {
             let _stays = (queue, join);
             state.up(iroh::SecretKey::from_bytes(&[number; 32]).public());

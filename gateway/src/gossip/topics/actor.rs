@@ -58,13 +58,13 @@ pub struct TopicActor {
     pub net: Arc<StackHandle>,
     pub state: Arc<TopicState>,
     pub ingest: Ingest,
-    pub voice: TopicOutput,
+    pub topic_output: TopicOutput,
     /// Decrypts the frames of a private topic. Other frames are dropped there.
     pub seal: Option<Sealer>,
     /// Endpoints that discovery found.
     pub join: mpsc::Receiver<Vec<EndpointId>>,
     /// Unanswered joins to retry.
-    pub knock: mpsc::Sender<Unanswered>,
+    pub join_retries: mpsc::Sender<Unanswered>,
     /// Announced events to fetch.
     pub announced: mpsc::Sender<Announcement>,
     /// Limits what each neighbor may deliver.
@@ -100,15 +100,15 @@ impl TopicActor {
                         () = reader.read(receiver) => {
                             tracing::warn!("gossip subscription ended; rejoining");
                         }
-                        ended = self.voice.run(&sender) => if ended == SendError::Wedged {
+                        ended = self.topic_output.run(&sender) => if ended == SendError::Wedged {
                             self.health.send_timed_out();
                         },
                         _ = stacks.changed() => {}
-                        never = join(self.me, &mut self.join, &sender, &self.state, &self.knock) => {
+                        never = join(self.me, &mut self.join, &sender, &self.state, &self.join_retries) => {
                             match never {}
                         }
                     }
-                    self.voice.detach();
+                    self.topic_output.detach();
                     self.state.subscribed(false);
                     self.state.reset([]);
                 }

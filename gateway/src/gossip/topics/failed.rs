@@ -19,13 +19,13 @@ use crate::{
 pub struct FailedTopics {
     topics: Mutex<BTreeMap<TopicName, TopicStatus>>,
     /// Topics whose failure may be temporary.
-    passing: Mutex<BTreeSet<TopicName>>,
+    ephemerals: Mutex<BTreeSet<TopicName>>,
     metrics: Arc<Metrics>,
 }
 
 impl FailedTopics {
     pub fn new(metrics: Arc<Metrics>) -> Self {
-        Self { topics: Mutex::default(), passing: Mutex::default(), metrics }
+        Self { topics: Mutex::default(), ephemerals: Mutex::default(), metrics }
     }
 
     /// `joined_at` is in Unix seconds. The reason is shown, so it must contain no secret.
@@ -53,17 +53,17 @@ impl FailedTopics {
 
     /// Records whether the failure may be temporary.
     pub fn set_retryable(&self, name: &TopicName, yes: bool) {
-        let mut passing = self.passing.lock();
+        let mut ephemerals = self.ephemerals.lock();
         match yes {
-            true => drop(passing.insert(name.clone())),
-            false => drop(passing.remove(name)),
+            true => drop(ephemerals.insert(name.clone())),
+            false => drop(ephemerals.remove(name)),
         }
     }
 
     /// The topics whose failure may be temporary.
     pub fn retryable(&self) -> Vec<TopicName> {
-        let passing = self.passing.lock();
-        passing.iter().cloned().collect()
+        let ephemerals = self.ephemerals.lock();
+        ephemerals.iter().cloned().collect()
     }
 
     /// Removes a topic that was left or is joined now, and its metrics.

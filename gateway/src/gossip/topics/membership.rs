@@ -152,7 +152,7 @@ pub enum Joining {
 #[derive(Debug, Clone, Copy)]
 pub struct VisitRules {
     /// How many can be joined at the same time; 0 disables visits.
-    pub most: usize,
+    pub max: usize,
     /// A topic is left after this time without visitors.
     pub idle: Duration,
 }
@@ -160,7 +160,7 @@ pub struct VisitRules {
 /// Joins and leaves topics, with everything that this involves.
 pub struct Membership {
     pub(in crate::gossip) shared: Shared,
-    pub(in crate::gossip) circles: PrivateTopicRegistry,
+    pub(in crate::gossip) private_registry: PrivateTopicRegistry,
     /// Known addresses of peers, in addition to the address lookups.
     pub(in crate::gossip) known: MemoryLookup,
     pub(in crate::gossip) net: Arc<StackHandle>,
@@ -197,7 +197,7 @@ impl Membership {
         let (visits, others): (Vec<_>, Vec<_>) =
             kept.iter().filter(is_new).partition(|topic| topic.how == JoinSource::Visit);
         // The newest visited topics, as many as the present setting allows.
-        let (past, visits) = visits.split_at(visits.len().saturating_sub(self.visits.most));
+        let (past, visits) = visits.split_at(visits.len().saturating_sub(self.visits.max));
         for topic in past {
             self.store.forget(topic.name.clone()).await?;
         }
@@ -256,7 +256,9 @@ impl Membership {
         self.run_to_completion(async move {
             match own.swarms.get(&name) {
                 Some(swarm) => match swarm.state.private_topic() {
-                    Some(circle) => return own.leave_private(circle, forget_admin_key).await,
+                    Some(private_topic) => {
+                        return own.leave_private(private_topic, forget_admin_key).await;
+                    }
                     None => own.leave_now(&name, |_| true).await.map(drop)?,
                 },
                 None => own.leave_failed(&name, forget_admin_key).await?,
@@ -325,7 +327,7 @@ impl Membership {
         if self.shared.tasks.token().is_cancelled() {
             return Err(TopicError::Stopping);
         }
-        if how == JoinSource::Visit && self.visited() >= self.visits.most {
+        if how == JoinSource::Visit && self.visited() >= self.visits.max {
             return Err(TopicError::TooManyVisits);
         }
         if self.swarms.len() >= MAX_TOPICS {
@@ -347,7 +349,7 @@ impl Membership {
         if self.swarms.get(name).is_none() {
             return Err(TopicError::NotJoined(name.clone()));
         }
-        Ok(self.shared.library.sync_now(name)?)
+        Ok(self.shared.sync_context.sync_now(name)?)
     }
 
     /// Leaves a topic if `holds` is still true. The caller holds the lock for changes.
@@ -434,7 +436,7 @@ impl Membership {
             return Ok(());
         }
         let _asking = self.asking.lock().await;
-        if self.visited() >= self.visits.most {
+        if self.visited() >= self.visits.max {
             return Err(TopicError::TooManyVisits);
         }
         let (policy, asked) = (self.visit_policy.clone(), name.clone());
@@ -452,7 +454,7 @@ impl Membership {
 impl VisitHandler for Membership {
     fn visit(self: Arc<Self>, name: TopicName) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
-            if self.visits.most == 0 {
+            if self.visits.max == 0 {
                 return Err(TopicError::NotJoined(name).to_string());
             }
             self.ask_policy(&name).await.map_err(|error| error.to_string())?;

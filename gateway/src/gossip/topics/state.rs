@@ -87,7 +87,7 @@ pub struct NeighborStatus {
 pub struct TopicState {
     name: TopicName,
     /// Members and secrets, if the topic is private.
-    circle: Option<Arc<PrivateTopic>>,
+    private_topic: Option<Arc<PrivateTopic>>,
     joining_since: Instant,
     known: Mutex<TopicStateInner>,
     /// The number of neighbors. Wakes tasks that wait for the first one, or for the loss of the last.
@@ -125,7 +125,7 @@ struct TopicStateInner {
     /// Gossip messages were missed since then.
     lagged: bool,
     /// Whether a peer supports the sync protocol, as far as tried.
-    speaks: HashMap<EndpointId, bool>,
+    supports_sync: HashMap<EndpointId, bool>,
     /// The topic was left, and must not appear in metrics any more.
     is_over: bool,
 }
@@ -134,7 +134,7 @@ impl TopicState {
     pub fn new(name: TopicName, metrics: Arc<Metrics>) -> Self {
         Self {
             name,
-            circle: None,
+            private_topic: None,
             joining_since: Instant::now(),
             known: Mutex::default(),
             count: watch::Sender::new(0),
@@ -149,14 +149,14 @@ impl TopicState {
         self.metrics.frames_dropped.get_or_create(&CauseLabels { cause }).inc();
     }
 
-    pub fn private(circle: Arc<PrivateTopic>, metrics: Arc<Metrics>) -> Self {
-        let name = circle.topic().name.clone();
-        Self { circle: Some(circle), ..Self::new(name, metrics) }
+    pub fn private(private_topic: Arc<PrivateTopic>, metrics: Arc<Metrics>) -> Self {
+        let name = private_topic.topic().name.clone();
+        Self { private_topic: Some(private_topic), ..Self::new(name, metrics) }
     }
 
     /// The members of a private topic.
     pub fn private_topic(&self) -> Option<&Arc<PrivateTopic>> {
-        self.circle.as_ref()
+        self.private_topic.as_ref()
     }
 
     /// Opens a stream for a request about this topic. In a private topic, only members answer.
@@ -164,11 +164,11 @@ impl TopicState {
     /// # Errors
     /// When the connection fails, or the peer is not a member. The text is for debug logs.
     pub async fn open(&self, connection: &Connection) -> Result<(SendStream, RecvStream), String> {
-        match &self.circle {
+        match &self.private_topic {
             None => connection.open_bi().await.map_err(|error| error.to_string()),
-            Some(circle) => {
-                private::initiate(circle, connection).await.map_err(|error| error.to_string())
-            }
+            Some(private_topic) => private::initiate(private_topic, connection)
+                .await
+                .map_err(|error| error.to_string()),
         }
     }
 
@@ -316,8 +316,8 @@ impl TopicState {
     pub fn lost(&self, is_silent: impl Fn(&EndpointId) -> bool) -> Vec<EndpointId> {
         let mut known = self.known();
         let TopicStateInner { lost, neighbors, .. } = &mut *known;
-        if let Some(circle) = &self.circle {
-            lost.keep(|peer| circle.is_member(MemberId(*peer.as_bytes())));
+        if let Some(private_topic) = &self.private_topic {
+            lost.keep(|peer| private_topic.is_member(MemberId(*peer.as_bytes())));
         }
         lost.due(neighbors, Instant::now(), is_silent, &mut rand::rng())
     }
@@ -366,22 +366,22 @@ impl TopicState {
     /// Records whether a peer supports the sync protocol.
     pub fn set_supports_sync(&self, peer: EndpointId, yes: bool) {
         let mut known = self.known();
-        if known.speaks.len() >= MAX_SOURCES && !known.speaks.contains_key(&peer) {
-            known.speaks.clear();
+        if known.supports_sync.len() >= MAX_SOURCES && !known.supports_sync.contains_key(&peer) {
+            known.supports_sync.clear();
         }
-        known.speaks.insert(peer, yes);
+        known.supports_sync.insert(peer, yes);
     }
 
     /// Whether a peer supports the sync protocol; `None` while it was not tried. A peer without it is
     /// gossip-only, and cannot fetch events.
     pub fn supports_sync(&self, peer: &EndpointId) -> Option<bool> {
-        self.known().speaks.get(peer).copied()
+        self.known().supports_sync.get(peer).copied()
     }
 
     /// Whether there is a gossip-only neighbor, or one that was not tried yet and may be gossip-only.
     pub fn has_gossip_only_neighbor(&self) -> bool {
         let known = self.known();
-        known.neighbors.iter().any(|peer| known.speaks.get(peer) != Some(&true))
+        known.neighbors.iter().any(|peer| known.supports_sync.get(peer) != Some(&true))
     }
 
     pub fn subscribed(&self, yes: bool) {
@@ -409,15 +409,15 @@ impl TopicState {
     }
 
     /// Records the result of an attempt of a discovery method.
-    pub fn step(&self, step: DiscoveryMethod, began: Instant, result: Result<String, String>) {
-        let took_ms = millis(began.elapsed());
+    pub fn step(&self, step: DiscoveryMethod, started_at: Instant, result: Result<String, String>) {
+        let took_ms = millis(started_at.elapsed());
         let (ok, result) = match result {
             Ok(text) => (true, text),
             Err(text) => (false, text),
         };
         tracing::debug!(?step, ok, took_ms, result, "discovery");
         let at = unix_now();
-        self.metrics.discovery_step(step.name(), ok, began.elapsed(), at);
+        self.metrics.discovery_step(step.name(), ok, started_at.elapsed(), at);
         let mut known = self.known();
         let before = known.steps.get(&step);
         let (attempts, failures) = before.map_or((0, 0), |b| (b.attempts, b.failures));
@@ -449,7 +449,7 @@ impl TopicState {
             .collect();
         TopicStatus {
             name: self.name.clone(),
-            private: self.circle.is_some(),
+            private: self.private_topic.is_some(),
             how,
             joined_at,
             state: known.phase(self.joining_since),

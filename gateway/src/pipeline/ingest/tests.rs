@@ -176,15 +176,15 @@ async fn imports_do_not_block_other_events() {
     assert!((&mut first).now_or_never().is_none());
     assert!((&mut second).now_or_never().is_none());
     assert!((&mut other).now_or_never().is_none());
-    let under_way = || writer.writes.lock().len();
+    let in_flight = || writer.writes.lock().len();
     let both = async {
-        while under_way() < 2 {
+        while in_flight() < 2 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     soon(both).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert_eq!(under_way(), 2, "the second of the import waits for the first");
+    assert_eq!(in_flight(), 2, "the second of the import waits for the first");
     for _ in 0..3 {
         soon(writer.commit()).await;
     }

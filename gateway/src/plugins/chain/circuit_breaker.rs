@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 
 /// Pause after the second consecutive failure; it doubles with each further one. A single failure causes no
 /// pause: creating an instance takes microseconds, and the event that caused the failure is gone.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The same pauses in quarantine.
 const FIRST_QUARANTINE: Duration = Duration::from_secs(10);
@@ -24,12 +24,12 @@ const TRIAL: Duration = Duration::from_secs(10);
 
 /// Circuit breaker of one plugin.
 pub struct CircuitBreaker {
-    began: Instant,
+    started_at: Instant,
     /// Consecutive failures that lead to quarantine; 0 disables it.
     limit: u32,
     /// Consecutive failures.
     in_row: AtomicU32,
-    /// End of the pause, in milliseconds since `began`; 0 if there is none.
+    /// End of the pause, in milliseconds since `started_at`; 0 if there is none.
     until: AtomicU64,
     /// The latest failure.
     cause: Mutex<String>,
@@ -64,7 +64,7 @@ impl CircuitBreaker {
     /// `limit` consecutive failures lead to quarantine; 0 disables it.
     pub fn new(limit: u32) -> Self {
         Self {
-            began: Instant::now(),
+            started_at: Instant::now(),
             limit,
             in_row: AtomicU32::new(0),
             until: AtomicU64::new(0),
@@ -120,7 +120,7 @@ impl CircuitBreaker {
             }
             None => match in_row.checked_sub(2) {
                 Some(doublings) => {
-                    (doubled(FIRST_PAUSE, doublings, LONGEST_PAUSE), FailureAction::Paused)
+                    (doubled(MIN_BACKOFF, doublings, MAX_BACKOFF), FailureAction::Paused)
                 }
                 None => return FailureAction::Paused,
             },
@@ -165,7 +165,7 @@ impl CircuitBreaker {
     }
 
     fn at(&self, time: Instant) -> u64 {
-        ms(time.saturating_duration_since(self.began))
+        ms(time.saturating_duration_since(self.started_at))
     }
 }
 
@@ -173,8 +173,8 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn doubled(first: Duration, times: u32, most: Duration) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(times)).min(most)
+fn doubled(first: Duration, times: u32, max: Duration) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(times)).min(max)
 }
 
 #[cfg(test)]
@@ -191,13 +191,13 @@ mod tests {
         rest.failed("x", now);
         assert!(may_run(&rest, now));
         rest.failed("x", now);
-        assert!(!may_run(&rest, now) && may_run(&rest, now + FIRST_PAUSE));
+        assert!(!may_run(&rest, now) && may_run(&rest, now + MIN_BACKOFF));
         rest.failed("x", now);
-        assert!(!may_run(&rest, now + FIRST_PAUSE) && may_run(&rest, now + 2 * FIRST_PAUSE));
+        assert!(!may_run(&rest, now + MIN_BACKOFF) && may_run(&rest, now + 2 * MIN_BACKOFF));
         for _ in 0..1_000 {
             assert_eq!(rest.failed("x", now), FailureAction::Paused);
         }
-        assert!(may_run(&rest, now + LONGEST_PAUSE));
+        assert!(may_run(&rest, now + MAX_BACKOFF));
         assert!(!rest.succeeded());
         assert!(may_run(&rest, now) && rest.quarantine(now).is_none());
     }
@@ -207,7 +207,7 @@ mod tests {
         let (rest, now) = (CircuitBreaker::new(0), Instant::now());
         rest.failed("x", now);
         rest.failed("x", now);
-        let later = now + 2 * FIRST_PAUSE;
+        let later = now + 2 * MIN_BACKOFF;
         assert!(may_run(&rest, later));
         assert!(!may_run(&rest, later));
         // A caller that never reports does not block the others for ever.
@@ -223,7 +223,7 @@ mod tests {
     fn a_late_caller_does_not_end_a_new_pause() {
         let (rest, now) = (CircuitBreaker::new(2), Instant::now());
         // Late enough for a trial call, if the pause had ended.
-        let soon = now + FIRST_PAUSE;
+        let soon = now + MIN_BACKOFF;
         let late = rest.may_run(now).unwrap();
         rest.failed("x", now);
         rest.failed("x", now);

@@ -115,13 +115,13 @@ impl ChainVersion {
     }
 
     /// Returns the enabled plugins that evaluate events.
-    pub fn judges(&self) -> impl Iterator<Item = &Arc<ChainEntry>> {
+    pub fn evaluates(&self) -> impl Iterator<Item = &Arc<ChainEntry>> {
         self.entries.iter().filter(|entry| entry.world.judges_events() && entry.is_on())
     }
 
     /// Returns the first of these ids for which no enabled plugin evaluates events.
     pub fn missing_plugin<'a>(&self, plugins: &'a [String]) -> Option<&'a String> {
-        plugins.iter().find(|id| !self.judges().any(|entry| entry.id == **id))
+        plugins.iter().find(|id| !self.evaluates().any(|entry| entry.id == **id))
     }
 
     /// Sorts the plugins into evaluation order. Of several with the same id, only the first one runs.
@@ -370,12 +370,12 @@ impl Shared {
 
     /// Returns whether events in this direction must be evaluated. Always true for a stream with its own list
     /// of plugins, because these must all be available.
-    pub fn judges(&self, direction: Direction<'_>) -> bool {
+    pub fn evaluates(&self, direction: Direction<'_>) -> bool {
         let has_scope = matches!(direction, Direction::ToUpstream(stream)
             if self.services.scopes.of(stream).is_some());
         let way = direction.into();
         let generation = self.current.load();
-        has_scope || generation.judges().any(|entry| entry.applies_to.directions.contains(&way))
+        has_scope || generation.evaluates().any(|entry| entry.applies_to.directions.contains(&way))
     }
 
     pub fn workers(&self) -> usize {
@@ -412,7 +412,7 @@ impl Policy for PluginChain {
     }
 
     fn has_plugins_for(&self, direction: Direction<'_>) -> bool {
-        self.shared.judges(direction)
+        self.shared.evaluates(direction)
     }
 
     fn missing_plugin(&self, plugins: &[String]) -> Option<String> {

@@ -99,9 +99,9 @@ pub struct Answered {
 impl ExternalQuery for ProgramQuestion {
     fn put(self: Box<Self>, answered: Box<dyn FnOnce(ExternalAnswer) + Send>) {
         let Self { entry, id, request, source, progress } = *self;
-        let judged = Arc::clone(&entry);
+        let evaluated = Arc::clone(&entry);
         let tell = move |told| {
-            answered(ExternalAnswer(Box::new(Answered { entry: judged, told, progress })))
+            answered(ExternalAnswer(Box::new(Answered { entry: evaluated, told, progress })))
         };
         match entry.program() {
             Some(program) => program.ask(&entry.health, id, request, source, Box::new(tell)),

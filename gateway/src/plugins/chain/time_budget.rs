@@ -9,8 +9,8 @@ use crate::plugins::wasm::deadline::{MAX_WALL_FACTOR, thread_time};
 #[derive(Debug)]
 pub struct Budget {
     whole: Duration,
-    began: Instant,
-    /// What was left at `began`.
+    started_at: Instant,
+    /// What was left at `started_at`.
     left: Duration,
     /// Start of the second half: CPU time of the thread, and wall-clock time.
     late: Option<(Option<Duration>, Instant)>,
@@ -23,7 +23,7 @@ impl Budget {
 
     /// Continues with what an earlier part of the evaluation has left.
     pub fn resume(whole: Duration, left: Duration) -> Self {
-        Self { whole, began: Instant::now(), left, late: None }
+        Self { whole, started_at: Instant::now(), left, late: None }
     }
 
     /// Returns the remaining time, or `None` when it is used up.
@@ -33,7 +33,7 @@ impl Budget {
 
     /// Like [`Self::left`], for callers that have just read the clock.
     pub fn left_at(&mut self, now: Instant) -> Option<Duration> {
-        let passed = now.saturating_duration_since(self.began);
+        let passed = now.saturating_duration_since(self.started_at);
         let half = self.left / 2;
         if passed < half {
             return Some(self.left - passed);
@@ -64,13 +64,13 @@ mod tests {
     #[test]
     fn it_ends_after_enough_cpu_time() {
         let mut budget = Budget::new(Duration::from_millis(40));
-        let began = budget.began;
-        assert_eq!(budget.left_at(began), Some(Duration::from_millis(40)));
+        let started_at = budget.started_at;
+        assert_eq!(budget.left_at(started_at), Some(Duration::from_millis(40)));
         while budget.left().is_some() {
             black_box(());
-            assert!(began.elapsed() < Duration::from_secs(10));
+            assert!(started_at.elapsed() < Duration::from_secs(10));
         }
-        assert!(began.elapsed() >= Duration::from_millis(39), "{:?}", began.elapsed());
+        assert!(started_at.elapsed() >= Duration::from_millis(39), "{:?}", started_at.elapsed());
         assert_eq!(budget.whole_ms(), 40);
     }
 }

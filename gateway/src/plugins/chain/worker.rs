@@ -53,7 +53,7 @@ impl ChainWorker {
         }
         let mut before = mem::take(&mut self.slots);
         self.generation = self.shared.generation();
-        let filters = self.generation.judges();
+        let filters = self.generation.evaluates();
         self.slots = filters
             .map(|entry| match before.iter().position(|slot| Arc::ptr_eq(&slot.entry, entry)) {
                 Some(at) => before.swap_remove(at),
@@ -74,20 +74,20 @@ impl ChainWorker {
         mut progress: ChainProgress,
     ) -> PolicyStep {
         let only = self.shared.services.scopes.of_event(context);
-        let judging = progress.former.as_ref().unwrap_or(&self.generation);
-        if let Some(missing) = only.as_deref().and_then(|only| judging.missing_plugin(only)) {
+        let deciding = progress.former.as_ref().unwrap_or(&self.generation);
+        if let Some(missing) = only.as_deref().and_then(|only| deciding.missing_plugin(only)) {
             return PolicyStep::Decided(Decision::Reject(progress::absent(missing)));
         }
         let mut lowered: Option<LoweredEvent<'_>> = None;
         let mut budget = Budget::resume(self.shared.services.budget, progress.left);
         // Slots of plugins that have changed since this event was suspended.
         let mut gone = Vec::new();
-        let judged = loop {
+        let evaluated = loop {
             let at = progress.next;
             progress.next += 1;
             let slot = match &progress.former {
                 None => self.slots.get_mut(at),
-                Some(former) => former.judges().nth(at).and_then(|entry| {
+                Some(former) => former.evaluates().nth(at).and_then(|entry| {
                     match self.slots.iter().position(|slot| Arc::ptr_eq(&slot.entry, entry)) {
                         Some(at) => self.slots.get_mut(at),
                         None => {
@@ -128,7 +128,7 @@ impl ChainWorker {
         if !gone.is_empty() {
             self.shared.retire(gone.into_iter().filter_map(|slot| slot.instance));
         }
-        judged
+        evaluated
     }
 }
 
@@ -143,7 +143,7 @@ impl PolicyWorker for ChainWorker {
         wait_for_decision(self, event, context)
     }
 
-    fn judge(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> PolicyStep {
+    fn begin_evaluation(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> PolicyStep {
         self.update_chain();
         self.run_next_plugins(event, context, ChainProgress::begin(self.shared.services.budget))
     }
@@ -189,7 +189,7 @@ impl PolicyWorker for ChainWorker {
 
     fn has_plugins_for(&self, direction: Direction<'_>) -> bool {
         // Uses the current version, because a worker that is not called does not update its own.
-        self.shared.judges(direction)
+        self.shared.evaluates(direction)
     }
 
     /// Calls each plugin once, with those remaining topics that are in its scope, and removes the topics that
@@ -278,15 +278,15 @@ impl PluginSlot {
         topics: &[TopicName],
         budget: &mut Budget,
     ) -> Option<Verdict> {
-        let began = Instant::now();
-        let permit = self.entry.health.breaker.may_run(began);
+        let started_at = Instant::now();
+        let permit = self.entry.health.breaker.may_run(started_at);
         let Some((plugin, permit)) = self.entry.plugin().zip(permit) else {
             self.calls.failed.inc();
             return None;
         };
         let _span = tracing::debug_span!("plugin", name = %self.entry.id).entered();
-        let called = call(&mut self.instance, plugin, event, context, topics, budget, began);
-        let took = began.elapsed();
+        let called = call(&mut self.instance, plugin, event, context, topics, budget, started_at);
+        let took = started_at.elapsed();
         self.entry.health.took(took);
         self.calls.seconds.observe(took.as_secs_f64());
         match called {

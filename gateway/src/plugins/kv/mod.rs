@@ -222,9 +222,9 @@ mod tests {
             &table,
             &kv.open("p", Quota { bytes: 100_000, keys: 1_000 }, 0).unwrap()
         ));
-        let began = Instant::now();
+        let started_at = Instant::now();
         while disk.rows.lock().len() < 600 {
-            assert!(began.elapsed() < Duration::from_secs(20), "it is saved by itself");
+            assert!(started_at.elapsed() < Duration::from_secs(20), "it is saved by itself");
             std::thread::sleep(Duration::from_millis(20));
         }
         table.delete("599", 1);

@@ -61,13 +61,13 @@ struct Node {
 #[derive(Default)]
 struct Bounds {
     least: Option<u64>,
-    most: Option<u64>,
+    max: Option<u64>,
 }
 
 #[derive(Default)]
 struct Range {
     least: Option<f64>,
-    most: Option<f64>,
+    max: Option<f64>,
     above: Option<f64>,
     below: Option<f64>,
 }
@@ -228,18 +228,18 @@ impl Parser {
             "additionalProperties" => node.others = Some(Box::new(self.node(value, place)?)),
             "items" => node.items = Some(Box::new(self.node(value, place)?)),
             "minItems" => node.count.least = Some(whole()?),
-            "maxItems" => node.count.most = Some(whole()?),
+            "maxItems" => node.count.max = Some(whole()?),
             "uniqueItems" => {
                 node.is_unique = value.as_bool().ok_or_else(|| wrong("true or false"))?;
             }
             "minLength" => node.length.least = Some(whole()?),
-            "maxLength" => node.length.most = Some(whole()?),
+            "maxLength" => node.length.max = Some(whole()?),
             "pattern" => {
                 let text = value.as_str().ok_or_else(|| wrong("a regular expression"))?;
                 node.pattern = Some(self.pattern(text, place)?);
             }
             "minimum" => node.range.least = Some(number()?),
-            "maximum" => node.range.most = Some(number()?),
+            "maximum" => node.range.max = Some(number()?),
             "exclusiveMinimum" => node.range.above = Some(number()?),
             "exclusiveMaximum" => node.range.below = Some(number()?),
             remark if REMARKS.contains(&remark) => {}
@@ -370,8 +370,8 @@ impl Bounds {
         if let Some(least) = self.least.filter(|least| number < *least) {
             want(format_args!("at least {least} {what}"));
         }
-        if let Some(most) = self.most.filter(|most| number > *most) {
-            want(format_args!("at most {most} {what}"));
+        if let Some(max) = self.max.filter(|max| number > *max) {
+            want(format_args!("at most {max} {what}"));
         }
     }
 }
@@ -381,8 +381,8 @@ impl Range {
         if let Some(least) = self.least.filter(|least| number < *least) {
             want(format_args!("{least} or more"));
         }
-        if let Some(most) = self.most.filter(|most| number > *most) {
-            want(format_args!("{most} or less"));
+        if let Some(max) = self.max.filter(|max| number > *max) {
+            want(format_args!("{max} or less"));
         }
         if let Some(above) = self.above.filter(|above| number <= *above) {
             want(format_args!("more than {above}"));

@@ -220,6 +220,9 @@ fn note(log: &PluginLog, last_words: &mut String, line: io::Result<Line>) {
 }
 
 /// Checks that a new process keeps running for this long.
-pub async fn check_startup(living: &mut ProgramProcess, time: Duration) -> Result<(), CallError> {
-    living.listen_while(sleep(time)).await
+pub async fn check_startup(
+    live_process: &mut ProgramProcess,
+    time: Duration,
+) -> Result<(), CallError> {
+    live_process.listen_while(sleep(time)).await
 }

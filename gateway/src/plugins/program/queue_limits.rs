@@ -88,8 +88,8 @@ pub struct QueueLimits {
     own: SharedCapacity,
     all: SharedCapacity,
     sources: Mutex<HashMap<SenderKey, usize>>,
-    began: Instant,
-    /// Time of the unanswered request, in milliseconds since `began`; 0 if there is none.
+    started_at: Instant,
+    /// Time of the unanswered request, in milliseconds since `started_at`; 0 if there is none.
     asked_at: AtomicU64,
 }
 
@@ -107,7 +107,7 @@ impl QueueLimits {
             own: SharedCapacity::new(EVENTS, KIB),
             all,
             sources: Mutex::default(),
-            began: Instant::now(),
+            started_at: Instant::now(),
             asked_at: AtomicU64::new(0),
         })
     }
@@ -119,7 +119,7 @@ impl QueueLimits {
             SenderKey::Import => None,
             _ => Some([self.own.take(kib)?, self.all.take(kib)?]),
         };
-        let most = match (self.is_slow(), &source) {
+        let max = match (self.is_slow(), &source) {
             (false, _) | (_, SenderKey::Import) => usize::MAX,
             (true, SenderKey::Connection(_)) => OF_A_CLIENT,
             (true, SenderKey::Topic(_)) => OF_A_TOPIC,
@@ -127,7 +127,7 @@ impl QueueLimits {
         };
         let mut sources = self.sources.lock();
         let waiting = sources.get(&source).copied().unwrap_or(0);
-        if waiting >= most {
+        if waiting >= max {
             return None;
         }
         sources.insert(source.clone(), waiting + 1);
@@ -137,13 +137,13 @@ impl QueueLimits {
 
     /// Records that the program has got a request, or has answered.
     pub fn asks(&self, asks: bool) {
-        let now = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.asked_at.store(if asks { now.max(1) } else { 0 }, Ordering::Relaxed);
     }
 
     fn is_slow(&self) -> bool {
         let asked_at = self.asked_at.load(Ordering::Relaxed);
-        let since = self.began.elapsed().saturating_sub(Duration::from_millis(asked_at));
+        let since = self.started_at.elapsed().saturating_sub(Duration::from_millis(asked_at));
         asked_at != 0 && since > SLOW
     }
 }

@@ -89,14 +89,14 @@ impl Runner {
         mut waiting: RequestQueue,
         started: &crossbeam_channel::Sender<Result<(), CallError>>,
     ) {
-        let mut living = match self.start() {
-            Ok(living) => Some(living),
+        let mut live_process = match self.start() {
+            Ok(live_process) => Some(live_process),
             Err(failure) => return drop(started.send(Err(failure))),
         };
-        if let Some(new) = &mut living
+        if let Some(new) = &mut live_process
             && let Err(failure) = process::check_startup(new, STARTUP_CHECK).await
         {
-            self.end(living.take()).await;
+            self.end(live_process.take()).await;
             return drop(started.send(Err(failure)));
         }
         let _ = started.send(Ok(()));
@@ -104,8 +104,8 @@ impl Runner {
         let mut over = pin!(self.ends.over());
         loop {
             let next = async {
-                match &mut living {
-                    Some(living) => living.listen_while(waiting.next()).await,
+                match &mut live_process {
+                    Some(live_process) => live_process.listen_while(waiting.next()).await,
                     None => Ok(waiting.next().await),
                 }
             };
@@ -120,7 +120,7 @@ impl Runner {
                 Err(failure) => {
                     // No event was lost. The next one starts a new process.
                     self.log.write(Level::Warn, &format!("stopping the program: {failure}"));
-                    self.end(living.take()).await;
+                    self.end(live_process.take()).await;
                     continue;
                 }
             };
@@ -130,35 +130,35 @@ impl Runner {
                     asked.tell(ProgramAnswer::Stopping);
                     break;
                 }
-                told = self.answer(&mut living, &asked) => told,
+                told = self.answer(&mut live_process, &asked) => told,
             };
             asked.tell(told);
         }
         waiting.end();
         self.process.set(None);
-        if let Some(living) = living {
-            living.retire().await;
+        if let Some(live_process) = live_process {
+            live_process.retire().await;
         }
     }
 
     async fn answer(
         &self,
-        living: &mut Option<ProgramProcess>,
+        live_process: &mut Option<ProgramProcess>,
         asked: &ProgramRequest,
     ) -> ProgramAnswer {
-        let (health, began) = (&asked.health, Instant::now());
+        let (health, started_at) = (&asked.health, Instant::now());
         if asked.since.elapsed() > LONGEST_WAIT && !asked.place.may_wait_long() {
             self.busy.inc();
             return ProgramAnswer::Busy;
         }
-        let Some(permit) = health.breaker.may_run(began) else {
+        let Some(permit) = health.breaker.may_run(started_at) else {
             self.calls.failed.inc();
             return ProgramAnswer::Failed;
         };
         self.room.asks(true);
-        let answer = self.ask(living, asked).await;
+        let answer = self.ask(live_process, asked).await;
         self.room.asks(false);
-        let took = began.elapsed();
+        let took = started_at.elapsed();
         health.took(took);
         self.calls.seconds.observe(took.as_secs_f64());
         match answer {
@@ -171,7 +171,7 @@ impl Runner {
                 self.calls.failed.inc();
                 self.calls.traps.inc();
                 health.failed(&self.log, &failure, permit);
-                self.end(living.take()).await;
+                self.end(live_process.take()).await;
                 ProgramAnswer::Failed
             }
         }
@@ -179,26 +179,27 @@ impl Runner {
 
     async fn ask(
         &self,
-        living: &mut Option<ProgramProcess>,
+        live_process: &mut Option<ProgramProcess>,
         asked: &ProgramRequest,
     ) -> Result<super::Verdict, CallError> {
-        let living = match living {
-            Some(living) => living,
-            None => living.insert(self.start()?),
+        let live_process = match live_process {
+            Some(live_process) => live_process,
+            None => live_process.insert(self.start()?),
         };
-        living.ask(&asked.request, &asked.id, self.time_ms).await
+        live_process.ask(&asked.request, &asked.id, self.time_ms).await
     }
 
     fn start(&self) -> Result<ProgramProcess, CallError> {
-        let living = ProgramProcess::start(&self.launch, self.max_answer, Arc::clone(&self.log))?;
-        self.process.set(living.id());
-        Ok(living)
+        let live_process =
+            ProgramProcess::start(&self.launch, self.max_answer, Arc::clone(&self.log))?;
+        self.process.set(live_process.id());
+        Ok(live_process)
     }
 
-    async fn end(&self, living: Option<ProgramProcess>) {
+    async fn end(&self, live_process: Option<ProgramProcess>) {
         self.process.set(None);
-        if let Some(living) = living {
-            living.kill().await;
+        if let Some(live_process) = live_process {
+            live_process.kill().await;
         }
     }
 }

@@ -143,7 +143,7 @@ impl TestRun {
         };
         let lowered = LoweredEvent::new(event, context.origin);
         let mut budget = Budget::new(self.budget);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let called = worker::call(
             &mut self.instance,
             &self.plugin,
@@ -151,9 +151,9 @@ impl TestRun {
             &context,
             &topics,
             &mut budget,
-            began,
+            started_at,
         );
-        let took = Some(began.elapsed());
+        let took = Some(started_at.elapsed());
         self.instance.take_if(|instance| !instance.is_alive());
         let told = match called {
             Ok(Verdict::Accept) => TestAnswer::Accept,
@@ -170,10 +170,10 @@ impl TestRun {
         if !scope.is_empty() && !scope.contains(topic) {
             return Answer { told: TestAnswer::NotAsked, took: None };
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let asked =
             Instance::new(&self.plugin).and_then(|mut policy| policy.may_visit(topic.as_str()));
-        let took = Some(began.elapsed());
+        let took = Some(started_at.elapsed());
         let told = match asked {
             Ok(true) => TestAnswer::Accept,
             Ok(false) => TestAnswer::Reject(None),
@@ -188,10 +188,10 @@ impl TestRun {
             return Answer { told: TestAnswer::NotAsked, took: None };
         }
         let topic = rotation_policy::lowered(question);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let decided =
             RotationInstance::new(&self.plugin).and_then(|mut policy| policy.decide(&topic));
-        let took = Some(began.elapsed());
+        let took = Some(started_at.elapsed());
         let told = match decided {
             Ok(Decision::Keep) => TestAnswer::Keep,
             Ok(Decision::Rotate(plan)) => {

@@ -177,11 +177,11 @@ fn a_broken_new_version_leaves_the_old_one_running_and_says_why() {
 fn events_do_not_wait_for_changed_plugins() {
     let mut rounds = Vec::new();
     while rounds.len() < 3 {
-        let most = most_work_beside_swaps();
-        if most.iter().all(|work| *work < Duration::from_millis(5)) {
+        let max = most_work_beside_swaps();
+        if max.iter().all(|work| *work < Duration::from_millis(5)) {
             return;
         }
-        rounds.push(most);
+        rounds.push(max);
     }
     panic!("the most work of one event at each swap: {rounds:?}");
 }
@@ -193,11 +193,11 @@ fn most_work_beside_swaps() -> Vec<Duration> {
         .fixture("a", &format!("order = 1\n{}", say("0")))
         .fixture("b", "order = 2\non_failure = \"pass\"");
     let living = Living::new(plugins, 0);
-    let (stop, judged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (stop, evaluated) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     // Maximum CPU time of one event since the last reset, in nanoseconds.
     let busiest = Arc::new(AtomicU64::new(0));
-    let judging = {
-        let (chain, stop, judged) = (living.chain.clone(), stop.clone(), judged.clone());
+    let deciding = {
+        let (chain, stop, evaluated) = (living.chain.clone(), stop.clone(), evaluated.clone());
         let busiest = busiest.clone();
         tasks::thread("judging", move || {
             let (mut worker, origin) = (chain.worker(), client());
@@ -209,28 +209,28 @@ fn most_work_beside_swaps() -> Vec<Duration> {
                 let ran = thread_time().zip(ran).map_or(Duration::ZERO, |(now, then)| now - then);
                 busiest.fetch_max(ran.as_nanos().try_into().unwrap(), Ordering::Relaxed);
                 assert!(matches!(decision, Decision::Reject(_)), "{decision:?}");
-                judged.fetch_add(1, Ordering::Relaxed);
+                evaluated.fetch_add(1, Ordering::Relaxed);
             }
         })
         .unwrap()
     };
-    let mut most = Vec::new();
+    let mut max = Vec::new();
     for n in 1..=SWAPS {
         living.rewrite("a", &format!("order = 1\n{}", say(&n.to_string())));
         // Enough events between two swaps, however slow the machine is.
-        let before = judged.load(Ordering::Relaxed);
+        let before = evaluated.load(Ordering::Relaxed);
         busiest.store(0, Ordering::Relaxed);
         living.look("a");
-        while judged.load(Ordering::Relaxed) < before + 100 && !judging.is_finished() {
+        while evaluated.load(Ordering::Relaxed) < before + 100 && !deciding.is_finished() {
             std::thread::sleep(Duration::from_millis(1));
         }
-        most.push(Duration::from_nanos(busiest.load(Ordering::Relaxed)));
+        max.push(Duration::from_nanos(busiest.load(Ordering::Relaxed)));
     }
     stop.store(true, Ordering::Relaxed);
-    judging.join().unwrap();
+    deciding.join().unwrap();
     assert_eq!(living.swaps.load(Ordering::Relaxed), SWAPS as u64);
-    println!("{} events; {most:?}", judged.load(Ordering::Relaxed));
-    most
+    println!("{} events; {max:?}", evaluated.load(Ordering::Relaxed));
+    max
 }
 
 #[test]

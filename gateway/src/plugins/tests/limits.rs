@@ -86,9 +86,9 @@ fn a_flood_of_stored_data_stays_within_its_limits() {
     let more = "limits.time_ms = 200\nlimits.kv_bytes = 20000\n";
     let services = services();
     let mut plugins = Plugins::new().store_fixture("bad", more).load_with(services.clone());
-    let began = Instant::now();
+    let started_at = Instant::now();
     let log = logged(|| assert_eq!(plugins.answer("flood"), "error: plugin bad failed"));
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(20), "{:?}", started_at.elapsed());
     assert!(log.contains("it ran longer than 200 ms"), "{log}");
     services.kv.stop();
     let text = services.metrics.render();
@@ -104,11 +104,11 @@ fn a_flood_of_stored_data_stays_within_its_limits() {
 fn endless_queries_end() {
     let more = "limits.time_ms = 50\n";
     let mut plugins = Plugins::new().store_fixture("bad", more).load();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let log = logged(|| {
         assert_eq!(plugins.answer(&format!("asks {AUTHOR}")), "error: plugin bad failed");
     });
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(10), "{:?}", started_at.elapsed());
     assert!(log.contains("it ran longer than 50 ms"), "{log}");
     assert_eq!(plugins.answer("get 0"), "blocked: None");
 }
@@ -130,9 +130,9 @@ fn all_plugins_together_have_one_budget() {
     let budget = Duration::from_millis(600);
     let mut plugins = plugins.load_with(HostServices { budget, ..services() });
     assert_eq!(plugins.ask("hello"), Decision::Accept);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let log = logged(|| assert_eq!(plugins.answer("loop"), "error: plugin c failed"));
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(10), "{:?}", started_at.elapsed());
     // The first had all the time that it may take, the second half of it, the last hardly any.
     let lines: Vec<_> = log.lines().filter(|line| line.contains("the plugin failed: ")).collect();
     let spent = "the plugins together took longer than 600 ms";

@@ -60,11 +60,11 @@ impl Lookup for Full {
     fn author(
         &self,
         _: &PublicKey,
-        most: u32,
+        max: u32,
         cost: &mut LookupBudget,
     ) -> Result<AuthorStats, LookupError> {
         cost.spend(70)?;
-        Ok(AuthorStats { events: most.min(70), profile: true, follows: false })
+        Ok(AuthorStats { events: max.min(70), profile: true, follows: false })
     }
 
     fn count_matching(
@@ -72,22 +72,22 @@ impl Lookup for Full {
         authors: &[PublicKey],
         kinds: &[u16],
         since: u64,
-        most: u32,
+        max: u32,
         cost: &mut LookupBudget,
     ) -> Result<u32, LookupError> {
         cost.spend(1)?;
         assert_eq!((kinds, since), (&[1, 7][..], 1_000));
-        Ok(most.min(u32::try_from(authors.len()).unwrap() * 70))
+        Ok(max.min(u32::try_from(authors.len()).unwrap() * 70))
     }
 
     fn follows(
         &self,
         author: &PublicKey,
-        most: usize,
+        max: usize,
         cost: &mut LookupBudget,
     ) -> Result<Vec<PublicKey>, LookupError> {
         cost.spend(3_000)?;
-        Ok(vec![*author; most])
+        Ok(vec![*author; max])
     }
 
     fn is_followed(
@@ -106,12 +106,12 @@ impl Lookup for Full {
         &self,
         author: &PublicKey,
         kind: u16,
-        most: usize,
+        max: usize,
         cost: &mut LookupBudget,
     ) -> Result<Vec<Vec<String>>, LookupError> {
         cost.spend(1)?;
         assert_eq!(kind, 10_000);
-        Ok(vec![vec!["p".to_owned(), author.to_string()]; most])
+        Ok(vec![vec!["p".to_owned(), author.to_string()]; max])
     }
 }
 
@@ -223,11 +223,11 @@ impl Lookup for Slow {
 #[test]
 fn slow_queries_use_up_the_time_of_the_call() {
     let mut plugins = with(Slow);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let answer = plugins.answer(&format!("asks {AUTHOR} 50"));
     assert_eq!(answer, "blocked: 0 answered, 50 refused");
     // 20 ms for all 50 together, plus delays of the machine.
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(10), "{:?}", started_at.elapsed());
 }
 
 #[test]

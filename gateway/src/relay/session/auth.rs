@@ -65,7 +65,7 @@ impl Session {
             return self.send(client_message::ok(&id, false, &reason.to_string())).await;
         }
         let verified = tasks::blocking(move || VerifiedEvent::verify(event).map(|e| e.pubkey));
-        self.under_way.push(
+        self.in_flight.push(
             async move {
                 let key = match verified.await {
                     Ok(Ok(key)) => Ok(key),

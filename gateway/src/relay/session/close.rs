@@ -42,7 +42,7 @@ impl Session {
     pub(super) async fn finish(&mut self, end: SessionEnd) {
         // Published events are processed to the end, even if the client has already left.
         let ended = async {
-            while let Some(done) = self.under_way.next().await {
+            while let Some(done) = self.in_flight.next().await {
                 if !matches!(end, SessionEnd::Left | SessionEnd::Gone)
                     && self.done(done).await.is_err()
                 {

@@ -116,9 +116,9 @@ pub(super) async fn run(
     let open = Gauges { metrics: relay.metrics.clone(), subscriptions: 0 };
     open.metrics.connections.inc();
     let idle = Duration::from_secs(relay.config.idle_timeout_s);
-    let patience = Duration::from_secs(relay.config.reader_patience_s);
+    let max_wait = Duration::from_secs(relay.config.reader_patience_s);
     let mut session = Session {
-        out: FrameWriter::new(socket, patience),
+        out: FrameWriter::new(socket, max_wait),
         origin: Origin::Client { connection, address, viewer: viewer.load_full() },
         here,
         viewer,
@@ -135,8 +135,8 @@ pub(super) async fn run(
         counting: None,
         negentropies: None,
         gauges: open,
-        bytes_under_way: 0,
-        under_way: FuturesUnordered::new(),
+        bytes_in_flight: 0,
+        in_flight: FuturesUnordered::new(),
         generation: 0,
         idle,
         pinged: false,
@@ -176,8 +176,8 @@ struct Session {
     counting: Option<Box<Counting>>,
     negentropies: Option<Box<Reconciliations>>,
     /// Published events and AUTH events in flight.
-    under_way: FuturesUnordered<BoxFuture<'static, CompletedTask>>,
-    bytes_under_way: usize,
+    in_flight: FuturesUnordered<BoxFuture<'static, CompletedTask>>,
+    bytes_in_flight: usize,
     gauges: Gauges,
     generation: u64,
     idle: Duration,
@@ -337,11 +337,11 @@ impl Session {
             }
         };
         let room =
-            self.under_way.len() < MAX_IN_FLIGHT && self.bytes_under_way < MAX_BYTES_IN_FLIGHT;
+            self.in_flight.len() < MAX_IN_FLIGHT && self.bytes_in_flight < MAX_BYTES_IN_FLIGHT;
         // Polled in random order, so that long results and busy feeds do not delay client messages.
         tokio::select! {
             () = &mut waits.stop => SessionEvent::Stop,
-            Some(done) = self.under_way.next() => SessionEvent::Done(done),
+            Some(done) = self.in_flight.next() => SessionEvent::Done(done),
             entries = logged => SessionEvent::Logged(entries),
             item = scanning => SessionEvent::Scanned(item),
             counted = counted => SessionEvent::Counted(counted),

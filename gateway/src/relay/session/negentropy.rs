@@ -297,11 +297,11 @@ impl Session {
                 let rooms = self.relay.syncs.rooms(self.rates.as_deref());
                 let max = self.relay.syncs.max;
                 tasks::spawn_owned("reconciliation", async move {
-                    let most = |filter: &Filter| {
+                    let limit = |filter: &Filter| {
                         filter.limit.map_or(max, |limit| usize::try_from(limit).unwrap_or(max))
                     };
-                    let most = filters.iter().map(most).fold(0, usize::saturating_add).min(max);
-                    let room = rooms.take(most).await?;
+                    let needed = filters.iter().map(limit).fold(0, usize::saturating_add).min(max);
+                    let room = rooms.take(needed).await?;
                     let turn = match &query {
                         Some(query) => query.turn().await,
                         None => None,

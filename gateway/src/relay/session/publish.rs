@@ -42,9 +42,9 @@ impl Session {
         };
         let (id, ingest) = (event.id, self.relay.ingest.clone());
         let bytes = event.json().len();
-        self.bytes_under_way += bytes;
+        self.bytes_in_flight += bytes;
         let candidate = Candidate { event, origin: self.origin.clone(), target };
-        self.under_way.push(
+        self.in_flight.push(
             async move {
                 let outcome = ingest.submit(candidate).await;
                 CompletedTask::Published(Published { id, outcome, bytes })
@@ -56,7 +56,7 @@ impl Session {
 
     pub(super) async fn published(&mut self, published: Published) -> Result<(), SessionEnd> {
         let Published { id, outcome, bytes } = published;
-        self.bytes_under_way -= bytes;
+        self.bytes_in_flight -= bytes;
         let (accepted, text) = outcome.ok();
         let prefix = outcome.refusal().map(|reason| reason.prefix);
         self.answer(prefix, client_message::ok(&id, accepted, &text)).await

@@ -56,7 +56,7 @@ impl Checkpointing {
     /// Asks the thread to stop after the current checkpoint.
     pub fn stop(&mut self) -> Option<JoinHandle<()>> {
         self.stop.set();
-        self.tail.bell.notify();
+        self.tail.notifier.notify();
         self.thread.take().inspect(|thread| thread.thread().unpark())
     }
 }
@@ -73,7 +73,7 @@ pub(in crate::store) fn start(
     durability: Durability,
     on_disk: DurableSeq,
     tail: Arc<RecentLog>,
-    breather: LongQueryThrottle,
+    query_throttle: LongQueryThrottle,
     metrics: Arc<Metrics>,
 ) -> io::Result<Checkpointing> {
     let stop = StopFlag::default();
@@ -82,7 +82,7 @@ pub(in crate::store) fn start(
         durability,
         on_disk,
         tail: tail.clone(),
-        breather,
+        query_throttle,
         metrics,
         stop: stop.clone(),
     };
@@ -96,7 +96,7 @@ struct Checkpointer {
     on_disk: DurableSeq,
     tail: Arc<RecentLog>,
     /// Pauses long queries, whose snapshots could otherwise prevent a restart of the log forever.
-    breather: LongQueryThrottle,
+    query_throttle: LongQueryThrottle,
     metrics: Arc<Metrics>,
     stop: StopFlag,
 }
@@ -105,7 +105,7 @@ impl Checkpointer {
     fn run(&self) {
         while !self.stop.is_set() {
             let followed = self.run_loop();
-            self.breather.set_paused(false);
+            self.query_throttle.set_paused(false);
             let Err(error) = followed else { continue };
             self.on_disk.doubt_after(&error);
             if disk_space::is_lacking(&error) {
@@ -121,10 +121,11 @@ impl Checkpointer {
     fn run_loop(&self) -> rusqlite::Result<()> {
         let connection = connect(&self.database, self.durability)?;
         let (mut refused_at, mut seen) = (0, 0);
-        let mut anew = WalRestart::default();
+        let mut wal_restart = WalRestart::default();
         let mut last_commit = Instant::now();
         while !self.stop.is_set() {
-            let committed = self.committed(seen, if anew.wanted { RETRY_DELAY } else { IDLE });
+            let committed =
+                self.committed(seen, if wal_restart.wanted { RETRY_DELAY } else { IDLE });
             if committed {
                 seen = self.tail.newest();
                 last_commit = Instant::now();
@@ -135,7 +136,7 @@ impl Checkpointer {
             if !committed && last_commit.elapsed() >= IDLE {
                 if log.length > 0 {
                     self.copy(&connection, "PASSIVE")?;
-                    if self.restart_wal(&connection, "TRUNCATE", &mut anew)? {
+                    if self.restart_wal(&connection, "TRUNCATE", &mut wal_restart)? {
                         self.metrics.wal_bytes.set(0);
                     }
                 }
@@ -146,18 +147,18 @@ impl Checkpointer {
                 self.copy(&connection, "PASSIVE")?;
             }
             if log.length >= RESTART_BYTES && log.length >= refused_at {
-                if self.restart_wal(&connection, "RESTART", &mut anew)? {
+                if self.restart_wal(&connection, "RESTART", &mut wal_restart)? {
                     refused_at = 0;
-                } else if !anew.wanted {
+                } else if !wal_restart.wanted {
                     refused_at = log.length + CHECKPOINT_BYTES / 2;
                 }
-            } else if anew.wanted && log.length < RESTART_BYTES {
+            } else if wal_restart.wanted && log.length < RESTART_BYTES {
                 // The restart was only wanted while no events arrived.
-                anew = WalRestart::default();
-                self.breather.set_paused(false);
+                wal_restart = WalRestart::default();
+                self.query_throttle.set_paused(false);
             }
             if committed {
-                self.stop.sleep(if anew.wanted { RETRY_DELAY } else { BUSY });
+                self.stop.sleep(if wal_restart.wanted { RETRY_DELAY } else { BUSY });
             }
         }
         Ok(())
@@ -168,20 +169,20 @@ impl Checkpointer {
         &self,
         connection: &Connection,
         mode: &str,
-        anew: &mut WalRestart,
+        wal_restart: &mut WalRestart,
     ) -> rusqlite::Result<bool> {
-        anew.wanted = true;
-        self.breather.set_paused(true);
+        wal_restart.wanted = true;
+        self.query_throttle.set_paused(true);
         // Cannot succeed while a long query holds a snapshot.
-        if !self.breather.is_quiet() {
+        if !self.query_throttle.is_quiet() {
             return Ok(false);
         }
         let done = self.copy(connection, mode)?.done;
-        anew.refused += 1;
+        wal_restart.refused += 1;
         // Another reader may hold a snapshot for longer, and further attempts would block the writer again.
-        if done || anew.refused >= TRIES_IN_A_ROW {
-            *anew = WalRestart::default();
-            self.breather.set_paused(false);
+        if done || wal_restart.refused >= TRIES_IN_A_ROW {
+            *wal_restart = WalRestart::default();
+            self.query_throttle.set_paused(false);
         }
         Ok(done)
     }
@@ -196,7 +197,7 @@ impl Checkpointer {
 
     /// Waits for a commit. Returns false after the timeout.
     fn committed(&self, seen: Seq, time: Duration) -> bool {
-        self.tail.bell.wait(time, || self.stop.is_set() || self.tail.newest() > seen)
+        self.tail.notifier.wait(time, || self.stop.is_set() || self.tail.newest() > seen)
     }
 }
 

@@ -53,7 +53,7 @@ const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause lasts this many times as long as the round before it: maintenance takes about 5 % of the time.
 const SHARE: u32 = 20;
 /// Maximum pause. During a flood of events, the database exceeds its limits until the next round.
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Events removed per writer command. Other commits wait about ten milliseconds for it.
 const CHUNK: usize = 500;
 /// Expired events (NIP-40), the earliest expiry first.
@@ -105,7 +105,7 @@ impl Maintenance {
         writes: Arc<WriteQueue>,
         memory: Arc<MemoryIndex>,
         metrics: Arc<Metrics>,
-        door: &RetentionFilter,
+        retention_filter: &RetentionFilter,
     ) -> rusqlite::Result<(Self, Sender<()>)> {
         let (sender, stop) = bounded(0);
         let database = open::reader(&data_dir.join("gateway.db"))?;
@@ -115,8 +115,8 @@ impl Maintenance {
             max_bytes => Some(SizeLimit::load(&database, max_bytes)?),
         };
         let all = rules.iter().chain(size_limit.iter().flat_map(SizeLimit::rules));
-        door.set(all.map(Rule::entry).collect());
-        let upkeep = Self {
+        retention_filter.set(all.map(Rule::entry).collect());
+        let maintenance = Self {
             database,
             memory,
             size_limit,
@@ -130,7 +130,7 @@ impl Maintenance {
             tombstones_checked: None,
             stop,
         };
-        Ok((upkeep, sender))
+        Ok((maintenance, sender))
     }
 
     /// Starts the thread.
@@ -145,7 +145,7 @@ impl Maintenance {
                 if let Err(error) = self.round() {
                     tracing::error!(%error, "database maintenance failed");
                 }
-                pause = (started.elapsed() * SHARE).clamp(MIN_ROUND_INTERVAL, LONGEST_PAUSE);
+                pause = (started.elapsed() * SHARE).clamp(MIN_ROUND_INTERVAL, MAX_BACKOFF);
             }
         })?;
         Ok(MaintenanceHandle { stop: Some(stop), thread: Some(thread) })
@@ -234,8 +234,8 @@ impl Maintenance {
         if self.measured.is_none_or(|measured| measured.elapsed() > MEASURE_EVERY) {
             let held = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
             set(&self.metrics.events_held, held);
-            let most = discarded::MAX_PER_TOPIC;
-            let gone = discarded::trim(&self.database, &self.writes, most)?;
+            let max = discarded::MAX_PER_TOPIC;
+            let gone = discarded::trim(&self.database, &self.writes, max)?;
             set(&self.metrics.events_gone, gone);
             self.measured = Some(Instant::now());
         }

@@ -68,9 +68,9 @@ impl Rule {
         &self,
         connection: &Connection,
         before: i64,
-        most: usize,
+        max: usize,
     ) -> rusqlite::Result<Vec<Found>> {
-        let limit = i64::try_from(most).unwrap_or(i64::MAX);
+        let limit = i64::try_from(max).unwrap_or(i64::MAX);
         let Some(topic) = self.topic(connection)? else { return Ok(Vec::new()) };
         let mut found: Vec<Found> = Vec::new();
         let mut read = |sql: &str, values: &[i64]| -> rusqlite::Result<()> {
@@ -99,7 +99,7 @@ impl Rule {
             }
         }
         found.sort_unstable();
-        found.truncate(most);
+        found.truncate(max);
         Ok(found)
     }
 }
@@ -115,8 +115,8 @@ pub(in crate::store) const OLDEST_OF_KIND_IN_TOPIC: &str = "SELECT memberships.c
      ORDER BY memberships.created_at LIMIT ?2";
 
 /// Whether more than a tenth of a limit is free, so that older events can be accepted again.
-pub(super) const fn leaves_room(held: u64, most: u64) -> bool {
-    held < most - most / 10
+pub(super) const fn leaves_room(held: u64, max: u64) -> bool {
+    held < max - max / 10
 }
 
 pub(in crate::store) const SIZE: &str = "SELECT octet_length(json) FROM events WHERE row = ?1";
@@ -206,10 +206,10 @@ impl Maintenance {
         let before = i64::try_from(before).unwrap_or(i64::MAX);
         let (mut left, mut bytes_left, mut removed) = (events, bytes, 0);
         while left > 0 && bytes_left > 0 && !self.is_stopped() {
-            let most = usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK);
+            let max = usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK);
             let mut rows = Vec::new();
             let (mut newest, mut freed) = (0, 0);
-            for (created_at, row) in rule.oldest(&self.database, before, most)? {
+            for (created_at, row) in rule.oldest(&self.database, before, max)? {
                 if freed >= bytes_left {
                     break;
                 }
@@ -230,7 +230,7 @@ impl Maintenance {
             removed += self.evict(rows, rule.cause)?;
             bytes_left = if bytes == u64::MAX { bytes } else { bytes_left.saturating_sub(freed) };
             left -= found as u64;
-            if by_time && found < most {
+            if by_time && found < max {
                 break;
             }
         }

@@ -17,7 +17,7 @@ use crate::{
 struct Bench {
     dir: tempfile::TempDir,
     store: Arc<Store>,
-    upkeep: Option<Maintenance>,
+    maintenance: Option<Maintenance>,
     _stop: Sender<()>,
 }
 
@@ -27,10 +27,17 @@ impl Bench {
         let metrics = Arc::new(Metrics::default());
         let store = Store::open(dir.path(), &storage, metrics.clone()).await.unwrap();
         let (writes, memory) = (store.writes.clone(), store.memory.clone());
-        let (upkeep, stop) =
-            Maintenance::new(dir.path(), &storage, rules, writes, memory, metrics, &store.door)
-                .unwrap();
-        Self { dir, store: Arc::new(store), upkeep: Some(upkeep), _stop: stop }
+        let (maintenance, stop) = Maintenance::new(
+            dir.path(),
+            &storage,
+            rules,
+            writes,
+            memory,
+            metrics,
+            &store.retention_filter,
+        )
+        .unwrap();
+        Self { dir, store: Arc::new(store), maintenance: Some(maintenance), _stop: stop }
     }
 
     async fn with(rules: &[RetentionConfig]) -> Self {
@@ -38,12 +45,12 @@ impl Bench {
     }
 
     async fn round(&mut self) {
-        let mut upkeep = self.upkeep.take().unwrap();
-        let upkeep = tasks::blocking(move || {
-            upkeep.round().unwrap();
-            upkeep
+        let mut maintenance = self.maintenance.take().unwrap();
+        let maintenance = tasks::blocking(move || {
+            maintenance.round().unwrap();
+            maintenance
         });
-        self.upkeep = Some(upkeep.await.unwrap());
+        self.maintenance = Some(maintenance.await.unwrap());
     }
 
     async fn write_to(&self, events: Vec<VerifiedEvent>, topics: &[&str]) {
@@ -56,7 +63,7 @@ impl Bench {
                     topics: topics.clone(),
                     private: false,
                     vanish: event.kind == kinds::VANISH,
-                    under_way: 0,
+                    in_flight: 0,
                     event,
                     origin: Origin::Client {
                         connection: 1,
@@ -215,12 +222,12 @@ async fn publish_beside_a_removal() -> (u64, u64, Duration, Duration) {
     };
     bench.write((0..MANY).map(|n| note(now - 2 * MANY + n)).collect()).await;
 
-    let mut upkeep = bench.upkeep.take().unwrap();
+    let mut maintenance = bench.maintenance.take().unwrap();
     let (done, ended) = oneshot::channel();
     let round = tasks::thread("upkeep", move || {
         let begun = Instant::now();
-        upkeep.round().unwrap();
-        let _ = done.send((upkeep, begun.elapsed()));
+        maintenance.round().unwrap();
+        let _ = done.send((maintenance, begun.elapsed()));
     })
     .unwrap();
     let (mut published, mut steps, mut slowest) = (0, 0, Duration::ZERO);
@@ -234,8 +241,8 @@ async fn publish_beside_a_removal() -> (u64, u64, Duration, Duration) {
         steps += u64::from(left < before);
         before = left;
     }
-    let (upkeep, took) = ended.await.unwrap();
-    bench.upkeep = Some(upkeep);
+    let (maintenance, took) = ended.await.unwrap();
+    bench.maintenance = Some(maintenance);
     let held = bench.rows("events").unsigned_abs();
     assert!(held <= 100 + published, "{held} are left of {MANY} and {published}");
     bench.store.close().await;
@@ -244,8 +251,8 @@ async fn publish_beside_a_removal() -> (u64, u64, Duration, Duration) {
 
 #[tokio::test]
 async fn the_database_stays_below_its_maximum_size() {
-    let most = 3 << 20;
-    let storage = StorageConfig { max_bytes: most, ..Default::default() };
+    let max = 3 << 20;
+    let storage = StorageConfig { max_bytes: max, ..Default::default() };
     let mut bench = Bench::new(storage, &[]).await;
     for block in 0..10 {
         let author = Author::new(1);
@@ -259,8 +266,8 @@ async fn the_database_stays_below_its_maximum_size() {
     let held = bench.held().await;
     assert!((500..3_000).contains(&held.len()), "{}", held.len());
     assert_eq!(held[0].created_at, 1_700_009_499, "the newest events remain");
-    let used = vacuum::file_size(&bench.upkeep.as_ref().unwrap().database).unwrap().used();
-    assert!(used <= most, "{used}");
+    let used = vacuum::file_size(&bench.maintenance.as_ref().unwrap().database).unwrap().used();
+    assert!(used <= max, "{used}");
     bench.store.close().await;
 }
 
@@ -292,7 +299,7 @@ async fn the_size_limit_covers_every_kind_and_deletions_stay_in_effect() {
         };
         bench.write((0..600).map(list).collect()).await;
         bench.round().await;
-        let size = vacuum::file_size(&bench.upkeep.as_ref().unwrap().database).unwrap();
+        let size = vacuum::file_size(&bench.maintenance.as_ref().unwrap().database).unwrap();
         assert!(size.used() <= max, "{} in block {block}", size.used());
     }
     assert_eq!(bench.rows("deleted_ids"), 0);
@@ -307,7 +314,7 @@ async fn the_size_limit_covers_every_kind_and_deletions_stay_in_effect() {
         store.writes.clone(),
         store.memory.clone(),
         metrics,
-        &store.door,
+        &store.retention_filter,
     )
     .unwrap();
     assert_eq!(bench.presence(&deleted, &[]).await, Presence::PastRetention);
@@ -323,12 +330,13 @@ async fn the_file_shrinks_while_in_use() {
         author.verified(1_700_000_000 + n, 1, &[], &format!("{n} {}", "long ".repeat(400)))
     };
     bench.write((0..2_000).map(note).collect()).await;
-    let size = |bench: &Bench| vacuum::file_size(&bench.upkeep.as_ref().unwrap().database).unwrap();
+    let size =
+        |bench: &Bench| vacuum::file_size(&bench.maintenance.as_ref().unwrap().database).unwrap();
     let full = size(&bench);
     // Below the minimum of free bytes, the file keeps its size.
     bench.round().await;
     assert_eq!(size(&bench).pages, full.pages);
-    bench.upkeep.as_mut().unwrap().least_free = 100_000;
+    bench.maintenance.as_mut().unwrap().least_free = 100_000;
     bench.round().await;
     let shrunk = size(&bench);
     assert!(shrunk.pages < full.pages / 3, "{} of {}", shrunk.pages, full.pages);
@@ -422,9 +430,9 @@ async fn the_write_ahead_log_shrinks_after_a_long_read() {
     };
     // 60 MB in total, with longer pauses on slower machines.
     for _ in 0..10 {
-        let began = Instant::now();
+        let started_at = Instant::now();
         bench.write(notes(300)).await;
-        tokio::time::sleep(began.elapsed().max(Duration::from_millis(120))).await;
+        tokio::time::sleep(started_at.elapsed().max(Duration::from_millis(120))).await;
     }
     let size = || std::fs::metadata(&wal).unwrap().len();
     assert!(size() < 40 << 20, "{}", size());

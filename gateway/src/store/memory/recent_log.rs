@@ -28,7 +28,7 @@ pub(in crate::store) struct RecentLog {
     /// The same for consumers with priority. A single channel would wake its receivers in random order.
     head_first: watch::Sender<Seq>,
     /// Wakes the store's own threads.
-    pub bell: CommitNotifier,
+    pub notifier: CommitNotifier,
 }
 
 /// Entries kept when nothing was committed for a while.
@@ -140,7 +140,7 @@ impl RecentLog {
             entries: RwLock::new(entries),
             head: watch::Sender::new(head),
             head_first: watch::Sender::new(head),
-            bell: CommitNotifier::default(),
+            notifier: CommitNotifier::default(),
         }
     }
 
@@ -181,7 +181,7 @@ impl RecentLog {
         }
         self.head_first.send_replace(newest);
         self.head.send_replace(newest);
-        self.bell.notify();
+        self.notifier.notify();
     }
 
     /// Called when nothing was committed for a while: keeps a few entries and frees the memory of the others.

@@ -22,11 +22,11 @@ mod tests {
     use super::*;
 
     fn cached(connection: &Connection) -> i32 {
-        let (mut now, mut most) = (0, 0);
+        let (mut now, mut max) = (0, 0);
         // SAFETY: the connection is open, and both pointers refer to local variables.
         let code = unsafe {
             let (handle, what) = (connection.handle(), ffi::SQLITE_DBSTATUS_CACHE_USED);
-            ffi::sqlite3_db_status(handle, what, &mut now, &mut most, 0)
+            ffi::sqlite3_db_status(handle, what, &mut now, &mut max, 0)
         };
         assert_eq!(code, ffi::SQLITE_OK);
         now

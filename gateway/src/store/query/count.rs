@@ -45,7 +45,7 @@ pub(super) fn run(
     filters: &[Filter],
     scope: &Scope,
     viewer: &Viewer,
-    effort: ScanBudget,
+    scan_budget: ScanBudget,
     stop: &impl QueryLimits,
 ) -> Result<Count, StoreError> {
     let snapshot = connection.unchecked_transaction()?;
@@ -60,7 +60,7 @@ pub(super) fn run(
     let (mut count, mut counted) = (0, HashSet::new());
     for filter in filters.iter().filter(|filter| !filter.matches_nothing()) {
         let conditions = Conditions::new(&snapshot, memory, filter, topic)?;
-        let wanted = Wanted { events: usize::MAX, text: false, in_order: false, now, effort };
+        let wanted = Wanted { events: usize::MAX, text: false, in_order: false, now, scan_budget };
         let mut each = || -> Result<(), QueryEnd> {
             let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
             while let Some((row, ())) = matches.next(stop, |_| Ok(()))? {

@@ -43,7 +43,7 @@ pub(super) fn run(
     scope: &Scope,
     viewer: &Viewer,
     max: usize,
-    effort: ScanBudget,
+    scan_budget: ScanBudget,
     stop: &impl QueryLimits,
 ) -> Result<IdSet, StoreError> {
     let limit =
@@ -67,7 +67,7 @@ pub(super) fn run(
         // With a limit, the lowest ids of the last second are included.
         in_order: filter.limit.is_some(),
         now: unix_now(),
-        effort,
+        scan_budget,
     };
     let pair = |row: &rusqlite::Row<'_>| {
         Ok((row.get::<_, i64>(2)?.cast_unsigned(), EventId(row.get(ID_COLUMN)?)))

@@ -143,7 +143,7 @@ pub(super) struct ScanBudget {
     /// Number of candidates that are sampled from each index.
     pub sample: usize,
     /// Number of candidates after which the indexes are compared again.
-    pub patience: u64,
+    pub max_wait: u64,
 }
 
 impl ScanBudget {
@@ -153,6 +153,6 @@ impl ScanBudget {
         few_ranges: 8,
         few_candidates: 64,
         sample: 128,
-        patience: 2_000,
+        max_wait: 2_000,
     };
 }

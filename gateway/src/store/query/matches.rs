@@ -25,7 +25,7 @@ pub(super) struct Wanted {
     pub in_order: bool,
     /// The current Unix time. Events that have expired by then are skipped (NIP-40).
     pub now: u64,
-    pub effort: ScanBudget,
+    pub scan_budget: ScanBudget,
 }
 
 pub(super) struct Matches<'q> {
@@ -49,8 +49,9 @@ impl<'q> Matches<'q> {
         wanted: Wanted,
         stop: &impl QueryLimits,
     ) -> Result<Self, QueryEnd> {
-        let Wanted { events, text, in_order, now, effort } = wanted;
-        let planner = Planner { connection, memory, conditions, wanted: events, in_order, effort };
+        let Wanted { events, text, in_order, now, scan_budget } = wanted;
+        let planner =
+            Planner { connection, memory, conditions, wanted: events, in_order, scan_budget };
         let ids = if in_order { Some(connection.prepare_cached(ID_OF)?) } else { None };
         let mut matches = Self {
             planner,
@@ -118,7 +119,7 @@ impl<'q> Matches<'q> {
     fn next_second(&mut self, stop: &impl QueryLimits) -> Result<bool, QueryEnd> {
         loop {
             let Some(plan) = &mut self.plan else { return Ok(false) };
-            if plan.patience.is_some_and(|patience| self.candidates > patience) {
+            if plan.max_wait.is_some_and(|max_wait| self.candidates > max_wait) {
                 self.choose(self.created_at - 1, true, stop)?;
                 continue;
             }

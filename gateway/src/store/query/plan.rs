@@ -44,7 +44,7 @@ pub(super) struct Plan<'q> {
     pub driver: DrivingIndex,
     pub source: Source<'q>,
     /// Number of candidates after which to plan again; `None` if there is no alternative.
-    pub patience: Option<u64>,
+    pub max_wait: Option<u64>,
     /// Indexes of other conditions that are scanned in step.
     pub beside: Vec<(DrivingIndex, SecondIndexScan<'q>)>,
 }
@@ -66,7 +66,7 @@ pub(super) struct Planner<'q> {
     pub wanted: usize,
     /// Whether their order matters.
     pub in_order: bool,
-    pub effort: ScanBudget,
+    pub scan_budget: ScanBudget,
 }
 
 /// The ranges of the filter's authors or kinds, each with an upper bound for its newest event.
@@ -111,7 +111,7 @@ impl<'q> Planner<'q> {
         match (ranges, others.as_slice()) {
             (None, []) => Ok(self.walk(until, false)?),
             (Some(ranges), []) => {
-                if ranges.list.len() > self.effort.few_ranges && !again {
+                if ranges.list.len() > self.scan_budget.few_ranges && !again {
                     Ok(self.walk(until, true)?)
                 } else {
                     Ok(merge(ranges.driver, self.merge_of(ranges, window)?, None))
@@ -124,8 +124,9 @@ impl<'q> Planner<'q> {
             (Some(ranges), [driver]) if !again && is_common(&ranges) => {
                 let wanted = u64::try_from(self.wanted).unwrap_or(u64::MAX);
                 let expected = wanted.saturating_mul(COMMON_KINDS);
-                let patience = expected.clamp(self.effort.patience / 4, self.effort.patience);
-                Ok(merge(*driver, self.ranges_of(*driver, window)?, Some(patience)))
+                let max_wait =
+                    expected.clamp(self.scan_budget.max_wait / 4, self.scan_budget.max_wait);
+                Ok(merge(*driver, self.ranges_of(*driver, window)?, Some(max_wait)))
             }
             (ranges, others) => self.compare(ranges, others, window, stop),
         }
@@ -148,7 +149,7 @@ impl<'q> Planner<'q> {
         }
         let mut best: Option<(Reach, usize)> = None;
         for (at, (_, merge)) in sampled.iter_mut().enumerate() {
-            let reach = merge.sample(self.effort.sample, stop)?;
+            let reach = merge.sample(self.scan_budget.sample, stop)?;
             if best.is_none_or(|(best, _)| reach.rank() < best.rank()) {
                 best = Some((reach, at));
             }
@@ -159,7 +160,7 @@ impl<'q> Planner<'q> {
             .into_iter()
             .filter_map(|(driver, merge)| Some((driver, SecondIndexScan::of(merge, &source)?)))
             .collect();
-        let chosen = merge(driver, source, Some(self.effort.patience));
+        let chosen = merge(driver, source, Some(self.scan_budget.max_wait));
         Ok(chosen.map(|plan| Plan { beside, ..plan }))
     }
 
@@ -169,16 +170,19 @@ impl<'q> Planner<'q> {
         let Conditions { filter, authors, tags, topic, .. } = self.conditions;
         let kinds = filter.kinds.as_ref().map_or(1, Vec::len);
         let ranges = authors.as_ref().map_or(0, |authors| authors.len().saturating_mul(kinds));
-        tags.is_empty() && topic.is_none() && ranges > self.effort.few_ranges * TIME_SCAN_FACTOR
+        tags.is_empty()
+            && topic.is_none()
+            && ranges > self.scan_budget.few_ranges * TIME_SCAN_FACTOR
     }
 
     fn are_few(&self, ranges: &Ranges) -> bool {
-        ranges.share.is_some_and(|(count, _)| count <= self.effort.few_candidates)
+        ranges.share.is_some_and(|(count, _)| count <= self.scan_budget.few_candidates)
     }
 
     fn walk(&self, until: i64, must_pay: bool) -> rusqlite::Result<Option<Plan<'q>>> {
-        let effort = must_pay.then_some(self.effort);
-        let walk = TimeScan::new(self.connection, self.conditions, until, self.wanted, effort)?;
+        let scan_budget = must_pay.then_some(self.scan_budget);
+        let walk =
+            TimeScan::new(self.connection, self.conditions, until, self.wanted, scan_budget)?;
         Ok(plan(DrivingIndex::Time, Source::Walk(walk), None))
     }
 
@@ -261,13 +265,13 @@ fn is_common(ranges: &Ranges) -> bool {
         && ranges.share.is_some_and(|(count, total)| count.saturating_mul(COMMON_KINDS) >= total)
 }
 
-fn merge(driver: DrivingIndex, merge: Merge<'_>, patience: Option<u64>) -> Option<Plan<'_>> {
-    plan(driver, Source::Merge(merge), patience)
+fn merge(driver: DrivingIndex, merge: Merge<'_>, max_wait: Option<u64>) -> Option<Plan<'_>> {
+    plan(driver, Source::Merge(merge), max_wait)
 }
 
 #[allow(clippy::unnecessary_wraps, reason = "callers return the result directly")]
-fn plan(driver: DrivingIndex, source: Source<'_>, patience: Option<u64>) -> Option<Plan<'_>> {
-    Some(Plan { driver, source, patience, beside: Vec::new() })
+fn plan(driver: DrivingIndex, source: Source<'_>, max_wait: Option<u64>) -> Option<Plan<'_>> {
+    Some(Plan { driver, source, max_wait, beside: Vec::new() })
 }
 
 pub(super) const NEXT_KIND: &str = "SELECT kind FROM events INDEXED BY events_by_author \

@@ -49,7 +49,7 @@ pub(super) fn run(
     filters: &[Filter],
     scope: &Scope,
     viewer: &Viewer,
-    effort: ScanBudget,
+    scan_budget: ScanBudget,
     stop: &impl QueryLimits,
     send: impl Fn(Arc<str>) -> Result<(), QueryEnd>,
 ) -> Result<(Seq, bool), QueryEnd> {
@@ -77,7 +77,7 @@ pub(super) fn run(
         }
         let conditions = Conditions::new(&snapshot, memory, filter, topic)?;
         let events = usize::try_from(left).unwrap_or(usize::MAX).min(10_000);
-        let wanted = Wanted { events, text: true, in_order: true, now, effort };
+        let wanted = Wanted { events, text: true, in_order: true, now, scan_budget };
         let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
         while left > 0 {
             let next = matches.next(stop, |row| row_filter::text(row).map(Arc::<str>::from))?;

@@ -53,29 +53,29 @@ pub(super) enum TimeScanStep {
 }
 
 impl<'q> TimeScan<'q> {
-    /// With `effort`, the scan is abandoned when it does not pay off.
+    /// With `scan_budget`, the scan is abandoned when it does not pay off.
     pub fn new(
         connection: &'q Connection,
         conditions: &'q Conditions<'q>,
         until: i64,
         wanted: usize,
-        effort: Option<ScanBudget>,
+        scan_budget: Option<ScanBudget>,
     ) -> rusqlite::Result<Self> {
         Ok(Self {
             conditions,
             statement: connection.prepare_cached(WALK)?,
             page: Vec::new(),
             after: (until, i64::MAX, i64::MAX, i64::MAX),
-            page_size: match effort {
-                Some(effort) => usize::try_from(effort.walk_ahead).unwrap_or(1).max(1),
+            page_size: match scan_budget {
+                Some(scan_budget) => usize::try_from(scan_budget.walk_ahead).unwrap_or(1).max(1),
                 None => wanted.clamp(4, 512) + 4,
             },
             wanted,
             read: 0,
             matched: 0,
             exhausted: false,
-            credit: effort.map(|effort| effort.walk_ahead),
-            rows_per_match: effort.map_or(0, |effort| effort.rows_per_match),
+            credit: scan_budget.map(|scan_budget| scan_budget.walk_ahead),
+            rows_per_match: scan_budget.map_or(0, |scan_budget| scan_budget.rows_per_match),
         })
     }
 

@@ -79,17 +79,17 @@ mod tests {
 
     #[test]
     fn queries_pause_on_request_and_wait_for_running_ones() {
-        let breather = LongQueryThrottle::default();
+        let query_throttle = LongQueryThrottle::default();
         let paused = || {
             let started = Instant::now();
-            breather.pause();
+            query_throttle.pause();
             started.elapsed()
         };
         assert!(paused() < MAX_PAUSE);
-        breather.set_paused(true);
+        query_throttle.set_paused(true);
         assert!(paused() >= MAX_PAUSE);
-        let other = breather.begin();
-        assert!(!breather.is_quiet());
+        let other = query_throttle.begin();
+        assert!(!query_throttle.is_quiet());
         thread::scope(|scope| {
             scope.spawn(|| {
                 thread::sleep(MAX_PAUSE);
@@ -97,8 +97,8 @@ mod tests {
             });
             assert!(paused() >= 2 * MAX_PAUSE);
         });
-        assert!(breather.is_quiet());
-        breather.set_paused(false);
+        assert!(query_throttle.is_quiet());
+        query_throttle.set_paused(false);
         assert!(paused() < MAX_PAUSE);
     }
 }

@@ -38,7 +38,7 @@ impl Lookup for Store {
     fn author(
         &self,
         author: &PublicKey,
-        most: u32,
+        max: u32,
         cost: &mut LookupBudget,
     ) -> Result<AuthorStats, LookupError> {
         self.run_lookup(|connection| {
@@ -51,7 +51,7 @@ impl Lookup for Store {
                 Ok(rows(connection, OF_AUTHOR_AND_KIND, values, 0, 1, cost)? > 0)
             };
             let (profile, follows) = (holds(PROFILE)?, holds(FOLLOWS)?);
-            let events = rows(connection, OF_AUTHOR, params![number], i64::MIN, most, cost)?;
+            let events = rows(connection, OF_AUTHOR, params![number], i64::MIN, max, cost)?;
             Ok(AuthorStats { events, profile, follows })
         })
     }
@@ -61,7 +61,7 @@ impl Lookup for Store {
         authors: &[PublicKey],
         kinds: &[u16],
         since: u64,
-        most: u32,
+        max: u32,
         cost: &mut LookupBudget,
     ) -> Result<u32, LookupError> {
         let since = i64::try_from(since).unwrap_or(i64::MAX);
@@ -71,8 +71,8 @@ impl Lookup for Store {
         self.run_lookup(|connection| {
             let mut count = 0;
             let mut add = |sql, values: &[&dyn ToSql], since, cost: &mut LookupBudget| {
-                count += rows(connection, sql, values, since, most - count, cost)?;
-                Ok::<_, LookupError>(count == most)
+                count += rows(connection, sql, values, since, max - count, cost)?;
+                Ok::<_, LookupError>(count == max)
             };
             if authors.is_empty() && kinds.is_empty() {
                 add(SINCE, params![since], since, cost)?;
@@ -102,7 +102,7 @@ impl Lookup for Store {
     fn follows(
         &self,
         author: &PublicKey,
-        most: usize,
+        max: usize,
         cost: &mut LookupBudget,
     ) -> Result<Vec<PublicKey>, LookupError> {
         self.run_lookup(|connection| {
@@ -110,7 +110,7 @@ impl Lookup for Store {
                 return Ok(Vec::new());
             };
             let mut seen = HashSet::new();
-            let each = keys(&list).filter(|key| seen.insert(*key)).take(most);
+            let each = keys(&list).filter(|key| seen.insert(*key)).take(max);
             Ok(each.collect())
         })
     }
@@ -131,13 +131,13 @@ impl Lookup for Store {
         &self,
         author: &PublicKey,
         kind: u16,
-        most: usize,
+        max: usize,
         cost: &mut LookupBudget,
     ) -> Result<Vec<Vec<String>>, LookupError> {
         self.run_lookup(|connection| {
             let newest = self.newest(connection, author, kind, cost)?;
             let mut tags = newest.map_or_else(Vec::new, |event| event.tags);
-            tags.truncate(most);
+            tags.truncate(max);
             Ok(tags)
         })
     }
@@ -171,20 +171,20 @@ impl Store {
     }
 }
 
-/// Counts rows that are not older than `since`, up to `most`. Each row read is charged to the budget.
+/// Counts rows that are not older than `since`, up to `max`. Each row read is charged to the budget.
 fn rows(
     connection: &Connection,
     sql: &str,
     values: &[&dyn ToSql],
     since: i64,
-    most: u32,
+    max: u32,
     cost: &mut LookupBudget,
 ) -> Result<u32, LookupError> {
     cost.spend(1)?;
     let mut statement = connection.prepare_cached(sql)?;
     let mut found = statement.query(values)?;
     let mut count = 0;
-    while count < most {
+    while count < max {
         let Some(row) = found.next()? else { break };
         cost.spend(1)?;
         if row.get::<_, i64>(0)? >= since {

@@ -44,7 +44,7 @@ impl Readers {
     pub fn start(
         path: &Path,
         connections: Vec<Connection>,
-        breather: &LongQueryThrottle,
+        query_throttle: &LongQueryThrottle,
     ) -> io::Result<Self> {
         let mut connections = connections.into_iter();
         let mut pool = |name, limits: PoolLimits, throttle| {
@@ -53,8 +53,8 @@ impl Readers {
         };
         Ok(Self {
             quick: pool("store-reader", QUICK, None)?,
-            long: pool("store-long", LONG, Some(breather.clone()))?,
-            comparisons: pool("store-compare", COMPARISONS, Some(breather.clone()))?,
+            long: pool("store-long", LONG, Some(query_throttle.clone()))?,
+            comparisons: pool("store-compare", COMPARISONS, Some(query_throttle.clone()))?,
             path: path.to_owned(),
             own: AtomicU64::default(),
         })

@@ -65,7 +65,7 @@ impl IndexerHandle {
     /// Asks the thread to stop after the current transaction.
     pub fn stop(&mut self) -> Option<JoinHandle<()>> {
         self.stop.set();
-        self.tail.bell.notify();
+        self.tail.notifier.notify();
         self.thread.take().inspect(|thread| thread.thread().unpark())
     }
 }
@@ -257,6 +257,6 @@ impl Indexer {
     /// Waits for a commit; returns false if there is none for a while.
     fn changed(&self, cursor: Seq) -> bool {
         let tail = &self.follow.tail;
-        tail.bell.wait(IDLE, || self.stop.is_set() || tail.newest() > cursor)
+        tail.notifier.wait(IDLE, || self.stop.is_set() || tail.newest() > cursor)
     }
 }

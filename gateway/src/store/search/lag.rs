@@ -53,13 +53,13 @@ impl Lag {
     /// Blocks the writer while the index is too far behind.
     pub fn throttle_writer(&self) {
         let mut state = self.lock();
-        let began = Instant::now();
-        if !state.is_too_long(began) {
+        let started_at = Instant::now();
+        if !state.is_too_long(started_at) {
             return;
         }
         let is_too_long = |state: &mut State| state.is_too_long(Instant::now());
         self.moved.wait_while_for(&mut state, is_too_long, LONGEST_WAIT);
-        tracing::debug!(waited = ?began.elapsed(), "the writer waited for the search index");
+        tracing::debug!(waited = ?started_at.elapsed(), "the writer waited for the search index");
     }
 
     /// The number of unindexed entries, and the age of the oldest.
@@ -186,9 +186,9 @@ mod tests {
         // It has caught up, and then stalls.
         lag.reached(2 * FAR - MIN_ENTRIES_BEHIND, 2 * FAR);
         assert!(would_hold());
-        let began = Instant::now();
+        let started_at = Instant::now();
         lag.throttle_writer();
-        assert!(began.elapsed() >= LONGEST_WAIT);
+        assert!(started_at.elapsed() >= LONGEST_WAIT);
         // Too few entries.
         lag.reached(2 * FAR - MIN_ENTRIES_BEHIND + 1, 2 * FAR);
         assert!(!would_hold());

@@ -35,7 +35,7 @@ async fn write(store: &Arc<Store>, events: &[VerifiedEvent]) {
                 topics: Vec::new(),
                 private: false,
                 vanish: event.kind == kinds::VANISH,
-                under_way: 0,
+                in_flight: 0,
                 event,
                 origin: Origin::Client {
                     connection: 1,
@@ -373,7 +373,7 @@ async fn longest_lag_beside_replacing(store: &Arc<Store>, round: u64) -> Duratio
                     topics: Vec::new(),
                     private: false,
                     vanish: false,
-                    under_way: 4_096,
+                    in_flight: 4_096,
                     event: event(n),
                     origin: Origin::Client {
                         connection: 1,

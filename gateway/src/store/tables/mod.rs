@@ -35,7 +35,7 @@ const BUSY: i32 = 5;
 /// Access to the small tables in `gateway.db`.
 pub(super) struct SmallTables {
     path: PathBuf,
-    patience: Duration,
+    max_wait: Duration,
     questions: Semaphore,
     changes: Semaphore,
 }
@@ -45,7 +45,7 @@ impl SmallTables {
     pub fn new(data_dir: &Path) -> Self {
         Self {
             path: data_dir.join("gateway.db"),
-            patience: BUSY_TIMEOUT,
+            max_wait: BUSY_TIMEOUT,
             questions: Semaphore::new(MAX_READ_CONNECTIONS),
             changes: Semaphore::new(MAX_WRITE_CONNECTIONS),
         }
@@ -102,7 +102,7 @@ impl SmallTables {
             .pragma("fullfsync", "ON")
             // The checkpoint thread copies the log, because it knows when that is safe.
             .pragma("wal_autocheckpoint", "0")
-            .busy_timeout(self.patience)
+            .busy_timeout(self.max_wait)
             .disable_statement_logging()
             .connect()
             .await
@@ -113,9 +113,9 @@ impl SmallTables {
         let is_busy =
             code.and_then(|code| code.parse::<i32>().ok()).is_some_and(|code| code & 0xff == BUSY);
         if is_busy {
-            let patience = self.patience;
+            let max_wait = self.max_wait;
             return StoreError(format!(
-                "the database was locked for {patience:?} by another program or a long deletion; \
+                "the database was locked for {max_wait:?} by another program or a long deletion; \
                  try again"
             ));
         }
@@ -157,7 +157,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         migrate(&dir.path().join("gateway.db")).await.unwrap();
         let mut tables = SmallTables::new(dir.path());
-        assert!(tables.patience >= Duration::from_secs(5));
+        assert!(tables.max_wait >= Duration::from_secs(5));
         let lock = || {
             let holder = rusqlite::Connection::open(dir.path().join("gateway.db")).unwrap();
             holder.execute_batch("BEGIN IMMEDIATE").unwrap();
@@ -173,7 +173,7 @@ mod tests {
         made.unwrap();
         assert_eq!(names(&tables).await, ["waited"]);
 
-        tables.patience = Duration::from_millis(200);
+        tables.max_wait = Duration::from_millis(200);
         let holder = lock();
         let error = tables.change(put("late")).await.unwrap_err();
         assert!(error.0.contains("locked for 200ms"), "{error}");

@@ -119,8 +119,8 @@ impl PeerStore for PeerTable {
     }
 }
 
-fn bound(most: usize) -> i64 {
-    i64::try_from(most).unwrap_or(i64::MAX)
+fn bound(max: usize) -> i64 {
+    i64::try_from(max).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

@@ -75,9 +75,9 @@ impl UpstreamTables {
         .bind(of.url.to_string());
         let row: Option<(i64, i64, i64)> =
             self.0.read(|c| Box::pin(question.fetch_optional(c))).await?;
-        Ok(row.map(|(seq, began, since)| PublishCursor {
+        Ok(row.map(|(seq, started_at, since)| PublishCursor {
             seq: seq.cast_unsigned(),
-            began: began.cast_unsigned(),
+            started_at: started_at.cast_unsigned(),
             since: since.cast_unsigned(),
         }))
     }
@@ -95,7 +95,7 @@ impl UpstreamTables {
         .bind(of.stream.to_string())
         .bind(of.url.to_string())
         .bind(number(cursor.seq))
-        .bind(number(cursor.began))
+        .bind(number(cursor.started_at))
         .bind(number(cursor.since))
         .bind(number(unix_now()));
         let forget = sqlx::query(
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(tables.covered_spans(a.clone(), 1).await.unwrap(), []);
         assert_eq!(tables.covered_spans(b.clone(), u64::MAX).await.unwrap(), []);
 
-        let up = PublishCursor { seq: 5, began: 3, since: 1_700_000_000 };
+        let up = PublishCursor { seq: 5, started_at: 3, since: 1_700_000_000 };
         tables.save_publish_cursor(b.clone(), up, Vec::new()).await.unwrap();
         let on = PublishCursor { seq: 6, ..up };
         tables.save_publish_cursor(b.clone(), on, Vec::new()).await.unwrap();
@@ -293,7 +293,7 @@ mod tests {
             at: u64::from(n),
             reason: "x".repeat(1_000),
         };
-        let up = PublishCursor { seq: 1, began: 0, since: 0 };
+        let up = PublishCursor { seq: 1, started_at: 0, since: 0 };
         let other = relay("t", "wss://a");
         tables.save_publish_cursor(other, up, vec![event(200)]).await.unwrap();
         for n in 0..3 {

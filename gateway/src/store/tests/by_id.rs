@@ -40,7 +40,7 @@ impl World {
         let config =
             StorageConfig { search: false, durability: Durability::Normal, ..Default::default() };
         let store = Store::open(dir.path(), &config, Arc::default()).await.unwrap();
-        store.private_are(PrivateTopics::new([(topic(TOPICS[2]), [])]));
+        store.set_private_topics(PrivateTopics::new([(topic(TOPICS[2]), [])]));
         let file = crate::store::open::reader(&dir.path().join("gateway.db")).unwrap();
         let random = StdRng::seed_from_u64(seed);
         let mut world = Self { store, file, random, made: Vec::new(), _dir: dir };
@@ -94,7 +94,7 @@ impl World {
             topics: topics.collect(),
             private: self.random.random_bool(0.3),
             vanish: event.kind == kinds::VANISH,
-            under_way: 2 * AT_ONCE,
+            in_flight: 2 * AT_ONCE,
             origin: client(),
             done: tells(done),
             event,

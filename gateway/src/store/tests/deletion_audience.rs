@@ -30,7 +30,7 @@ impl World {
         let dir = tempfile::tempdir().unwrap();
         let store = open(&dir).await;
         let private = private_topics();
-        store.private_are(private.clone());
+        store.set_private_topics(private.clone());
         let alice = Author::new(ALICE);
         let to_bob = Author::new(BOB).pubkey().to_string();
         let note = |text| alice.verified(10, 1, &[], text);
@@ -306,7 +306,7 @@ async fn stored_requests_are_restricted_once() {
 
     for _ in 0..2 {
         world.store = open(&world.dir).await;
-        world.store.private_are(private_topics());
+        world.store.set_private_topics(private_topics());
         for (request, everybody, local, topics) in [
             (&of_message, false, false, &[][..]),
             (&of_family, false, true, &["family"]),

@@ -95,8 +95,8 @@ async fn author_queries_respect_their_budget() {
     write(&store, &bob.verified(1, 0, &[], ""), &[]).await;
 
     let (a, b, c) = (key(&alice), key(&bob), key(&carol));
-    let held = async |author, most| {
-        look(&store, 100, move |s, cost| s.author(&author, most, cost)).await.0.unwrap()
+    let held = async |author, max| {
+        look(&store, 100, move |s, cost| s.author(&author, max, cost)).await.0.unwrap()
     };
     let of = |events, profile, follows| AuthorStats { events, profile, follows };
     assert_eq!(held(a, 1_000).await, of(21, false, true));
@@ -104,9 +104,9 @@ async fn author_queries_respect_their_budget() {
     assert_eq!(held(b, 10).await, of(10, true, false));
     assert_eq!(held(c, 1_000).await, of(0, false, false));
 
-    let count = async |authors: Vec<PublicKey>, kinds: Vec<u16>, since, most| {
+    let count = async |authors: Vec<PublicKey>, kinds: Vec<u16>, since, max| {
         let question = move |s: &Store, cost: &mut LookupBudget| {
-            s.count_matching(&authors, &kinds, since, most, cost)
+            s.count_matching(&authors, &kinds, since, max, cost)
         };
         look(&store, 200, question).await.0.unwrap()
     };
@@ -132,8 +132,8 @@ async fn author_queries_respect_their_budget() {
         assert_eq!(is, expected);
     }
 
-    let tags = |author, kind, most| {
-        look(&store, 100, move |s, cost| s.newest_tags(&author, kind, most, cost))
+    let tags = |author, kind, max| {
+        look(&store, 100, move |s, cost| s.newest_tags(&author, kind, max, cost))
     };
     assert_eq!(tags(a, 3, 100).await.0.unwrap(), list, "the unchanged tags of the newest event");
     assert_eq!(tags(a, 3, 2).await.0.unwrap(), list[..2]);

@@ -25,7 +25,7 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
             event: event.clone(),
             topics: Vec::new(),
             private: false,
-            under_way: 2 * events.len(),
+            in_flight: 2 * events.len(),
             vanish: event.kind == kinds::VANISH,
             origin: client(),
             done: Box::new(move |result| {

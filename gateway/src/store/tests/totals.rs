@@ -63,7 +63,7 @@ async fn authors_without_events_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir).await;
     let rule = RetentionConfig { kinds: vec![1], max_events: 10, ..RetentionConfig::default() };
-    store.start_upkeep(&[rule]).unwrap();
+    store.start_maintenance(&[rule]).unwrap();
     let event = |n: u64| {
         // The signature is not checked here.
         let json = serde_json::json!({
@@ -82,7 +82,7 @@ async fn authors_without_events_are_deleted() {
                 event: event(n),
                 topics: Vec::new(),
                 private: false,
-                under_way: 1_000,
+                in_flight: 1_000,
                 vanish: false,
                 origin: Origin::Import,
                 done: Box::new(move |result| drop(done.send(result))),

@@ -73,7 +73,7 @@ pub(in crate::store) fn confine(
     connection: &Connection,
     write: &Write,
 ) -> rusqlite::Result<Option<Write>> {
-    let Write { event, topics, origin, under_way, .. } = write;
+    let Write { event, topics, origin, in_flight, .. } = write;
     // If a topic delivered the request, it is already known there.
     if event.kind != kinds::DELETION || write.private || origin.topic().is_some() {
         return Ok(None);
@@ -88,7 +88,7 @@ pub(in crate::store) fn confine(
         topics,
         private: true,
         vanish: false,
-        under_way: *under_way,
+        in_flight: *in_flight,
         origin: origin.clone(),
         // The original write sends the reply.
         done: Box::new(drop),

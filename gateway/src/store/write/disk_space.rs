@@ -5,7 +5,7 @@
 //! deletions or a start need its space, and filled again afterwards.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{File, OpenOptions},
     io,
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -332,7 +332,7 @@ mod tests {
         let connection = database(&path);
         let mut space = DiskSpace::open(&path, DurableSeq::default());
         assert!(space.recover(&connection));
-        let size = || fs::metadata(dir.path().join("db-reserve")).unwrap().len();
+        let size = || std::fs::metadata(dir.path().join("db-reserve")).unwrap().len();
         assert_eq!(size(), space.reserve);
         assert!((MIN_RESERVE..=MAX_RESERVE).contains(&size()));
         space.release();
@@ -367,7 +367,7 @@ mod tests {
         connection.execute_batch(fill).unwrap();
         let space = DiskSpace::open(&path, DurableSeq::default());
         assert!(space.copy_log(&connection));
-        let size = || fs::metadata(&path).unwrap().len();
+        let size = || std::fs::metadata(&path).unwrap().len();
         assert!(size() > 20_000_000);
         while space.shrink(&connection) {}
         assert!(size() < 100_000, "{}", size());

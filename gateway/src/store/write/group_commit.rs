@@ -75,16 +75,16 @@ impl GroupCommit {
         queue: &Receiver<WriteCommand>,
         group: &mut Vec<WriteCommand>,
     ) {
-        let began = Instant::now();
-        let mut under_way = first.under_way().unwrap_or(0);
+        let started_at = Instant::now();
+        let mut in_flight = first.in_flight().unwrap_or(0);
         let mut not_before = first.no_longer_than(self.not_before);
         group.push(first);
         while group.len() < MAX_GROUP {
             let next = match queue.try_recv() {
                 Ok(next) => next,
                 Err(_) => {
-                    let end = if group.len() < under_way / 2 {
-                        let end = began + longest_wait(under_way);
+                    let end = if group.len() < in_flight / 2 {
+                        let end = started_at + longest_wait(in_flight);
                         end.min(Instant::now() + SHORTEST_WAIT)
                     } else if group.len() < FULL_GROUP {
                         not_before
@@ -97,7 +97,7 @@ impl GroupCommit {
                     }
                 }
             };
-            under_way = next.under_way().unwrap_or(under_way);
+            in_flight = next.in_flight().unwrap_or(in_flight);
             not_before = next.no_longer_than(not_before);
             group.push(next);
         }
@@ -116,9 +116,9 @@ impl GroupCommit {
         group: &[WriteCommand],
     ) -> Option<WriteCommand> {
         let (end, last) = self.grows.zip(group.last())?;
-        let (most, now) = (MAX_IMPORTED.min(last.under_way()? / 4 * 3), Instant::now());
+        let (max, now) = (MAX_IMPORTED.min(last.in_flight()? / 4 * 3), Instant::now());
         // `recv_deadline` returns queued writes even after the deadline.
-        if group.len() >= most || now >= end || !last.is_imported() {
+        if group.len() >= max || now >= end || !last.is_imported() {
             return None;
         }
         queue.recv_deadline(end.min(now + SHORTEST_WAIT)).ok()
@@ -151,16 +151,16 @@ impl GroupCommit {
 }
 
 /// How long a commit may wait for this many events in flight.
-fn longest_wait(under_way: usize) -> Duration {
-    let wait = WAIT_PER_EVENT.saturating_mul(u32::try_from(under_way).unwrap_or(u32::MAX));
+fn longest_wait(in_flight: usize) -> Duration {
+    let wait = WAIT_PER_EVENT.saturating_mul(u32::try_from(in_flight).unwrap_or(u32::MAX));
     wait.clamp(SHORTEST_WAIT, LONGEST_WAIT)
 }
 
 impl WriteCommand {
     /// The number of events in flight, which only events report.
-    fn under_way(&self) -> Option<usize> {
+    fn in_flight(&self) -> Option<usize> {
         match self {
-            Self::Write(write) => Some(write.under_way),
+            Self::Write(write) => Some(write.in_flight),
             Self::Remove(..) | Self::Evict(..) | Self::Run(..) => None,
         }
     }
@@ -205,8 +205,8 @@ mod tests {
         assert_eq!([100_000, usize::MAX].map(longest_wait), [LONGEST_WAIT; 2]);
     }
 
-    fn write(under_way: usize) -> WriteCommand {
-        write_from(Origin::Import, under_way)
+    fn write(in_flight: usize) -> WriteCommand {
+        write_from(Origin::Import, in_flight)
     }
 
     fn fetched() -> WriteCommand {
@@ -214,13 +214,13 @@ mod tests {
         write_from(origin, 1)
     }
 
-    fn write_from(origin: Origin, under_way: usize) -> WriteCommand {
+    fn write_from(origin: Origin, in_flight: usize) -> WriteCommand {
         WriteCommand::Write(Box::new(Write {
             event: crate::protocol::test_events::Author::new(1).verified(1, 1, &[], ""),
             topics: Vec::new(),
             private: false,
             vanish: false,
-            under_way,
+            in_flight,
             origin,
             done: Box::new(drop),
         }))
@@ -241,9 +241,9 @@ mod tests {
         (0..3).for_each(|_| send.send(write(4)).unwrap());
         assert_eq!(group(write(4)), 4);
         // Many are in flight but none arrive: waits only for the minimum.
-        let began = Instant::now();
+        let started_at = Instant::now();
         assert_eq!(group(write(4_096)), 1);
-        assert!(began.elapsed() >= SHORTEST_WAIT);
+        assert!(started_at.elapsed() >= SHORTEST_WAIT);
         // Takes all that are queued, up to the limit.
         for _ in 0..MAX_GROUP + 10 {
             send.send(write(1)).unwrap();
@@ -256,8 +256,8 @@ mod tests {
     fn import_groups_grow_until_another_write_arrives() {
         let (send, queue) = crossbeam_channel::bounded(2 * MAX_IMPORTED);
         const MANY: usize = 2 * MAX_IMPORTED;
-        let put = |count: usize, under_way: usize| {
-            (0..count).for_each(|_| send.send(write(under_way)).unwrap());
+        let put = |count: usize, in_flight: usize| {
+            (0..count).for_each(|_| send.send(write(in_flight)).unwrap());
         };
         let mut groups = GroupCommit::default();
         let mut committed = || {
@@ -319,26 +319,26 @@ mod tests {
         assert_eq!(groups.pause_after(&of(BACKLOG_THRESHOLD), groups.since), MAX_CLIENT_WAIT);
         // The next group waits, whatever is in it.
         let mut group = Vec::new();
-        let began = Instant::now();
-        (groups.since, groups.not_before) = (began, began + MIN_COMMIT_INTERVAL);
+        let started_at = Instant::now();
+        (groups.since, groups.not_before) = (started_at, started_at + MIN_COMMIT_INTERVAL);
         groups.next_group(write(1), &queue, &mut group);
-        assert!(began.elapsed() >= MIN_COMMIT_INTERVAL, "{:?}", began.elapsed());
+        assert!(started_at.elapsed() >= MIN_COMMIT_INTERVAL, "{:?}", started_at.elapsed());
         // With a client's event in it, it waits only briefly.
         groups.not_before += Duration::from_secs(60);
         let viewer = std::sync::Arc::default();
         let client = Origin::Client { connection: 1, address: [127, 0, 0, 1].into(), viewer };
-        let began = Instant::now();
+        let started_at = Instant::now();
         send.send(write_from(client, 1)).unwrap();
         groups.next_group(fetched(), &queue, &mut group);
-        assert!((MAX_CLIENT_WAIT..Duration::from_secs(30)).contains(&began.elapsed()));
+        assert!((MAX_CLIENT_WAIT..Duration::from_secs(30)).contains(&started_at.elapsed()));
         // A full group does not wait.
         groups.not_before += Duration::from_secs(60);
         group.clear();
         of(FULL_GROUP).into_iter().for_each(|order| send.send(order).unwrap());
-        let began = Instant::now();
+        let started_at = Instant::now();
         groups.next_group(fetched(), &queue, &mut group);
         assert_eq!(group.len(), FULL_GROUP + 1);
-        assert!(began.elapsed() < Duration::from_secs(30));
+        assert!(started_at.elapsed() < Duration::from_secs(30));
         // Imports are not delayed by fewer events from peers and relays.
         let mixed =
             of(BUSY_EVENTS_PER_S).into_iter().chain((0..BUSY_EVENTS_PER_S).map(|_| write(1)));

@@ -345,18 +345,18 @@ mod tests {
     fn a_large_commit_is_written_in_pieces() {
         let mut held = PendingFrames { page: 4_096, ..PendingFrames::default() };
         held.belongs_to(1);
-        let (mut at, mut most) = (32, 0);
+        let (mut at, mut max) = (32, 0);
         for _ in 0..1_000 {
             for bytes in [&header(0)[..], &[0; 4_096]] {
                 let code = held.write(bytes, at, |bytes, _| {
-                    most = most.max(bytes.len());
+                    max = max.max(bytes.len());
                     SQLITE_OK
                 });
                 assert_eq!(code, SQLITE_OK);
                 at += bytes.len() as i64;
             }
         }
-        assert!((MAX_WRITE - 4_120..=MAX_WRITE).contains(&most), "{most}");
+        assert!((MAX_WRITE - 4_120..=MAX_WRITE).contains(&max), "{max}");
     }
 
     #[test]
@@ -438,7 +438,7 @@ mod tests {
         writer.execute_batch("CREATE TABLE t (n INTEGER PRIMARY KEY, x)").unwrap();
         let mut frames = WalBatcher::of(&writer).unwrap();
         let mut random = StdRng::seed_from_u64(7);
-        let mut below = |most| random.random_range(0..most);
+        let mut below = |max| random.random_range(0..max);
         for round in 0..600 {
             // With the smaller cache, large transactions write to the log before they commit.
             let pages = [20, 2_000][below(2) as usize];

@@ -33,7 +33,7 @@ pub(in crate::upstream) struct Coverage {
     /// Oldest first, with gaps between them.
     spans: Vec<Span>,
     /// Start of the oldest span, whatever was cut out of it since.
-    began: Option<u64>,
+    started_at: Option<u64>,
     /// Spans that were cut out since the last fetch started.
     cuts: Vec<Span>,
     /// Has unsaved changes.
@@ -52,22 +52,22 @@ impl Coverage {
     }
 
     fn read(of: StreamRelay, part: QueryPartId, kept: Vec<Span>) -> Self {
-        let (mut spans, mut began) = (Vec::new(), None);
+        let (mut spans, mut started_at) = (Vec::new(), None);
         for span in kept {
             if is_empty(span) {
-                began = Some(span.until);
+                started_at = Some(span.until);
             } else {
                 add(&mut spans, span);
             }
         }
-        let began = began.or(spans.first().map(|span| span.from));
-        Self { of, part, spans, began, cuts: Vec::new(), changed: false, written: None }
+        let started_at = started_at.or(spans.first().map(|span| span.from));
+        Self { of, part, spans, started_at, cuts: Vec::new(), changed: false, written: None }
     }
 
     /// Format for the store: the start is an empty span if no other span starts there.
     fn to_keep(&self) -> Vec<Span> {
         let first = self.spans.first().map(|span| span.from);
-        let beginning = self.began.filter(|_| self.began != first);
+        let beginning = self.started_at.filter(|_| self.started_at != first);
         let beginning = beginning.map(|at| Span { from: at.saturating_add(1), until: at });
         self.spans.iter().copied().chain(beginning).collect()
     }
@@ -81,7 +81,8 @@ impl Coverage {
     pub fn add(&mut self, span: Span) {
         if !is_empty(span) {
             add(&mut self.spans, span);
-            self.began = Some(self.began.map_or(span.from, |began| began.min(span.from)));
+            self.started_at =
+                Some(self.started_at.map_or(span.from, |started_at| started_at.min(span.from)));
             self.changed = true;
             // Events of it may have failed after it was read.
             for cut in self.cuts.clone() {
@@ -154,8 +155,8 @@ impl Coverage {
     }
 
     /// The earliest time from which events were fetched; `None` if nothing is known about this relay.
-    pub fn began(&self) -> Option<u64> {
-        self.began
+    pub fn started_at(&self) -> Option<u64> {
+        self.started_at
     }
 
     /// The incomplete spans since a time, newest first. The first one has no end.
@@ -224,7 +225,7 @@ pub(in crate::upstream) struct Pending {
 
 #[derive(Debug, Default)]
 struct OpenSpan {
-    under_way: usize,
+    in_flight: usize,
     failed: bool,
     /// Set when all its events are in flight: the span that is complete then, if any.
     ended: Option<Option<Span>>,
@@ -244,7 +245,7 @@ impl Pending {
 
     pub fn sent(&mut self, mark: u64) {
         if let Some(span) = self.get(mark) {
-            span.under_way += 1;
+            span.in_flight += 1;
         }
     }
 
@@ -259,7 +260,7 @@ impl Pending {
     pub fn settled(&mut self, settled: &[(u64, IntakeResult)]) -> usize {
         for (mark, how) in settled {
             if let Some(span) = self.get(*mark) {
-                span.under_way -= 1;
+                span.in_flight -= 1;
                 span.failed |= matches!(how, IntakeResult::Failed(_));
             }
         }
@@ -270,7 +271,7 @@ impl Pending {
     pub fn complete(&mut self) -> Vec<Span> {
         let mut complete = Vec::new();
         while let Some(open) = self.spans.front()
-            && let (0, Some(ended)) = (open.under_way, open.ended)
+            && let (0, Some(ended)) = (open.in_flight, open.ended)
         {
             if let Some(span) = ended {
                 if open.failed {
@@ -404,18 +405,18 @@ mod tests {
     #[test]
     fn the_start_is_known_without_any_complete_span() {
         let mut ledger = ledger(&[]);
-        assert_eq!(ledger.began(), None);
+        assert_eq!(ledger.started_at(), None);
         ledger.add(span(50, 50));
         assert_eq!(ledger.to_keep(), [span(50, 50)]);
         ledger.cut(&BTreeSet::from([50]));
         assert!(ledger.spans.is_empty());
         let mut again = super::tests::ledger(&ledger.to_keep());
         for ledger in [&ledger, &again] {
-            assert_eq!(ledger.began(), Some(50));
+            assert_eq!(ledger.started_at(), Some(50));
             assert_eq!(ledger.missing(50), [span(50, u64::MAX)]);
         }
         again.add(span(60, 90));
-        assert_eq!(super::tests::ledger(&again.to_keep()).began(), Some(50));
+        assert_eq!(super::tests::ledger(&again.to_keep()).started_at(), Some(50));
         again.add(span(50, 59));
         assert_eq!(again.to_keep(), [span(50, 90)]);
     }

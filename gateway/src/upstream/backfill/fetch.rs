@@ -35,10 +35,10 @@ pub(in crate::upstream) async fn request_ids(
     let mut received = 0;
     let mut waited = Duration::ZERO;
     while received < wanted {
-        let (began, stalled) = (Instant::now(), link.stalled());
+        let (started_at, stalled) = (Instant::now(), link.stalled());
         let item = flow.drain_while(link.in_time(timeout, request.next())).await;
         // Counts only time taken by the relay, not time in which events wait for the pipeline.
-        waited += began.elapsed().saturating_sub(link.stalled() - stalled);
+        waited += started_at.elapsed().saturating_sub(link.stalled() - stalled);
         if waited > REQUEST_TIMEOUT {
             return Err(BackfillError::Silent(REQUEST_TIMEOUT));
         }
@@ -138,7 +138,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
         self.given += given;
         self.not_given += requested - given;
         self.count();
-        self.with.standing.catch_up(|status| status.fetched += given);
+        self.with.status_tracker.catch_up(|status| status.fetched += given);
         self.failed.are_few()?;
         self.with.check_junk()?;
         if self.not_given > self.given + MAX_UNDELIVERED {

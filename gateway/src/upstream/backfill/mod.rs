@@ -144,7 +144,7 @@ pub(super) struct Backfill<'a> {
     pub link: &'a RelayClient,
     pub source: &'a IntakeSource,
     pub past: &'a BackfillState,
-    pub standing: &'a RelayStatusTracker,
+    pub status_tracker: &'a RelayStatusTracker,
 }
 
 impl<'a> Backfill<'a> {
@@ -194,12 +194,12 @@ impl<'a> Backfill<'a> {
             // Only events that were missed since the stream started.
             History::None => {
                 let mut ledger = ledger.lock().await;
-                let Some(began) = ledger.began() else {
+                let Some(started_at) = ledger.started_at() else {
                     ledger.add(Span { from: now, until: now });
                     ledger.save(&*self.past.store).await;
                     return None;
                 };
-                began
+                started_at
             }
             history => history.since(now),
         };
@@ -218,13 +218,13 @@ impl<'a> Backfill<'a> {
     }
 
     fn trouble(&self, what: String) {
-        self.standing.catch_up(|status| status.trouble = Some(what));
+        self.status_tracker.catch_up(|status| status.trouble = Some(what));
     }
 
     /// Reports a second of which the relay may have more events than it returns at once. Paging cannot split
     /// a second.
     fn crowded(&self, second: u64) {
-        if self.standing.crowded(second) {
+        if self.status_tracker.crowded(second) {
             let (stream, url) = (&*self.source.stream, &*self.source.url);
             tracing::warn!(
                 stream,

@@ -191,11 +191,11 @@ impl<'r> Pager<'r> {
         let filter = Filter { since, until, limit, ..self.filter.clone() };
         let requested = link.request(std::slice::from_ref(&filter));
         let mut request = flow.drain_while(requested).await?;
-        let most = self.limit.saturating_mul(2).saturating_add(100);
+        let max = self.limit.saturating_mul(2).saturating_add(100);
         let mut waited = Duration::ZERO;
         let mut page = Page { oldest: u64::MAX, ordered: true, ..Page::default() };
         page.problem = loop {
-            let (began, stalled) = (Instant::now(), link.stalled());
+            let (started_at, stalled) = (Instant::now(), link.stalled());
             // Counts only time taken by the relay, not time in which events wait for the pipeline.
             let item = match flow.drain_while(link.in_time(timeout, request.next())).await {
                 Some(Some(item)) => item,
@@ -205,7 +205,7 @@ impl<'r> Pager<'r> {
                 }
                 None => break Some("it sends no EOSE after the stored events"),
             };
-            waited += began.elapsed().saturating_sub(link.stalled() - stalled);
+            waited += started_at.elapsed().saturating_sub(link.stalled() - stalled);
             match item {
                 Item::Event(event) => {
                     page.count += 1;
@@ -224,7 +224,7 @@ impl<'r> Pager<'r> {
                             flow.send(event, mark).await;
                         }
                     }
-                    if page.count >= most {
+                    if page.count >= max {
                         break Some("it sends more events than requested, without an end");
                     }
                 }
@@ -237,7 +237,7 @@ impl<'r> Pager<'r> {
             if waited > PAGE_TIMEOUT {
                 break Some("it takes minutes to send a page");
             }
-            if request.mismatched() > most {
+            if request.mismatched() > max {
                 break Some("it sends events that do not match the filter");
             }
         };
@@ -266,11 +266,11 @@ impl Backfill<'_> {
         ledger: &AsyncMutex<Coverage>,
     ) -> Result<(), BackfillError> {
         let pieces = fitting(self.link, &wanted.filter)?;
-        self.standing.catch_up(|status| status.way = Some("paging"));
+        self.status_tracker.catch_up(|status| status.way = Some("paging"));
         let missing = ledger.lock().await.missing(since);
         let mut failed = Failed::default();
         for gap in missing {
-            let began = unix_now();
+            let started_at = unix_now();
             let is_sole = pieces.len() == 1;
             for piece in &pieces {
                 let mut pager = GapPager {
@@ -282,7 +282,7 @@ impl Backfill<'_> {
                     pending: Pending::default(),
                     failed: std::mem::take(&mut failed),
                 };
-                let paged = pager.read(piece, began).await;
+                let paged = pager.read(piece, started_at).await;
                 // Events in flight count, however paging ended.
                 pager.flow.drain().await;
                 pager.settle().await;
@@ -290,7 +290,7 @@ impl Backfill<'_> {
                 paged?;
             }
             let mut ledger = ledger.lock().await;
-            ledger.add(Span { from: gap.from, until: gap.until.min(began) });
+            ledger.add(Span { from: gap.from, until: gap.until.min(started_at) });
             // Only the times of failed events are fetched again.
             ledger.cut(&failed.times());
             ledger.save(&*self.past.store).await;
@@ -313,9 +313,9 @@ struct GapPager<'r, 'a> {
 }
 
 impl GapPager<'_, '_> {
-    async fn read(&mut self, piece: &Filter, began: u64) -> Result<(), BackfillError> {
+    async fn read(&mut self, piece: &Filter, started_at: u64) -> Result<(), BackfillError> {
         let mut pager = Pager::new(self.with.link, piece, self.gap);
-        let mut top = self.gap.until.min(began);
+        let mut top = self.gap.until.min(started_at);
         let mut retries = 0;
         loop {
             let mark = self.pending.open();
@@ -348,7 +348,7 @@ impl GapPager<'_, '_> {
             self.settle().await;
             self.failed.are_few()?;
             self.with.check_junk()?;
-            self.with.standing.catch_up(|status| {
+            self.with.status_tracker.catch_up(|status| {
                 status.fetched += page.submitted;
                 status.reached = Some(page.reached);
             });

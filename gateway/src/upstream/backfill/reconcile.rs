@@ -76,10 +76,10 @@ impl Backfill<'_> {
         // The semaphore is never closed. Tasks that wait for it hold no ids.
         let permit = timeout(PERMIT_TIMEOUT, self.source.intake.comparing.acquire()).await;
         let Ok(_permit) = permit else { return Ok(ReconcileOutcome::NotUseful) };
-        let began = unix_now();
+        let started_at = unix_now();
         let (is_new, missing) = {
             let ledger = ledger.lock().await;
-            (ledger.began().is_none(), ledger.missing(since))
+            (ledger.started_at().is_none(), ledger.missing(since))
         };
         let whole = self.past.compared().whole.get(&wanted.part).copied();
         let was_lately =
@@ -88,7 +88,7 @@ impl Backfill<'_> {
         let from = open.first().map_or(since, |oldest| oldest.from);
         let mut total = 0;
         let mut fetch = Fetch::new(self, wanted);
-        self.standing.catch_up(|status| status.way = Some("negentropy"));
+        self.status_tracker.catch_up(|status| status.way = Some("negentropy"));
         let (link, source, reader) = (self.link, self.source, &*self.past.reader);
         let reconciler = Reconciler { link, source, reader, filter: &wanted.filter };
         while let Some((window, ids)) = reconciler.next_window(&mut open).await? {
@@ -110,14 +110,14 @@ impl Backfill<'_> {
                 fetch.finish().await;
                 return Err(error);
             }
-            self.standing.catch_up(|status| status.reached = Some(window.from));
+            self.status_tracker.catch_up(|status| status.reached = Some(window.from));
         }
         let failed = fetch.finish().await;
         if !was_lately {
             self.past.compared().whole.insert(wanted.part, (Instant::now(), total));
         }
         let mut ledger = ledger.lock().await;
-        ledger.add(Span { from, until: began });
+        ledger.add(Span { from, until: started_at });
         // Only the times of failed events are fetched again.
         ledger.cut(&failed.times());
         ledger.save(&*self.past.store).await;
@@ -229,9 +229,9 @@ impl Reconciler<'_> {
         let mut session = self.link.negentropy(&within(self.filter, span)).await?;
         let mut waited = Duration::ZERO;
         for _ in 0..MAX_ROUNDS {
-            let (began, stalled) = (Instant::now(), self.link.stalled());
+            let (started_at, stalled) = (Instant::now(), self.link.stalled());
             let response = session.exchange(&message).await;
-            waited += began.elapsed().saturating_sub(self.link.stalled() - stalled);
+            waited += started_at.elapsed().saturating_sub(self.link.stalled() - stalled);
             let response = match response {
                 Err(NegError::Refused(why)) if is_too_large(&why) && can_split(span) => {
                     return Ok(halves(span, Some(part(all, span))));

@@ -126,11 +126,11 @@ async fn tcp(addresses: &[SocketAddr], deadline: Instant) -> Result<TcpStream, R
     for (tried, address) in addresses.iter().enumerate() {
         let left = deadline.saturating_duration_since(Instant::now());
         let others = u32::try_from(addresses.len() - tried).unwrap_or(1);
-        let patience = (left / others).max(MIN_ADDRESS_TIMEOUT).min(left);
-        match timeout(patience, TcpStream::connect(address)).await {
+        let max_wait = (left / others).max(MIN_ADDRESS_TIMEOUT).min(left);
+        match timeout(max_wait, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => why = error.to_string(),
-            Err(_) => why = format!("no connection within {} s", patience.as_secs()),
+            Err(_) => why = format!("no connection within {} s", max_wait.as_secs()),
         }
     }
     Err(RelayClientError::Unreachable(why))

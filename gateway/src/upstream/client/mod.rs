@@ -317,8 +317,8 @@ impl RelayClient {
         self.0.shared.notice.lock().clone()
     }
 
-    pub fn figures(&self) -> RelayClientStats {
-        self.0.shared.tally.figures(&self.0.shared.traffic)
+    pub fn stats(&self) -> RelayClientStats {
+        self.0.shared.tally.stats(&self.0.shared.traffic)
     }
 
     async fn send_command(&self, command: Command) -> Result<(), RelayClientError> {

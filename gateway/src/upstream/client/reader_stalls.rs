@@ -41,10 +41,10 @@ impl Stalls {
 
     /// Waits for so long, not counting stalls. `None` on a timeout.
     pub async fn timeout<T>(&self, after: Duration, what: impl Future<Output = T>) -> Option<T> {
-        let (began, before) = (Instant::now(), self.total());
+        let (started_at, before) = (Instant::now(), self.total());
         tokio::pin!(what);
         loop {
-            let waited = began.elapsed().saturating_sub(self.total().saturating_sub(before));
+            let waited = started_at.elapsed().saturating_sub(self.total().saturating_sub(before));
             let left = after.saturating_sub(waited);
             if left.is_zero() {
                 return None;
@@ -71,7 +71,7 @@ mod tests {
         let stalls = Stalls::default();
         let answer = Duration::from_secs(10);
         assert_eq!(stalls.timeout(answer, std::future::pending::<()>()).await, None);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let stalled = async {
             sleep(Duration::from_secs(5)).await;
             stalls.begin();
@@ -82,6 +82,6 @@ mod tests {
         };
         assert_eq!(stalls.timeout(answer, stalled).await, Some(7));
         assert_eq!(stalls.total(), Duration::from_secs(60));
-        assert_eq!(began.elapsed(), Duration::from_secs(69));
+        assert_eq!(started_at.elapsed(), Duration::from_secs(69));
     }
 }

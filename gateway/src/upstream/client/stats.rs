@@ -53,7 +53,7 @@ impl std::ops::Add for RelayClientStats {
 }
 
 impl MessageStats {
-    pub fn figures(&self, traffic: &Traffic) -> RelayClientStats {
+    pub fn stats(&self, traffic: &Traffic) -> RelayClientStats {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         RelayClientStats {
             good: of(&self.good),

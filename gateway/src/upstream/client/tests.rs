@@ -206,7 +206,7 @@ async fn a_request_returns_matching_events_and_is_closed_when_dropped() {
     assert_eq!(relay.hears("REQ").await[2], json!({"kinds": [1], "limit": 300}));
     assert!(matches!(next(&mut request).await, Item::Event(event) if event == good));
     assert!(matches!(next(&mut request).await, Item::Eose { complete: true }));
-    let RelayClientStats { mismatched, unasked, malformed, .. } = link.figures();
+    let RelayClientStats { mismatched, unasked, malformed, .. } = link.stats();
     assert_eq!((mismatched, unasked, malformed, request.mismatched()), (1, 1, 1, 1));
     drop(request);
     relay.hears("CLOSE").await;
@@ -411,7 +411,7 @@ async fn repeated_refusals_before_authentication_lead_to_one_retry() {
     let link = relay.link_with(RelayClientOptions { auth, ..options() }).await;
     let mut request = link.request(&[notes()]).await.unwrap();
     assert!(matches!(next(&mut request).await, Item::Closed(_)));
-    assert!(link.figures().unasked >= 49);
+    assert!(link.stats().unasked >= 49);
     // Answered after everything that was sent before.
     assert!(link.publish(&Arc::new(event(1, 1))).await.unwrap().accepted);
     let mut heard = Vec::new();
@@ -570,7 +570,7 @@ async fn a_slow_reader_slows_the_relay_down_and_loses_nothing() {
     let link = relay.link().await;
     let mut request = link.request(&[notes()]).await.unwrap();
     sleep(Duration::from_millis(500)).await;
-    let ahead = link.figures().good;
+    let ahead = link.stats().good;
     assert!(ahead < 300, "{ahead} events were read ahead");
     for n in 0..COUNT {
         match next(&mut request).await {
@@ -704,9 +704,9 @@ async fn a_link_ends_with_its_last_handle() {
     sleep(Duration::from_millis(100)).await;
     assert_eq!(relay.ended.load(Ordering::Relaxed), 0, "a request is left");
     drop(request);
-    let began = Instant::now();
+    let started_at = Instant::now();
     while relay.ended.load(Ordering::Relaxed) == 0 {
-        assert!(began.elapsed() < PATIENCE);
+        assert!(started_at.elapsed() < PATIENCE);
         sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(relay.opened.load(Ordering::Relaxed), 1);

@@ -43,9 +43,9 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct FollowActor {
     follow: Arc<Follow>,
     start: StartFollow,
-    began: Instant,
+    started_at: Instant,
     source: ListReader,
-    book: AuthorLists,
+    author_lists: AuthorLists,
     healths: Healths,
     /// Health of the relays, as known to the last plan or for the next one; higher is worse.
     grades: BTreeMap<RelayAddress, u8>,
@@ -92,7 +92,7 @@ impl FollowActor {
         };
         Self {
             source: ListReader::new(start.reader.clone(), start.private.clone()),
-            book: AuthorLists::new(&config.follow, start.rules.clone()),
+            author_lists: AuthorLists::new(&config.follow, start.rules.clone()),
             healths: Healths::default(),
             grades: BTreeMap::new(),
             plan: Plan::default(),
@@ -104,7 +104,7 @@ impl FollowActor {
             asked: BTreeMap::new(),
             unsaved: BTreeSet::new(),
             open: BTreeMap::new(),
-            began: Instant::now(),
+            started_at: Instant::now(),
             shown: Instant::now(),
             follow,
             start,
@@ -127,12 +127,12 @@ impl FollowActor {
 
     /// Time since the start.
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     async fn keep_up(&mut self) {
         self.restore().await;
-        let read = self.source.read_all(&mut self.book).await;
+        let read = self.source.read_all(&mut self.author_lists).await;
         self.learnt(read).await;
         self.apply_plan().await;
         let mut look = interval(CHECK_INTERVAL);
@@ -141,16 +141,16 @@ impl FollowActor {
             tokio::select! {
                 () = self.source.grown() => {
                     sleep(BATCH_DELAY).await;
-                    let news = self.source.read_news(&mut self.book).await;
+                    let news = self.source.read_news(&mut self.author_lists).await;
                     self.learnt(news).await;
                 }
                 _ = look.tick() => self.check_relays(),
             }
             if self.pace.reads_all(self.now()) {
-                let read = self.source.read_all(&mut self.book).await;
+                let read = self.source.read_all(&mut self.author_lists).await;
                 self.learnt(read).await;
             }
-            if self.pace.is_due(self.now(), self.book.without_relays().next().is_some()) {
+            if self.pace.is_due(self.now(), self.author_lists.without_relays().next().is_some()) {
                 self.make_plan().await;
                 self.apply_plan().await;
             }
@@ -236,7 +236,7 @@ impl FollowActor {
     }
 
     async fn make_plan(&mut self) {
-        let (authors, health) = (self.book.lists(), self.healths.to_plan_by(self.now()));
+        let (authors, health) = (self.author_lists.lists(), self.healths.to_plan_by(self.now()));
         let (fallback, last_resort) = (self.fallback.clone(), self.discover.clone());
         let (limits, current) = (self.limits, std::mem::take(&mut self.plan));
         // Takes a while for thousands of authors.
@@ -281,10 +281,10 @@ impl FollowActor {
 
     /// What to request from each relay.
     fn wishes(&self) -> BTreeMap<RelayAddress, PlannedQuery> {
-        let roots: BTreeSet<PublicKey> = self.book.roots().iter().copied().collect();
-        let unknown: BTreeSet<PublicKey> = self.book.without_relays().copied().collect();
+        let roots: BTreeSet<PublicKey> = self.author_lists.roots().iter().copied().collect();
+        let unknown: BTreeSet<PublicKey> = self.author_lists.without_relays().copied().collect();
         let look_for_follows =
-            self.book.without_follows().next().is_some() || !unknown.is_disjoint(&roots);
+            self.author_lists.without_follows().next().is_some() || !unknown.is_disjoint(&roots);
         let mut wishes = BTreeMap::new();
         for relay in self.plan.relays.keys() {
             let notes = self.plan.asked_at(relay);
@@ -295,7 +295,7 @@ impl FollowActor {
         for relay in &self.discovery {
             let wish: &mut PlannedQuery = wishes.entry(relay.clone()).or_default();
             wish.follows = true;
-            wish.lists = self.book.authors() - &roots;
+            wish.lists = self.author_lists.authors() - &roots;
         }
         wishes
     }
@@ -385,7 +385,7 @@ impl FollowActor {
     fn publish(&mut self) {
         self.shown = Instant::now();
         let looking = StatusInput {
-            book: &self.book,
+            author_lists: &self.author_lists,
             plan: &self.plan,
             healths: &self.healths,
             discovery: &self.discovery,

@@ -65,7 +65,7 @@ pub struct AuthorLists {
 
 impl AuthorLists {
     pub fn new(roots: &[PublicKey], rules: AddressRules) -> Self {
-        let mut book = Self {
+        let mut author_lists = Self {
             roots: roots.to_vec(),
             rules,
             follows: BTreeMap::new(),
@@ -73,8 +73,8 @@ impl AuthorLists {
             authors: BTreeSet::new(),
             too_many: 0,
         };
-        book.count();
-        book
+        author_lists.count();
+        author_lists
     }
 
     /// The keys whose contact lists are used.
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
     use crate::protocol::test_events::Author;
 
-    fn book(roots: &[&Author]) -> AuthorLists {
+    fn author_lists(roots: &[&Author]) -> AuthorLists {
         let roots: Vec<_> = roots.iter().map(|root| root.pubkey()).collect();
         AuthorLists::new(&roots, AddressRules::default())
     }
@@ -220,26 +220,49 @@ mod tests {
     #[test]
     fn the_authors_are_the_keys_and_those_they_follow() {
         let [me, a, b, c] = [1, 2, 3, 4].map(Author::new);
-        let mut book = book(&[&me]);
-        assert_eq!(book.take(&relay_list(&a, 1, "wss://a.example.org")), ListChange::Nothing);
-        assert_eq!(book.without_follows().count(), 1);
-        assert_eq!(book.take(&follow(&me, 5, &[&a, &b])), ListChange::Authors);
-        assert_eq!(book.take(&follow(&a, 5, &[&c])), ListChange::Nothing, "theirs do not count");
-        assert_eq!(book.authors().len(), 3);
-        assert_eq!(book.take(&follow(&me, 4, &[&c])), ListChange::Nothing, "it is older");
-        assert_eq!(book.take(&follow(&me, 6, &[&b, &a])), ListChange::Nothing, "the same people");
-        assert_eq!(book.take(&relay_list(&a, 1, "wss://a.example.org")), ListChange::Relays);
-        assert_eq!(book.take(&relay_list(&a, 2, "wss://a.example.org")), ListChange::Nothing);
-        assert_eq!(book.take(&relay_list(&a, 3, "wss://b.example.org")), ListChange::Relays);
-        assert_eq!(book.take(&relay_list(&a, 2, "wss://c.example.org")), ListChange::Nothing);
-        let lists = book.lists();
+        let mut author_lists = author_lists(&[&me]);
+        assert_eq!(
+            author_lists.take(&relay_list(&a, 1, "wss://a.example.org")),
+            ListChange::Nothing
+        );
+        assert_eq!(author_lists.without_follows().count(), 1);
+        assert_eq!(author_lists.take(&follow(&me, 5, &[&a, &b])), ListChange::Authors);
+        assert_eq!(
+            author_lists.take(&follow(&a, 5, &[&c])),
+            ListChange::Nothing,
+            "theirs do not count"
+        );
+        assert_eq!(author_lists.authors().len(), 3);
+        assert_eq!(author_lists.take(&follow(&me, 4, &[&c])), ListChange::Nothing, "it is older");
+        assert_eq!(
+            author_lists.take(&follow(&me, 6, &[&b, &a])),
+            ListChange::Nothing,
+            "the same people"
+        );
+        assert_eq!(
+            author_lists.take(&relay_list(&a, 1, "wss://a.example.org")),
+            ListChange::Relays
+        );
+        assert_eq!(
+            author_lists.take(&relay_list(&a, 2, "wss://a.example.org")),
+            ListChange::Nothing
+        );
+        assert_eq!(
+            author_lists.take(&relay_list(&a, 3, "wss://b.example.org")),
+            ListChange::Relays
+        );
+        assert_eq!(
+            author_lists.take(&relay_list(&a, 2, "wss://c.example.org")),
+            ListChange::Nothing
+        );
+        let lists = author_lists.lists();
         assert_eq!(lists[&a.pubkey()].relays()[0].as_str(), "wss://b.example.org");
         assert_eq!(lists[&b.pubkey()], KnownRelayList::Absent);
-        assert_eq!(book.without_relays().count(), 2);
+        assert_eq!(author_lists.without_relays().count(), 2);
 
-        assert_eq!(book.forget(RELAY_LIST, [a.pubkey(), b.pubkey()]), ListChange::Relays);
-        assert_eq!(book.forget(FOLLOWS, [me.pubkey()]), ListChange::Authors);
-        assert_eq!(book.authors().len(), 1);
+        assert_eq!(author_lists.forget(RELAY_LIST, [a.pubkey(), b.pubkey()]), ListChange::Relays);
+        assert_eq!(author_lists.forget(FOLLOWS, [me.pubkey()]), ListChange::Authors);
+        assert_eq!(author_lists.authors().len(), 1);
     }
 
     #[test]
@@ -248,11 +271,11 @@ mod tests {
         let (one, other) = (follow(&me, 5, &[&a]), follow(&me, 5, &[&b]));
         let lower = if one.id < other.id { a.pubkey() } else { b.pubkey() };
         for order in [[&one, &other], [&other, &one]] {
-            let mut book = book(&[&me]);
+            let mut author_lists = author_lists(&[&me]);
             for event in order {
-                book.take(event);
+                author_lists.take(event);
             }
-            assert_eq!(book.authors(), &BTreeSet::from([me.pubkey(), lower]));
+            assert_eq!(author_lists.authors(), &BTreeSet::from([me.pubkey(), lower]));
         }
     }
 }

@@ -31,15 +31,15 @@ impl ListReader {
         Self { reader, private, seq }
     }
 
-    /// Reads all lists that `book` needs.
+    /// Reads all lists that `author_lists` needs.
     ///
     /// # Errors
     /// When the store fails; lists that were read are used.
-    pub async fn read_all(&self, book: &mut AuthorLists) -> Result<ListChange, StoreError> {
-        let roots = book.roots().to_vec();
-        let who = self.read(book, FOLLOWS, &roots).await?;
-        let authors: Vec<_> = book.authors().iter().copied().collect();
-        let whence = self.read(book, RELAY_LIST, &authors).await?;
+    pub async fn read_all(&self, author_lists: &mut AuthorLists) -> Result<ListChange, StoreError> {
+        let roots = author_lists.roots().to_vec();
+        let who = self.read(author_lists, FOLLOWS, &roots).await?;
+        let authors: Vec<_> = author_lists.authors().iter().copied().collect();
+        let whence = self.read(author_lists, RELAY_LIST, &authors).await?;
         Ok(who.and(whence))
     }
 
@@ -47,15 +47,18 @@ impl ListReader {
     ///
     /// # Errors
     /// When the store fails; lists that were read are used.
-    pub async fn read_missing(&self, book: &mut AuthorLists) -> Result<ListChange, StoreError> {
-        let authors: Vec<_> = book.without_relays().copied().collect();
-        self.read(book, RELAY_LIST, &authors).await
+    pub async fn read_missing(
+        &self,
+        author_lists: &mut AuthorLists,
+    ) -> Result<ListChange, StoreError> {
+        let authors: Vec<_> = author_lists.without_relays().copied().collect();
+        self.read(author_lists, RELAY_LIST, &authors).await
     }
 
     /// Reads the lists of one kind of some authors. Removes lists that the store no longer has.
     async fn read(
         &self,
-        book: &mut AuthorLists,
+        author_lists: &mut AuthorLists,
         kind: u16,
         authors: &[PublicKey],
     ) -> Result<ListChange, StoreError> {
@@ -77,14 +80,14 @@ impl ListReader {
                     ScanItem::Events(events) => {
                         for event in events.iter().filter_map(|json| Event::parse(json).ok()) {
                             missing.remove(&event.pubkey);
-                            change = change.and(book.take(&event));
+                            change = change.and(author_lists.take(&event));
                         }
                     }
                     ScanItem::End { .. } => break,
                     ScanItem::Failed(error) => return Err(error),
                 }
             }
-            change = change.and(book.forget(kind, missing));
+            change = change.and(author_lists.forget(kind, missing));
         }
         Ok(change)
     }
@@ -102,7 +105,10 @@ impl ListReader {
     ///
     /// # Errors
     /// When the store fails; lists that were read are used.
-    pub async fn read_news(&mut self, book: &mut AuthorLists) -> Result<ListChange, StoreError> {
+    pub async fn read_news(
+        &mut self,
+        author_lists: &mut AuthorLists,
+    ) -> Result<ListChange, StoreError> {
         let mut change = ListChange::Nothing;
         let mut again = BTreeSet::new();
         loop {
@@ -119,19 +125,22 @@ impl ListReader {
             for event in entries.iter().map(|entry| &entry.event) {
                 match event.kind {
                     // It may have deleted a list.
-                    kinds::DELETION | kinds::VANISH if book.authors().contains(&event.pubkey) => {
+                    kinds::DELETION | kinds::VANISH
+                        if author_lists.authors().contains(&event.pubkey) =>
+                    {
                         again.insert(event.pubkey);
                     }
-                    _ => change = change.and(book.take(event)),
+                    _ => change = change.and(author_lists.take(event)),
                 }
             }
         }
         let again: Vec<_> = again.into_iter().collect();
-        let roots: Vec<_> = again.iter().filter(|a| book.roots().contains(a)).copied().collect();
-        change = change.and(self.read(book, FOLLOWS, &roots).await?);
-        change = change.and(self.read(book, RELAY_LIST, &again).await?);
+        let roots: Vec<_> =
+            again.iter().filter(|a| author_lists.roots().contains(a)).copied().collect();
+        change = change.and(self.read(author_lists, FOLLOWS, &roots).await?);
+        change = change.and(self.read(author_lists, RELAY_LIST, &again).await?);
         if change == ListChange::Authors {
-            self.read_missing(book).await?;
+            self.read_missing(author_lists).await?;
         }
         Ok(change)
     }

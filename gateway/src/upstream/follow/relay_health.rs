@@ -89,8 +89,8 @@ impl Healths {
         self.records.retain(|relay, record| {
             match record.state {
                 State::Away { since, before } => {
-                    let patience = if before { GIVE_UP_AFTER } else { NEVER_REACHED };
-                    if now.saturating_sub(since.max(light)) >= patience {
+                    let max_wait = if before { GIVE_UP_AFTER } else { NEVER_REACHED };
+                    if now.saturating_sub(since.max(light)) >= max_wait {
                         let times = 1_u32 << record.given_up.min(5);
                         let pause = MIN_BACKOFF.saturating_mul(times).min(MAX_BACKOFF);
                         record.given_up += 1;

@@ -107,7 +107,7 @@ const fn why_left_out(why: WhyLeftOut) -> &'static str {
 
 /// What a status is created from.
 pub(super) struct StatusInput<'a> {
-    pub book: &'a AuthorLists,
+    pub author_lists: &'a AuthorLists,
     pub plan: &'a Plan,
     pub healths: &'a Healths,
     /// Relays that are open for finding lists.
@@ -117,7 +117,7 @@ pub(super) struct StatusInput<'a> {
 
 impl StatusInput<'_> {
     pub fn status(&self) -> FollowStatus {
-        let Self { book, plan, .. } = self;
+        let Self { author_lists, plan, .. } = self;
         let health = self.healths.now(self.now);
         let away = |relay: &RelayAddress| match health.get(relay) {
             Some(RelayHealth::Away(time)) => Some(time.as_secs()),
@@ -127,15 +127,15 @@ impl StatusInput<'_> {
         let count = |what: &dyn Fn(&AuthorAssignment) -> bool| {
             plan.authors.values().filter(|place| what(place)).count()
         };
-        let refused = book.refused().into_iter().map(|(why, count)| (why.label(), count));
+        let refused = author_lists.refused().into_iter().map(|(why, count)| (why.label(), count));
         FollowStatus {
-            authors: book.authors().len(),
-            with_list: book.authors().len() - book.without_relays().count(),
+            authors: author_lists.authors().len(),
+            with_list: author_lists.authors().len() - author_lists.without_relays().count(),
             at_home: count(&|place| place.homes.iter().any(there)),
             stood_in: count(&|place| !place.stand_ins.is_empty()),
             nowhere: count(&|place| !place.homes.iter().chain(&place.stand_ins).any(there)),
-            too_many: book.too_many(),
-            without_follows: book.without_follows().take(MAX_NAMED).copied().collect(),
+            too_many: author_lists.too_many(),
+            without_follows: author_lists.without_follows().take(MAX_NAMED).copied().collect(),
             relays: self.relays(&away),
             exceptions: self.exceptions(&away),
             not_opened: self.not_opened(),

@@ -62,13 +62,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn all_requests_share_one_backoff_that_ends() {
         let rest = RateLimitBackoff::default();
-        let began = Instant::now();
+        let started_at = Instant::now();
         for round in 0..MAX_BACKOFFS {
             // Many were in flight.
             let sent = rest.wait().await;
             assert!((0..32).all(|_| rest.backoff(sent)), "{round}");
         }
-        assert_eq!(began.elapsed().as_secs(), 1 + 2 + 4 + 8 + 16 + 32 + 32);
+        assert_eq!(started_at.elapsed().as_secs(), 1 + 2 + 4 + 8 + 16 + 32 + 32);
         let sent = rest.wait().await;
         assert!(!rest.backoff(sent));
         rest.not_wanted();

@@ -102,7 +102,7 @@ pub struct SharedSyncCounts(Arc<Mutex<SyncCounts>>);
 const MAX_REASONS: usize = 50;
 
 impl SharedSyncCounts {
-    pub fn figures(&self) -> SyncCounts {
+    pub fn stats(&self) -> SyncCounts {
         self.change().clone()
     }
 
@@ -112,19 +112,19 @@ impl SharedSyncCounts {
 
     /// Counts an event from the relay.
     fn record(&self, outcome: &Outcome) {
-        let mut figures = self.change();
-        figures.received += 1;
+        let mut stats = self.change();
+        stats.received += 1;
         match outcome {
-            Outcome::Stored(_) | Outcome::Passed => figures.added += 1,
-            Outcome::Joined(_) | Outcome::Duplicate => figures.known += 1,
+            Outcome::Stored(_) | Outcome::Passed => stats.added += 1,
+            Outcome::Joined(_) | Outcome::Duplicate => stats.known += 1,
             Outcome::Shadowed => {
-                figures.refused += 1;
-                count(&mut figures.reasons, "blocked: rejected by a plugin".to_owned());
+                stats.refused += 1;
+                count(&mut stats.reasons, "blocked: rejected by a plugin".to_owned());
             }
             Outcome::Refused(reason) | Outcome::Forged(reason) => {
-                figures.undecided += u64::from(!outcome.is_settled());
-                figures.refused += 1;
-                count(&mut figures.reasons, reason.to_string());
+                stats.undecided += u64::from(!outcome.is_settled());
+                stats.refused += 1;
+                count(&mut stats.reasons, reason.to_string());
             }
         }
     }
@@ -200,8 +200,8 @@ pub async fn run(
     let result = on_link(&parts, &wanted, &tally, &tasks).await;
     tasks.stop(CLOSE_TIMEOUT).await;
     result?;
-    let figures = tally.figures();
-    match (figures.undecided + figures.undecided_there, figures.cut_seconds) {
+    let stats = tally.stats();
+    match (stats.undecided + stats.undecided_there, stats.cut_seconds) {
         (0, 0) => Ok(()),
         (0, seconds) => Err(RelaySyncError::Cut { seconds }),
         (events, _) => Err(RelaySyncError::Undecided { events }),
@@ -276,10 +276,10 @@ impl SyncRun<'_> {
         }
         let have = if self.wanted.up { have } else { Vec::new() };
         {
-            let mut figures = self.tally.change();
-            figures.missing_there = have.len() as u64;
+            let mut stats = self.tally.change();
+            stats.missing_there = have.len() as u64;
             if self.wanted.down {
-                figures.missing_here = need.len() as u64;
+                stats.missing_here = need.len() as u64;
             }
         }
         if self.wanted.dry_run {

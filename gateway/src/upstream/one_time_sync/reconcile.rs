@@ -47,8 +47,8 @@ impl SyncRun<'_> {
             };
             tokio::try_join!(reconciling, collecting)?;
         }
-        let mut figures = self.tally.change();
-        (figures.by, figures.here) = (Some("negentropy"), here);
+        let mut stats = self.tally.change();
+        (stats.by, stats.here) = (Some("negentropy"), here);
         Ok(all)
     }
 
@@ -62,8 +62,8 @@ impl SyncRun<'_> {
             }
         }
         {
-            let mut figures = self.tally.change();
-            (figures.by, figures.here) = (Some("paging"), here.len() as u64);
+            let mut stats = self.tally.change();
+            (stats.by, stats.here) = (Some("paging"), here.len() as u64);
         }
         let (mut flow, mut there) = (IntakeBatch::new(&self.source), HashSet::new());
         let paged = self.pages(&mut flow, &mut there).await;

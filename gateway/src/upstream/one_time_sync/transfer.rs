@@ -118,13 +118,13 @@ impl SyncRun<'_> {
         let topics = self.wanted.topic.iter().cloned().collect();
         let asked = self.parts.gate.check(&event, &SYNC_NAME.into(), topics, &origin).await;
         if let Err(stays) = asked {
-            let mut figures = self.tally.change();
-            figures.stayed += 1;
+            let mut stats = self.tally.change();
+            stats.stayed += 1;
             if let Withheld::Because(reason) = stays
                 && reason.prefix == Prefix::Error
             {
-                figures.undecided_there += 1;
-                count(&mut figures.reasons_there, reason.to_string());
+                stats.undecided_there += 1;
+                count(&mut stats.reasons_there, reason.to_string());
             }
             return Ok(());
         }
@@ -162,12 +162,12 @@ impl SyncRun<'_> {
 
     /// Counts an event that the relay did not accept.
     fn not_taken(&self, why: String) -> Result<(), RelaySyncError> {
-        let mut figures = self.tally.change();
-        figures.not_taken += 1;
-        if figures.sent == 0 && figures.not_taken >= REFUSALS {
+        let mut stats = self.tally.change();
+        stats.not_taken += 1;
+        if stats.sent == 0 && stats.not_taken >= REFUSALS {
             return Err(RelaySyncError::RefusesAll(why));
         }
-        count(&mut figures.reasons_there, why);
+        count(&mut stats.reasons_there, why);
         Ok(())
     }
 }

@@ -61,22 +61,22 @@ mod tests {
 
     #[test]
     fn the_mark_waits_for_the_oldest_answer() {
-        let mut water = LowWatermark::at(10);
+        let mut watermark = LowWatermark::at(10);
         let now = Instant::now();
-        assert_eq!(water.position(), 10);
+        assert_eq!(watermark.position(), 10);
         for seq in [12, 15, 17] {
-            water.open(seq, now);
+            watermark.open(seq, now);
         }
-        water.read_to(20);
-        assert_eq!((water.position(), water.read(), water.len()), (11, 20, 3));
-        water.close(15);
-        assert_eq!(water.position(), 11);
-        water.close(12);
-        assert_eq!(water.position(), 16, "15 was answered before");
-        water.close(17);
-        water.close(17);
-        assert_eq!((water.position(), water.len()), (20, 0));
-        water.read_to(5);
-        assert_eq!(water.position(), 20, "it never goes back");
+        watermark.read_to(20);
+        assert_eq!((watermark.position(), watermark.read(), watermark.len()), (11, 20, 3));
+        watermark.close(15);
+        assert_eq!(watermark.position(), 11);
+        watermark.close(12);
+        assert_eq!(watermark.position(), 16, "15 was answered before");
+        watermark.close(17);
+        watermark.close(17);
+        assert_eq!((watermark.position(), watermark.len()), (20, 0));
+        watermark.read_to(5);
+        assert_eq!(watermark.position(), 20, "it never goes back");
     }
 }

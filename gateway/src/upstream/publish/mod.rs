@@ -55,7 +55,7 @@ pub struct RelayPublisherConfig {
     pub history: History,
     /// Head of the event log, and Unix seconds, when the stream started. Events stored later are sent, even
     /// if it takes a moment to save the relay's first position.
-    pub began: (Seq, u64),
+    pub started_at: (Seq, u64),
     /// Events per second; 0 is unlimited.
     pub per_second: u32,
     /// The current connection.
@@ -65,7 +65,7 @@ pub struct RelayPublisherConfig {
     pub reader: Arc<dyn EventReader>,
     pub store: Arc<dyn UpstreamStore>,
     pub gate: Arc<EgressPolicy>,
-    pub passing: broadcast::Receiver<EphemeralEvent>,
+    pub ephemerals: broadcast::Receiver<EphemeralEvent>,
     pub metrics: Arc<Metrics>,
 }
 
@@ -119,8 +119,8 @@ impl PublishStatus {
 struct RelayPublisher {
     start: RelayPublisherConfig,
     head: watch::Receiver<Seq>,
-    passing_ended: bool,
-    outbox: PublishQueue,
+    ephemerals_ended: bool,
+    publish_queue: PublishQueue,
     /// As saved on disk.
     cursor: PublishCursor,
     /// Dropped events that are not saved yet; only the latest ones.
@@ -157,12 +157,12 @@ impl RelayPublisherConfig {
             cursor = self.begin() => cursor,
             () = token.cancelled() => return,
         };
-        let outbox = PublishQueue::new(self.choice.url.clone(), cursor.seq);
+        let publish_queue = PublishQueue::new(self.choice.url.clone(), cursor.seq);
         let mut up = RelayPublisher {
             // The loop waits on this same receiver, so that a commit in between wakes it.
             head: self.reader.head(),
-            passing_ended: false,
-            outbox,
+            ephemerals_ended: false,
+            publish_queue,
             cursor,
             dropped: Vec::new(),
             pace: Instant::now(),
@@ -196,10 +196,10 @@ impl RelayPublisherConfig {
         if let Some(cursor) = self.store.publish_cursor(self.relay()).await? {
             return Ok(cursor);
         }
-        let (began, at) = self.began;
+        let (started_at, at) = self.started_at;
         let since = self.history.since(at);
-        let seq = if self.history == History::None { began } else { 0 };
-        let cursor = PublishCursor { seq, began, since };
+        let seq = if self.history == History::None { started_at } else { 0 };
+        let cursor = PublishCursor { seq, started_at, since };
         self.store.save_publish_cursor(self.relay(), cursor, Vec::new()).await?;
         Ok(cursor)
     }
@@ -208,7 +208,7 @@ impl RelayPublisherConfig {
 impl RelayPublisher {
     async fn send_loop(&mut self, status: &Mutex<PublishStatus>, token: &CancellationToken) {
         let mut sending: FuturesUnordered<Sending> = FuturesUnordered::new();
-        let mut passing: FuturesUnordered<Sending> = FuturesUnordered::new();
+        let mut ephemerals: FuturesUnordered<Sending> = FuturesUnordered::new();
         let mut link: Option<RelayClient> = None;
         let mut links = self.start.links.clone();
         links.mark_changed();
@@ -222,15 +222,15 @@ impl RelayPublisher {
             };
             let wake = match self.send(link.as_ref()) {
                 Step::Until(at) => at,
-                Step::More(letter) => {
+                Step::More(queued_event) => {
                     let link = link.clone().expect("events are sent only while connected");
-                    sending.push(self.deliver(link, letter));
+                    sending.push(self.deliver(link, queued_event));
                     continue;
                 }
             };
             self.tell(link.is_some(), status);
-            let is_dirty = self.outbox.water().position() != self.cursor.seq;
-            let read_on = !failed && self.outbox.has_room();
+            let is_dirty = self.publish_queue.watermark().position() != self.cursor.seq;
+            let read_on = !failed && self.publish_queue.has_room();
             tokio::select! {
                 () = token.cancelled() => return,
                 changed = self.head.changed(), if read_on => {
@@ -244,23 +244,23 @@ impl RelayPublisher {
                     }
                     link = links.borrow_and_update().clone();
                     sending.clear();
-                    passing.clear();
-                    self.outbox.disconnected(Instant::now());
+                    ephemerals.clear();
+                    self.publish_queue.disconnected(Instant::now());
                 }
                 Some((seq, done)) = sending.next() => self.done(seq, done),
-                Some(_) = passing.next() => {}
-                event = self.start.passing.recv(), if !self.passing_ended => match event {
+                Some(_) = ephemerals.next() => {}
+                event = self.start.ephemerals.recv(), if !self.ephemerals_ended => match event {
                     Ok(event) => {
-                        if let Some(link) = link.as_ref().filter(|_| passing.len() < MAX_EPHEMERAL_IN_FLIGHT)
-                            && let Some(letter) = self.select_ephemeral(&event)
+                        if let Some(link) = link.as_ref().filter(|_| ephemerals.len() < MAX_EPHEMERAL_IN_FLIGHT)
+                            && let Some(queued_event) = self.select_ephemeral(&event)
                             && self.takes_turn(Instant::now())
                         {
-                            passing.push(self.deliver(link.clone(), letter));
+                            ephemerals.push(self.deliver(link.clone(), queued_event));
                         }
                     }
                     // Best effort: missed events are lost.
                     Err(broadcast::error::RecvError::Lagged(_)) => {}
-                    Err(broadcast::error::RecvError::Closed) => self.passing_ended = true,
+                    Err(broadcast::error::RecvError::Closed) => self.ephemerals_ended = true,
                 },
                 () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
                 () = sleep(RETRY_DELAY), if failed => {}
@@ -276,8 +276,8 @@ impl RelayPublisher {
     async fn read(&mut self) -> Result<(), StoreError> {
         loop {
             let head = *self.head.borrow_and_update();
-            let after = self.outbox.water().read();
-            if after >= head || !self.outbox.has_room() {
+            let after = self.publish_queue.watermark().read();
+            if after >= head || !self.publish_queue.has_room() {
                 return Ok(());
             }
             let entries = self.start.reader.log_after(after, PAGE).await.inspect_err(|error| {
@@ -286,11 +286,11 @@ impl RelayPublisher {
             let (now, unix) = (Instant::now(), unix_now());
             for entry in &entries {
                 if self.start.choice.wants(entry, &self.cursor, unix) {
-                    self.outbox.take(entry, now);
+                    self.publish_queue.take(entry, now);
                 }
             }
             // An empty answer means that all events up to the head were removed.
-            self.outbox.read_to(entries.last().map_or(head, |entry| entry.seq));
+            self.publish_queue.read_to(entries.last().map_or(head, |entry| entry.seq));
         }
     }
 
@@ -302,15 +302,17 @@ impl RelayPublisher {
         }
         loop {
             if now < self.pace {
-                return Step::Until((self.outbox.water().len() > 0).then_some(self.pace));
+                return Step::Until(
+                    (self.publish_queue.watermark().len() > 0).then_some(self.pace),
+                );
             }
-            match self.outbox.next(now) {
-                QueueAction::Send(letter) if (self.start.seen)(&letter.event.id) => {
-                    self.outbox.skip(letter.seq);
+            match self.publish_queue.next(now) {
+                QueueAction::Send(queued_event) if (self.start.seen)(&queued_event.event.id) => {
+                    self.publish_queue.skip(queued_event.seq);
                 }
-                QueueAction::Send(letter) => {
+                QueueAction::Send(queued_event) => {
                     self.takes_turn(now);
-                    return Step::More(letter);
+                    return Step::More(queued_event);
                 }
                 QueueAction::At(at) => return Step::Until(Some(at)),
                 QueueAction::Nothing => return Step::Until(None),
@@ -334,14 +336,14 @@ impl RelayPublisher {
     }
 
     /// Asks the plugins, and then sends the event to the relay.
-    fn deliver(&self, link: RelayClient, letter: QueuedEvent) -> Sending {
+    fn deliver(&self, link: RelayClient, queued_event: QueuedEvent) -> Sending {
         let (gate, stream) = (self.start.gate.clone(), self.start.choice.stream.clone());
         let reader = self.start.reader.clone();
-        let has_waited = letter.seq > 0 && letter.since.elapsed() > RECHECK_AFTER;
+        let has_waited = queued_event.seq > 0 && queued_event.since.elapsed() > RECHECK_AFTER;
         // Checked again, because the event may have been selected long ago.
-        let stays = self.start.choice.is_withdrawn(&letter, unix_now());
+        let stays = self.start.choice.is_withdrawn(&queued_event, unix_now());
         Box::pin(async move {
-            let QueuedEvent { seq, event, topic, origin, .. } = letter;
+            let QueuedEvent { seq, event, topic, origin, .. } = queued_event;
             if stays {
                 return (seq, SendOutcome::Stays(Withheld::Silently));
             }
@@ -372,44 +374,44 @@ impl RelayPublisher {
     }
 
     /// An ephemeral event, if it is to be sent. It has no position in the log.
-    fn select_ephemeral(&self, passing: &EphemeralEvent) -> Option<QueuedEvent> {
-        let is_resting = self.outbox.rest().is_some();
+    fn select_ephemeral(&self, ephemeral: &EphemeralEvent) -> Option<QueuedEvent> {
+        let is_resting = self.publish_queue.rest().is_some();
         let wanted = !is_resting
-            && self.start.choice.wants_passing(passing, unix_now())
-            && !(self.start.seen)(&passing.event.id);
-        wanted.then(|| QueuedEvent::passing(passing))
+            && self.start.choice.wants_ephemeral(ephemeral, unix_now())
+            && !(self.start.seen)(&ephemeral.event.id);
+        wanted.then(|| QueuedEvent::ephemeral(ephemeral))
     }
 
     fn done(&mut self, seq: Seq, done: SendOutcome) {
         let at = (Instant::now(), unix_now());
-        let before = self.outbox.rest().cloned();
+        let before = self.publish_queue.rest().cloned();
         match done {
             SendOutcome::Acked(ack) => {
                 let answer = ok_message::read(ack.accepted, &ack.message);
-                self.outbox.plugin_accepted();
-                self.outbox.answered(seq, answer, &ack.message, at);
+                self.publish_queue.plugin_accepted();
+                self.publish_queue.answered(seq, answer, &ack.message, at);
             }
             SendOutcome::RuledOut(refusal, reason) => {
-                self.outbox.ruled_out(seq, refusal, reason, at)
+                self.publish_queue.ruled_out(seq, refusal, reason, at)
             }
-            SendOutcome::Stays(Withheld::Silently) => self.outbox.skip(seq),
+            SendOutcome::Stays(Withheld::Silently) => self.publish_queue.skip(seq),
             // A plugin that failed or is missing may be back soon.
             SendOutcome::Stays(Withheld::Because(reason)) if reason.prefix == Prefix::Error => {
-                self.outbox.defer(seq, &reason.to_string(), at);
+                self.publish_queue.defer(seq, &reason.to_string(), at);
             }
             SendOutcome::Stays(Withheld::Because(reason)) => {
-                self.outbox.plugin_accepted();
-                self.outbox.ruled_out(seq, PublishRefusal::Plugin, reason.to_string(), at);
+                self.publish_queue.plugin_accepted();
+                self.publish_queue.ruled_out(seq, PublishRefusal::Plugin, reason.to_string(), at);
             }
-            SendOutcome::NotNow => self.outbox.not_sent(seq, at.0 + RETRY_DELAY),
+            SendOutcome::NotNow => self.publish_queue.not_sent(seq, at.0 + RETRY_DELAY),
             SendOutcome::Failed(RelayClientError::Unanswered(_)) => {
-                self.outbox.plugin_accepted();
-                self.outbox.unanswered(seq, at);
+                self.publish_queue.plugin_accepted();
+                self.publish_queue.unanswered(seq, at);
             }
             // The connection has ended. The event is the first to be sent over the next one.
-            SendOutcome::Failed(_) => self.outbox.not_sent(seq, at.0 + RETRY_DELAY),
+            SendOutcome::Failed(_) => self.publish_queue.not_sent(seq, at.0 + RETRY_DELAY),
         }
-        if self.outbox.rest() != before.as_ref() {
+        if self.publish_queue.rest() != before.as_ref() {
             self.tell_of_rest(at.0);
         }
     }
@@ -417,7 +419,7 @@ impl RelayPublisher {
     fn tell_of_rest(&self, now: Instant) {
         let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
         let pause_s = |until: &Instant| until.duration_since(now).as_secs();
-        match self.outbox.rest() {
+        match self.publish_queue.rest() {
             Some(PublishPause::Paused { until, reason }) => tracing::warn!(
                 stream, url, %reason, pause_s = pause_s(until),
                 "relay accepts no events; pausing"
@@ -432,8 +434,9 @@ impl RelayPublisher {
 
     /// Saves the position and the dropped events.
     async fn save(&mut self) {
-        let cursor = PublishCursor { seq: self.outbox.water().position(), ..self.cursor };
-        self.dropped.extend(self.outbox.dropped());
+        let cursor =
+            PublishCursor { seq: self.publish_queue.watermark().position(), ..self.cursor };
+        self.dropped.extend(self.publish_queue.dropped());
         let too_many = self.dropped.len().saturating_sub(MAX_DROPPED);
         self.dropped.drain(..too_many);
         if cursor == self.cursor && self.dropped.is_empty() {
@@ -454,14 +457,14 @@ impl RelayPublisher {
 
     /// Updates the status and the metrics.
     fn tell(&mut self, is_connected: bool, status: &Mutex<PublishStatus>) {
-        let (water, sent) = (self.outbox.water(), &self.outbox.sent);
-        let unread = self.head.borrow().saturating_sub(water.read());
-        let (state, reason) = match self.outbox.rest() {
+        let (watermark, sent) = (self.publish_queue.watermark(), &self.publish_queue.sent);
+        let unread = self.head.borrow().saturating_sub(watermark.read());
+        let (state, reason) = match self.publish_queue.rest() {
             _ if !is_connected => ("away", None),
             Some(PublishPause::Slower { .. }) => ("slower", None),
             Some(PublishPause::Paused { reason, .. }) => ("paused", Some(reason.clone())),
             Some(PublishPause::Hindered { reason, .. }) => ("waiting", Some(reason.clone())),
-            None if water.len() == 0 && unread == 0 => ("idle", None),
+            None if watermark.len() == 0 && unread == 0 => ("idle", None),
             None => ("sending", None),
         };
         let now = PublishStatus {
@@ -470,10 +473,10 @@ impl RelayPublisher {
             sent: sent.taken,
             known: sent.known,
             refused: sent.refused.clone(),
-            waiting: water.len() as u64 + unread,
+            waiting: watermark.len() as u64 + unread,
             lag_s: 0,
-            oldest: water.oldest(),
-            cursor: water.position(),
+            oldest: watermark.oldest(),
+            cursor: watermark.position(),
         };
         let before = std::mem::replace(&mut self.told, now.clone());
         let count = |outcome, new: u64, old: u64| {

@@ -87,9 +87,10 @@ impl QueuedEvent {
     }
 
     /// For an event that has no position in the log.
-    pub fn passing(passing: &EphemeralEvent) -> Self {
-        let event = passing.event.shared().clone();
-        let (topic, origin) = (passing.topics.first().cloned(), passing.origin.log_name().into());
+    pub fn ephemeral(ephemeral: &EphemeralEvent) -> Self {
+        let event = ephemeral.event.shared().clone();
+        let (topic, origin) =
+            (ephemeral.topics.first().cloned(), ephemeral.origin.log_name().into());
         let since = Instant::now();
         Self { seq: 0, event, topic, origin, since, tries: 0, answers: 0, held_back: None }
     }
@@ -136,18 +137,18 @@ pub struct PublishCounts {
 /// An event that the relay refused.
 struct Refused {
     since: Instant,
-    letter: QueuedEvent,
+    queued_event: QueuedEvent,
     refusal: PublishRefusal,
     dropped: DroppedEvent,
 }
 
 pub struct PublishQueue {
     url: Arc<str>,
-    water: LowWatermark,
+    watermark: LowWatermark,
     /// By the time at which they are due.
     waiting: BTreeMap<(Instant, Seq), QueuedEvent>,
     bytes: usize,
-    under_way: BTreeMap<Seq, QueuedEvent>,
+    in_flight: BTreeMap<Seq, QueuedEvent>,
     /// Refusals that concern the gateway and are not final yet.
     unsettled: Vec<Refused>,
     /// Finally refused events that were not reported yet.
@@ -200,10 +201,10 @@ impl PublishQueue {
     pub fn new(url: Arc<str>, after: Seq) -> Self {
         Self {
             url,
-            water: LowWatermark::at(after),
+            watermark: LowWatermark::at(after),
             waiting: BTreeMap::new(),
             bytes: 0,
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             unsettled: Vec::new(),
             dropped: Vec::new(),
             window: MAX_UNDER_WAY,
@@ -222,8 +223,8 @@ impl PublishQueue {
         }
     }
 
-    pub const fn water(&self) -> &LowWatermark {
-        &self.water
+    pub const fn watermark(&self) -> &LowWatermark {
+        &self.watermark
     }
 
     pub const fn rest(&self) -> Option<&PublishPause> {
@@ -232,7 +233,7 @@ impl PublishQueue {
 
     /// Whether more of the log may be read.
     pub fn has_room(&self) -> bool {
-        self.water.len() < MAX_WAITING && self.bytes < MAX_BYTES
+        self.watermark.len() < MAX_WAITING && self.bytes < MAX_BYTES
     }
 
     /// Queues an event of the log.
@@ -242,14 +243,14 @@ impl PublishQueue {
         if !self.recent.add(entry.event.id) {
             return;
         }
-        self.water.open(entry.seq, now);
+        self.watermark.open(entry.seq, now);
         self.bytes += entry.event.json().len();
         self.waiting.insert((due, entry.seq), QueuedEvent::of(entry, now));
     }
 
     /// Everything up to here was read, and queued if it is to be sent.
     pub fn read_to(&mut self, seq: Seq) {
-        self.water.read_to(seq);
+        self.watermark.read_to(seq);
     }
 
     /// What to do now. A returned event is in flight until its outcome is reported.
@@ -264,12 +265,13 @@ impl PublishQueue {
         let settling = self.unsettled.first().map(|refused| refused.since + REFUSAL_CONFIRM_TIME);
         let due = self.waiting.first_key_value().map(|((due, _), _)| *due);
         match due {
-            Some(due) if due <= now && self.under_way.len() < self.window => {
-                let (_, mut letter) = self.waiting.pop_first().expect("the queue was not empty");
-                letter.answers = self.answers;
+            Some(due) if due <= now && self.in_flight.len() < self.window => {
+                let (_, mut queued_event) =
+                    self.waiting.pop_first().expect("the queue was not empty");
+                queued_event.answers = self.answers;
                 // The copy shares the event.
-                self.under_way.insert(letter.seq, letter.clone());
-                QueueAction::Send(letter)
+                self.in_flight.insert(queued_event.seq, queued_event.clone());
+                QueueAction::Send(queued_event)
             }
             Some(due) if due > now => {
                 QueueAction::At(settling.map_or(due, |settling| settling.min(due)))
@@ -280,15 +282,15 @@ impl PublishQueue {
 
     /// The event need not be sent, because the relay has it, or may no longer be sent.
     pub fn skip(&mut self, seq: Seq) {
-        if let Some(letter) = self.under_way.remove(&seq) {
-            self.close(&letter);
+        if let Some(queued_event) = self.in_flight.remove(&seq) {
+            self.close(&queued_event);
         }
     }
 
     /// The event could not be sent. It is the first one when sending is possible again.
     pub fn not_sent(&mut self, seq: Seq, now: Instant) {
-        if let Some(letter) = self.under_way.remove(&seq) {
-            self.waiting.insert((now, seq), letter);
+        if let Some(queued_event) = self.in_flight.remove(&seq) {
+            self.waiting.insert((now, seq), queued_event);
         }
     }
 
@@ -300,28 +302,29 @@ impl PublishQueue {
         reason: String,
         at: (Instant, u64),
     ) {
-        let Some(letter) = self.under_way.remove(&seq) else { return };
-        let dropped = DroppedEvent { url: self.url.clone(), id: letter.event.id, at: at.1, reason };
-        self.give_up(Refused { since: at.0, letter, refusal, dropped });
+        let Some(queued_event) = self.in_flight.remove(&seq) else { return };
+        let dropped =
+            DroppedEvent { url: self.url.clone(), id: queued_event.event.id, at: at.1, reason };
+        self.give_up(Refused { since: at.0, queued_event, refusal, dropped });
     }
 
     /// A plugin failed on the event or is missing: it is asked again. That says nothing about the relay. The
     /// event is dropped only if this happens again and again while others are accepted.
     pub fn defer(&mut self, seq: Seq, reason: &str, at: (Instant, u64)) {
-        let Some(mut letter) = self.under_way.remove(&seq) else { return };
+        let Some(mut queued_event) = self.in_flight.remove(&seq) else { return };
         let passed = self.passed;
-        let held = letter.held_back.get_or_insert(HeldBack { since: at.0, passed, stuck: 0 });
+        let held = queued_event.held_back.get_or_insert(HeldBack { since: at.0, passed, stuck: 0 });
         if std::mem::replace(&mut held.passed, passed) < passed {
             held.stuck += 1;
         }
         let HeldBack { since, stuck, .. } = *held;
         if stuck >= MAX_DEFERRALS && at.0 >= since + STUCK_FOR {
-            self.under_way.insert(seq, letter);
+            self.in_flight.insert(seq, queued_event);
             return self.ruled_out(seq, PublishRefusal::Plugin, reason.to_owned(), at);
         }
         // Others may be sent meanwhile.
         let pause = RETRY_DELAYS[stuck.min(RETRY_DELAYS.len() - 1)];
-        self.waiting.insert((at.0 + pause, seq), letter);
+        self.waiting.insert((at.0 + pause, seq), queued_event);
         self.hindered = self.hindered.saturating_add(1);
         if self.hindered >= MAX_PLUGIN_FAILURES && self.rest.is_none() {
             let until = at.0 + backoff(PLUGIN_FAILURE_BACKOFF, self.hindered_rests);
@@ -341,8 +344,8 @@ impl PublishQueue {
     /// The relay did not answer in time. If it answers no events, it is paused, and nothing is lost. If it
     /// answers others, the event is retried, and finally dropped.
     pub fn unanswered(&mut self, seq: Seq, at: (Instant, u64)) {
-        let Some(letter) = self.under_way.get(&seq) else { return };
-        if letter.answers < self.answers {
+        let Some(queued_event) = self.in_flight.get(&seq) else { return };
+        if queued_event.answers < self.answers {
             return self.again(seq, PublishRefusal::Silent, "no answer", at);
         }
         if self.rest.is_none() {
@@ -360,8 +363,8 @@ impl PublishQueue {
         self.silent = 0;
         match answer {
             OkAction::Taken | OkAction::Known => {
-                let Some(letter) = self.under_way.remove(&seq) else { return };
-                self.close(&letter);
+                let Some(queued_event) = self.in_flight.remove(&seq) else { return };
+                self.close(&queued_event);
                 match answer {
                     OkAction::Taken => self.sent.taken += 1,
                     _ => self.sent.known += 1,
@@ -376,8 +379,8 @@ impl PublishQueue {
 
     /// The connection has ended: events in flight are sent again over the next one.
     pub fn disconnected(&mut self, now: Instant) {
-        for (seq, letter) in std::mem::take(&mut self.under_way) {
-            self.waiting.insert((now, seq), letter);
+        for (seq, queued_event) in std::mem::take(&mut self.in_flight) {
+            self.waiting.insert((now, seq), queued_event);
         }
     }
 
@@ -386,9 +389,9 @@ impl PublishQueue {
         std::mem::take(&mut self.dropped)
     }
 
-    fn close(&mut self, letter: &QueuedEvent) {
-        self.water.close(letter.seq);
-        self.bytes = self.bytes.saturating_sub(letter.event.json().len());
+    fn close(&mut self, queued_event: &QueuedEvent) {
+        self.watermark.close(queued_event.seq);
+        self.bytes = self.bytes.saturating_sub(queued_event.event.json().len());
     }
 
     /// The relay accepts events, so earlier refusals are final.
@@ -407,36 +410,36 @@ impl PublishQueue {
             let wait = backoff(RATE_LIMIT_BACKOFF, self.slowed);
             self.slowed += 1;
             // The events in flight were too many, even if the window allows more.
-            self.window = (self.window.min(self.under_way.len()) / 2).max(1);
+            self.window = (self.window.min(self.in_flight.len()) / 2).max(1);
             self.rest = Some(PublishPause::Slower { until: now + wait });
         }
         self.not_sent(seq, now);
     }
 
     fn again(&mut self, seq: Seq, refusal: PublishRefusal, message: &str, at: (Instant, u64)) {
-        let Entry::Occupied(mut letter) = self.under_way.entry(seq) else { return };
-        let Some(pause) = RETRY_DELAYS.get(letter.get().tries) else {
+        let Entry::Occupied(mut queued_event) = self.in_flight.entry(seq) else { return };
+        let Some(pause) = RETRY_DELAYS.get(queued_event.get().tries) else {
             return self.refused(seq, refusal, message, at);
         };
-        letter.get_mut().tries += 1;
-        self.waiting.insert((at.0 + *pause, seq), letter.remove());
+        queued_event.get_mut().tries += 1;
+        self.waiting.insert((at.0 + *pause, seq), queued_event.remove());
     }
 
     fn refused(&mut self, seq: Seq, refusal: PublishRefusal, message: &str, at: (Instant, u64)) {
-        let Some(letter) = self.under_way.remove(&seq) else { return };
+        let Some(queued_event) = self.in_flight.remove(&seq) else { return };
         let (since, unix) = at;
         let reason = if message.is_empty() { refusal.name() } else { message };
         let dropped = DroppedEvent {
             url: self.url.clone(),
-            id: letter.event.id,
+            id: queued_event.event.id,
             at: unix,
             reason: reason.to_owned(),
         };
-        let refused = Refused { since, letter, refusal, dropped };
+        let refused = Refused { since, queued_event, refusal, dropped };
         if let Some(PublishPause::Paused { until, .. }) = self.rest {
             // The event was sent before the pause began, so its refusal is nothing new.
             if refusal.is_about_us() && self.paused <= 1 {
-                self.waiting.insert((until, seq), refused.letter);
+                self.waiting.insert((until, seq), refused.queued_event);
             } else {
                 self.give_up(refused);
             }
@@ -461,8 +464,8 @@ impl PublishQueue {
         self.paused += 1;
         self.row = 0;
         self.window = PROBE_EVENTS;
-        for Refused { letter, .. } in std::mem::take(&mut self.unsettled) {
-            self.waiting.insert((until, letter.seq), letter);
+        for Refused { queued_event, .. } in std::mem::take(&mut self.unsettled) {
+            self.waiting.insert((until, queued_event.seq), queued_event);
         }
         self.rest = Some(PublishPause::Paused { until, reason });
     }
@@ -479,8 +482,8 @@ impl PublishQueue {
     }
 
     fn give_up(&mut self, refused: Refused) {
-        let Refused { letter, refusal, dropped, .. } = refused;
-        self.close(&letter);
+        let Refused { queued_event, refusal, dropped, .. } = refused;
+        self.close(&queued_event);
         *self.sent.refused.entry(refusal.name()).or_default() += 1;
         self.dropped.push(dropped);
     }

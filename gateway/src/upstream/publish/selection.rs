@@ -27,26 +27,28 @@ impl PublishSelection {
     /// entries. `now` is in Unix seconds.
     pub fn wants(&self, entry: &LogEntry, from: &PublishCursor, now: u64) -> bool {
         // Events stored before the stream started are selected by their creation time.
-        (entry.seq > from.began || entry.event.created_at >= from.since)
+        (entry.seq > from.started_at || entry.event.created_at >= from.since)
             && self.is_in_scope(&entry.audience, entry.topic.as_slice())
             && !is_from_relay(&entry.origin, &self.stream, &self.url)
             && self.may_cross(&entry.event, now)
     }
 
     /// The same for an ephemeral event.
-    pub fn wants_passing(&self, passing: &EphemeralEvent, now: u64) -> bool {
-        let is_theirs = matches!(&passing.origin, Origin::Upstream { url, .. } if *url == self.url);
+    pub fn wants_ephemeral(&self, ephemeral: &EphemeralEvent, now: u64) -> bool {
+        let is_theirs =
+            matches!(&ephemeral.origin, Origin::Upstream { url, .. } if *url == self.url);
         !is_theirs
-            && self.is_in_scope(&passing.audience, &passing.topics)
-            && self.may_cross(&passing.event, now)
+            && self.is_in_scope(&ephemeral.audience, &ephemeral.topics)
+            && self.may_cross(&ephemeral.event, now)
     }
 
     /// Whether a selected event may no longer be sent.
-    pub fn is_withdrawn(&self, letter: &QueuedEvent, now: u64) -> bool {
+    pub fn is_withdrawn(&self, queued_event: &QueuedEvent, now: u64) -> bool {
         // Events without a log position were selected a moment ago.
-        let has_place = letter.seq > 0;
-        kinds::barred_from_public_topics(&letter.event, now).is_some()
-            || has_place && letter.topic.as_ref().is_some_and(|topic| self.private.contains(topic))
+        let has_place = queued_event.seq > 0;
+        kinds::barred_from_public_topics(&queued_event.event, now).is_some()
+            || has_place
+                && queued_event.topic.as_ref().is_some_and(|topic| self.private.contains(topic))
     }
 
     /// Whether the event is public and in the scope of this stream.
@@ -96,7 +98,7 @@ mod tests {
         Audience::first(false)
     }
 
-    const FROM: PublishCursor = PublishCursor { seq: 0, began: 0, since: 0 };
+    const FROM: PublishCursor = PublishCursor { seq: 0, started_at: 0, since: 0 };
     const NOW: u64 = 1_700_000_000;
 
     fn note() -> Event {
@@ -141,14 +143,14 @@ mod tests {
             assert!(!all.wants(&from(own), &FROM, NOW), "{own}");
         }
         assert!(all.wants(&from("upstream/s/wss://b"), &FROM, NOW), "to the other relays it does");
-        let passing = |url: &str| EphemeralEvent {
+        let ephemerals = |url: &str| EphemeralEvent {
             event: VerifiedEvent::verify(Author::new(1).sign(NOW, 20_001, &[], "")).unwrap(),
             topics: Vec::new().into(),
             audience: public(),
             origin: Origin::Upstream { stream: "s".into(), url: url.into() },
         };
-        assert!(!all.wants_passing(&passing("wss://a"), NOW));
-        assert!(all.wants_passing(&passing("wss://b"), NOW));
+        assert!(!all.wants_ephemeral(&ephemerals("wss://a"), NOW));
+        assert!(all.wants_ephemeral(&ephemerals("wss://b"), NOW));
     }
 
     #[test]
@@ -180,17 +182,20 @@ mod tests {
     #[test]
     fn selected_events_can_be_withdrawn() {
         let all = choice("{}", &[]);
-        let letter = |event: Event, name: Option<&str>| {
+        let queued_event = |event: Event, name: Option<&str>| {
             let entry = entry(event, name.map(topic), public(), "client");
             QueuedEvent::of(&entry, tokio::time::Instant::now())
         };
-        assert!(!all.is_withdrawn(&letter(note(), None), NOW));
-        assert!(!all.is_withdrawn(&letter(note(), Some("x")), NOW));
-        assert!(all.is_withdrawn(&letter(note(), Some("family")), NOW), "it has become private");
+        assert!(!all.is_withdrawn(&queued_event(note(), None), NOW));
+        assert!(!all.is_withdrawn(&queued_event(note(), Some("x")), NOW));
+        assert!(
+            all.is_withdrawn(&queued_event(note(), Some("family")), NOW),
+            "it has become private"
+        );
         let tags: &[&[&str]] = &[&["expiration", "1700000001"]];
         let expiring = Author::new(1).sign(1_600_000_000, 1, tags, "");
-        assert!(!all.is_withdrawn(&letter(expiring.clone(), None), NOW));
-        assert!(all.is_withdrawn(&letter(expiring, None), NOW + 1), "it has expired");
+        assert!(!all.is_withdrawn(&queued_event(expiring.clone(), None), NOW));
+        assert!(all.is_withdrawn(&queued_event(expiring, None), NOW + 1), "it has expired");
     }
 
     #[test]
@@ -199,7 +204,7 @@ mod tests {
         let reaction = Author::new(1).sign(1_600_000_000, 7, &[], "+");
         assert!(!notes.wants(&entry(reaction, None, public(), "client"), &FROM, NOW));
         let old = entry(note(), None, public(), "client");
-        let from = |began, since| PublishCursor { seq: 0, began, since };
+        let from = |started_at, since| PublishCursor { seq: 0, started_at, since };
         assert!(!notes.wants(&old, &from(10, 1_600_000_001), NOW));
         assert!(notes.wants(&old, &from(10, 1_600_000_000), NOW));
         assert!(

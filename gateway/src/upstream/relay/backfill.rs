@@ -55,7 +55,7 @@ impl UpstreamRelay {
             later.retain(|part| wanted.iter().any(|wanted| wanted.part == *part));
             let todo: Vec<&QueryPart> =
                 wanted.iter().filter(|wanted| !done.contains(&wanted.part)).collect();
-            self.standing.catch_up(|status| {
+            self.status_tracker.catch_up(|status| {
                 status.parts = wanted.len();
                 status.done = wanted.len() - todo.len();
             });
@@ -90,8 +90,12 @@ impl UpstreamRelay {
             }
             signals.set_idle(false);
             is_told &= todo.iter().all(|wanted| signals.not_live().contains(&wanted.part));
-            let catch_up =
-                Backfill { link, source: &self.source, past: &self.past, standing: &self.standing };
+            let catch_up = Backfill {
+                link,
+                source: &self.source,
+                past: &self.past,
+                status_tracker: &self.status_tracker,
+            };
             // Boxed, because most of the time there is nothing to fetch.
             let fetching = Box::pin(catch_up.part(next));
             let fetched = tokio::select! {
@@ -131,7 +135,7 @@ impl UpstreamRelay {
     fn tell_complete(&self) {
         let (stream, url) = (&*self.source.stream, &*self.source.url);
         let mut told = None;
-        self.standing.catch_up(|status| {
+        self.status_tracker.catch_up(|status| {
             status.completed_at = Some(unix_now());
             told = Some((status.way.unwrap_or("nothing"), status.fetched));
         });
@@ -144,7 +148,7 @@ impl UpstreamRelay {
         let (stream, url) = (&*self.source.stream, &*self.source.url);
         let (why, pause_s) = (error.to_string(), pause.as_secs());
         tracing::warn!(stream, url, why, pause_s, "backfill failed; retrying");
-        self.standing.catch_up(|status| status.trouble = Some(why));
+        self.status_tracker.catch_up(|status| status.trouble = Some(why));
     }
 }
 

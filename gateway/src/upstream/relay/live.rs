@@ -141,7 +141,7 @@ impl LiveSubscriptions<'_> {
                 self.refused(why.to_string());
             }
             if wanted.wanted.is_empty() {
-                self.relay.standing.serves();
+                self.relay.status_tracker.serves();
                 self.signals.set_ready();
             }
             loop {
@@ -173,11 +173,11 @@ impl LiveSubscriptions<'_> {
         &mut self,
         demand: &mut tokio::sync::watch::Receiver<RelayQuery>,
     ) -> LiveEvent {
-        let patience = self.link.timeouts().answer;
+        let max_wait = self.link.timeouts().answer;
         let unanswered = self.open.iter().filter(|open| !open.answered);
         let stalled = self.link.stalled();
         let answer = unanswered
-            .map(|open| open.opened + patience + stalled.saturating_sub(open.stalled))
+            .map(|open| open.opened + max_wait + stalled.saturating_sub(open.stalled))
             .min();
         let deadline = [answer, self.again].into_iter().flatten().min();
         let deadline = deadline.map_or(self.checkpoint, |at| at.min(self.checkpoint));
@@ -213,7 +213,7 @@ impl LiveSubscriptions<'_> {
         }
         match item {
             Item::Event(event) => {
-                self.relay.standing.event_came();
+                self.relay.status_tracker.event_came();
                 let open = &self.open[at];
                 // Some relays never send an EOSE.
                 let is_new = open.is_live
@@ -237,10 +237,10 @@ impl LiveSubscriptions<'_> {
     /// Called when the relay answers. Once all subscriptions are answered, the backfill starts.
     fn answered(&mut self) {
         if self.again.is_none() && self.open.iter().all(|open| open.answered) {
-            self.relay.standing.serves();
+            self.relay.status_tracker.serves();
             self.signals.set_ready();
         } else if self.again.is_some() && self.has_live() {
-            self.relay.standing.serves_in_part(None);
+            self.relay.status_tracker.serves_in_part(None);
         }
     }
 
@@ -252,8 +252,8 @@ impl LiveSubscriptions<'_> {
     /// Reports something that is unavailable. The planner must keep a relay that serves the rest.
     fn report_partial(&self, why: String) {
         match self.has_live() {
-            true => self.relay.standing.serves_in_part(Some(why)),
-            false => self.relay.standing.refuses(why),
+            true => self.relay.status_tracker.serves_in_part(Some(why)),
+            false => self.relay.status_tracker.refuses(why),
         }
     }
 
@@ -365,16 +365,16 @@ impl LiveSubscriptions<'_> {
     }
 
     fn check_timeouts(&mut self) {
-        let patience = self.link.timeouts().answer;
+        let max_wait = self.link.timeouts().answer;
         let stalled = self.link.stalled();
         let is_late = |open: &Open| {
             !open.answered
-                && open.opened.elapsed() >= patience + stalled.saturating_sub(open.stalled)
+                && open.opened.elapsed() >= max_wait + stalled.saturating_sub(open.stalled)
         };
         if self.open.iter().any(is_late) {
             // It may still send events later: the connection is alive, because pings are answered.
             self.open.iter_mut().for_each(|open| open.answered = true);
-            let seconds = patience.as_secs();
+            let seconds = max_wait.as_secs();
             let why = format!("the relay did not answer the subscription within {seconds} s");
             self.report_partial(why);
             self.signals.set_ready();

@@ -71,7 +71,7 @@ pub struct StartRelay {
 pub struct UpstreamRelay {
     source: IntakeSource,
     past: BackfillState,
-    standing: RelayStatusTracker,
+    status_tracker: RelayStatusTracker,
     demand: watch::Receiver<RelayQuery>,
     options: RelayClientOptions,
     tasks: Tasks,
@@ -115,7 +115,7 @@ impl UpstreamRelay {
                 pace,
             },
             past: BackfillState::new(of, store, reader),
-            standing: RelayStatusTracker::new(),
+            status_tracker: RelayStatusTracker::new(),
             demand,
             options,
             tasks,
@@ -130,7 +130,7 @@ impl UpstreamRelay {
 
     /// The current connection, for sending events to this relay.
     pub fn link(&self) -> watch::Receiver<Option<RelayClient>> {
-        self.standing.link()
+        self.status_tracker.link()
     }
 
     /// Events that the relay sent to us; always empty without [`StartRelay::up`].
@@ -139,25 +139,25 @@ impl UpstreamRelay {
     }
 
     pub fn status(&self) -> RelayStatus {
-        self.standing.status(&self.source.url, &self.source.taken)
+        self.status_tracker.status(&self.source.url, &self.source.taken)
     }
 
     /// Records that a `sync` has fetched everything the relay has since this time, in Unix seconds.
     pub fn synced(&self, since: u64) {
-        self.standing.synced(since);
+        self.status_tracker.synced(since);
     }
 
     /// Reports changes of the state.
     pub fn state(&self) -> watch::Receiver<RelayState> {
-        self.standing.watch()
+        self.status_tracker.watch()
     }
 
     /// Whether it returns what is requested; `None` while that is unknown.
     pub fn serves(&self) -> Option<bool> {
-        match self.standing.state() {
+        match self.status_tracker.state() {
             RelayState::Live | RelayState::CatchingUp => Some(true),
             RelayState::Refusing | RelayState::Away => Some(false),
-            RelayState::Connecting if self.standing.has_failed() => Some(false),
+            RelayState::Connecting if self.status_tracker.has_failed() => Some(false),
             RelayState::Connecting | RelayState::Ended => None,
         }
     }
@@ -171,12 +171,12 @@ impl UpstreamRelay {
             () = self.connect_loop() => {}
         }
         // Cloned first: a lasting borrow would block all changes, including our own.
-        let link = self.standing.link().borrow().clone();
+        let link = self.status_tracker.link().borrow().clone();
         if let Some(link) = link {
             link.close();
-            self.standing.lost(&link);
+            self.status_tracker.lost(&link);
         }
-        self.standing.set(RelayState::Ended);
+        self.status_tracker.set(RelayState::Ended);
     }
 
     /// Returns only if the URL is invalid.
@@ -186,7 +186,7 @@ impl UpstreamRelay {
             Ok(parsed) => parsed,
             Err(error) => {
                 tracing::error!(stream, url, %error, "invalid relay URL");
-                return self.standing.set_unreachable(error.to_string(), 1);
+                return self.status_tracker.set_unreachable(error.to_string(), 1);
             }
         };
         let mut pauses = ReconnectBackoff::default();
@@ -239,19 +239,19 @@ impl UpstreamRelay {
                 tracing::warn!(stream, url, why, pause_s, "{text}");
                 is_told = true;
             }
-            self.standing.set_unreachable(why, pauses.failures());
+            self.status_tracker.set_unreachable(why, pauses.failures());
             sleep(pause).await;
-            self.standing.set(RelayState::Connecting);
+            self.status_tracker.set(RelayState::Connecting);
         }
     }
 
     /// Serves one connection until it ends.
     async fn connected(&self, link: &RelayClient) -> (RelayClientError, AttemptOutcome) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let limits = link.limits().clone();
-        *self.limits.lock() = Some((began, limits));
+        *self.limits.lock() = Some((started_at, limits));
         self.source.taken.reset();
-        self.standing.connected(link);
+        self.status_tracker.connected(link);
         let signals = Signals::default();
         signals.set_fetched_at(unix_now());
         let why = tokio::select! {
@@ -260,10 +260,10 @@ impl UpstreamRelay {
             why = self.run_backfill(link, &signals) => why,
         };
         link.close();
-        self.standing.lost(link);
+        self.status_tracker.lost(link);
         let ending = match &why {
             RelayClientError::Misbehaved(_) => AttemptOutcome::Misbehaved,
-            _ if link.figures().good > 0 => AttemptOutcome::Worked(began.elapsed()),
+            _ if link.stats().good > 0 => AttemptOutcome::Worked(started_at.elapsed()),
             _ => AttemptOutcome::Failed { retry_after: None },
         };
         (why, ending)

@@ -105,7 +105,7 @@ fn meet(initiator: &mut Member, responder: &mut Member) -> bool {
 }
 
 /// Returns admin 1 and members 2, 3, … on its roster, and an invite that is still open.
-fn circle(size: u8) -> (Vec<Member>, Invite) {
+fn private_topic(size: u8) -> (Vec<Member>, Invite) {
     let mut admin = Member::create(1);
     let invite = admin.invite(Uses::Many);
     let mut all: Vec<_> = (2..=size)
@@ -132,7 +132,7 @@ fn refusal(outputs: &[Output]) -> Option<Refusal> {
 
 #[test]
 fn any_member_admits_the_holder_of_an_invite() {
-    let (mut all, invite) = circle(3);
+    let (mut all, invite) = private_topic(3);
     let mut newcomer = Member::accept(9, &invite);
     assert_eq!(newcomer.epochs.publishes_in(), None, "it is not admitted yet");
     assert!(!newcomer.epochs.welcomes(id(2), None), "it knows of no member");
@@ -152,7 +152,7 @@ fn any_member_admits_the_holder_of_an_invite() {
 
 #[test]
 fn a_rotation_is_saved_first_and_passed_on_last() {
-    let (mut all, _) = circle(2);
+    let (mut all, _) = private_topic(2);
     let old = all[0].epochs.publishes_in().unwrap();
     let outputs = all[0].rotate(&[], 60);
     let new = all[0].epochs.publishes_in().unwrap();
@@ -171,7 +171,7 @@ fn a_rotation_is_saved_first_and_passed_on_last() {
 
 #[test]
 fn the_old_epoch_is_read_during_the_grace_period() {
-    let (mut all, _) = circle(2);
+    let (mut all, _) = private_topic(2);
     all[0].rotate(&[], 60);
     let behind = all[1].epochs.publishes_in().unwrap();
     assert!(all[0].epochs.reads().contains(&behind));
@@ -187,7 +187,7 @@ fn the_old_epoch_is_read_during_the_grace_period() {
 
 #[test]
 fn a_member_that_was_away_catches_up_from_a_newcomer() {
-    let (mut all, _) = circle(3);
+    let (mut all, _) = private_topic(3);
     for _ in 0..40 {
         all[0].rotate(&[], 0);
     }
@@ -205,7 +205,7 @@ fn a_member_that_was_away_catches_up_from_a_newcomer() {
 
 #[test]
 fn an_excluded_member_stays_out() {
-    let (mut all, invite) = circle(4);
+    let (mut all, invite) = private_topic(4);
     let another = all[0].invite(Uses::Once);
     for at in [1, 2, 3] {
         let [admin, rest @ ..] = &mut all[..] else { panic!() };
@@ -239,9 +239,9 @@ fn an_excluded_member_stays_out() {
 
 #[test]
 fn hand_overs_are_verified() {
-    let (mut all, _) = circle(3);
+    let (mut all, _) = private_topic(3);
     let old = all[1].epochs.position();
-    let past = all[0].handover(3, Member::accept(3, &circle(2).1).epochs.position());
+    let past = all[0].handover(3, Member::accept(3, &private_topic(2).1).epochs.position());
     all[0].rotate(&[], 60);
     let good = all[0].handover(2, old).unwrap();
     let mut give = |handover: Handover| {
@@ -270,7 +270,7 @@ fn hand_overs_are_verified() {
 
 #[test]
 fn a_roster_without_a_link_to_known_ones_is_refused() {
-    let (mut all, _) = circle(2);
+    let (mut all, _) = private_topic(2);
     // Signed with the admin's key, but on a separate chain.
     let admin = all[0].epochs.admin.clone().unwrap();
     let secret = EpochSecret::new([5; 32]);
@@ -291,7 +291,7 @@ fn a_roster_without_a_link_to_known_ones_is_refused() {
     let outputs = all[1].step(received.clone());
     assert_eq!(refusal(&outputs), Some(Refusal::Unlinked(id(1))));
     // The holder of an invite to epoch 2 does not accept a chain that begins later, either.
-    let (mut others, invite) = circle(2);
+    let (mut others, invite) = private_topic(2);
     others[0].rotate(&[], 0);
     let mut newcomer = Member::accept(2, &invite);
     assert_eq!(newcomer.epochs.topic, topic, "the same admin");
@@ -300,7 +300,7 @@ fn a_roster_without_a_link_to_known_ones_is_refused() {
 
 #[test]
 fn a_member_rejects_a_roster_that_excludes_it() {
-    let (mut all, _) = circle(3);
+    let (mut all, _) = private_topic(3);
     let position = all[1].epochs.position();
     all[0].rotate(&[3], 0);
     let handover = all[0].handover(2, position).unwrap();
@@ -310,7 +310,7 @@ fn a_member_rejects_a_roster_that_excludes_it() {
 
 /// Returns a topic whose admin has a second gateway, at the same roster.
 fn two_admins(size: u8) -> Vec<Member> {
-    let (mut all, _) = circle(size);
+    let (mut all, _) = private_topic(size);
     let key = Box::new(all[0].epochs.admin_key().unwrap().clone());
     all[1].step(Input::Command(Command::Administer(key)));
     assert!(all[1].epochs.is_admin());
@@ -430,7 +430,7 @@ fn a_lost_invite_is_repeated_unless_a_member_was_excluded() {
 
 #[test]
 fn an_invite_for_one_admits_one() {
-    let (mut all, _) = circle(3);
+    let (mut all, _) = private_topic(3);
     let invite = all[0].invite(Uses::Once);
     let [admin, second, third] = &mut all[..] else { panic!() };
     meet(second, admin);
@@ -460,7 +460,7 @@ fn an_invite_for_one_admits_one() {
 
 #[test]
 fn admissions_are_accepted_only_from_members() {
-    let (mut all, invite) = circle(2);
+    let (mut all, invite) = private_topic(2);
     let admission = *Member::accept(9, &invite).epochs.admission().unwrap();
     let outputs = all[0].step(Input::Told { peer: id(66), admissions: vec![admission] });
     assert_eq!(outputs, [Output::Refused(Refusal::NotMember(id(66)))]);
@@ -479,7 +479,7 @@ fn admissions_are_accepted_only_from_members() {
 
 #[test]
 fn commands_are_refused_with_a_reason() {
-    let (mut all, _) = circle(3);
+    let (mut all, _) = private_topic(3);
     let refused = |member: &mut Member, command| refusal(&member.step(Input::Command(command)));
     let rotate = |exclude: &[u8], grace| Command::Rotate {
         exclude: exclude.iter().map(|number| id(*number)).collect(),
@@ -503,7 +503,7 @@ fn commands_are_refused_with_a_reason() {
 
 #[test]
 fn the_number_of_stored_secrets_is_limited() {
-    let (mut all, _) = circle(1);
+    let (mut all, _) = private_topic(1);
     for _ in 0..20 {
         all[0].now += 1;
         all[0].rotate(&[], MAX_GRACE);
@@ -516,7 +516,7 @@ fn the_number_of_stored_secrets_is_limited() {
 
 #[test]
 fn the_number_of_members_is_limited() {
-    let (mut all, invite) = circle(1);
+    let (mut all, invite) = private_topic(1);
     let key = invite.key;
     for number in 0..1_100_u32 {
         let mut member = [0xaa; 32];
@@ -571,7 +571,7 @@ fn the_state_survives_a_restart() {
 
 #[test]
 fn a_crash_between_the_two_parts_leaves_the_old_state() {
-    let (mut all, _) = circle(2);
+    let (mut all, _) = private_topic(2);
     let open = all[0].epochs.open_state();
     let old = all[0].epochs.publishes_in();
     all[0].rotate(&[], 60);
@@ -583,7 +583,7 @@ fn a_crash_between_the_two_parts_leaves_the_old_state() {
 /// Without a grace period the new state does not have the old secret.
 #[test]
 fn a_crash_while_both_parts_are_saved_leaves_one_of_the_two_states() {
-    let (mut all, _) = circle(2);
+    let (mut all, _) = private_topic(2);
     let before = all[0].epochs.clone();
     all[0].rotate(&[], 0);
     let now = &all[0].epochs;
@@ -599,7 +599,7 @@ fn a_crash_while_both_parts_are_saved_leaves_one_of_the_two_states() {
 
 #[test]
 fn admin_actions_are_remembered_for_a_limited_time() {
-    let (mut all, _) = circle(3);
+    let (mut all, _) = private_topic(3);
     all[0].rotate(&[3], 0);
     let deeds: Vec<_> = all[0].epochs.wishes.iter().map(|wish| wish.what.clone()).collect();
     assert_eq!(
@@ -615,7 +615,7 @@ fn admin_actions_are_remembered_for_a_limited_time() {
 /// Everything that a peer sends is decoded first. This test covers both steps.
 #[test]
 fn a_hand_over_can_be_encoded_and_decoded() {
-    let (mut all, invite) = circle(3);
+    let (mut all, invite) = private_topic(3);
     let position = Member::accept(2, &invite).epochs.position();
     let handover = all[0].handover(2, position).unwrap();
     let message = Message::Handover(Box::new(handover));

@@ -74,7 +74,7 @@ fn a_thousand_bogus_announcements_leave_room_for_a_new_one() {
         now += Duration::from_millis(10);
     }
     assert!(schedule.retries.len() <= RETRIES && schedule.fresh.is_empty());
-    assert!(schedule.under_way.len() <= MAX_IDS_IN_FLIGHT, "{}", schedule.under_way.len());
+    assert!(schedule.in_flight.len() <= MAX_IDS_IN_FLIGHT, "{}", schedule.in_flight.len());
     // All retries are in flight and return nothing.
     now += Duration::from_secs(60);
     let running: Vec<_> = std::iter::from_fn(|| schedule.start(&neighbors, now)).collect();
@@ -98,9 +98,9 @@ fn excess_announcements_of_one_peer_become_retries() {
         schedule.add(peer(n as u8), many(n * MAX_IDS), now);
     }
     assert!(schedule.fresh.len() <= MAX_NEW && schedule.retries.len() <= RETRIES);
-    assert!(schedule.under_way.len() <= MAX_IDS_IN_FLIGHT);
+    assert!(schedule.in_flight.len() <= MAX_IDS_IN_FLIGHT);
     let held = schedule.fresh.iter().chain(schedule.retries.iter().map(|(_, pull)| pull));
-    assert_eq!(held.map(|pull| pull.ids.len()).sum::<usize>(), schedule.under_way.len());
+    assert_eq!(held.map(|pull| pull.ids.len()).sum::<usize>(), schedule.in_flight.len());
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn retries_alternate_between_peers_and_then_stop() {
     assert_eq!(asked.len(), RETRY_DELAYS.len() + 1);
     assert_eq!(asked[..4], [peer(9), peer(1), peer(9), peer(1)]);
     assert_eq!(waited, RETRY_DELAYS.iter().sum::<Duration>());
-    assert!(schedule.under_way.is_empty(), "it may be announced again");
+    assert!(schedule.in_flight.is_empty(), "it may be announced again");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn an_invalid_copy_excludes_only_the_peer_that_sent_it() {
     schedule.ended(job, now);
     let now = now + RETRY_DELAYS[3];
     assert!(schedule.start(&[peer(2)], now).is_none());
-    assert!(schedule.retries.is_empty() && schedule.under_way.is_empty());
+    assert!(schedule.retries.is_empty() && schedule.in_flight.is_empty());
     schedule.add(peer(1), vec![id(1), id(2)], now);
     assert_eq!(
         schedule.start(&[], now).unwrap().ids(),

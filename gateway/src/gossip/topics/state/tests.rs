@@ -78,8 +78,8 @@ fn late_updates_do_not_recreate_the_metrics_of_a_left_topic() {
     left.reset(peers);
     left.mirror(1, Some(&*stays));
     left.mirror(1, None);
-    let figures = metrics.render();
-    assert!(!figures.contains(r#""left""#) && figures.contains(r#""stays""#), "{figures}");
+    let stats = metrics.render();
+    assert!(!stats.contains(r#""left""#) && stats.contains(r#""stays""#), "{stats}");
 }
 
 #[test]

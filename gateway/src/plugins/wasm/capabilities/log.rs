@@ -26,7 +26,7 @@ pub struct PluginLog {
 }
 
 struct Window {
-    began: Instant,
+    started_at: Instant,
     lines: u32,
     dropped: u64,
 }
@@ -35,7 +35,10 @@ impl PluginLog {
     /// Create only one per id, because its log target lives for ever.
     pub fn new(id: &str) -> Self {
         let target = LogTarget::new(id);
-        Self { target, window: Mutex::new(Window { began: Instant::now(), lines: 0, dropped: 0 }) }
+        Self {
+            target,
+            window: Mutex::new(Window { started_at: Instant::now(), lines: 0, dropped: 0 }),
+        }
     }
 
     /// Writes one line, or drops it if the limit is reached. Returns whether it was written.
@@ -63,8 +66,8 @@ impl PluginLog {
     /// Returns the number of lines dropped before this one, or `None` if this one must be dropped too.
     fn admit(&self, now: Instant) -> Option<u64> {
         let mut window = self.window.lock();
-        if now.duration_since(window.began) >= WINDOW {
-            window.began = now;
+        if now.duration_since(window.started_at) >= WINDOW {
+            window.started_at = now;
             window.lines = 0;
         }
         if window.lines == LINES {

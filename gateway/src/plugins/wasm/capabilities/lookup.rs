@@ -69,11 +69,11 @@ impl Lookups {
         if self.left.rows == 0 || self.left.time.is_zero() {
             return Err(Error::Cost);
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let rows = self.left.rows.min(self.left.rows_of_question);
-        let mut cost = LookupBudget::new(rows, began + self.left.time);
+        let mut cost = LookupBudget::new(rows, started_at + self.left.time);
         let answer = question(&**store, &mut cost);
-        let took = began.elapsed();
+        let took = started_at.elapsed();
         // Every query costs at least one row.
         self.left.rows = self.left.rows.saturating_sub(cost.read().max(1));
         self.left.time = self.left.time.saturating_sub(took);
@@ -117,7 +117,7 @@ impl lookup::Host for Host {
         })
     }
 
-    fn count(&mut self, query: Query, most: u32) -> wasmtime::Result<Result<u32, Error>> {
+    fn count(&mut self, query: Query, max: u32) -> wasmtime::Result<Result<u32, Error>> {
         self.look(|store, cost| {
             let Query { authors, kinds, since } = query;
             if authors.len() > MOST_NAMED || kinds.len() > MOST_NAMED {
@@ -125,7 +125,7 @@ impl lookup::Host for Host {
             }
             let authors: Vec<_> =
                 authors.iter().map(|author| key(author)).collect::<Result<_, _>>()?;
-            Ok(store.count_matching(&authors, &kinds, since.unwrap_or(0), most, cost)?)
+            Ok(store.count_matching(&authors, &kinds, since.unwrap_or(0), max, cost)?)
         })
     }
 
@@ -136,11 +136,11 @@ impl lookup::Host for Host {
     fn list_follows(
         &mut self,
         pubkey: String,
-        most: u32,
+        max: u32,
     ) -> wasmtime::Result<Result<Vec<String>, Error>> {
         self.look(|store, cost| {
-            let most = usize::try_from(most).unwrap_or(usize::MAX);
-            let follows = store.follows(&key(&pubkey)?, most, cost)?;
+            let max = usize::try_from(max).unwrap_or(usize::MAX);
+            let follows = store.follows(&key(&pubkey)?, max, cost)?;
             Ok(follows.iter().map(ToString::to_string).collect())
         })
     }
@@ -149,15 +149,15 @@ impl lookup::Host for Host {
         &mut self,
         pubkey: String,
         kind: u16,
-        most: u32,
+        max: u32,
     ) -> wasmtime::Result<Result<Vec<Vec<String>>, Error>> {
         self.look(|store, cost| {
             // Other kinds can have thousands of events per author, and some of these are not public.
             if class(kind) != Class::Replaceable {
                 return Err(Error::Invalid);
             }
-            let most = usize::try_from(most).unwrap_or(usize::MAX);
-            Ok(store.newest_tags(&key(&pubkey)?, kind, most, cost)?)
+            let max = usize::try_from(max).unwrap_or(usize::MAX);
+            Ok(store.newest_tags(&key(&pubkey)?, kind, max, cost)?)
         })
     }
 }

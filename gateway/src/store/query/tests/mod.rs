@@ -79,15 +79,20 @@ impl World {
             };
             let forgets = dice.one_in(8) && searching.is_none();
             let memory = if forgets { &forgetful } else { &*self.store.memory };
-            let effort = if dice.one_in(3) { ScanBudget::USUAL } else { small(&mut dice) };
-            let asked =
-                Asked { connection: &connection, memory, scope: &scope, viewer: &viewer, effort };
+            let scan_budget = if dice.one_in(3) { ScanBudget::USUAL } else { small(&mut dice) };
+            let asked = Asked {
+                connection: &connection,
+                memory,
+                scope: &scope,
+                viewer: &viewer,
+                scan_budget,
+            };
             if let Err(wrong) = self.try_case(&asked, &filters, &mut dice) {
                 let texts: Vec<_> =
                     filters.iter().map(|f| serde_json::to_string(f).unwrap()).collect();
                 panic!(
                     "{wrong}\n  store {:?}, seed {seed}, case {case}\n  {scope:?}, {viewer:?}\n  \
-                     {effort:?}\n  {texts:#?}",
+                     {scan_budget:?}\n  {texts:#?}",
                     self.shape.name
                 );
             }
@@ -100,7 +105,7 @@ impl World {
         filters: &[Filter],
         dice: &mut Dice,
     ) -> Result<(), String> {
-        let Asked { connection, memory, scope, viewer, effort } = *asked;
+        let Asked { connection, memory, scope, viewer, scan_budget } = *asked;
         let stop = TimeAndRowLimit::new(|| false, None, u64::MAX);
         let mut found: Vec<_> = filters.iter().map(|f| self.naive(f, scope, viewer)).collect();
         if filters[0].words().is_some() {
@@ -140,8 +145,9 @@ impl World {
 
         let failed = |error: StoreError| error.to_string();
         let all: HashSet<_> = found.iter().flatten().map(|event| event.id).collect();
-        let counted = super::count::run(connection, memory, filters, scope, viewer, effort, &stop)
-            .map_err(failed)?;
+        let counted =
+            super::count::run(connection, memory, filters, scope, viewer, scan_budget, &stop)
+                .map_err(failed)?;
         same("count", &counted.count, &(all.len() as u64))?;
 
         let limit = filters[0].limit.map_or(usize::MAX, |l| usize::try_from(l).unwrap());
@@ -154,8 +160,9 @@ impl World {
             _ => 1_000,
         };
         let filter = &filters[0];
-        let ids = super::ids::run(connection, memory, filter, scope, viewer, max, effort, &stop)
-            .map_err(failed)?;
+        let ids =
+            super::ids::run(connection, memory, filter, scope, viewer, max, scan_budget, &stop)
+                .map_err(failed)?;
         match ids {
             IdSet::TooMany if expected.len() > max => Ok(()),
             IdSet::TooMany => Err("too many ids".into()),
@@ -174,13 +181,13 @@ struct Asked<'a> {
     memory: &'a MemoryIndex,
     scope: &'a Scope,
     viewer: &'a Viewer,
-    effort: ScanBudget,
+    scan_budget: ScanBudget,
 }
 
 impl Asked<'_> {
     /// The events sent for a REQ, and whether the scan reports them as complete.
     fn scan(&self, filters: &[Filter]) -> Result<(Vec<Arc<str>>, bool), String> {
-        let Asked { connection, memory, scope, viewer, effort } = *self;
+        let Asked { connection, memory, scope, viewer, scan_budget } = *self;
         let stop = TimeAndRowLimit::new(|| false, None, u64::MAX);
         let sent = RefCell::new(Vec::new());
         let send = |json| {
@@ -188,7 +195,7 @@ impl Asked<'_> {
             Ok::<_, QueryEnd>(())
         };
         let answer =
-            super::scan::run(connection, memory, filters, scope, viewer, effort, &stop, send);
+            super::scan::run(connection, memory, filters, scope, viewer, scan_budget, &stop, send);
         let (_, complete) = answer.map_err(|end| format!("scan: {end:?}"))?;
         Ok((sent.into_inner(), complete))
     }
@@ -220,7 +227,7 @@ fn small(dice: &mut Dice) -> ScanBudget {
         few_ranges: dice.roll(4),
         few_candidates: dice.roll(4) as u64,
         sample: dice.roll(6),
-        patience: dice.roll(12) as u64,
+        max_wait: dice.roll(12) as u64,
     }
 }
 
@@ -278,11 +285,18 @@ fn a_count_that_reaches_a_limit_is_marked_as_approximate() {
     let count = |filters: &[&str], until: Option<Instant>, rows: u64| {
         let filters: Vec<_> = filters.iter().map(|text| Filter::parse(text).unwrap()).collect();
         let stop = TimeAndRowLimit::new(|| false, until, rows);
-        let (viewer, effort) = (Viewer::default(), ScanBudget::USUAL);
+        let (viewer, scan_budget) = (Viewer::default(), ScanBudget::USUAL);
         let scope = Scope::All;
-        let Count { count, approximate } =
-            super::count::run(&connection, &store.memory, &filters, &scope, &viewer, effort, &stop)
-                .unwrap();
+        let Count { count, approximate } = super::count::run(
+            &connection,
+            &store.memory,
+            &filters,
+            &scope,
+            &viewer,
+            scan_budget,
+            &stop,
+        )
+        .unwrap();
         (count, approximate, client_message::count("c", count, approximate))
     };
     let exact = |count| (count, false, format!(r#"["COUNT","c",{{"count":{count}}}]"#));
@@ -331,7 +345,7 @@ fn the_time_limit_applies_without_matching_rows() {
             text: false,
             in_order: true,
             now: 2_000,
-            effort: ScanBudget { walk_ahead: 1_000_000, ..ScanBudget::USUAL },
+            scan_budget: ScanBudget { walk_ahead: 1_000_000, ..ScanBudget::USUAL },
         };
         let read = || -> Result<(), QueryEnd> {
             let memory = MemoryIndex::default();

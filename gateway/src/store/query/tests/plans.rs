@@ -212,7 +212,7 @@ fn plans() -> String {
             conditions: &conditions,
             wanted: filter.limit.map_or(500, |limit| usize::try_from(limit).unwrap()),
             in_order: true,
-            effort: ScanBudget::USUAL,
+            scan_budget: ScanBudget::USUAL,
         };
         write!(text, "\n{name}\n").unwrap();
         for again in [false, true] {

@@ -50,8 +50,8 @@ impl Dice {
     }
 
     /// Random items of the list, sorted and each once, as in filters.
-    pub fn some<T: Clone + Ord>(&mut self, list: &[T], most: usize) -> Vec<T> {
-        let some: BTreeSet<T> = (0..=self.roll(most)).map(|_| self.pick(list).clone()).collect();
+    pub fn some<T: Clone + Ord>(&mut self, list: &[T], max: usize) -> Vec<T> {
+        let some: BTreeSet<T> = (0..=self.roll(max)).map(|_| self.pick(list).clone()).collect();
         some.into_iter().collect()
     }
 }
@@ -137,7 +137,7 @@ pub(super) fn write(
     let (done, outcome) = crossbeam_channel::bounded(1);
     let topics: Vec<_> = topics.iter().map(|name| topic(name)).collect();
     let write = Write {
-        under_way: 1,
+        in_flight: 1,
         private: private.are_all_private(&topics),
         event: event.clone(),
         topics,
@@ -268,8 +268,8 @@ impl World {
             filter.ids = Some(ids.into_iter().collect());
         }
         if dice.one_in(3) {
-            let most = if dice.one_in(2) { 4 } else { self.authors.len() };
-            let mut authors = dice.some(&self.authors, most);
+            let max = if dice.one_in(2) { 4 } else { self.authors.len() };
+            let mut authors = dice.some(&self.authors, max);
             if dice.one_in(10) {
                 authors.push(PublicKey([0xff; 32]));
             }
@@ -284,8 +284,8 @@ impl World {
         }
         for letter in LETTERS {
             if dice.one_in(7) {
-                let most = if dice.one_in(4) { 12 } else { 2 };
-                filter.tags.push((letter as u8, dice.some(&self.values, most)));
+                let max = if dice.one_in(4) { 12 } else { 2 };
+                filter.tags.push((letter as u8, dice.some(&self.values, max)));
             }
         }
         filter.tags.sort();

@@ -125,8 +125,8 @@ impl SubstitutePlanner<'_> {
             plan.relays.insert(relay, opened);
             room -= 1;
         }
-        let patience = self.situation.limits.fall_back_after;
-        let impatient = waiting.into_iter().filter(|(_, (_, time))| *time >= patience);
+        let max_wait = self.situation.limits.fall_back_after;
+        let impatient = waiting.into_iter().filter(|(_, (_, time))| *time >= max_wait);
         homeless.extend(impatient.map(|(author, _)| author));
         homeless
     }

@@ -245,7 +245,10 @@ async fn a_hostile_neighbor_does_not_disrupt_others() {
                         }
                         _ => forged.replace(&id, &format!("{:064x}", n + 1)).into_bytes(),
                     };
-                    if sender.broadcast(frame.into()).await.is_err() {
+                    // Two flooding nodes can block each other's gossip actors forever.
+                    let sent =
+                        timeout(Duration::from_secs(20), sender.broadcast(frame.into())).await;
+                    if !matches!(sent, Ok(Ok(()))) {
                         return n;
                     }
                     // One thousand per second and neighbor.

@@ -245,7 +245,7 @@ async fn a_hostile_neighbor_does_not_disrupt_others() {
                         }
                         _ => forged.replace(&id, &format!("{:064x}", n + 1)).into_bytes(),
                     };
-                    // Two flooding nodes can block each other's gossip actors forever.
+                    // A flood can block the sender's own gossip actor forever.
                     let sent =
                         timeout(Duration::from_secs(20), sender.broadcast(frame.into())).await;
                     if !matches!(sent, Ok(Ok(()))) {
@@ -340,7 +340,10 @@ async fn flood_until(peer: &Peer, gateway: &Gateway, metric: &str) {
                 return n;
             }
             let frame = [&n.to_be_bytes()[..], &[0xff; 3_900]].concat();
-            peer.sender.broadcast(frame.into()).await.expect("the flood continues");
+            let Ok(sent) = timeout(SOON, peer.sender.broadcast(frame.into())).await else {
+                return n;
+            };
+            sent.expect("the flood continues");
         }
         0
     };

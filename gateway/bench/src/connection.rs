@@ -27,7 +27,7 @@ use super::{
 };
 
 /// Timeout for each step of opening a connection.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A busy relay may stop sending or reading for this long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -89,7 +89,7 @@ impl Target {
             }
             _ => return Err(wrong("not a ws:// or wss:// URL")),
         };
-        let found = timeout(CONNECT, tokio::net::lookup_host((bare, port))).await;
+        let found = timeout(CONNECT_TIMEOUT, tokio::net::lookup_host((bare, port))).await;
         let addresses: Vec<SocketAddr> = match found {
             Ok(Ok(found)) => found.collect(),
             Ok(Err(error)) => return Err(unreachable(error.to_string())),
@@ -119,10 +119,10 @@ impl Target {
     pub async fn connect(&self, source: Option<IpAddr>) -> Result<Stream, BenchError> {
         let stream = self.tcp(source).await?;
         let Some((connector, name)) = &self.tls else { return Ok(MaybeTlsStream::Plain(stream)) };
-        let why = match timeout(CONNECT, connector.connect(name.clone(), stream)).await {
+        let why = match timeout(CONNECT_TIMEOUT, connector.connect(name.clone(), stream)).await {
             Ok(Ok(stream)) => return Ok(MaybeTlsStream::Rustls(stream)),
             Ok(Err(error)) => format!("TLS: {error}"),
-            Err(_) => format!("no TLS within {} s", CONNECT.as_secs()),
+            Err(_) => format!("no TLS within {} s", CONNECT_TIMEOUT.as_secs()),
         };
         Err(BenchError::Unreachable { url: self.url.to_string(), why })
     }
@@ -130,10 +130,10 @@ impl Target {
     async fn tcp(&self, source: Option<IpAddr>) -> Result<TcpStream, BenchError> {
         let mut why = "its name has no address".to_owned();
         for address in &self.addresses {
-            match timeout(CONNECT, connect(*address, source)).await {
+            match timeout(CONNECT_TIMEOUT, connect(*address, source)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => why = error.to_string(),
-                Err(_) => why = format!("no connection within {} s", CONNECT.as_secs()),
+                Err(_) => why = format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()),
             }
         }
         Err(BenchError::Unreachable { url: self.url.to_string(), why })
@@ -155,7 +155,7 @@ impl Target {
         };
         let refused = |why: String| BenchError::Refused { url: self.url.to_string(), why };
         let upgrade = client_async_with_config(&*self.url, stream, Some(config));
-        match timeout(CONNECT, upgrade).await {
+        match timeout(CONNECT_TIMEOUT, upgrade).await {
             Ok(Ok((stream, _))) => Ok(Socket {
                 stream,
                 url: self.url.clone(),
@@ -165,7 +165,7 @@ impl Target {
             }),
             Ok(Err(Error::Http(answer))) => Err(refused(format!("HTTP {}", answer.status()))),
             Ok(Err(error)) => Err(refused(error.to_string())),
-            Err(_) => Err(refused(format!("no answer within {} s", CONNECT.as_secs()))),
+            Err(_) => Err(refused(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()))),
         }
     }
 }

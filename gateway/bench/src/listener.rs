@@ -14,7 +14,7 @@ use super::connection::{Socket, Stream, acknowledge_at_once};
 /// Size of the read buffer.
 pub const READ: usize = 64 << 10;
 /// Maximum message length. No relay sends longer ones.
-const LONGEST: usize = 64 << 20;
+const MAX_FRAME_BYTES: usize = 64 << 20;
 
 // Opcodes (RFC 6455 §5.2).
 const TEXT: u8 = 1;
@@ -57,7 +57,7 @@ impl Listener {
         let mut read = ReadBuf::new(buffer);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut read))?;
         let read = read.filled();
-        if read.is_empty() || self.begun.len() > LONGEST {
+        if read.is_empty() || self.begun.len() > MAX_FRAME_BYTES {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         let mut before = std::mem::take(&mut self.begun);

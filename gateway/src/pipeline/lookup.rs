@@ -1,4 +1,4 @@
-//! Store queries of plugins, with a limited cost.
+//! The trait and quota for store queries of plugins. `store/read/plugin_lookup.rs` implements it.
 
 use std::time::Instant;
 

@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// Timeout of calls to iroh-gossip.
-const CALL: Duration = Duration::from_secs(5);
+const GOSSIP_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A join is answered within a round trip. After this time it counts as unanswered.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The gateway with the higher id waits longer. If two gateways without other neighbors retried at the same
@@ -165,7 +165,7 @@ pub async fn join(
             Some(peers) = found.recv() => {
                 asked.ask(&peers, Instant::now());
                 // A failed call is only logged, because discovery finds the peers again.
-                if !matches!(timeout(CALL, sender.join_peers(peers)).await, Ok(Ok(()))) {
+                if !matches!(timeout(GOSSIP_CALL_TIMEOUT, sender.join_peers(peers)).await, Ok(Ok(()))) {
                     tracing::debug!("gossip did not accept the peers to join");
                 }
             }
@@ -255,7 +255,7 @@ impl JoinRetrier {
 /// reached in time.
 pub async fn connect(net: &StackHandle, peer: EndpointId, limit: Duration) -> Option<Connection> {
     let new = dial(net, peer, limit).await?;
-    timeout(CALL, net.gossip().handle_connection(new.clone())).await.ok()?.ok()?;
+    timeout(GOSSIP_CALL_TIMEOUT, net.gossip().handle_connection(new.clone())).await.ok()?.ok()?;
     Some(new)
 }
 

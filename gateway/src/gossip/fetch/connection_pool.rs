@@ -25,7 +25,7 @@ const MAX_IDLE: usize = 64;
 const MAX_TRACKED_INBOUND: usize = 512;
 /// Outbound connections waiting for the server. Beyond that, the peer's requests on them are not served.
 const SERVE_QUEUE_LEN: usize = 64;
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connections to peers, shared by all topics.
 pub struct ConnectionPool {
@@ -95,7 +95,7 @@ impl ConnectionPool {
             if let Some(connection) = self.find_inbound(&peer) {
                 return Ok(Held { connection, _over: None });
             }
-            match timeout(CONNECT, self.net.endpoint().connect(peer, SYNC_ALPN)).await {
+            match timeout(CONNECT_TIMEOUT, self.net.endpoint().connect(peer, SYNC_ALPN)).await {
                 Ok(Ok(connection)) => Ok(self.listen(connection)),
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err("timed out".to_owned()),
@@ -174,11 +174,11 @@ mod tests {
         let (line, dialled) = (Line::<u8>::default(), AtomicUsize::new(0));
         let dead = || async {
             dialled.fetch_add(1, Ordering::Relaxed);
-            sleep(CONNECT).await;
+            sleep(CONNECT_TIMEOUT).await;
             Err("timed out".to_owned())
         };
         let late = async {
-            sleep(CONNECT / 2).await;
+            sleep(CONNECT_TIMEOUT / 2).await;
             connect_shared(&line, |_| true, dead()).await
         };
         let begin = Instant::now();
@@ -189,7 +189,7 @@ mod tests {
         );
         assert!(all.0.is_err() && all.0 == all.1 && all.1 == all.2);
         assert_eq!(dialled.load(Ordering::Relaxed), 1);
-        assert!(begin.elapsed() < 2 * CONNECT);
+        assert!(begin.elapsed() < 2 * CONNECT_TIMEOUT);
         sleep(Duration::from_millis(1)).await;
         assert_eq!(connect_shared(&line, |_| true, async { Ok(7) }).await, Ok(7));
         assert_eq!(connect_shared(&line, |_| true, dead()).await, Ok(7));

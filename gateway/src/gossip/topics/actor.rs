@@ -42,7 +42,7 @@ use crate::{
 const MAX_IN_PIPELINE: usize = 256;
 
 /// Timeout of calls to iroh-gossip.
-const CALL: Duration = Duration::from_secs(5);
+const GOSSIP_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay before a failed topic is joined again.
 const REJOIN_DELAY: Duration = Duration::from_secs(1);
@@ -127,10 +127,10 @@ pub(in crate::gossip) async fn subscribe(
     gossip: &Gossip,
     id: TopicId,
 ) -> Result<(GossipSender, GossipReceiver), String> {
-    match timeout(CALL, gossip.subscribe(id, Vec::new())).await {
+    match timeout(GOSSIP_CALL_TIMEOUT, gossip.subscribe(id, Vec::new())).await {
         Ok(Ok(topic)) => Ok(topic.split()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("gossip did not answer for {CALL:?}")),
+        Err(_) => Err(format!("gossip did not answer for {GOSSIP_CALL_TIMEOUT:?}")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Detects whether the plugins have changed since the last start.
+//! Hashes the plugin folders, so that the store can forget earlier refusals when plugins change.
 
 use std::{
     collections::BTreeMap,

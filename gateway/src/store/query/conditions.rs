@@ -1,4 +1,4 @@
-//! A filter translated to the numeric ids and keys of the database.
+//! Translates a filter to the ids and keys of the database, and matches authors, kinds and tags against it.
 
 use memchr::memmem::Finder;
 use rusqlite::Connection;

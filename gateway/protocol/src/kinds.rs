@@ -85,6 +85,22 @@ pub const fn is_confidential(kind: u16) -> bool {
     matches!(kind, 4 | 13 | 1059 | 21_059 | 24_133 | HTTP_AUTH)
 }
 
+/// Kinds that clients store for their own user: drafts (NIP-37, NIP-23, NIP-99), wallet messages and state
+/// (NIP-47, NIP-60), and app data (NIP-78).
+pub const fn is_personal(kind: u16) -> bool {
+    matches!(kind, 1_234 | 31_234 | 30_024 | 30_403 | 23_194..=23_197 | 7_374..=7_376 | 17_375 | 30_078)
+}
+
+/// The personal kind of an event, or of all targets that a deletion request names by kind.
+pub fn personal_kind(event: &Event) -> Option<u16> {
+    if event.kind != DELETION {
+        return is_personal(event.kind).then_some(event.kind);
+    }
+    let addresses = event.tag_values("a").filter_map(|address| address.split(':').next());
+    let mut kinds = event.tag_values("k").chain(addresses).filter_map(|kind| kind.parse().ok());
+    kinds.next().filter(|first| is_personal(*first) && kinds.all(is_personal))
+}
+
 /// Kinds that only the sender and recipients may read, after authenticating (NIP-04, NIP-59).
 pub const fn is_for_parties_only(kind: u16) -> bool {
     matches!(kind, 4 | 1059 | 21_059)

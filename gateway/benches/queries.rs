@@ -137,6 +137,7 @@ fn fill(store: &Store, events: u64) {
             event: event(n),
             topics: if n.is_multiple_of(4) { vec![topic()] } else { vec![] },
             private: false,
+            local: None,
             vanish: false,
             in_flight: 1_024,
             origin: Origin::Client {

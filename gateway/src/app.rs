@@ -5,6 +5,7 @@ mod copy_progress;
 mod data_commands;
 mod gateway_core;
 mod offline;
+mod owner_commands;
 mod reload;
 pub mod restore;
 
@@ -24,6 +25,7 @@ use crate::{
     data_dir::DataDir,
     gossip::{Gossip, StartGossip, VisitRules},
     metrics::Metrics,
+    owners::{OwnerService, OwnerSetup},
     pipeline::{EventReader, EventWriter, RotationPolicy, UpstreamStore, VisitHandler},
     protocol::limits::Limits,
     relay::{self, Access, ClientConnections, Listener, Management, RateLimits, Relay},
@@ -31,7 +33,7 @@ use crate::{
     store::{FollowTable, JoinedTable, PeerTable, UpstreamTables},
     subscriptions::Subscriptions,
     tasks::Tasks,
-    upstream::{Intake, StartStreams, StreamSetup, Streams},
+    upstream::{Intake, StartStreams, StreamSetup, Streams, one_time_sync::SyncServices},
 };
 use control::Commands;
 use data_commands::DataCommands;
@@ -154,6 +156,32 @@ impl App {
         });
         streams.apply(&config.upstream).await.context("cannot start the streams")?;
         upstreams.spawn("streams", streams.clone().run(upstreams.token().clone()));
+        let discovery = &config.discovery;
+        let owners = OwnerService::start(OwnerSetup {
+            configured: config.relay.owners.clone(),
+            from: config.topics.from,
+            store_protected: config.relay.store_protected,
+            inbox: config.inbox,
+            outbox: config.outbox,
+            endpoint: config.endpoint.clone(),
+            discovers: discovery.dht || discovery.mdns || !discovery.peers.is_empty(),
+            own_urls: own_urls.clone(),
+            store: store.clone(),
+            routing: local.routing.clone(),
+            gossip: gossip.clone(),
+            streams: streams.clone(),
+            secrets: secrets.clone(),
+            relays: SyncServices {
+                ingest: ingest.clone(),
+                reader: reader.clone(),
+                private: private.clone(),
+                options: local.links.clone(),
+                gate: local.gate.clone(),
+            },
+            tasks: upstreams.clone(),
+        })
+        .await
+        .context("cannot load the state of the owners")?;
         let parts = Reloading {
             topics: gossip.membership().clone(),
             routing: local.routing.clone(),
@@ -194,6 +222,7 @@ impl App {
             discovery: config.discovery,
             store: store.clone(),
             tools: DataCommands::new(&local, data_dir.path().to_owned(), Some(secrets.clone())),
+            owners: owners.clone(),
             restores,
             gossip: gossip.clone(),
             streams: streams.clone(),
@@ -232,6 +261,8 @@ impl App {
             background.spawn("admin", admin.run(socket, background.clone()));
         }
         let relay = Relay {
+            root: owners,
+            owners: store.owners().clone(),
             access: Access::new(&config.access, moderation.clone()),
             rates: RateLimits::new(config.rates),
             connections: ClientConnections::default(),
@@ -246,7 +277,7 @@ impl App {
             reader,
             subscriptions,
             topics: joined,
-            door: (config.topics.join_on_visit > 0)
+            visit_handler: (config.topics.join_on_visit > 0)
                 .then(|| gossip.membership().clone() as Arc<dyn VisitHandler>),
             private,
             own_urls,

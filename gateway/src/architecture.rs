@@ -26,6 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("secrets", &["pipeline", "protocol", "tasks", "files"]),
     ("upstream", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
     ("plugins", &["pipeline", "protocol", "metrics", "tasks", "clock", "permissions", "files"]),
+    ("owners", &["store", "gossip", "upstream", "pipeline", "protocol", "tasks", "clock"]),
     ("admin", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
 ];
 

@@ -20,6 +20,7 @@ pub mod files;
 mod fuzz;
 pub mod gossip;
 pub mod metrics;
+pub mod owners;
 pub mod permissions;
 pub mod pipeline;
 pub mod plugins;

@@ -23,6 +23,22 @@ pub fn auth(keys: &Keys, url: &str, challenge: &str) -> Event {
     event(keys, 22_242, "", &[&["relay", url], &["challenge", challenge]], now())
 }
 
+/// Signs an event that a command has printed.
+pub fn sign(keys: &Keys, unsigned: &serde_json::Value) -> Event {
+    nostr_sdk::UnsignedEvent::from_json(unsigned.to_string()).unwrap().sign_with_keys(keys).unwrap()
+}
+
+/// Creates a gift wrap (NIP-59) as relays see it: by a new key, and backdated.
+pub fn wrap_for(recipient: &Keys) -> Event {
+    event(
+        &Keys::generate(),
+        1_059,
+        "sealed",
+        &[&["p", &recipient.public_key().to_hex()]],
+        now() - 90_000,
+    )
+}
+
 /// Seconds since the Unix epoch.
 pub fn now() -> u64 {
     Timestamp::now().as_secs()

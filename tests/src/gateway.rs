@@ -61,7 +61,20 @@ impl GatewayBuilder {
             .set("discovery", "mdns", "false")
             // Never use the developer's keyring.
             .set("secrets", "store", r#""file""#)
+            // Most scenarios publish old events of many authors, and messages to unknown keys.
+            .set("topics", "from", r#""all""#)
+            .set("relay", "store_protected", "true")
+            .set("inbox", "store_undeliverable", "true")
             .topics(&[])
+    }
+
+    /// Applies the default rule for `/`, with this topic as the default one.
+    pub fn default_sharing(self, topic: &str) -> Self {
+        self.unset("topics", "from")
+            .unset("relay", "store_protected")
+            .unset("inbox", "store_undeliverable")
+            .topics(&[topic])
+            .set("topics", "default", &list(&[topic]))
     }
 
     /// Sets a key of the configuration file, replacing an earlier value. `value` is TOML.

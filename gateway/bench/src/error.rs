@@ -24,6 +24,11 @@ pub enum BenchError {
     )]
     NotLoopback(String),
     #[error(
+        "{0}: this gateway would share thousands of meaningless events; measure one with an empty \
+         data directory, discovery.dht and discovery.mdns off, and no peers or streams to relays"
+    )]
+    Shares(String),
+    #[error(
         "{wanted} connections need more open files than the limit of {limit}; raise it \
          (ulimit -n), or lower --idle-connections"
     )]

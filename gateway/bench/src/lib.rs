@@ -211,6 +211,9 @@ impl Bench {
         }
         target.open("start", connection::Use::Traffic, None).await?;
         report.relay = nip11::fetch(&target).await;
+        if self.args.publishes() && report.relay.as_ref().is_some_and(|relay| relay.shares_events) {
+            return Err(BenchError::Shares(self.args.url.clone()));
+        }
         Ok(target)
     }
 
@@ -281,14 +284,14 @@ impl Bench {
 impl Bench {
     /// Waits until the relay is idle, at most ten seconds.
     async fn wait_for_rest(&self, process: Option<Process>) {
-        const LOOK: Duration = Duration::from_millis(500);
+        const POLL_INTERVAL: Duration = Duration::from_millis(500);
         /// Share of a core below which the relay counts as idle.
         const AT_REST: f64 = 0.04;
         for _ in 0..20 {
             let before = process.and_then(|process| process.cpu().ok().map(|cpu| (process, cpu)));
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let used = before.and_then(|(process, cpu)| process.used_since(cpu).ok());
-            if used.is_none_or(|used| used.cpu_s < AT_REST * LOOK.as_secs_f64()) {
+            if used.is_none_or(|used| used.cpu_s < AT_REST * POLL_INTERVAL.as_secs_f64()) {
                 break;
             }
         }

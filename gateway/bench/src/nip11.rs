@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::connection::Target;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_BYTES: usize = 1 << 20;
 
 /// The fields used by the report. All are optional.
@@ -22,6 +22,9 @@ pub struct RelayInfo {
     pub software: Option<String>,
     pub version: Option<String>,
     pub supported_nips: Vec<serde_json::Value>,
+    /// Set by a gateway that passes events on.
+    #[serde(skip_serializing)]
+    pub shares_events: bool,
 }
 
 impl RelayInfo {
@@ -32,7 +35,7 @@ impl RelayInfo {
 
 /// Fetches the document. Returns `None` if there is none or it is invalid, because relays need not have one.
 pub async fn fetch(target: &Target) -> Option<RelayInfo> {
-    let text = timeout(PATIENCE, get(target)).await.ok()??;
+    let text = timeout(TIMEOUT, get(target)).await.ok()??;
     serde_json::from_slice(&text).ok()
 }
 

@@ -1,12 +1,12 @@
 //! Commands for a running gateway, and their replies.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::protocol::{TopicName, limits::MAX_EVENT_BYTES};
+use crate::protocol::{PublicKey, TopicName, limits::MAX_EVENT_BYTES};
 
 /// Maximum event JSON per import command, in bytes, unless a single event is longer.
 pub const IMPORT_PART: usize = 1 << 20;
@@ -130,6 +130,9 @@ pub enum Command {
         /// Authenticate with the gateway's key when the relay asks for it (NIP-42).
         #[serde(default)]
         auth: bool,
+        /// Without a topic, events from the relay are not shared.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        local: bool,
     },
     /// Writes a backup to a file.
     Backup {
@@ -146,6 +149,9 @@ pub enum Command {
         /// Replace an existing database, which is moved aside.
         #[serde(default)]
         force: bool,
+    },
+    Owner {
+        request: OwnerRequest,
     },
     UpstreamList,
     UpstreamShow {
@@ -178,6 +184,21 @@ pub enum Command {
     PluginLift {
         id: String,
     },
+}
+
+/// Commands about owners and their events. They name people, so the admin listener has none of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
+pub enum OwnerRequest {
+    Status,
+    Where { id: String },
+    List,
+    Add { key: PublicKey },
+    Remove { key: PublicKey },
+    InboxOn { key: PublicKey, address: Option<SocketAddr> },
+    InboxOff { key: PublicKey },
+    Lists { owner: Option<PublicKey> },
+    RestoreList { owner: Option<PublicKey>, name: String, version: Option<i64>, exact: bool },
 }
 
 const fn yes() -> bool {

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::{data_commands::DataCommands, reload::Reload, restore::RestoreService};
+use super::{data_commands::DataCommands, owner_commands, reload::Reload, restore::RestoreService};
 use crate::{
     admin::api::{
         AdminKeyText, Command, CommandError, CommandErrorKind, Control, Line, NameOrInvite, Reply,
@@ -21,6 +21,7 @@ use crate::{
         config::{DiscoveryConfig, EndpointConfig},
         doctor::{self, CheckResult, CheckStatus, KEYRING},
     },
+    owners::OwnerService,
     pipeline::{JoinSource, SecretStore},
     plugins::PluginChain,
     protocol::{
@@ -46,6 +47,7 @@ pub(super) struct Commands {
     pub store: Arc<Store>,
     pub tools: DataCommands,
     pub restores: RestoreService,
+    pub owners: Arc<OwnerService>,
     pub gossip: Arc<Gossip>,
     pub streams: Arc<Streams>,
     pub reload: Arc<Reload>,
@@ -158,6 +160,9 @@ impl Commands {
                     CommandError::new(CommandErrorKind::Refused, why)
                 })?;
                 return self.restores.restore(config.secrets, file, force);
+            }
+            Command::Owner { request } => {
+                owner_commands::execute(&self.owners, &self.relay, request).await?
             }
             Command::UpstreamList => json!({ "upstreams": self.streams.status() }),
             Command::UpstreamShow { name } => self.stream(&name).await?,

@@ -1,4 +1,4 @@
-//! The parts of the gateway that work without the network: the store, the ingest pipeline and the plugins.
+//! Starts and stops the store, the pipeline and the plugins, and builds their rules from the configuration.
 //! The running gateway uses them, and so do commands that work on a data directory directly.
 
 use std::{
@@ -60,6 +60,7 @@ impl GatewayCore {
     ) -> anyhow::Result<Self> {
         let links = links(config).await?;
         let store = Store::open(data_dir.path(), &config.storage, metrics.clone()).await?;
+        store.load_owners(&config.relay.owners).await.context("cannot load the owners")?;
         store.start_maintenance(&config.retention)?;
         let store = Arc::new(store);
         let rules = Box::new(store.moderation());
@@ -73,6 +74,7 @@ impl GatewayCore {
             kv: kv.clone(),
             lookup: store.clone(),
             budget: Duration::from_millis(config.plugins.budget_ms),
+            owners: store.owners().clone(),
             scopes: StreamScopes::default(),
         };
         let scopes = services.scopes.clone();
@@ -158,7 +160,11 @@ impl GatewayCore {
 /// The routes for events that clients publish on `/`.
 pub(super) fn routes(config: &Config) -> Routes {
     let rules = config.route.iter().map(|route| (route.filter.clone(), route.topics.clone()));
-    Routes { rules: rules.collect(), default: config.topics.default.clone() }
+    Routes {
+        rules: rules.collect(),
+        tagged_also_default: config.topics.tagged_also_default,
+        default: config.topics.default.clone(),
+    }
 }
 
 /// Options for connections to other relays.

@@ -236,6 +236,7 @@ impl Reloading {
             let is_early = led_to(next).any(|topic| later.contains(topic));
             if !is_early && self.routing.change(routes(next)) {
                 running.topics.default.clone_from(&next.topics.default);
+                running.topics.tagged_also_default = next.topics.tagged_also_default;
                 running.route.clone_from(&next.route);
             }
             if joined.is_ok() {

@@ -11,6 +11,7 @@ pub mod events;
 pub mod import;
 mod json_fields;
 mod logging;
+mod owner;
 mod peers;
 pub mod plugin;
 pub mod restore;
@@ -75,6 +76,19 @@ pub enum Command {
     Peers(Output),
     /// Manage the topics of the running gateway
     Topic(topic::TopicArgs),
+    /// Show where an event went: topics, neighbors, relays and inboxes, or why it stayed here
+    Where(owner::sharing::WhereArgs),
+    /// Tell the running gateway which keys are yours
+    ///
+    /// Events of owners are shared at once, never evicted, and not rejected by plugins. Previous versions of
+    /// their lists are kept.
+    #[command(subcommand)]
+    Owner(owner::OwnerCommand),
+    /// Receive direct messages from other gateways, without a server
+    #[command(subcommand)]
+    Inbox(owner::inbox::InboxCommand),
+    /// Show and restore previous versions of your follow list and other lists
+    Lists(owner::lists::ListsArgs),
     /// Show, pause and resume streams from and to other relays
     Upstream(upstream::UpstreamArgs),
     /// Manage plugins
@@ -273,6 +287,10 @@ pub fn main() -> ExitCode {
         Command::Status(output) => status::run(output, places),
         Command::Peers(output) => peers::run(output, places),
         Command::Topic(args) => topic::run(args, places),
+        Command::Where(args) => owner::sharing::run(args, places),
+        Command::Owner(command) => owner::run(command, places),
+        Command::Inbox(command) => owner::inbox::run(command, places),
+        Command::Lists(args) => owner::lists::run(args, places),
         Command::Upstream(args) => upstream::run(args, places),
         Command::Plugin(args) => plugin::run(args, places),
         Command::Import(args) => import::import(args, &places),

@@ -7,18 +7,27 @@ use serde_json::Value;
 use super::{
     GlobalArgs, Output, control,
     json_fields::{joined, list, number, text},
-    plugin, print,
+    owner, plugin, print,
     table::{duration, size},
     topic, upstream,
 };
-use crate::{admin::api::Command, plural::pluralize};
+use crate::{
+    admin::api::{Command, OwnerRequest},
+    plural::pluralize,
+};
 
 pub(super) fn run(output: Output, places: GlobalArgs) -> ExitCode {
     let data_dir = match control::data_dir(places) {
         Ok(data_dir) => data_dir,
         Err(code) => return code,
     };
-    match control::ask(&data_dir, &Command::Status, drop) {
+    let status = control::ask(&data_dir, &Command::Status, drop).map(|mut status| {
+        // A gateway of an earlier version does not know this command.
+        let sharing = Command::Owner { request: OwnerRequest::Status };
+        status["sharing"] = control::ask(&data_dir, &sharing, drop).unwrap_or_default();
+        status
+    });
+    match status {
         Ok(answer) if output.json => print(&format!("{answer}\n")),
         Ok(answer) => print(&render(&answer)),
         Err(failure) => failure.report(),
@@ -51,7 +60,7 @@ fn render(status: &Value) -> String {
         ("config", config(&status["config"])),
     ];
     let mut lines = String::new();
-    for (name, value) in rows {
+    for (name, value) in rows.into_iter().chain(owner::sharing::status_rows(&status["sharing"])) {
         lines.push_str(&format!("{name:<14} {value}\n"));
     }
     lines.push('\n');

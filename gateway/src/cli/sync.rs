@@ -88,6 +88,7 @@ pub fn sync(args: SyncArgs, places: &GlobalArgs) -> ExitCode {
         topic,
         dry_run,
         auth,
+        local: false,
     };
     let shows = io::stderr().is_terminal() && !output.json;
     let bar = Bar::default();
@@ -158,7 +159,7 @@ fn day(text: &str) -> Option<u64> {
     days.checked_sub(719_468).map(|days| days * 86_400)
 }
 
-fn said(stats: &Value, dry_run: bool, direction: Direction) -> String {
+pub(super) fn said(stats: &Value, dry_run: bool, direction: Direction) -> String {
     let count = |name: &str| number(&stats[name]);
     let mut text = String::new();
     if direction != Direction::Up {
@@ -222,10 +223,10 @@ fn reasons(reasons: &Value) -> String {
 
 /// Shows how many of the missing events have been transferred.
 #[derive(Default)]
-struct Bar(RefCell<Option<(Progress, u64, u64)>>);
+pub(super) struct Bar(RefCell<Option<(Progress, u64, u64)>>);
 
 impl Bar {
-    fn set(&self, stats: &Value) {
+    pub fn set(&self, stats: &Value) {
         let count = |name: &str| number(&stats[name]);
         let missing = count("missing_here") + count("missing_there");
         let done = count("received") + count("sent") + count("not_taken") + count("stayed");

@@ -129,6 +129,9 @@ pub(super) fn name(text: &str) -> Result<TopicName, String> {
 pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
     let (command, output) = match args.command {
         TopicCommand::Create { topic: Topic { name, output }, private } => {
+            if !private {
+                warn_about_hashtag(&name);
+            }
             (Command::TopicCreate { name, private }, output)
         }
         TopicCommand::Join { topic, output } => match name_or_invite(topic) {
@@ -208,11 +211,26 @@ fn admin_key(given: String) -> Result<String, String> {
 fn name_or_invite(given: String) -> Result<String, String> {
     let text = given_or_read(given)?;
     match Joinable::parse(&text) {
+        Ok(Joinable::Name(name)) => {
+            warn_about_hashtag(&name);
+            Ok(text)
+        }
         Ok(_) => Ok(text),
         Err(JoinableError::Name(error)) => {
             Err(format!("{error}; if this is an invite, it is mistyped"))
         }
         Err(JoinableError::Invite(error)) => Err(error.to_string()),
+    }
+}
+
+/// Warns if a hashtag cannot select this topic.
+fn warn_about_hashtag(name: &TopicName) {
+    let tag = name.as_str().trim_start_matches('#').to_lowercase();
+    if tag != name.as_str() && !tag.is_empty() {
+        eprintln!(
+            "warning: hashtags are lower case and have no #, so notes with #{tag} go to the topic \
+             {tag:?}, not to {name:?}"
+        );
     }
 }
 

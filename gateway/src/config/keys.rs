@@ -65,6 +65,8 @@ pub(super) const SECTIONS: &[Section] = &[
             key("trusted_origins", Form::Texts(values::origin)),
             key("trusted_proxies", Form::Texts(values::network)),
             key("admins", Form::Texts(values::public_key)),
+            key("owners", Form::Texts(values::public_key)),
+            key("store_protected", Form::Switch),
             key("name", Form::Text(values::any)),
             key("description", Form::Text(values::any)),
             key("contact", Form::Text(values::any)),
@@ -161,8 +163,24 @@ pub(super) const SECTIONS: &[Section] = &[
         keys: &[
             key("join", Form::Texts(values::topic)),
             key("default", Form::Texts(values::topic)),
+            key("tagged_also_default", Form::Switch),
+            key("from", Form::Text(values::shared_authors)),
             key("join_on_visit", Form::Number(0, 100)),
             key("visit_idle_s", Form::Number(1, 2_592_000)),
+        ],
+    },
+    Section {
+        name: "inbox",
+        list: false,
+        keys: &[key("direct", Form::Switch), key("store_undeliverable", Form::Switch)],
+    },
+    Section {
+        name: "outbox",
+        list: false,
+        keys: &[
+            key("enabled", Form::Switch),
+            key("discover", Form::Texts(values::upstream_url)),
+            key("allow_private_relays", Form::Switch),
         ],
     },
     Section {

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     admin::config::AdminConfig,
     gossip::config::{DiscoveryConfig, EndpointConfig, SyncConfig},
+    owners::config::{InboxConfig, OutboxConfig},
     pipeline::config::{LimitsConfig, PrivateTopicConfig, RouteConfig, TopicsConfig},
     plugins::config::PluginsConfig,
     relay::config::{AccessConfig, RatesConfig, RelayConfig},
@@ -55,6 +56,8 @@ pub struct Config {
     pub sync: SyncConfig,
     pub limits: LimitsConfig,
     pub topics: TopicsConfig,
+    pub inbox: InboxConfig,
+    pub outbox: OutboxConfig,
     pub plugins: PluginsConfig,
     pub secrets: SecretsConfig,
     pub storage: StorageConfig,

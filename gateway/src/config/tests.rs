@@ -282,13 +282,13 @@ fn unknown_names_are_refused_with_the_allowed_ones() {
     );
     refused(
         "[topics]\nfavourites = []\n",
-        "config.toml:2: topics.favourites: unknown key; allowed: join, default, join_on_visit, visit_idle_s",
+        "config.toml:2: topics.favourites: unknown key; allowed: join, default, tagged_also_default, from, join_on_visit, visit_idle_s",
     );
     refused("[relays]\n", "config.toml:1: relays: unknown section; did you mean relay?");
     refused(
         "[database]\nx = 1\n",
         "config.toml:1: database: unknown section; allowed: relay, access, rates, admin, endpoint, \
-         discovery, sync, limits, topics, plugins, secrets, storage, upstream_tls, retention, route, \
+         discovery, sync, limits, topics, inbox, outbox, plugins, secrets, storage, upstream_tls, retention, route, \
          private_topic, upstream",
     );
     refused("max_filters = 3\n", "config.toml:1: max_filters: this key belongs under [relay]");
@@ -617,7 +617,8 @@ fn tables_in_the_wrong_place_are_refused() {
     refused("[[relay]]\n", "config.toml:1: relay: found a list; write [relay]");
     refused(
         "[topics]\ndefault = []\n[topics.sub]\nx = 1\n",
-        "config.toml:3: topics.sub: unknown key; allowed: join, default, join_on_visit, visit_idle_s",
+        "config.toml:3: topics.sub: unknown key; allowed: join, default, tagged_also_default, from, \
+         join_on_visit, visit_idle_s",
     );
 }
 

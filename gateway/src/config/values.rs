@@ -195,6 +195,10 @@ pub(super) fn direction(text: &str) -> Result<(), String> {
     word::<crate::upstream::config::Direction>(text)
 }
 
+pub(super) fn shared_authors(text: &str) -> Result<(), String> {
+    word::<crate::pipeline::config::SharedAuthors>(text)
+}
+
 pub(super) fn durability(text: &str) -> Result<(), String> {
     word::<crate::store::config::Durability>(text)
 }

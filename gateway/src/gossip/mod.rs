@@ -13,8 +13,10 @@ mod error;
 mod fetch;
 #[cfg(test)]
 pub mod fuzz;
+pub mod inbox;
 mod net;
 mod private;
+mod probe;
 #[cfg(test)]
 mod simulator;
 mod sync;

@@ -70,7 +70,17 @@ impl MemoryLog {
         let event = VerifiedEvent::from_store(event.json()).unwrap();
         let done = Box::new(|_: Result<WriteOutcome, StoreError>| {});
         let (private, vanish) = (false, false);
-        self.write(Write { event, topics, private, vanish, in_flight: 1, origin, done }).unwrap();
+        self.write(Write {
+            event,
+            topics,
+            private,
+            local: None,
+            vanish,
+            in_flight: 1,
+            origin,
+            done,
+        })
+        .unwrap();
     }
 
     fn origin(&self, id: &EventId) -> String {

@@ -53,10 +53,23 @@ pub struct TopicsConfig {
     pub join: Vec<TopicName>,
     /// Topics of an event published on `/` when no rule and no tag selects any.
     pub default: Vec<TopicName>,
+    /// Events with the tag of a joined topic also go to the default topics.
+    pub tagged_also_default: bool,
+    pub from: SharedAuthors,
     /// Maximum number of topics joined because a client on this machine opens their URL; 0 for none.
     pub join_on_visit: usize,
     /// Seconds after which such a topic is left when no client is on its URL.
     pub visit_idle_s: u64,
+}
+
+/// `topics.from`: whose events on `/` are shared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SharedAuthors {
+    Owners,
+    /// Also those that users write, as opposed to those that clients copy.
+    Clients,
+    All,
 }
 
 impl Default for TopicsConfig {
@@ -65,6 +78,8 @@ impl Default for TopicsConfig {
         Self {
             join: vec![name("global"), name("announcements")],
             default: vec![name("global")],
+            tagged_also_default: false,
+            from: SharedAuthors::Clients,
             join_on_visit: 0,
             visit_idle_s: 3_600,
         }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    EphemeralEvent, EventWriter, Moderation, Outcome, Policy, Routing,
+    EphemeralEvent, EventWriter, LocalReason, Moderation, Outcome, Policy, Routing,
     in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT},
     origin::Origin,
     recent_ephemeral::RecentEphemeral,
@@ -41,6 +41,10 @@ pub enum Target {
     Routed,
     /// Received from these topics, or published to them.
     Topics(Vec<TopicName>),
+    /// Like [`Self::Routed`], but it stays out of public topics and relays.
+    Local(LocalReason),
+    /// A held event enters the topics that the policy chose when it was stored.
+    Released(Vec<TopicName>),
 }
 
 /// Limit for the JSON text of all events in flight, in KiB. The parsed events take about as much again.
@@ -204,10 +208,20 @@ impl Ingest {
         if vanish && let Some(reason) = self.vanish_refusal(&event, &origin) {
             return Outcome::Refused(reason);
         }
-        let is_routed = matches!(target, Target::Routed);
+        let local = match target {
+            Target::Routed | Target::Local(_) if self.routing.is_personal(&event) => {
+                Some(LocalReason::Personal)
+            }
+            Target::Local(reason) => Some(reason),
+            _ => None,
+        };
+        let is_released = matches!(target, Target::Released(_));
+        let is_routed = matches!(target, Target::Routed | Target::Local(_));
         let for_topics = !is_routed && is_client;
         let topics = match target {
-            Target::Routed => self.routing.route(&event, now),
+            Target::Local(LocalReason::Fetched) => Vec::new(),
+            Target::Routed | Target::Local(_) => self.routing.route(&event, now),
+            Target::Released(topics) => self.routing.ours(&topics),
             Target::Topics(topics) => {
                 // A reconciliation may outlive its topic.
                 if let Some(own) = origin.topic()
@@ -236,6 +250,8 @@ impl Ingest {
                 origin,
                 topics,
                 is_routed,
+                is_released,
+                local,
                 for_topics,
                 vanish,
                 received_at,

@@ -10,9 +10,11 @@ pub mod in_flight;
 pub mod ingest;
 pub mod joined_topics;
 pub mod kv;
+pub mod local;
 pub mod lookup;
 pub mod moderation;
 pub mod origin;
+pub mod owners;
 pub mod peer_store;
 pub mod policy;
 mod recent_ephemeral;
@@ -35,9 +37,11 @@ pub use joined_topics::{
     JoinSource, JoinedTopics, SavedPrivateTopic, SavedTopic, TopicStore, Visit, VisitHandler,
 };
 pub use kv::{KvChange, KvPair, KvStore};
+pub use local::{LocalReason, LocalWrite};
 pub use lookup::{AuthorStats, Lookup, LookupBudget, LookupError};
 pub use moderation::{Moderation, ModerationStore};
 pub use origin::{Origin, PeerId};
+pub use owners::{ClientApp, Owners, PublishResult, RelayHost, RootPublisher};
 pub use peer_store::{PeerStore, SavedPeer};
 pub use policy::{
     Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep, PolicyWorker,
@@ -52,5 +56,5 @@ pub use store_traits::{
     Affected, Count, DiscardReason, EphemeralEvent, EventReader, EventWriter, IdSet, LogEntry,
     Presence, Removal, Scope, Seq, Span, StoreError, TopicIds, Write, WriteOutcome,
 };
-pub use upstream_store::{DroppedEvent, PublishCursor, StreamRelay, UpstreamStore};
+pub use upstream_store::{DroppedEvent, PublishCursor, Receipt, StreamRelay, UpstreamStore};
 pub use viewer::{Audience, PrivateTopics, SharedViewer, Viewer};

@@ -22,6 +22,8 @@ pub struct Routing {
 pub struct Routes {
     pub rules: Vec<(Filter, Vec<TopicName>)>,
     pub default: Vec<TopicName>,
+    /// Events with the tag of a topic also go to the default topics.
+    pub tagged_also_default: bool,
 }
 
 impl Routing {
@@ -59,10 +61,25 @@ impl Routing {
         let joined = self.joined.all();
         let topics: BTreeSet<_> =
             event.tag_values("t").filter_map(|name| joined.get(name)).cloned().collect();
-        if !topics.is_empty() {
+        if !topics.is_empty() && !routes.tagged_also_default {
             return topics.into_iter().collect();
         }
-        self.ours(&routes.default)
+        self.ours(topics.iter().chain(&routes.default))
+    }
+
+    /// Whether the event is for its author alone. A route that lists its kind overrides this.
+    pub fn is_personal(&self, event: &Event) -> bool {
+        kinds::personal_kind(event).is_some_and(|kind| {
+            !self.routes.load().rules.iter().any(|(filter, _)| {
+                filter.kinds.as_ref().is_some_and(|listed| listed.contains(&kind))
+                    && (event.kind == kinds::DELETION || filter.matches(event))
+            })
+        })
+    }
+
+    /// Whether an ordinary note goes to any topic.
+    pub fn has_default(&self) -> bool {
+        !self.routes.load().default.is_empty()
     }
 
     /// The given topics that are joined or private here, each once.
@@ -86,6 +103,7 @@ mod tests {
     fn routes_take_effect_only_if_all_their_topics_exist() {
         let name = |name: &str| TopicName::new(name).unwrap();
         let to = |topic: &str| Routes {
+            tagged_also_default: false,
             rules: vec![(Filter::default(), vec![name(topic)])],
             default: Vec::new(),
         };

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use super::{Audience, Origin, Viewer, scan::Scan};
+use super::{Audience, LocalWrite, Origin, Viewer, scan::Scan};
 use crate::protocol::{
     Event, EventId, Filter, PublicKey, TopicName, VerifiedEvent, kinds::TopicPart,
 };
@@ -49,6 +49,8 @@ pub struct Write {
     pub topics: Vec<TopicName>,
     /// Only the readers of its topics may see it.
     pub private: bool,
+    /// Set if the event must not leave this gateway.
+    pub local: Option<LocalWrite>,
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
     /// Number of events in flight in the pipeline at that time, including this one. Tells the group commit
@@ -57,6 +59,13 @@ pub struct Write {
     pub origin: Origin,
     /// Called once, after the commit or on failure.
     pub done: Box<dyn FnOnce(Result<WriteOutcome, StoreError>) + Send>,
+}
+
+impl Write {
+    /// See [`LogEntry::origin`].
+    pub fn log_name(&self) -> String {
+        self.local.as_ref().map_or_else(|| self.origin.log_name(), |local| local.reason.log_name())
+    }
 }
 
 /// The result of a write.
@@ -160,7 +169,7 @@ pub struct LogEntry {
     pub first: bool,
     /// Who sees the event as new on `/` because of this entry.
     pub audience: Audience,
-    /// [`Origin::log_name`] of the event's origin.
+    /// [`Origin::log_name`] of the event's origin, except for [local events](super::local).
     pub origin: Arc<str>,
 }
 
@@ -334,6 +343,8 @@ pub struct EphemeralEvent {
     pub event: VerifiedEvent,
     /// The topics in which it is new.
     pub topics: Arc<[TopicName]>,
+    /// It must not leave this gateway.
+    pub is_local: bool,
     /// Who sees it as new on `/`.
     pub audience: Audience,
     pub origin: Origin,

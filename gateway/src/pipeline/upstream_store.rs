@@ -49,6 +49,14 @@ pub struct DroppedEvent {
     pub reason: String,
 }
 
+/// A relay's answer to an event that a client published here.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Receipt {
+    pub id: EventId,
+    /// The relay's text, if it did not accept the event.
+    pub refusal: Option<String>,
+}
+
 /// Persists the state of streams. Every change is a separate commit, so do not call it for each event.
 pub trait UpstreamStore: Send + Sync + 'static {
     /// Loads the spans of `created_at` for which all matching events of the relay are stored, oldest first. A
@@ -78,6 +86,13 @@ pub trait UpstreamStore: Send + Sync + 'static {
         of: StreamRelay,
         cursor: PublishCursor,
         dropped: Vec<DroppedEvent>,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
+    /// Records answers of a relay, for `nostr-gateway where`.
+    fn save_receipts(
+        &self,
+        url: Arc<str>,
+        receipts: Vec<Receipt>,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Loads the dropped events of a stream, newest first.

@@ -17,8 +17,8 @@ use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
     Affected, Context, Decision, Direction, DiscardReason, EphemeralEvent, EventWriter,
-    ExternalAnswer, Moderation, Origin, Outcome, Policy, PolicyStep, PolicyWorker, Presence,
-    Routing, Viewer, Withheld, Write, WriteOutcome,
+    ExternalAnswer, LocalReason, LocalWrite, Moderation, Origin, Outcome, Policy, PolicyStep,
+    PolicyWorker, Presence, Routing, Viewer, Withheld, Write, WriteOutcome,
     in_flight::{IngestPermits, MAX_IN_FLIGHT},
     recent_ephemeral::RecentEphemeral,
 };
@@ -56,6 +56,9 @@ pub(super) struct Evaluation {
     pub topics: Vec<TopicName>,
     /// Chosen by routing.
     pub is_routed: bool,
+    /// The policy has already accepted the event for these topics.
+    pub is_released: bool,
+    pub local: Option<LocalReason>,
     /// A client published the event to these topics explicitly.
     pub for_topics: bool,
     /// A request to vanish (NIP-62) that applies to this relay.
@@ -122,6 +125,10 @@ pub(super) struct PendingDecision {
     for_topics: bool,
     /// It was published without a topic, for everyone.
     for_all: bool,
+    /// It was stored or delivered before.
+    is_repeated: bool,
+    is_released: bool,
+    local: Option<LocalReason>,
     affected: Affected,
     /// A deletion request that may enter only the affected topics.
     confined: bool,
@@ -167,6 +174,8 @@ fn evaluate(
         origin,
         mut topics,
         is_routed,
+        is_released,
+        local,
         for_topics,
         vanish,
         received_at,
@@ -245,7 +254,7 @@ fn evaluate(
     // A new version that was published only to private topics stays in them.
     let stays = shared.routing.private.are_all_private(&topics)
         && !matches!(event.kind, kinds::DELETION | kinds::VANISH);
-    for topic in shared.routing.ours(&affected.topics) {
+    for topic in shared.routing.ours(affected.topics.iter().filter(|_| !is_released)) {
         let barred = !shared.routing.private.contains(&topic)
             && (stays || kinds::barred_from_public_topics(&event, received_at).is_some());
         if !barred && !topics.contains(&topic) {
@@ -259,6 +268,9 @@ fn evaluate(
         topics,
         for_topics,
         for_all,
+        is_repeated: matches!(presence, Presence::Known | Presence::KnownElsewhere),
+        is_released,
+        local,
         affected,
         confined,
         is_hidden,
@@ -268,6 +280,9 @@ fn evaluate(
         reply,
         held,
     };
+    if is_released {
+        return conclude(deciding, Decision::Accept, shared, policy);
+    }
     let evaluated = policy.begin_evaluation(&deciding.event, &deciding.context(Direction::In));
     continue_policy(deciding, evaluated, shared, policy);
 }
@@ -386,6 +401,16 @@ fn conclude(
         }
     }
     let private = is_private(&deciding.topics);
+    let is_copy = deciding.is_repeated
+        && matches!(deciding.local, Some(LocalReason::Localhost | LocalReason::CachingClient));
+    if is_copy && deciding.is_ephemeral() {
+        return deciding.answer(Outcome::Shadowed);
+    }
+    // Without its private topics a new event would be public, so it keeps them.
+    let local = deciding
+        .local
+        .filter(|_| !private || is_copy)
+        .map(|reason| keep_local(&mut deciding, reason));
     let is_ephemeral = deciding.is_ephemeral();
     let hides_newer = client(&deciding.origin).is_some_and(|viewer| {
         let Affected { topics, public, .. } = &deciding.affected;
@@ -409,6 +434,7 @@ fn conclude(
         let _ = shared.ephemerals.send(EphemeralEvent {
             event,
             topics: topics.into(),
+            is_local: local.is_some(),
             audience,
             origin,
         });
@@ -443,12 +469,20 @@ fn conclude(
     // Events that wait for external answers will not reach the store soon.
     let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
         .saturating_sub(shared.aside.load(Ordering::Relaxed));
-    let write = Write { event, topics, private, vanish, in_flight, origin, done };
+    let write = Write { event, topics, private, local, vanish, in_flight, origin, done };
     if let Err(error) = shared.writer.write(write) {
         // The write took the reply with it, so the submitter sees a closed channel.
         tracing::error!(%error, "the store no longer accepts events");
         shared.metrics.store_failures.inc();
     }
+}
+
+/// Takes an event out of its topics. Requests to delete and to vanish stay in those of their targets.
+fn keep_local(deciding: &mut PendingDecision, reason: LocalReason) -> LocalWrite {
+    let topics = deciding.topics.clone();
+    let is_request = matches!(deciding.event.kind, kinds::DELETION | kinds::VANISH);
+    deciding.topics.retain(|topic| is_request && deciding.affected.topics.contains(topic));
+    LocalWrite { reason, topics }
 }
 
 /// Asks the policy which topics the event may enter, and removes the others. This happens before the event is
@@ -461,7 +495,10 @@ fn filter_outbound_topics(
     deciding: &mut PendingDecision,
     policy: &mut dyn PolicyWorker,
 ) -> Result<(), Withheld> {
-    if deciding.topics.is_empty() || !policy.has_plugins_for(Direction::ToTopics) {
+    if deciding.is_released
+        || deciding.topics.is_empty()
+        || !policy.has_plugins_for(Direction::ToTopics)
+    {
         return Ok(());
     }
     let PendingDecision { event, origin, topics, received_at, .. } = deciding;

@@ -6,8 +6,8 @@ use super::kv::Kv;
 use crate::{
     metrics::Metrics,
     pipeline::{
-        AuthorStats, KvChange, KvPair, KvStore, Lookup, LookupBudget, LookupError, StoreError,
-        StreamScopes,
+        AuthorStats, KvChange, KvPair, KvStore, Lookup, LookupBudget, LookupError, Owners,
+        StoreError, StreamScopes,
     },
     protocol::PublicKey,
 };
@@ -23,6 +23,8 @@ pub struct HostServices {
     pub budget: Duration,
     /// The streams that use only some of the plugins.
     pub scopes: StreamScopes,
+    /// Plugins cannot reject their incoming events.
+    pub owners: Owners,
 }
 
 impl HostServices {
@@ -40,6 +42,7 @@ impl HostServices {
             lookup: Arc::new(NullStore),
             budget,
             scopes: StreamScopes::default(),
+            owners: Owners::default(),
         })
     }
 }

@@ -21,6 +21,10 @@ pub struct RelayConfig {
     pub trusted_proxies: Vec<Network>,
     /// Public keys that may manage this relay over HTTP (NIP-86). Empty disables the API.
     pub admins: Vec<PublicKey>,
+    /// Public keys of the gateway's own users, in addition to those of `owner add`.
+    pub owners: Vec<PublicKey>,
+    /// Accept protected events (NIP-70) on `/`, although they are not shared like other notes.
+    pub store_protected: bool,
     /// NIP-11 `name`.
     pub name: String,
     /// NIP-11 `description`.
@@ -61,6 +65,8 @@ impl Default for RelayConfig {
             trusted_origins: Vec::new(),
             trusted_proxies: Vec::new(),
             admins: Vec::new(),
+            owners: Vec::new(),
+            store_protected: false,
             name: "nostr-gateway".to_owned(),
             description: "A local relay that is a window onto peer-to-peer topics".to_owned(),
             contact: String::new(),

@@ -7,12 +7,14 @@ use std::{
 
 use hyper::{
     HeaderMap, Uri,
-    header::{HOST, HeaderValue, ORIGIN},
+    header::{HOST, HeaderValue, ORIGIN, USER_AGENT},
+    http::uri::Authority,
 };
+use sha2::{Digest, Sha256};
 
 use super::rate_limits::grouped;
 use crate::{
-    pipeline::QueryClient,
+    pipeline::{ClientApp, QueryClient, RelayHost},
     protocol::{Network, OwnUrls},
 };
 
@@ -84,6 +86,28 @@ impl Client {
         let mut hosts = headers.get_all(HOST).iter().map(|host| host.as_bytes()).chain(by_name);
         headers.get_all(FETCH_SITE).iter().all(|site| site == "none")
             && hosts.all(|host| std::str::from_utf8(host).is_ok_and(|host| own.is_host(host)))
+    }
+
+    /// Identifies the program, in a way that survives restarts and updates of a browser.
+    pub fn app(&self, headers: &HeaderMap) -> ClientApp {
+        let header = |name| headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
+        let name = Authority::try_from(header(HOST)).map(|host| host.host().to_ascii_lowercase());
+        let name = name.unwrap_or_default();
+        let host = match name.trim_end_matches('.') {
+            _ if self.unnamed || FORWARDING.iter().any(|name| headers.contains_key(*name)) => {
+                RelayHost::Other
+            }
+            "localhost" => RelayHost::Localhost,
+            name if read(name).is_some_and(|address| address.is_loopback()) => RelayHost::Loopback,
+            _ => RelayHost::Other,
+        };
+        let agent: Vec<_> =
+            header(USER_AGENT).iter().copied().filter(u8::is_ascii_alphabetic).collect();
+        let address = grouped(self.address).to_string();
+        let parts = [address.as_bytes(), name.as_bytes(), header(ORIGIN), &agent];
+        let hash = Sha256::digest(parts.join(&b'\n'));
+        let id = hash.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes));
+        ClientApp { id, is_anonymous: agent.is_empty() && header(ORIGIN).is_empty(), host }
     }
 
     /// The client as which its queries are scheduled. `trusted` is the result of [`Self::is_trusted`].

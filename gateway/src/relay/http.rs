@@ -15,7 +15,7 @@ use hyper::{
     body::Incoming,
     header::{
         ACCEPT, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
-        ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue,
+        ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN,
         SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE,
     },
     upgrade::Upgraded,
@@ -31,11 +31,11 @@ use super::{
     forwarded::Client,
     management,
     metered_stream::Metered,
-    nip11,
+    nip11, not_joined,
     session::{self, ClientInfo},
 };
 use crate::{
-    pipeline::{Scope, SharedViewer, Visit},
+    pipeline::{LocalReason, RelayHost, Scope, SharedViewer, Visit},
     protocol::{Reason, TopicName},
     tasks::Tasks,
 };
@@ -78,13 +78,23 @@ pub(super) async fn answer(
     let Some(place) = route(request.uri().path(), trusted, &relay) else {
         return text(StatusCode::NOT_FOUND, "no relay at this path\n");
     };
+    let mut is_unjoined = false;
     let scope = match place {
         RelayRoute::Health => return health(&relay),
         RelayRoute::UnknownTopic(name) => {
-            let asked = name.filter(|_| trusted && is_upgrade(&request));
-            match visit(&relay, asked).await {
-                Ok(scope) => scope,
-                Err(refused) => return refused,
+            let asked = name.clone().filter(|_| trusted && is_upgrade(&request));
+            match (visit(&relay, asked).await, name) {
+                (Ok(scope), _) => scope,
+                // Browsers do not tell a page why a websocket failed, so it gets one that refuses everything.
+                (Err(_), Some(name)) if request.headers().contains_key(ORIGIN) => {
+                    is_unjoined = true;
+                    Scope::Topic(name)
+                }
+                (Err(why), name) => {
+                    let why = why.or(name.as_ref().map(not_joined));
+                    let why = why.unwrap_or_else(|| "this is not a valid topic name".to_owned());
+                    return with_cors(text(StatusCode::NOT_FOUND, format!("{why}\n")));
+                }
             }
         }
         RelayRoute::Relay(scope) => scope,
@@ -103,10 +113,22 @@ pub(super) async fn answer(
     }
     let headers = request.headers();
     if is_upgrade(&request) {
-        return upgrade(request, client, accepted, scope, relay, permit, tasks);
+        return upgrade(request, client, accepted, (scope, is_unjoined), relay, permit, tasks);
     }
+    let notice = match &scope {
+        Scope::Topic(name) if is_unjoined => Some(not_joined(name)),
+        Scope::All
+            if client.app(headers).host == RelayHost::Localhost
+                && relay.root.is_localhost_a_cache() =>
+        {
+            Some(format!("notes stay on this machine: {}", LocalReason::Localhost.text()))
+        }
+        _ => None,
+    };
     if accepts_nostr_json(headers) {
-        document(&relay, &scope)
+        document(&relay, &scope, notice)
+    } else if let Some(notice) = notice.filter(|_| is_unjoined) {
+        with_cors(text(StatusCode::NOT_FOUND, format!("{notice}\n")))
     } else {
         text(StatusCode::OK, greeting(&scope))
     }
@@ -121,7 +143,7 @@ fn upgrade(
     mut request: Request<Incoming>,
     client: Client,
     Accepted { connection, here, .. }: Accepted,
-    scope: Scope,
+    (scope, is_unjoined): (Scope, bool),
     relay: Arc<Relay>,
     permit: Arc<OwnedSemaphorePermit>,
     tasks: &Tasks,
@@ -153,7 +175,10 @@ fn upgrade(
         return blocked(&relay);
     }
     let visit = match &scope {
-        Scope::Topic(name) if !relay.private.contains(name) => match relay.topics.enter(name) {
+        Scope::Topic(name) if !is_unjoined && !relay.private.contains(name) => match relay
+            .topics
+            .enter(name)
+        {
             Some(visit) => Some(visit),
             None => return text(StatusCode::NOT_FOUND, "this gateway has just left the topic\n"),
         },
@@ -167,10 +192,20 @@ fn upgrade(
         Some(_) => tasks.token().child_token(),
         None => tasks.token().clone(),
     };
-    let address = client.address;
+    let (address, app) = (client.address, client.app(request.headers()));
     // Boxed to keep the session's future small.
-    let visitor =
-        Box::new(ClientInfo { connection, address, here, trusted, viewer, scope, visit, rates });
+    let visitor = Box::new(ClientInfo {
+        connection,
+        address,
+        here,
+        trusted,
+        viewer,
+        scope,
+        is_unjoined,
+        app,
+        visit,
+        rates,
+    });
     tasks.spawn(
         "session",
         async move {
@@ -258,15 +293,14 @@ fn is_upgrade(request: &Request<Incoming>) -> bool {
 }
 
 /// Joins the topic whose URL a client opens. Only for local programs and pages in `relay.trusted_origins`:
-/// any other web page could make this gateway join topics of its choice.
-async fn visit(relay: &Relay, topic: Option<TopicName>) -> Result<Scope, Answer> {
-    let (Some(name), Some(door)) = (topic, &relay.door) else {
-        let absent = "this topic is not joined (topics.join)\n";
-        return Err(text(StatusCode::NOT_FOUND, absent));
+/// any other web page could make this gateway join topics of its choice. Fails with a reason if it was tried.
+async fn visit(relay: &Relay, topic: Option<TopicName>) -> Result<Scope, Option<String>> {
+    let (Some(name), Some(visit_handler)) = (topic, &relay.visit_handler) else {
+        return Err(None);
     };
-    match door.clone().visit(name.clone()).await {
+    match visit_handler.clone().visit(name.clone()).await {
         Ok(()) => Ok(Scope::Topic(name)),
-        Err(why) => Err(text(StatusCode::NOT_FOUND, format!("{why}\n"))),
+        Err(why) => Err(Some(why)),
     }
 }
 
@@ -303,12 +337,14 @@ fn accepts_nostr_json(headers: &HeaderMap) -> bool {
     has_token(headers, ACCEPT, "application/nostr+json")
 }
 
-fn document(relay: &Relay, scope: &Scope) -> Answer {
+fn document(relay: &Relay, scope: &Scope, notice: Option<String>) -> Answer {
     let about = nip11::About {
         config: &relay.config,
         limits: &relay.limits,
         access: &relay.access,
         rules: &relay.moderation.rules(),
+        notice,
+        shares_events: relay.root.is_connected(),
         search: relay.search,
         managed: relay.management.is_some(),
     };

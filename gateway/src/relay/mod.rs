@@ -33,8 +33,11 @@ pub use session::ReconciliationLimits;
 
 use crate::{
     metrics::{CauseLabels, Metrics},
-    pipeline::{EventReader, Ingest, JoinedTopics, Moderation, PrivateTopics, VisitHandler},
-    protocol::{OwnUrls, limits::Limits},
+    pipeline::{
+        EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, RootPublisher,
+        VisitHandler,
+    },
+    protocol::{OwnUrls, TopicName, limits::Limits},
     subscriptions::Subscriptions,
 };
 
@@ -43,11 +46,13 @@ pub struct Relay {
     pub config: RelayConfig,
     pub limits: Limits,
     pub ingest: Ingest,
+    pub root: Arc<dyn RootPublisher>,
+    pub owners: Owners,
     pub reader: Arc<dyn EventReader>,
     pub subscriptions: Arc<Subscriptions>,
     pub topics: JoinedTopics,
     /// Joins a topic when a client opens its URL (`topics.join_on_visit`); `None` if disabled.
-    pub door: Option<Arc<dyn VisitHandler>>,
+    pub visit_handler: Option<Arc<dyn VisitHandler>>,
     pub private: PrivateTopics,
     pub own_urls: OwnUrls,
     pub syncs: ReconciliationLimits,
@@ -83,6 +88,12 @@ pub fn own_urls(config: &RelayConfig, listening: SocketAddr) -> OwnUrls {
         urls.extend(["127.0.0.1", "localhost", "[::1]"].map(|host| format!("ws://{host}:{port}")));
     }
     OwnUrls::new(urls.iter().map(String::as_str))
+}
+
+/// Tells a client how to join a topic. Users copy the command, so the name must be safe in a shell.
+fn not_joined(topic: &TopicName) -> String {
+    let name = topic.as_str().replace('\'', r"'\''");
+    format!("this topic is not joined; run `nostr-gateway topic join '{name}'` and reconnect")
 }
 
 /// A listener could not be bound.

@@ -21,6 +21,10 @@ pub(super) struct About<'a> {
     pub search: bool,
     /// The management API (NIP-86) is enabled.
     pub managed: bool,
+    /// What users must know about this URL. Clients show it as part of the description.
+    pub notice: Option<String>,
+    /// Published events can reach other gateways or relays.
+    pub shares_events: bool,
 }
 
 /// The document of the whole relay or of one topic, as JSON.
@@ -38,6 +42,10 @@ pub(super) fn document(about: &About<'_>, scope: &Scope) -> String {
         Scope::Topic(topic) => {
             (format!("{name} / {topic}"), format!("The topic {topic}. {description}"))
         }
+    };
+    let description = match &about.notice {
+        Some(notice) => format!("Note: {notice}. {description}"),
+        None => description,
     };
     let restricted =
         access.restricts_writes() || limits.min_pow != 0 || !rules.allowed_kinds.is_empty();
@@ -67,6 +75,7 @@ pub(super) fn document(about: &About<'_>, scope: &Scope) -> String {
         "software": env!("CARGO_PKG_REPOSITORY"),
         "version": env!("CARGO_PKG_VERSION"),
         "limitation": limitation,
+        "shares_events": about.shares_events,
     });
     if !config.contact.is_empty() {
         document["contact"] = config.contact.as_str().into();

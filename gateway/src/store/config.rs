@@ -54,10 +54,10 @@ pub struct RetentionConfig {
     pub max_bytes: u64,
 }
 
-/// Profiles, follow lists and relay lists, because each author has only one and clients depend on them; and
+/// Profiles, follow lists, relay lists and inbox cards, because they are few and others depend on them; and
 /// requests to delete and to vanish, because they must stay in effect. Only a rule that lists these kinds
 /// covers them.
-pub const EXEMPT: [u16; 5] = [0, 3, 5, 62, 10_002];
+pub const EXEMPT: [u16; 6] = [0, 3, 5, 62, 10_002, crate::protocol::inbox::CARD];
 
 impl RetentionConfig {
     pub fn covers(&self, kind: u16) -> bool {

@@ -14,6 +14,7 @@ mod maintenance;
 mod memory;
 mod notify;
 mod open;
+pub mod owners;
 mod query;
 mod read;
 mod search;
@@ -334,7 +335,7 @@ impl Store {
 
 impl EventWriter for Store {
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
-        if self.retention_filter.refuses(event, topics, unix_now) {
+        if self.retention_filter.refuses(event, topics, self.owners(), unix_now) {
             return Ok(Presence::PastRetention);
         }
         if read::presence::is_surely_new(&self.memory, event) {

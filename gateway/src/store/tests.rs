@@ -72,6 +72,7 @@ async fn try_to_write(
         topics: topics.iter().map(|name| topic(name)).collect(),
         private,
         in_flight: 1,
+        local: None,
         vanish: event.kind == kinds::VANISH,
         origin,
         done: Box::new(move |result| drop(done.send(result))),

@@ -22,5 +22,6 @@ pub use config::UpstreamConfig;
 pub use egress_policy::EgressPolicy;
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
+pub use publish::ok_message;
 pub use stream::{StreamSetup, StreamStatus};
 pub use streams::{Applied, StartStreams, StreamError, Streams};

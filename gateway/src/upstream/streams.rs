@@ -264,6 +264,11 @@ impl Streams {
         self.entries().iter().map(|entry| entry.report(head)).collect()
     }
 
+    /// Whether any stream goes to its relays, even if it is paused.
+    pub fn sends_events(&self) -> bool {
+        self.entries().iter().any(|entry| entry.config.direction.is_up())
+    }
+
     /// One stream with its configuration; `None` if there is none of this name.
     pub fn show(&self, name: &str) -> Option<(Arc<UpstreamConfig>, StreamReport)> {
         let head = self.head();

@@ -18,6 +18,7 @@ macro_rules! alone {
 }
 
 alone! {
+    inbox: messages_arrive_during_a_flood;
     plugin_authoring: plugin_test_provides_kv_and_lookup;
     bench: a_late_joiner_transfers_little_more_than_its_events;
     bridge_misbehaving_relays:

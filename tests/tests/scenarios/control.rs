@@ -364,8 +364,7 @@ async fn visited_topics_are_joined_and_left_again() {
     let url = |name: &str| gateway.topic_url(name);
     // A plain HTTP request is no visit, and untrusted pages and proxied clients cannot make the gateway join.
     assert_eq!(http::get(&gateway.relay, "/topic/cats").await.status, 404);
-    let page = [("Origin", "https://evil.example")];
-    assert_eq!(refused_upgrade(&url("cats"), &page).await, 404);
+    crate::sharing::assert_not_joined(&gateway, "cats", "https://evil.example").await;
     let proxied = [("X-Forwarded-For", "203.0.113.7")];
     assert_eq!(refused_upgrade(&url("cats"), &proxied).await, 404);
     assert_eq!(refused_upgrade(&url("ngw1cats"), &[]).await, 404);

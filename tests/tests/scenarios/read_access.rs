@@ -377,14 +377,18 @@ async fn untrusted_web_pages_cannot_detect_a_private_topic() {
             Ok(_) => (101, String::new()),
             Err(Error::Http(response)) => {
                 let status = response.status().as_u16();
-                (status, String::from_utf8(response.into_body().unwrap_or_default()).unwrap())
+                let body = String::from_utf8(response.into_body().unwrap_or_default()).unwrap();
+                (status, body.replace(topic, "NAME"))
             }
             Err(error) => panic!("{error}"),
         };
     let untrusted = [("Origin", EVIL), ("X-Forwarded-For", "203.0.113.7")];
-    for header in untrusted {
+    for topic in ["nowhere", "diary", "den"] {
+        crate::sharing::assert_not_joined(&gateway, topic, EVIL).await;
+    }
+    for (header, status) in untrusted.into_iter().zip([101, 404]) {
         let nowhere = opens("nowhere", &[header]).await;
-        assert_eq!(nowhere.0, 404);
+        assert_eq!(nowhere.0, status);
         for topic in ["diary", "den"] {
             assert_eq!(opens(topic, &[header]).await, nowhere, "{header:?} {topic}");
         }
@@ -414,7 +418,7 @@ async fn untrusted_web_pages_cannot_detect_a_private_topic() {
     let gets = async |method: &str, topic: &str, headers: &[(&str, &str)]| {
         let path = format!("/topic/{topic}");
         let answer = http::request(&gateway.relay, method, &path, headers).await;
-        (answer.status, answer.body)
+        (answer.status, answer.body.replace(topic, "NAME"))
     };
     for page in pages {
         for method in ["GET", "HEAD", "OPTIONS", "POST"] {

@@ -113,7 +113,7 @@ async fn repeated_sync_transfers_nothing_despite_different_rules() {
 
 /// Shifts only the wall clock of a gateway by this many seconds. If the library for it is missing, reports
 /// that the scenario did not run and returns `None`.
-fn with_clock(scenario: &str, builder: GatewayBuilder, seconds: i64) -> Option<GatewayBuilder> {
+pub fn with_clock(scenario: &str, builder: GatewayBuilder, seconds: i64) -> Option<GatewayBuilder> {
     let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let mut found = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
     let Some(library) = found.find(|path: &PathBuf| path.exists()) else {

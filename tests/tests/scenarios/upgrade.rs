@@ -12,12 +12,14 @@ struct Sample {
     archive: &'static str,
     ids: &'static str,
     endpoint: &'static str,
+    owners: usize,
 }
 
-/// Both have the same events: the second sample is the first one after an upgrade.
+/// Each sample is the one before it after an upgrade. Format 14 adds an owner with a replaced follow list.
 const SAMPLES: &[Sample] = &[
-    Sample { archive: "format-12.tar.xz", ids: IDS, endpoint: ENDPOINT },
-    Sample { archive: "format-13.tar.xz", ids: IDS, endpoint: ENDPOINT },
+    Sample { archive: "format-12.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 0 },
+    Sample { archive: "format-13.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 0 },
+    Sample { archive: "format-14.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 1 },
 ];
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
@@ -48,6 +50,12 @@ async fn data_of_earlier_releases_opens_completely() {
         assert!(["cats", "den"].iter().all(|name| topics.contains(*name)), "{topics:?}");
         let plugins = gateway.command(&["plugin", "list", "--json"]).await.stdout;
         assert!(["blocklist", "rate-limit"].iter().all(|id| plugins.contains(id)), "{plugins}");
+        let owners = gateway.command(&["owner", "list", "--json"]).await.json()["owners"].take();
+        assert_eq!(owners.as_array().unwrap().len(), sample.owners);
+        if sample.owners > 0 {
+            let lists = gateway.command(&["lists", "--json"]).await.json();
+            assert_eq!(lists["lists"][0]["versions"][0]["entries"], 40, "{lists}");
+        }
         let expected: BTreeSet<&str> = sample.ids.lines().collect();
         for run in ["running", "stopped"] {
             let exported = if run == "running" {

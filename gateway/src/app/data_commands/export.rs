@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::{
     admin::api::{CommandError, CommandErrorKind, Line},
-    pipeline::{EventReader, LogEntry, Seq},
+    pipeline::{EventReader, LocalReason, LogEntry, Seq},
     protocol::{Filter, TopicName},
 };
 
@@ -36,6 +36,17 @@ pub(super) fn export(
     }
     let until = *reader.head().borrow();
     Ok(Exporting::new(reader, filter, topic, until).lines())
+}
+
+/// Ends the line of a local event, so that an import does not share it. Other programs ignore the field.
+pub(super) const LOCAL_MARK: &str = r#","local":true}"#;
+
+fn line(entry: &LogEntry) -> Arc<str> {
+    let json = entry.event.json();
+    match (LocalReason::of_log_name(&entry.origin), json.strip_suffix('}')) {
+        (None | Some(LocalReason::Held { .. }), _) | (_, None) => json.clone(),
+        (Some(_), Some(fields)) => format!("{fields}{LOCAL_MARK}").into(),
+    }
 }
 
 struct Exporting {
@@ -85,7 +96,7 @@ impl Exporting {
             self.after = last.seq;
             for entry in page.iter().filter(|entry| self.wants(entry)) {
                 bytes += entry.event.json().len();
-                events.push(entry.event.json().to_owned());
+                events.push(line(entry));
             }
             if begun.elapsed() >= self.silence {
                 return Some(self.step(events));

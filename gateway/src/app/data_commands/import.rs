@@ -2,9 +2,10 @@
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
+use super::export::LOCAL_MARK;
 use crate::{
     admin::api::Imported,
-    pipeline::{Candidate, Ingest, Origin, Outcome, Target},
+    pipeline::{Candidate, Ingest, LocalReason, Origin, Outcome, Target},
     protocol::{Event, TopicName},
 };
 
@@ -34,7 +35,11 @@ pub(super) async fn import(
             match Event::parse(line.trim()) {
                 _ if line.trim().is_empty() => {}
                 Ok(event) => {
-                    let target = target.clone();
+                    let is_named = matches!(&target, Target::Topics(topics) if !topics.is_empty());
+                    let target = match !is_named && line.trim_end().ends_with(LOCAL_MARK) {
+                        true => Target::Local(LocalReason::Fetched),
+                        false => target.clone(),
+                    };
                     let candidate = Candidate { event, origin: Origin::Import, target };
                     in_flight.push(submit(ingest, number, candidate));
                 }

@@ -214,6 +214,7 @@ pub(super) mod tests {
                         event: Author::new(1).verified(at, 1, &[], &text),
                         topics: Vec::new(),
                         private: false,
+                        local: None,
                         vanish: false,
                         in_flight: 1,
                         origin: Origin::Import,

@@ -91,7 +91,7 @@ impl DataCommands {
                 let lines = delete::delete(self.store.clone(), matches)?;
                 Ok(Reply::Lines(lines))
             }
-            Command::Sync { url, down, up, filter, topic, dry_run, auth } => {
+            Command::Sync { url, down, up, filter, topic, dry_run, auth, local } => {
                 let ingest_access = self.ingest_access.as_ref().ok_or_else(only_running)?;
                 if let Some(name) = &topic {
                     ingest_access.check(name)?;
@@ -102,7 +102,7 @@ impl DataCommands {
                 }
                 let filter = filter.as_deref().map(read).transpose()?.unwrap_or_default();
                 let url = sync::address(&url.0)?;
-                let wanted = SyncRequest { url, down, up, filter, topic, dry_run };
+                let wanted = SyncRequest { url, down, up, filter, topic, dry_run, local };
                 let key = if auth { Some(ingest_access.key().await?) } else { None };
                 sync::sync(ingest_access, key, self.store.clone(), wanted).map(Reply::Lines)
             }

@@ -199,6 +199,7 @@ impl TestEnvironment {
             event: VerifiedEvent::clone(event),
             topics: arrival.topics.clone(),
             private: false,
+            local: None,
             vanish: false,
             in_flight: 1,
             origin: arrival.origin.clone(),

@@ -173,7 +173,7 @@ fn bind_error(address: SocketAddr, error: &dyn std::error::Error) -> GossipError
     GossipError::Bind { address, reason }
 }
 
-fn relay_mode(relays: &IrohRelays) -> Result<RelayMode, GossipError> {
+pub fn relay_mode(relays: &IrohRelays) -> Result<RelayMode, GossipError> {
     match relays {
         IrohRelays::Default => Ok(RelayMode::Default),
         IrohRelays::Disabled => Ok(RelayMode::Disabled),

@@ -22,11 +22,13 @@ pub struct ChainProgress {
     pub routed: Option<Vec<TopicName>>,
     /// What is left of the time limit for all plugins together. Time in programs does not count.
     pub left: Duration,
+    /// The author is an owner. Failures still count, because the plugin may have routed to a private topic.
+    is_owner: bool,
 }
 
 impl ChainProgress {
-    pub const fn begin(budget: Duration) -> Self {
-        Self { former: None, next: 0, routed: None, left: budget }
+    pub const fn begin(budget: Duration, is_owner: bool) -> Self {
+        Self { former: None, next: 0, routed: None, left: budget, is_owner }
     }
 
     /// Applies a plugin's verdict; `None` if it failed. Returns the
@@ -50,6 +52,7 @@ impl ChainProgress {
                 self.routed = Some(topics);
                 None
             }
+            Some(Verdict::Reject(_) | Verdict::ShadowReject) if self.is_owner => None,
             Some(Verdict::Reject(reason)) => Some(Decision::Reject(reason)),
             Some(Verdict::ShadowReject) => Some(Decision::ShadowReject),
             None if entry.on_failure == OnFailure::Pass => None,

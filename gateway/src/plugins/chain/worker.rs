@@ -145,7 +145,10 @@ impl PolicyWorker for ChainWorker {
 
     fn begin_evaluation(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> PolicyStep {
         self.update_chain();
-        self.run_next_plugins(event, context, ChainProgress::begin(self.shared.services.budget))
+        let services = &self.shared.services;
+        let progress =
+            ChainProgress::begin(services.budget, services.owners.contains(&event.pubkey));
+        self.run_next_plugins(event, context, progress)
     }
 
     /// Continues with the version of the chain that began with the event.

@@ -102,6 +102,7 @@ fn services() -> HostServices {
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry());
     let metrics = Arc::new(Metrics::default());
     HostServices {
+        owners: Default::default(),
         kv: Kv::start(Arc::new(Forgetful), Arc::clone(&metrics)).unwrap(),
         metrics,
         lookup: Arc::new(Empty),

@@ -10,7 +10,7 @@ use crate::{
         Event, EventId, Filter, OwnUrls, Prefix, PublicKey, Reason, VerifiedEvent, client_message,
         hex, kinds,
     },
-    relay::Action,
+    relay::{Action, not_joined},
     tasks,
 };
 
@@ -96,6 +96,7 @@ impl Session {
             return Err(Reason::new(Prefix::RateLimited, text));
         }
         self.viewer.add_key(key);
+        self.relay.root.authenticated(key);
         if let Origin::Client { viewer, .. } = &mut self.origin {
             *viewer = self.viewer.load_full();
         }
@@ -152,6 +153,9 @@ impl Session {
     /// Why this connection may not access the topic of its URL, or `None`.
     fn refusal_of_topic(&self) -> Option<Reason> {
         let Scope::Topic(name) = &self.scope else { return None };
+        if self.is_unjoined {
+            return Some(Reason::restricted(not_joined(name)));
+        }
         if !self.relay.private.contains(name) || self.viewer.load().may_read_topic(name) {
             return None;
         }

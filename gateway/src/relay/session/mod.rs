@@ -43,7 +43,9 @@ use super::{
 };
 use crate::{
     metrics::{CauseLabels, Metrics},
-    pipeline::{LogEntry, Origin, Scan, ScanItem, Scope, Seq, SharedViewer, StoreError, Visit},
+    pipeline::{
+        ClientApp, LogEntry, Origin, Scan, ScanItem, Scope, Seq, SharedViewer, StoreError, Visit,
+    },
     protocol::{
         Prefix,
         client_message::{self, ClientMessage, MessageError, Verb},
@@ -79,6 +81,9 @@ pub(super) struct ClientInfo {
     pub trusted: bool,
     pub viewer: SharedViewer,
     pub scope: Scope,
+    /// The URL names a topic that is not joined, so every request is refused.
+    pub is_unjoined: bool,
+    pub app: ClientApp,
     /// Set if the connection's URL names a public topic.
     pub visit: Option<Visit>,
     /// Rate limits of this client; `None` for programs on this machine.
@@ -95,8 +100,18 @@ pub(super) async fn run(
     token: CancellationToken,
     _permit: Arc<OwnedSemaphorePermit>,
 ) {
-    let ClientInfo { connection, address, here, trusted, viewer, scope, visit, rates } =
-        unboxed(visitor);
+    let ClientInfo {
+        connection,
+        address,
+        here,
+        trusted,
+        viewer,
+        scope,
+        is_unjoined,
+        app,
+        visit,
+        rates,
+    } = unboxed(visitor);
     let mut config = WebSocketConfig::default();
     config.max_message_size = Some(relay.config.max_message_bytes);
     config.max_frame_size = Some(relay.config.max_message_bytes);
@@ -124,6 +139,8 @@ pub(super) async fn run(
         viewer,
         rates,
         auth: None,
+        is_unjoined,
+        app,
         scope,
         visit,
         feed,
@@ -163,6 +180,8 @@ struct Session {
     viewer: SharedViewer,
     rates: Option<Arc<ClientRateLimits>>,
     auth: Option<Box<Auth>>,
+    is_unjoined: bool,
+    app: ClientApp,
     scope: Scope,
     visit: Option<Visit>,
     feed: Feed,

@@ -4,14 +4,14 @@ use futures_util::FutureExt;
 
 use super::{CompletedTask, Session, SessionEnd};
 use crate::{
-    pipeline::{Candidate, Outcome, Scope, Target},
-    protocol::{Event, EventId, Reason, TopicName, client_message},
+    pipeline::{Candidate, PublishResult, Scope, Target},
+    protocol::{Event, EventId, Reason, client_message},
 };
 
 /// The pipeline's outcome for a published event, and the event's size.
 pub(super) struct Published {
     id: EventId,
-    outcome: Outcome,
+    result: PublishResult,
     bytes: usize,
 }
 
@@ -33,32 +33,29 @@ impl Session {
         if let Some(reason) = self.refusal_to_write(&event) {
             return Ok(Some(reason));
         }
-        if let Some(Err(limited)) = self.rates.as_ref().map(|rates| rates.event()) {
+        if let Some(Err(limited)) = self.message_rates().map(|rates| rates.event()) {
             return self.refuse_or_close(limited).map(Some);
         }
-        let target = match &self.scope {
-            Scope::All => Target::Routed,
-            Scope::Topic(name) => Target::Topics(vec![TopicName::clone(name)]),
-        };
-        let (id, ingest) = (event.id, self.relay.ingest.clone());
-        let bytes = event.json().len();
+        let (id, bytes) = (event.id, event.json().len());
         self.bytes_in_flight += bytes;
-        let candidate = Candidate { event, origin: self.origin.clone(), target };
-        self.in_flight.push(
-            async move {
-                let outcome = ingest.submit(candidate).await;
-                CompletedTask::Published(Published { id, outcome, bytes })
+        let (relay, origin, app) = (self.relay.clone(), self.origin.clone(), self.app);
+        let done = move |result| CompletedTask::Published(Published { id, result, bytes });
+        self.in_flight.push(match &self.scope {
+            Scope::All => async move { done(relay.root.publish(event, origin, app).await) }.boxed(),
+            Scope::Topic(name) => {
+                let candidate =
+                    Candidate { event, origin, target: Target::Topics(vec![name.clone()]) };
+                async move { done((relay.ingest.submit(candidate).await, None)) }.boxed()
             }
-            .boxed(),
-        );
+        });
         Ok(None)
     }
 
     pub(super) async fn published(&mut self, published: Published) -> Result<(), SessionEnd> {
-        let Published { id, outcome, bytes } = published;
+        let Published { id, result: (outcome, remark), bytes } = published;
         self.bytes_in_flight -= bytes;
         let (accepted, text) = outcome.ok();
         let prefix = outcome.refusal().map(|reason| reason.prefix);
-        self.answer(prefix, client_message::ok(&id, accepted, &text)).await
+        self.answer(prefix, client_message::ok(&id, accepted, &remark.unwrap_or(text))).await
     }
 }

@@ -6,14 +6,21 @@ use crate::{
         Reason,
         client_message::{self, ClientMessage},
     },
-    relay::rate_limits::RateLimited,
+    relay::rate_limits::{ClientRateLimits, RateLimited},
 };
 
 impl Session {
     /// Counts a message before it is parsed, with its size on the wire.
     pub(super) fn exceeds_rate(&mut self, bytes: usize) -> Option<RateLimited> {
         let bytes = self.out.socket.get_mut().account(bytes);
-        self.rates.as_ref()?.message(bytes).err()
+        self.message_rates()?.message(bytes).err()
+    }
+
+    /// The limits on messages and events. Authenticated owners have none.
+    pub(super) fn message_rates(&self) -> Option<&ClientRateLimits> {
+        let is_owner =
+            || self.viewer.load().keys().iter().any(|key| self.relay.owners.contains(key));
+        self.rates.as_deref().filter(|_| !is_owner())
     }
 
     /// Refuses a message with the matching answer: OK, CLOSED or NEG-ERR, otherwise NOTICE (NIP-01).

@@ -6,6 +6,7 @@ mod cleanup;
 mod retention;
 mod retention_filter;
 mod size;
+mod spared;
 #[cfg(test)]
 mod tests;
 mod vacuum;

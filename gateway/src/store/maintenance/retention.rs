@@ -7,7 +7,7 @@ use std::sync::{
 
 use rusqlite::{Connection, OptionalExtension, params_from_iter};
 
-use super::{CHUNK, Maintenance, retention_filter::RetentionCutoff};
+use super::{CHUNK, Maintenance, retention_filter::RetentionCutoff, spared::SparedEvents};
 use crate::{
     clock::unix_now,
     pipeline::StoreError,
@@ -36,8 +36,13 @@ impl Rule {
     }
 
     pub fn with_cause(config: RetentionConfig, cause: &'static str) -> Self {
-        let entry =
-            Arc::new(RetentionCutoff { rule: config.clone(), removed_before: AtomicU64::new(0) });
+        // Strangers can send messages, so rules that list their kind must cover them.
+        let spares_messages = config.kinds.is_empty();
+        let entry = Arc::new(RetentionCutoff {
+            rule: config.clone(),
+            spares_messages,
+            removed_before: AtomicU64::new(0),
+        });
         Self { config, entry, cause }
     }
 
@@ -56,11 +61,14 @@ impl Rule {
     }
 
     /// Number and size of the events that the rule covers.
-    fn total(&self, connection: &Connection) -> rusqlite::Result<Total> {
-        match self.topic(connection)? {
-            Some(topic) => totals::total(connection, topic, |kind| self.config.covers(kind)),
-            None => Ok(Total::default()),
-        }
+    fn total(&self, connection: &Connection, spared: Total) -> rusqlite::Result<Total> {
+        let Some(topic) = self.topic(connection)? else { return Ok(Total::default()) };
+        let Total { events, bytes } =
+            totals::total(connection, topic, |kind| self.config.covers(kind))?;
+        Ok(Total {
+            events: events.saturating_sub(spared.events),
+            bytes: bytes.saturating_sub(spared.bytes),
+        })
     }
 
     /// The oldest covered events before a time, oldest first.
@@ -69,8 +77,8 @@ impl Rule {
         connection: &Connection,
         before: i64,
         max: usize,
+        spared: &SparedEvents,
     ) -> rusqlite::Result<Vec<Found>> {
-        let limit = i64::try_from(max).unwrap_or(i64::MAX);
         let Some(topic) = self.topic(connection)? else { return Ok(Vec::new()) };
         let mut found: Vec<Found> = Vec::new();
         let mut read = |sql: &str, values: &[i64]| -> rusqlite::Result<()> {
@@ -78,13 +86,15 @@ impl Rule {
             let rows = statement.query_map(params_from_iter(values), |row| {
                 Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?))
             })?;
-            for row in rows {
+            for row in
+                rows.filter(|row| !matches!(row, Ok((_, row)) if spared.contains(*row))).take(max)
+            {
                 found.push(row?);
             }
             Ok(())
         };
         if topic != WHOLE_STORE && self.config.kinds.is_empty() {
-            read(OLDEST_OF_TOPIC, &[before, limit, topic])?;
+            read(OLDEST_OF_TOPIC, &[before, topic])?;
             return Ok(found);
         }
         // Kind by kind, so that old events of other kinds are not read again in every round.
@@ -93,9 +103,9 @@ impl Rule {
                 continue;
             }
             if topic == WHOLE_STORE {
-                read(OLDEST_OF_KIND, &[before, limit, kind.into()])?;
+                read(OLDEST_OF_KIND, &[before, kind.into()])?;
             } else {
-                read(OLDEST_OF_KIND_IN_TOPIC, &[before, limit, kind.into(), topic])?;
+                read(OLDEST_OF_KIND_IN_TOPIC, &[before, kind.into(), topic])?;
             }
         }
         found.sort_unstable();
@@ -105,14 +115,14 @@ impl Rule {
 }
 
 pub(in crate::store) const OLDEST_OF_KIND: &str = "SELECT created_at, row FROM events INDEXED BY events_by_kind \
-     WHERE kind = ?3 AND created_at < ?1 ORDER BY created_at LIMIT ?2";
-/// Part 2 contains all kinds except those in `EXEMPT` (`store/config.rs`).
+     WHERE kind = ?2 AND created_at < ?1 ORDER BY created_at";
+/// Part 2 contains all kinds except those in `EXEMPT` (`store/config.rs`), and inbox cards.
 pub(in crate::store) const OLDEST_OF_TOPIC: &str = "SELECT created_at, event FROM memberships \
-     WHERE topic = ?3 AND part = 2 AND created_at < ?1 ORDER BY created_at LIMIT ?2";
+     WHERE topic = ?2 AND part = 2 AND created_at < ?1 ORDER BY created_at";
 pub(in crate::store) const OLDEST_OF_KIND_IN_TOPIC: &str = "SELECT memberships.created_at, event \
      FROM memberships CROSS JOIN events ON events.row = memberships.event \
-     WHERE memberships.topic = ?4 AND kind = ?3 AND memberships.created_at < ?1 \
-     ORDER BY memberships.created_at LIMIT ?2";
+     WHERE memberships.topic = ?3 AND kind = ?2 AND memberships.created_at < ?1 \
+     ORDER BY memberships.created_at";
 
 /// Whether more than a tenth of a limit is free, so that older events can be accepted again.
 pub(super) const fn leaves_room(held: u64, max: u64) -> bool {
@@ -139,6 +149,11 @@ impl Maintenance {
         self.keep_size()
     }
 
+    fn spared(&self, rule: &Rule) -> rusqlite::Result<SparedEvents> {
+        let Some(topic) = rule.topic(&self.database)? else { return Ok(SparedEvents::default()) };
+        SparedEvents::find(&self.database, &self.memory.owners.all(), &rule.entry, topic)
+    }
+
     fn apply(&self, rule: &Rule) -> Result<(), StoreError> {
         let mut removed = 0;
         if rule.config.max_age_s != 0 {
@@ -147,7 +162,8 @@ impl Maintenance {
         }
         let (max_events, max_bytes) = (rule.config.max_events, rule.config.max_bytes);
         if max_events != 0 || max_bytes != 0 {
-            let Total { events, bytes } = rule.total(&self.database)?;
+            let spared = self.spared(rule)?.total;
+            let Total { events, bytes } = rule.total(&self.database, spared)?;
             // Whether all configured limits have free space again.
             let mut lack = true;
             if max_events != 0 {
@@ -157,7 +173,7 @@ impl Maintenance {
             }
             if max_bytes != 0 {
                 lack &= leaves_room(bytes, max_bytes);
-                let left = rule.total(&self.database)?.bytes;
+                let left = rule.total(&self.database, spared)?.bytes;
                 let over = left.saturating_sub(max_bytes);
                 removed += self.remove_oldest(rule, u64::MAX, u64::MAX, over)?;
             }
@@ -202,14 +218,21 @@ impl Maintenance {
         events: u64,
         bytes: u64,
     ) -> Result<u64, StoreError> {
+        if events == 0 || bytes == 0 {
+            return Ok(0);
+        }
+        let (mut owners, mut spared) = (self.memory.owners.all(), self.spared(rule)?);
         let by_time = before != u64::MAX;
         let before = i64::try_from(before).unwrap_or(i64::MAX);
         let (mut left, mut bytes_left, mut removed) = (events, bytes, 0);
         while left > 0 && bytes_left > 0 && !self.is_stopped() {
+            if owners != self.memory.owners.all() {
+                (owners, spared) = (self.memory.owners.all(), self.spared(rule)?);
+            }
             let max = usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK);
             let mut rows = Vec::new();
             let (mut newest, mut freed) = (0, 0);
-            for (created_at, row) in rule.oldest(&self.database, before, max)? {
+            for (created_at, row) in rule.oldest(&self.database, before, max, &spared)? {
                 if freed >= bytes_left {
                     break;
                 }

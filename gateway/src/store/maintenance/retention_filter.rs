@@ -9,6 +9,7 @@ use std::sync::{
 use arc_swap::ArcSwap;
 
 use crate::{
+    pipeline::Owners,
     protocol::{Event, TopicName},
     store::config::RetentionConfig,
 };
@@ -23,6 +24,8 @@ pub(in crate::store) struct RetentionFilter {
 /// A rule with its current cutoff.
 pub(super) struct RetentionCutoff {
     pub rule: RetentionConfig,
+    /// Gift wraps for owners and pending deliveries are kept.
+    pub spares_messages: bool,
     /// Events before this time were removed to enforce a limit on number or size.
     pub removed_before: AtomicU64,
 }
@@ -51,8 +54,14 @@ impl RetentionFilter {
     }
 
     /// Whether retention would remove an event in these topics. `now` returns the Unix time.
-    pub fn refuses(&self, event: &Event, topics: &[TopicName], now: impl Fn() -> u64) -> bool {
-        if !self.closed.load(Ordering::Acquire) {
+    pub fn refuses(
+        &self,
+        event: &Event,
+        topics: &[TopicName],
+        owners: &Owners,
+        now: impl Fn() -> u64,
+    ) -> bool {
+        if !self.closed.load(Ordering::Acquire) || owners.contains(&event.pubkey) {
             return false;
         }
         self.entries.load().iter().any(|entry| {
@@ -62,6 +71,7 @@ impl RetentionFilter {
             (too_old || event.created_at < removed_before)
                 && rule.covers(event.kind)
                 && rule.concerns(topics)
+                && !(entry.spares_messages && owners.receive(event))
         })
     }
 }

@@ -1,7 +1,8 @@
 //! Enforces `storage.max_bytes`, the maximum size of the whole database.
 //!
-//! Removes data in this order: ids of discarded events, ordinary events, then profiles, lists and requests
-//! ([`EXEMPT`]) together with tombstones. From then on, events older than the newest removed one are refused.
+//! Removes data in this order: ids of discarded events, ordinary events, messages of owners, then profiles,
+//! lists and requests ([`EXEMPT`]) together with tombstones.
+//! From then on, events older than the newest removed one are refused.
 //! So a tombstone can be deleted when all events that it could apply to are older than this cutoff. The
 //! cutoffs are saved in the table `state`, because they must survive a restart.
 
@@ -16,6 +17,7 @@ use super::{
 };
 use crate::{
     pipeline::StoreError,
+    protocol::kinds::GIFT_WRAP,
     store::{
         config::{EXEMPT, RetentionConfig},
         discarded,
@@ -148,6 +150,12 @@ impl Maintenance {
         let discarded = discarded::drop_older(&self.database, &self.writes, u64::MAX)?;
         if discarded > 0 {
             return Ok(discarded);
+        }
+        let messages = RetentionConfig { kinds: vec![GIFT_WRAP], ..RetentionConfig::default() };
+        let events =
+            self.remove_oldest(&Rule::with_cause(messages, "size"), u64::MAX, chunk, u64::MAX)?;
+        if events > 0 {
+            return Ok(events);
         }
         let events = self.remove_oldest(&limit.exempt, u64::MAX, chunk, u64::MAX)?;
         let exempt = SizeLimit::cutoff(&limit.exempt);

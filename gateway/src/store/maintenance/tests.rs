@@ -62,6 +62,7 @@ impl Bench {
                 let write = Write {
                     topics: topics.clone(),
                     private: false,
+                    local: None,
                     vanish: event.kind == kinds::VANISH,
                     in_flight: 0,
                     event,

@@ -27,6 +27,7 @@ use topic_versions::Versions;
 /// Lookup structures in memory. Until the first rebuild is finished, every lookup goes to the database.
 #[derive(Debug, Default)]
 pub(super) struct MemoryIndex {
+    pub owners: crate::pipeline::Owners,
     /// Ids of events that are stored, or deleted by their author or the operator.
     pub ids: BloomFilter,
     /// Authors who vanished (NIP-62).

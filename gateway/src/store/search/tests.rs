@@ -34,6 +34,7 @@ async fn write(store: &Arc<Store>, events: &[VerifiedEvent]) {
             let write = Write {
                 topics: Vec::new(),
                 private: false,
+                local: None,
                 vanish: event.kind == kinds::VANISH,
                 in_flight: 0,
                 event,
@@ -372,6 +373,7 @@ async fn longest_lag_beside_replacing(store: &Arc<Store>, round: u64) -> Duratio
                 let write = Write {
                     topics: Vec::new(),
                     private: false,
+                    local: None,
                     vanish: false,
                     in_flight: 4_096,
                     event: event(n),

@@ -11,7 +11,7 @@ use crate::{
         Span, StoreError,
         upstream_store::{
             DroppedEvent, MAX_CURSORS, MAX_DROPPED, MAX_REASON, MAX_SPANS, PublishCursor,
-            QueryPartId, StreamRelay, UpstreamStore,
+            QueryPartId, Receipt, StreamRelay, UpstreamStore,
         },
     },
     protocol::EventId,
@@ -207,6 +207,24 @@ impl UpstreamStore for UpstreamTables {
         dropped: Vec<DroppedEvent>,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(self.write_up(of, cursor, dropped))
+    }
+
+    fn save_receipts(
+        &self,
+        url: Arc<str>,
+        receipts: Vec<Receipt>,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        let sql = "REPLACE INTO deliveries (id, channel, target, state, detail) \
+                   VALUES (?1, 'stream', ?2, iif(?3 IS NULL, 'delivered', 'failed'), coalesce(?3, ''))";
+        Box::pin(self.0.change(move |connection| {
+            Box::pin(async move {
+                for Receipt { id, refusal } in receipts {
+                    let query = sqlx::query(sql).bind(&id.0[..]).bind(&*url).bind(refusal);
+                    query.execute(&mut *connection).await?;
+                }
+                Ok(())
+            })
+        }))
     }
 
     fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>> {

@@ -93,6 +93,7 @@ impl World {
         WriteCommand::Write(Box::new(Write {
             topics: topics.collect(),
             private: self.random.random_bool(0.3),
+            local: None,
             vanish: event.kind == kinds::VANISH,
             in_flight: 2 * AT_ONCE,
             origin: client(),

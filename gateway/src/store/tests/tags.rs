@@ -26,6 +26,7 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
             topics: Vec::new(),
             private: false,
             in_flight: 2 * events.len(),
+            local: None,
             vanish: event.kind == kinds::VANISH,
             origin: client(),
             done: Box::new(move |result| {

@@ -83,6 +83,7 @@ async fn authors_without_events_are_deleted() {
                 topics: Vec::new(),
                 private: false,
                 in_flight: 1_000,
+                local: None,
                 vanish: false,
                 origin: Origin::Import,
                 done: Box::new(move |result| drop(done.send(result))),

@@ -12,10 +12,13 @@ use super::{
     wal_batch::WalBatcher,
 };
 use crate::{
-    pipeline::{Audience, DiscardReason, LogEntry, Seq, Write, WriteOutcome},
+    pipeline::{
+        Audience, DiscardReason, LocalReason, LogEntry, Seq, Write, WriteOutcome, local::RELEASED,
+    },
     protocol::{
         Event, EventId, TopicName,
         kinds::{self, TopicPart},
+        lists,
     },
     store::{
         deletion_audience, discarded, event_rows,
@@ -23,6 +26,7 @@ use crate::{
             self, MemoryIndex, bloom::prefix, recent_log::RecentLog, topic_versions::ChangeTracker,
         },
         open,
+        owners::{list_versions, local_events},
         totals::WHOLE_STORE,
         visibility,
     },
@@ -178,13 +182,26 @@ impl Writer<'_> {
         let author = self.author(connection, event)?;
         let identifier = event.identifier();
         if let Some(identifier) = identifier {
+            let has_history =
+                lists::has_history(event.kind) && self.memory.owners.contains(&event.pubkey);
             match older_version(connection, event, author, identifier)? {
                 PreviousVersion::None => {}
                 PreviousVersion::Newer => {
+                    if has_history && !write.private {
+                        list_versions::save(connection, event)?;
+                    }
                     self.record_discarded(connection, write, DiscardReason::Replaced)?;
                     return Ok(WriteOutcome::Superseded);
                 }
                 PreviousVersion::Replaceable(row) => {
+                    // Restoring a private version would publish it.
+                    if has_history && !visibility::of_row(connection, row)? {
+                        list_versions::replace(
+                            connection,
+                            &remove::read_event(connection, row)?,
+                            event,
+                        )?;
+                    }
                     if self.new_tags.may_have(row) {
                         self.new_tags.write(connection)?;
                     }
@@ -213,6 +230,7 @@ impl Writer<'_> {
         };
         let row = self.next_position();
         self.insert(connection, row, author, write, first, identifier)?;
+        local_events::hold(connection, write)?;
         entries.push(LogEntry {
             seq: row.cast_unsigned(),
             event: event.shared().clone(),
@@ -224,7 +242,7 @@ impl Writer<'_> {
                 first,
                 Audience::first(write.private),
             )?,
-            origin: write.origin.log_name().into(),
+            origin: write.log_name().into(),
         });
         if let Some(topic) = first {
             self.add_membership(connection, row, event, topic)?;
@@ -302,7 +320,7 @@ impl Writer<'_> {
             Some(name) => Some(self.topics.get_or_insert(connection, name.as_str())?),
             None => None,
         };
-        let origin = self.origins.get_or_insert(connection, &write.origin.log_name())?;
+        let origin = self.origins.get_or_insert(connection, &write.log_name())?;
         // Before the commit, because lookups that see the event rely on these.
         self.memory.ids.insert(prefix(&event.id.0));
         self.memory.newest.raise(author, event.kind, created_at);
@@ -337,7 +355,19 @@ impl Writer<'_> {
         write: &Write,
         entries: &mut Vec<LogEntry>,
     ) -> rusqlite::Result<WriteOutcome> {
+        let origin = local_events::origin_of(connection, row)?;
+        let was_local = LocalReason::of_log_name(&origin).is_some();
+        // A copy from a cache changes nothing. Above all, a private event stays private.
+        if write.local.is_some() {
+            if was_local || origin == "client" && !visibility::of_row(connection, row)? {
+                local_events::hold(connection, write)?;
+            }
+            return Ok(WriteOutcome::Duplicate);
+        }
         let before = entries.len();
+        if was_local {
+            self.release(connection, row, write, entries)?;
+        }
         let mut private = visibility::of_row(connection, row)?;
         let mut seen_in = if private {
             let place = (write.event.created_at.cast_signed(), row);
@@ -375,6 +405,26 @@ impl Writer<'_> {
         })
     }
 
+    /// Makes a local event what it would be if this write had come first. A log entry tells the streams.
+    fn release(
+        &mut self,
+        connection: &Connection,
+        row: i64,
+        write: &Write,
+        entries: &mut Vec<LogEntry>,
+    ) -> rusqlite::Result<()> {
+        let origin = self.origins.get_or_insert(connection, &write.log_name())?;
+        let place = (write.event.created_at.cast_signed(), row);
+        let private = write.private && event_rows::topics_of(connection, place)?.is_empty();
+        connection
+            .prepare_cached("UPDATE events SET origin = ?2, private = ?3 WHERE row = ?1")?
+            .execute((row, origin, private))?;
+        if !write.private {
+            self.append_join_entry(connection, row, write, None, Audience::Nobody, entries)?;
+        }
+        Ok(())
+    }
+
     /// Makes an event public, from this sequence number on, that was only in these private topics. Marks them
     /// as changed, because one of them may be public by now.
     fn make_public(
@@ -390,8 +440,8 @@ impl Writer<'_> {
         visibility::make_public(connection, row, at)
     }
 
-    /// Appends a log entry for a stored event that was added to a topic, or only became public. Returns its
-    /// sequence number.
+    /// Appends a log entry for a stored event that was added to a topic, became public, or was released.
+    /// Returns its sequence number.
     fn append_join_entry(
         &mut self,
         connection: &Connection,
@@ -401,7 +451,8 @@ impl Writer<'_> {
         audience: Audience,
         entries: &mut Vec<LogEntry>,
     ) -> rusqlite::Result<Seq> {
-        let origin = write.origin.log_name();
+        let is_release = topic.is_none() && audience == Audience::Nobody;
+        let origin = format!("{}{}", if is_release { RELEASED } else { "" }, write.log_name());
         let topic_number = match topic {
             Some(topic) => self.topics.get_or_insert(connection, topic.as_str())?,
             None => NO_TOPIC,

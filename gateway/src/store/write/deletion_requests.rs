@@ -9,7 +9,9 @@ use super::{
 use crate::{
     pipeline::{DiscardReason, Origin, Write, WriteOutcome},
     protocol::{Event, EventId, kinds},
-    store::{deletion_audience, event_rows, memory::topic_versions::ChangeTracker},
+    store::{
+        deletion_audience, event_rows, memory::topic_versions::ChangeTracker, owners::list_versions,
+    },
 };
 
 /// Applies a deletion request, also to events that arrive later. Calls `gone` with each deleted id.
@@ -21,6 +23,7 @@ pub(in crate::store) fn delete(
 ) -> rusqlite::Result<()> {
     let by = &request.pubkey;
     for deleted in tombstones::named(request) {
+        list_versions::delete(connection, request, &deleted)?;
         match deleted {
             Deleted::Id(id) => {
                 if let Some(row) = event_rows::row_of(connection, &id)? {
@@ -64,6 +67,7 @@ pub(in crate::store) fn vanish(
 ) -> rusqlite::Result<()> {
     let (key, until) = (&request.pubkey, request.created_at);
     tombstones::vanish(connection, key, until)?;
+    list_versions::vanish(connection, request)?;
     remove::remove_author_events(connection, changed, author, key, until, &[request.id])
 }
 
@@ -87,6 +91,7 @@ pub(in crate::store) fn confine(
         event: event.clone(),
         topics,
         private: true,
+        local: None,
         vanish: false,
         in_flight: *in_flight,
         origin: origin.clone(),

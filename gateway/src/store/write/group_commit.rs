@@ -219,6 +219,7 @@ mod tests {
             event: crate::protocol::test_events::Author::new(1).verified(1, 1, &[], ""),
             topics: Vec::new(),
             private: false,
+            local: None,
             vanish: false,
             in_flight,
             origin,

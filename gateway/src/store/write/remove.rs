@@ -62,7 +62,7 @@ pub(in crate::store) fn read_event(connection: &Connection, row: i64) -> rusqlit
     parse(&json)
 }
 
-fn parse(json: &str) -> rusqlite::Result<Event> {
+pub(in crate::store) fn parse(json: &str) -> rusqlite::Result<Event> {
     // It was parsed before it was stored, so an error means that another program changed the file.
     Event::parse(json).map_err(|_| rusqlite::Error::InvalidQuery)
 }

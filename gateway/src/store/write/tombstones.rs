@@ -207,6 +207,7 @@ pub(in crate::store) fn drop_older(writes: &WriteQueue, before: u64) -> Result<u
     Ok(dropped)
 }
 
+/// Keeps the tombstones of owners, because retention never refuses their events.
 fn drop_before(
     writes: &WriteQueue,
     table: &'static str,
@@ -223,7 +224,8 @@ fn drop_before(
             };
             let sql = format!(
                 "DELETE FROM {table} WHERE ({key}) IN \
-                 (SELECT {key} FROM {table} WHERE {time} < ?1 LIMIT ?2)"
+                 (SELECT {key} FROM {table} WHERE {time} < ?1 \
+                 AND pubkey NOT IN (SELECT pubkey FROM owners) LIMIT ?2)"
             );
             Ok(connection.prepare_cached(&sql)?.execute([before, CHUNK])? as u64)
         });

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    lists::{self, FOLLOWS, RELAY_LIST, WriteRelays},
+    lists::{self, FOLLOWS, ListedRelays, RELAY_LIST},
     plan::KnownRelayList,
     relay_address::{AddressRefusal, AddressRules},
 };
@@ -57,7 +57,7 @@ pub struct AuthorLists {
     roots: Vec<PublicKey>,
     rules: AddressRules,
     follows: BTreeMap<PublicKey, (Version, Vec<PublicKey>)>,
-    relays: BTreeMap<PublicKey, (Version, WriteRelays)>,
+    relays: BTreeMap<PublicKey, (Version, ListedRelays)>,
     authors: BTreeSet<PublicKey>,
     /// Number of authors beyond the maximum.
     too_many: usize,

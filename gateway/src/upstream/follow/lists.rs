@@ -35,12 +35,12 @@ pub fn follows(event: &Event) -> (Vec<PublicKey>, usize) {
     (keys, left_out)
 }
 
-/// The relays to which an author writes.
+/// The relays of a relay list with one mark.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct WriteRelays {
+pub struct ListedRelays {
     /// In the author's order, each once, at most [`MAX_WRITE_RELAYS`].
     pub relays: Vec<RelayAddress>,
-    /// Other relays that the author writes to, by what is wrong with them.
+    /// The unusable ones, by what is wrong with them.
     pub refused: BTreeMap<AddressRefusal, usize>,
     /// Relays beyond the limits.
     pub too_many: usize,
@@ -48,11 +48,16 @@ pub struct WriteRelays {
 
 /// Reads the relays to which the author of a relay list writes: those marked `write` and those without a mark
 /// (NIP-65).
-pub fn write_relays(event: &Event, rules: &AddressRules) -> WriteRelays {
-    let mut found = WriteRelays::default();
+pub fn write_relays(event: &Event, rules: &AddressRules) -> ListedRelays {
+    relays_marked(event, "write", rules)
+}
+
+/// Reads the relays with this mark, `read` or `write`, and those without one.
+pub fn relays_marked(event: &Event, wanted: &str, rules: &AddressRules) -> ListedRelays {
+    let mut found = ListedRelays::default();
     let named = event.tags.iter().filter_map(|tag| match tag.as_slice() {
         [name, url] if name == "r" => Some(url),
-        [name, url, mark, ..] if name == "r" && (mark == "write" || mark.is_empty()) => Some(url),
+        [name, url, mark, ..] if name == "r" && (mark == wanted || mark.is_empty()) => Some(url),
         _ => None,
     });
     for (number, url) in named.enumerate() {
@@ -83,7 +88,7 @@ mod tests {
         Event::parse(&json.to_string()).unwrap()
     }
 
-    fn written(relays: &WriteRelays) -> Vec<&str> {
+    fn written(relays: &ListedRelays) -> Vec<&str> {
         relays.relays.iter().map(RelayAddress::as_str).collect()
     }
 

@@ -8,7 +8,7 @@ mod actor;
 mod author_lists;
 mod groups;
 mod list_reader;
-mod lists;
+pub mod lists;
 mod plan;
 pub mod relay_address;
 mod relay_authors;

@@ -21,7 +21,7 @@ use super::{
     seen::SeenEvents,
 };
 use crate::{
-    pipeline::{EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target},
+    pipeline::{EventReader, Ingest, LocalReason, Outcome, PrivateTopics, StoreError, Target},
     protocol::{Filter, TopicName, id_set::Difference},
     tasks::Tasks,
 };
@@ -47,6 +47,8 @@ pub struct SyncRequest {
     pub topic: Option<TopicName>,
     /// Only count the differences.
     pub dry_run: bool,
+    /// Without a topic, events from the relay are not routed, but stay local.
+    pub local: bool,
 }
 
 /// What a run works with.
@@ -240,7 +242,11 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, tally: &SharedSyncCounts) 
         stream: SYNC_NAME.into(),
         url: wanted.url.as_str().trim_end_matches('/').into(),
         topics: wanted.topic.iter().cloned().collect(),
-        target: wanted.topic.clone().map_or(Target::Routed, |topic| Target::Topics(vec![topic])),
+        target: match &wanted.topic {
+            Some(topic) => Target::Topics(vec![topic.clone()]),
+            None if wanted.local => Target::Local(LocalReason::Fetched),
+            None => Target::Routed,
+        },
         seen: SeenEvents::new(0),
         taken: Default::default(),
         observer: Box::new(move |outcome| tally.record(outcome)),

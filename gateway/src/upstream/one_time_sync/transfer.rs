@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{RelaySyncError, SyncRun, count};
 use crate::{
     clock::unix_now,
-    pipeline::{ScanItem, Scope, StoreError, Viewer, Withheld},
+    pipeline::{LocalReason, ScanItem, Scope, StoreError, Viewer, Withheld},
     protocol::{Event, EventId, Filter, Prefix, kinds},
     upstream::{
         backfill::{BackfillError, request_ids},
@@ -115,6 +115,13 @@ impl SyncRun<'_> {
 
     /// Sends one event, and retries if the relay is rate-limiting or fails.
     async fn offer(&self, event: Arc<Event>, origin: Arc<str>) -> Result<(), RelaySyncError> {
+        // Local events are sent only if the filter asks for their author.
+        let stays =
+            |reason| reason == LocalReason::Personal || self.wanted.filter.authors.is_none();
+        if self.wanted.topic.is_none() && LocalReason::of_log_name(&origin).is_some_and(stays) {
+            self.tally.change().stayed += 1;
+            return Ok(());
+        }
         let topics = self.wanted.topic.iter().cloned().collect();
         let asked = self.parts.gate.check(&event, &SYNC_NAME.into(), topics, &origin).await;
         if let Err(stays) = asked {

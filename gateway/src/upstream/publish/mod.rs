@@ -2,7 +2,7 @@
 //! written while the relay was away are delivered later. Ephemeral events are sent only while connected.
 
 mod low_watermark;
-pub(super) mod ok_message;
+pub mod ok_message;
 mod queue;
 mod selection;
 
@@ -26,12 +26,12 @@ use crate::{
     clock::unix_now,
     metrics::{Metrics, StreamOutcomeLabels},
     pipeline::{
-        DroppedEvent, EphemeralEvent, EventReader, PublishCursor, Seq, StoreError, StreamRelay,
-        UpstreamStore, Withheld, upstream_store::MAX_DROPPED,
+        DroppedEvent, EphemeralEvent, EventReader, PublishCursor, Receipt, Seq, StoreError,
+        StreamRelay, UpstreamStore, Withheld, local::real_origin, upstream_store::MAX_DROPPED,
     },
     protocol::{Event, EventId, Prefix, Reason, pow},
 };
-use ok_message::PublishRefusal;
+use ok_message::{OkAction, PublishRefusal};
 use queue::{PublishPause, PublishQueue, QueueAction, QueuedEvent};
 pub use selection::PublishSelection;
 
@@ -40,6 +40,8 @@ const PAGE: usize = 500;
 /// How often the position is saved. Events that were answered since then are sent again after a crash; the
 /// relay has them already.
 const SAVE: Duration = Duration::from_secs(5);
+/// Answers that are recorded between two saves.
+const MAX_RECEIPTS: usize = 100;
 /// Delay before retrying after a local failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// An event that was pending for longer is looked up before it is sent, because it may be gone.
@@ -125,6 +127,8 @@ struct RelayPublisher {
     cursor: PublishCursor,
     /// Dropped events that are not saved yet; only the latest ones.
     dropped: Vec<DroppedEvent>,
+    /// Answers to the events of clients that are not saved yet.
+    receipts: Arc<Mutex<Vec<Receipt>>>,
     /// When the next event may be sent, if the rate is limited.
     pace: Instant,
     told: PublishStatus,
@@ -165,6 +169,7 @@ impl RelayPublisherConfig {
             publish_queue,
             cursor,
             dropped: Vec::new(),
+            receipts: Arc::default(),
             pace: Instant::now(),
             told: PublishStatus::default(),
             start: self,
@@ -339,6 +344,7 @@ impl RelayPublisher {
     fn deliver(&self, link: RelayClient, queued_event: QueuedEvent) -> Sending {
         let (gate, stream) = (self.start.gate.clone(), self.start.choice.stream.clone());
         let reader = self.start.reader.clone();
+        let receipts = self.receipts.clone();
         let has_waited = queued_event.seq > 0 && queued_event.since.elapsed() > RECHECK_AFTER;
         // Checked again, because the event may have been selected long ago.
         let stays = self.start.choice.is_withdrawn(&queued_event, unix_now());
@@ -369,6 +375,12 @@ impl RelayPublisher {
                 Ok(ack) => SendOutcome::Acked(ack),
                 Err(error) => SendOutcome::Failed(error),
             };
+            if let SendOutcome::Acked(ack) = &done
+                && seq > 0
+                && real_origin(&origin) == "client"
+            {
+                record_receipt(&mut receipts.lock(), event.id, ack);
+            }
             (seq, done)
         })
     }
@@ -432,8 +444,15 @@ impl RelayPublisher {
         }
     }
 
-    /// Saves the position and the dropped events.
+    /// Saves the position, the receipts and the dropped events.
     async fn save(&mut self) {
+        let receipts = std::mem::take(&mut *self.receipts.lock());
+        if !receipts.is_empty()
+            && let Err(error) =
+                self.start.store.save_receipts(self.start.choice.url.clone(), receipts).await
+        {
+            tracing::warn!(%error, "cannot save the answers of a relay");
+        }
         let cursor =
             PublishCursor { seq: self.publish_queue.watermark().position(), ..self.cursor };
         self.dropped.extend(self.publish_queue.dropped());
@@ -492,6 +511,18 @@ impl RelayPublisher {
             count(reason, *times, before.refused.get(reason).copied().unwrap_or_default());
         }
         *status.lock() = now;
+    }
+}
+
+/// Records an answer if it is final.
+fn record_receipt(receipts: &mut Vec<Receipt>, id: EventId, ack: &Ack) {
+    let refusal = match ok_message::read(ack.accepted, &ack.message) {
+        OkAction::Taken | OkAction::Known => None,
+        OkAction::Refused(_) => Some(ack.message.clone()),
+        OkAction::Slower | OkAction::Again => return,
+    };
+    if receipts.len() < MAX_RECEIPTS {
+        receipts.push(Receipt { id, refusal });
     }
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::{
     pipeline::{
-        Audience, EphemeralEvent, LogEntry, Origin, PrivateTopics, PublishCursor,
-        origin::is_from_relay,
+        Audience, EphemeralEvent, LocalReason, LogEntry, Origin, PrivateTopics, PublishCursor,
+        local::RELEASED, origin::is_from_relay,
     },
     protocol::{Event, Filter, TopicName, kinds, stream_filter},
 };
@@ -26,9 +26,14 @@ impl PublishSelection {
     /// Whether this log entry is a reason to send its event. An event in several topics may have several such
     /// entries. `now` is in Unix seconds.
     pub fn wants(&self, entry: &LogEntry, from: &PublishCursor, now: u64) -> bool {
+        let is_shared = match &entry.topic {
+            None if entry.origin.starts_with(RELEASED) => self.topics.is_empty(),
+            None if LocalReason::of_log_name(&entry.origin).is_some() => false,
+            topic => self.is_in_scope(&entry.audience, topic.as_slice()),
+        };
         // Events stored before the stream started are selected by their creation time.
         (entry.seq > from.started_at || entry.event.created_at >= from.since)
-            && self.is_in_scope(&entry.audience, entry.topic.as_slice())
+            && is_shared
             && !is_from_relay(&entry.origin, &self.stream, &self.url)
             && self.may_cross(&entry.event, now)
     }
@@ -38,6 +43,7 @@ impl PublishSelection {
         let is_theirs =
             matches!(&ephemeral.origin, Origin::Upstream { url, .. } if *url == self.url);
         !is_theirs
+            && !ephemeral.is_local
             && self.is_in_scope(&ephemeral.audience, &ephemeral.topics)
             && self.may_cross(&ephemeral.event, now)
     }
@@ -144,6 +150,7 @@ mod tests {
         }
         assert!(all.wants(&from("upstream/s/wss://b"), &FROM, NOW), "to the other relays it does");
         let ephemerals = |url: &str| EphemeralEvent {
+            is_local: false,
             event: VerifiedEvent::verify(Author::new(1).sign(NOW, 20_001, &[], "")).unwrap(),
             topics: Vec::new().into(),
             audience: public(),

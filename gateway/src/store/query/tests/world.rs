@@ -141,6 +141,7 @@ pub(super) fn write(
         private: private.are_all_private(&topics),
         event: event.clone(),
         topics,
+        local: None,
         vanish: false,
         origin: match event.kind {
             // An event from a topic stays in it, whatever it deletes.

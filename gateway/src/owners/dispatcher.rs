@@ -1,0 +1,141 @@
+//! Works through the queue of deliveries: one attempt at a time for each destination, with retries for a week.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use tokio::time::sleep;
+
+use super::OwnerService;
+use crate::{
+    clock::unix_now,
+    pipeline::StoreError,
+    protocol::{EventId, Reason, inbox::MAX_WRAPS_PER_CONNECTION},
+    store::owners::{
+        deliveries::{Channel, Destination},
+        local_events::LocatedEvent,
+    },
+    tasks,
+};
+
+/// Attempts in flight for each channel, so that dead relays do not delay direct messages.
+const MAX_ATTEMPTS: usize = 16;
+const GIVE_UP_AFTER_S: u64 = 7 * 86_400;
+const MIN_BACKOFF_S: u64 = 2;
+/// With the time of an attempt, a returning recipient has their messages within a minute.
+const MAX_INBOX_BACKOFF_S: u64 = 40;
+const MAX_RELAY_BACKOFF_S: u64 = 3_600;
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Timers stand still while a laptop sleeps, and the queue goes by the clock.
+const MAX_SLEEP: Duration = Duration::from_secs(10);
+
+/// A failed attempt that will be repeated.
+pub(super) struct Retry {
+    pub why: String,
+    pub min_delay: Duration,
+}
+
+impl<E: std::fmt::Display> From<E> for Retry {
+    fn from(error: E) -> Self {
+        Self { why: error.to_string(), min_delay: Duration::ZERO }
+    }
+}
+
+impl OwnerService {
+    /// Queues a stored event for at least one destination. Returns when this is on disk.
+    pub(super) async fn enqueue(&self, id: EventId, to: Vec<Destination>) -> Result<(), Reason> {
+        let queued = self.setup.store.enqueue(id, to).await;
+        self.queue_changed.notify_one();
+        match queued {
+            Ok(1..) => Ok(()),
+            Ok(0) => {
+                Err(Reason::error("too many events are waiting for delivery; try again later"))
+            }
+            Err(_) => Err(Reason::error("the event could not be queued for delivery")),
+        }
+    }
+
+    /// Ends a delivery, with the reason if it failed.
+    pub(super) async fn finish(
+        &self,
+        id: EventId,
+        to: &Destination,
+        failure: Option<&str>,
+    ) -> Result<(), StoreError> {
+        if let Some(reason) = failure {
+            tracing::warn!(%id, to = to.channel.name(), reason, "an event was not delivered");
+        }
+        self.setup.store.finish_delivery(id, to.clone(), failure.map(str::to_owned)).await
+    }
+
+    pub(super) async fn dispatch_loop(self: Arc<Self>) {
+        let (mut attempts, mut in_flight) =
+            (FuturesUnordered::new(), HashSet::<Destination>::new());
+        loop {
+            let pending = self.setup.store.pending_destinations().await;
+            let mut wait = if pending.is_ok() { Duration::MAX } else { STORE_RETRY_DELAY };
+            for (to, due_at) in pending.unwrap_or_default() {
+                let left = Duration::from_secs(due_at.saturating_sub(unix_now()));
+                if !left.is_zero() {
+                    wait = left.min(MAX_SLEEP);
+                    break;
+                }
+                let busy = in_flight.iter().filter(|other| other.channel == to.channel).count();
+                if busy < MAX_ATTEMPTS && in_flight.insert(to.clone()) {
+                    let attempt = tasks::spawn_owned("delivery", self.clone().attempt(to.clone()));
+                    attempts.push(attempt.then(async |result| {
+                        if !matches!(result, Some(Ok(()))) {
+                            sleep(STORE_RETRY_DELAY).await;
+                        }
+                        to
+                    }));
+                }
+            }
+            tokio::select! {
+                () = self.setup.tasks.token().cancelled() => return,
+                Some(to) = attempts.next() => { in_flight.remove(&to); }
+                () = self.queue_changed.notified() => {}
+                () = sleep(wait) => {}
+            }
+        }
+    }
+
+    async fn attempt(self: Arc<Self>, to: Destination) -> Result<(), StoreError> {
+        let store = &self.setup.store;
+        let (mut events, mut min_age): (Vec<LocatedEvent>, _) = (Vec::new(), u64::MAX);
+        let pending = store.pending_deliveries(&to).await?;
+        for delivery in pending.iter().take(MAX_WRAPS_PER_CONNECTION) {
+            let age = unix_now().saturating_sub(delivery.queued_at);
+            min_age = min_age.min(age);
+            let failure = match store.locate(delivery.id).await? {
+                None => "the event was deleted, replaced or evicted".to_owned(),
+                Some(_) if age > GIVE_UP_AFTER_S => {
+                    format!("gave up after a week: {}", delivery.detail)
+                }
+                Some(event) => {
+                    events.push(event);
+                    continue;
+                }
+            };
+            self.finish(delivery.id, &to, Some(&failure)).await?;
+        }
+        let (result, max_backoff) = match to.channel {
+            _ if events.is_empty() => return Ok(()),
+            Channel::Inbox => (self.send_to_inbox(&to, &events).await, MAX_INBOX_BACKOFF_S),
+            _ if !self.setup.outbox.enabled => {
+                (Err("outbox.enabled is off".into()), MAX_RELAY_BACKOFF_S)
+            }
+            Channel::Outbox => (self.choose_relays(&to, &events).await, MAX_RELAY_BACKOFF_S),
+            Channel::Relay | Channel::Stream => {
+                (self.send_to_relay(&to, &events).await, MAX_RELAY_BACKOFF_S)
+            }
+        };
+        let Err(Retry { why, min_delay }) = result else { return Ok(()) };
+        // A delay that grows with the age is an exponential backoff without a counter.
+        let delay = (min_age / 2).clamp(MIN_BACKOFF_S, max_backoff).max(min_delay.as_secs());
+        // The tried events go to the end of the queue, so that they cannot block the others.
+        let due_at = |n| unix_now() + delay + u64::from(n < MAX_WRAPS_PER_CONNECTION);
+        let times =
+            pending.iter().enumerate().map(|(n, delivery)| (delivery.id, due_at(n))).collect();
+        store.schedule_deliveries(to, times, why).await
+    }
+}

@@ -1,0 +1,116 @@
+//! Shows the history of an owner's lists, and prepares the event that restores one.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{OwnerError, OwnerService};
+use crate::{
+    clock::unix_now,
+    pipeline::StoreError,
+    protocol::{PublicKey, lists},
+    store::owners::list_versions::ListVersion,
+};
+
+/// A list with previous versions.
+#[derive(Debug, Serialize)]
+pub struct ListHistory {
+    /// Like `follows`, `10015` or `people:friends`.
+    pub name: String,
+    pub kind: u16,
+    pub identifier: String,
+    /// Of the current version; `None` if it was deleted.
+    pub entries: Option<u32>,
+    pub created_at: Option<u64>,
+    /// The version before the last sudden loss, unless the list has grown back.
+    pub shrunk_from: Option<ListVersion>,
+    /// When that loss happened.
+    pub shrunk_at: Option<u64>,
+    /// Newest first.
+    pub versions: Vec<ListVersion>,
+}
+
+impl ListHistory {
+    fn find_loss(&mut self) {
+        let (Some(current), Some(mut at)) = (self.entries, self.created_at) else { return };
+        let mut next = current;
+        for version in &self.versions {
+            if lists::has_shrunk(version.entries, next.max(current)) {
+                (self.shrunk_from, self.shrunk_at) = (Some(version.clone()), Some(at));
+                return;
+            }
+            (next, at) = (version.entries, version.created_at.cast_unsigned());
+        }
+    }
+}
+
+impl OwnerService {
+    pub(super) async fn histories(&self, owner: PublicKey) -> Result<Vec<ListHistory>, StoreError> {
+        let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (address, version) in self.setup.store.list_versions(owner).await? {
+            by_address.entry(address).or_default().push(version);
+        }
+        let mut histories = Vec::new();
+        for ((kind, identifier), versions) in by_address {
+            let current = self.setup.store.current_version(owner, kind, &identifier).await?;
+            let name = lists::NAMES.iter().find(|(_, named)| *named == kind);
+            let name = name.map_or_else(|| kind.to_string(), |(name, _)| (*name).to_owned());
+            let mut history = ListHistory {
+                name: if identifier.is_empty() {
+                    name
+                } else {
+                    format!("{name}:{}", identifier.escape_debug())
+                },
+                kind,
+                identifier,
+                entries: current.as_ref().map(lists::entries),
+                created_at: current.map(|current| current.created_at),
+                shrunk_from: None,
+                shrunk_at: None,
+                versions,
+            };
+            history.find_loss();
+            histories.push(history);
+        }
+        Ok(histories)
+    }
+
+    pub async fn lists(&self, owner: Option<PublicKey>) -> Result<Value, OwnerError> {
+        let owner = self.owner(owner)?;
+        Ok(json!({ "owner": owner.npub(), "lists": self.histories(owner).await? }))
+    }
+
+    /// Without a version, restores the one before the last sudden loss, or else the previous one.
+    pub async fn restore_list(
+        &self,
+        owner: Option<PublicKey>,
+        name: &str,
+        version: Option<i64>,
+        exact: bool,
+    ) -> Result<Value, OwnerError> {
+        let (store, owner) = (&self.setup.store, self.owner(owner)?);
+        let unknown = || {
+            OwnerError::Unknown(format!(
+                "no such version of {name:?} is kept; see `nostr-gateway lists`"
+            ))
+        };
+        let mut histories = self.histories(owner).await?.into_iter();
+        let history = histories.find(|history| history.name == name).ok_or_else(unknown)?;
+        let chosen = match version {
+            Some(version) => history.versions.iter().find(|kept| kept.version == version),
+            None => history.shrunk_from.as_ref().or(history.versions.first()),
+        };
+        let chosen = chosen.ok_or_else(unknown)?;
+        let old = store.list_version(chosen.version).await?.ok_or_else(unknown)?;
+        // The relays may have a newer version, whose additions must not get lost.
+        let is_checked = self.fetch(owner, [owner].into(), old.kind).await?;
+        let newest = store.current_version(owner, old.kind, &history.identifier).await?;
+        Ok(json!({
+            "event": lists::restored(&old, newest.as_ref().unwrap_or(&old), exact, unix_now()),
+            "restores": chosen,
+            "relays_checked": is_checked,
+            "write_relays": self.relays_of(owner, "write").await?,
+        }))
+    }
+}

@@ -1,0 +1,146 @@
+//! What the gateway does for its own users: decides which of their events leave (`rule.rs`), delivers direct
+//! messages and notes (`dispatcher.rs`), runs their inboxes, and restores their lists.
+
+mod clients;
+pub mod config;
+mod dispatcher;
+mod inboxes;
+mod lists;
+mod messages;
+mod outbox;
+mod publish;
+mod report;
+mod rule;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+
+use crate::{
+    gossip::{Gossip, config::EndpointConfig},
+    pipeline::{Routing, SecretError, SecretStore, StoreError, config::SharedAuthors},
+    protocol::{OwnUrls, PublicKey},
+    store::Store,
+    tasks::Tasks,
+    upstream::{Streams, one_time_sync::SyncServices},
+};
+use config::{InboxConfig, OutboxConfig};
+
+/// Each owner costs retention some work in every round.
+pub const MAX_OWNERS: usize = 100;
+
+/// Settings and parts for [`OwnerService::start`].
+pub struct OwnerSetup {
+    /// `relay.owners`.
+    pub configured: Vec<PublicKey>,
+    pub from: SharedAuthors,
+    pub store_protected: bool,
+    pub inbox: InboxConfig,
+    pub outbox: OutboxConfig,
+    pub endpoint: EndpointConfig,
+    /// Whether the gateway searches for peers.
+    pub discovers: bool,
+    pub own_urls: OwnUrls,
+    pub store: Arc<Store>,
+    pub routing: Arc<Routing>,
+    pub gossip: Arc<Gossip>,
+    pub streams: Arc<Streams>,
+    pub secrets: Arc<dyn SecretStore>,
+    pub relays: SyncServices,
+    pub tasks: Tasks,
+}
+
+/// The running service.
+pub struct OwnerService {
+    setup: OwnerSetup,
+    clients: Mutex<clients::KnownClients>,
+    stats: Mutex<report::SharingStats>,
+    /// Its lock also serializes changes of owners.
+    inboxes: tokio::sync::Mutex<inboxes::Inboxes>,
+    /// Wake the tasks for held events, deliveries and inboxes.
+    clients_changed: Notify,
+    queue_changed: Notify,
+    cards_changed: Notify,
+    /// One permit, so that proofs of work take at most one core.
+    work: Arc<Semaphore>,
+}
+
+/// Why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub enum OwnerError {
+    #[error("{0}")]
+    Unknown(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Secrets(#[from] SecretError),
+}
+
+impl OwnerService {
+    /// Continues with the held events and deliveries of the last run.
+    ///
+    /// # Errors
+    /// When the database or the secrets cannot be read.
+    pub async fn start(setup: OwnerSetup) -> Result<Arc<Self>, OwnerError> {
+        let service = Arc::new(Self {
+            clients: Mutex::new(clients::KnownClients::new(setup.store.client_facts().await?)),
+            stats: Mutex::default(),
+            inboxes: inboxes::load(&setup).await?.into(),
+            clients_changed: Notify::new(),
+            queue_changed: Notify::new(),
+            cards_changed: Notify::new(),
+            work: Arc::new(Semaphore::new(1)),
+            setup,
+        });
+        let tasks = &service.setup.tasks;
+        tasks.spawn("held events", service.clone().release_loop());
+        tasks.spawn("deliveries", service.clone().dispatch_loop());
+        tasks.spawn("inboxes", service.clone().inbox_loop());
+        Ok(service)
+    }
+
+    /// Adds an owner. Returns whether it was one already.
+    pub async fn add(&self, key: PublicKey) -> Result<bool, OwnerError> {
+        let _lock = self.inboxes.lock().await;
+        let OwnerSetup { store, configured, .. } = &self.setup;
+        let owners = store.owners().all();
+        if owners.contains(&key) {
+            return Ok(true);
+        }
+        if owners.len() >= MAX_OWNERS {
+            return Err(OwnerError::Refused(format!("a gateway has at most {MAX_OWNERS} owners")));
+        }
+        store.save_owner(key, true).await?;
+        store.load_owners(configured).await?;
+        Ok(false)
+    }
+
+    /// Removes an owner, and closes their inbox.
+    pub async fn remove(&self, key: PublicKey) -> Result<(), OwnerError> {
+        let OwnerSetup { store, configured, .. } = &self.setup;
+        if configured.contains(&key) {
+            let why = format!("{} is in relay.owners; remove it there and restart", key.npub());
+            return Err(OwnerError::Refused(why));
+        }
+        self.close_inbox(key).await?;
+        let _lock = self.inboxes.lock().await;
+        store.save_owner(key, false).await?;
+        Ok(store.load_owners(configured).await?)
+    }
+
+    /// Checks that the key is an owner's. Without one, returns the only owner.
+    fn owner(&self, key: Option<PublicKey>) -> Result<PublicKey, OwnerError> {
+        let owners = self.setup.store.owners().all();
+        let why = match (key, owners.first()) {
+            (Some(key), _) if owners.contains(&key) => return Ok(key),
+            (None, Some(only)) if owners.len() == 1 => return Ok(*only),
+            (Some(key), _) => format!("{} is not an owner", key.npub()),
+            (None, Some(_)) => "there are several owners; choose one with --owner".to_owned(),
+            (None, None) => "there is no owner; add one with `nostr-gateway owner add`".to_owned(),
+        };
+        Err(OwnerError::Unknown(why))
+    }
+}

@@ -1,0 +1,315 @@
+//! Tests direct messages between gateways: cards, delivery, retries and floods.
+
+use std::{
+    net::{SocketAddr, UdpSocket},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use iroh::{
+    Endpoint, EndpointAddr, RelayMode,
+    endpoint::{PortmapperConfig, RecvStream, SendStream, presets},
+};
+use nostr_gateway::protocol::{
+    EventId,
+    inbox::{ALPN, InboxReply, Offer},
+};
+use nostr_gateway_tests::{
+    Gateway, GatewayBuilder, Network, REPLY_TIMEOUT, RawClient,
+    events::{self, event, now, wrap_for},
+    median, poll_until,
+    proc::cpu_seconds,
+    report,
+};
+use nostr_sdk::{Event, Keys};
+use serde_json::json;
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    among_few,
+    nat::start_iroh_relay,
+    sharing::{builder, neighbor_of, npub, sorted_ids, wait_until_located},
+    sync_differences::with_clock,
+};
+
+/// A user with an open inbox, and a client that waits for messages.
+struct User {
+    keys: Keys,
+    card: Event,
+    client: RawClient,
+}
+
+async fn log_in(gateway: &Gateway, keys: &Keys) -> RawClient {
+    let mut client = RawClient::connect(&gateway.url()).await;
+    client.authenticate(keys, &gateway.url()).await;
+    client.req("messages", &[json!({"kinds": [1_059]})]).await;
+    client
+}
+
+async fn open_inbox(gateway: &Gateway, keys: Keys, options: &[&str]) -> User {
+    let card = gateway.command(&[&["inbox", "on", &npub(&keys)], options].concat()).await.json();
+    let state = async || gateway.command(&["owner", "list"]).await.stdout;
+    assert!(state().await.contains("closed: no valid card"));
+    let (card, mut client) = (events::sign(&keys, &card), log_in(gateway, &keys).await);
+    client.publish_accepted(&card).await;
+    poll_until("the inbox is open", REPLY_TIMEOUT, async || {
+        state().await.contains("open;").then_some(())
+    })
+    .await;
+    User { keys, card, client }
+}
+
+fn direct(name: &str) -> GatewayBuilder {
+    builder(name).set("inbox", "direct", "true")
+}
+
+async fn direct_inbox(keys: Keys) -> (Gateway, User, EndpointAddr) {
+    let gateway = direct("recipient").start().await;
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let user = open_inbox(&gateway, keys, &["--address", &socket.to_string()]).await;
+    let id = user.card.tags.identifier().unwrap().parse().unwrap();
+    (gateway, user, EndpointAddr::new(id).with_ip_addr(socket))
+}
+
+/// Sends a message, and returns the time until the recipient's client has it.
+async fn send(from: &mut RawClient, to: &mut User) -> Duration {
+    let (wrap, started_at) = (wrap_for(&to.keys), Instant::now());
+    from.publish_accepted(&wrap).await;
+    assert_eq!(to.client.live("messages").await["id"], wrap.id.to_hex());
+    started_at.elapsed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_cross_an_iroh_relay_and_wait_for_the_recipient() {
+    let _place = among_few().await;
+    let Some(network) = Network::available("messages_cross_an_iroh_relay") else { return };
+    let host = network.add("relay", 1, 1);
+    let (_relay, url) = start_iroh_relay(&host).await;
+    let [left, right] = [("a", 2), ("b", 3)].map(|(name, n)| Arc::new(network.add(name, n, 1)));
+    let at = |name, host| {
+        builder(name).namespace(host).set("endpoint", "iroh_relays", &format!("{url:?}"))
+    };
+    let mut a = at("a", left.clone()).start().await;
+    let mut b = neighbor_of(&a, at("b", right.clone())).await;
+    let mut alice = open_inbox(&a, Keys::generate(), &[]).await;
+    let mut bob = open_inbox(&b, Keys::generate(), &[]).await;
+    assert!(!events::json(&bob.card).contains(&b.endpoint), "the inbox has its own key");
+    for client in [&mut alice.client, &mut bob.client] {
+        poll_until("the topic has carried both cards", REPLY_TIMEOUT, async || {
+            (client.count(&[json!({"kinds": [30_050]})]).await == 2).then_some(())
+        })
+        .await;
+    }
+    network.partition(&left, &right);
+    let mut times = Vec::new();
+    for _ in 0..3 {
+        times.push(send(&mut alice.client, &mut bob).await);
+        times.push(send(&mut bob.client, &mut alice).await);
+    }
+    report(&format!("direct message over an iroh relay: {times:?}"));
+    assert!(median(&times) < Duration::from_secs(2), "{times:?}");
+
+    // More than one connection carries, and more than are free of work.
+    let mut expected = sorted_ids(&mut bob.client, json!({"kinds": [1_059]})).await;
+    b.interrupt().await;
+    let pending: Vec<_> = (0..21).map(|_| wrap_for(&bob.keys)).collect();
+    for wrap in pending.iter().chain(&pending[..2]) {
+        alice.client.publish_accepted(wrap).await;
+    }
+    let unreachable = "the recipient's gateway cannot be reached";
+    wait_until_located(&a, &pending[0], "/deliveries/0/detail", unreachable).await;
+    a.sigkill().await;
+    let (a, b) = (a.restart().await, b.restart().await);
+    let returned_at = Instant::now();
+    for wrap in &pending {
+        wait_until_located(&a, wrap, "/deliveries/0/state", "delivered").await;
+    }
+    report(&format!("21 messages after the recipient's return: {:?}", returned_at.elapsed()));
+    expected.extend(events::ids(&pending));
+    expected.sort();
+    for (keys, expected) in [(&bob.keys, expected), (&Keys::generate(), Vec::new())] {
+        assert_eq!(
+            sorted_ids(&mut log_in(&b, keys).await, json!({"kinds": [1_059]})).await,
+            expected
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_valid_card_of_the_recipient_leads_to_an_inbox() {
+    let _place = among_few().await;
+    let (recipient, mut bob, _) = direct_inbox(Keys::generate()).await;
+    let sender = direct("sender").start().await;
+    let mut client = RawClient::connect(&sender.url()).await;
+    let assert_unknown = async |client: &mut RawClient, user: &Keys| {
+        let text = format!("error: no inbox is known for {}; nothing was sent", npub(user));
+        assert_eq!(client.publish(&wrap_for(user)).await, (false, text));
+    };
+    client.publish_rejected(&event(&bob.keys, 1_059, "", &[&["p", "bob"]], now()), "error").await;
+    let mut forged = bob.card.clone();
+    forged.sig = wrap_for(&bob.keys).sig;
+    client.publish_rejected(&forged, "invalid").await;
+    assert_unknown(&mut client, &bob.keys).await;
+
+    // A page logs in at Bob's gateway with its own key, and signs a copy of his card.
+    let (page, mut copy) = (Keys::generate(), events::value(&bob.card));
+    (copy["pubkey"], copy["id"]) = (json!(page.public_key()), json!(null));
+    log_in(&recipient, &page).await.publish_accepted(&events::sign(&page, &copy)).await;
+    client.publish_accepted(&events::sign(&page, &copy)).await;
+    assert_unknown(&mut client, &bob.keys).await;
+    let misled = wrap_for(&page);
+    client.publish_accepted(&misled).await;
+    wait_until_located(&sender, &misled, "/deliveries/0/state", "failed").await;
+    // A card that leads to a server in the sender's own network.
+    (copy["tags"][3], copy["created_at"]) =
+        (json!(["iroh-relay", format!("http://{}", sender.admin)]), json!(now() + 1));
+    client.publish_accepted(&events::sign(&page, &copy)).await;
+    client.publish_rejected(&wrap_for(&page), "error").await;
+
+    // Copies of a cache are not sent. Jumble names an encryption key before the recipient.
+    client.publish_accepted(&bob.card).await;
+    let cache = RawClient::try_connect_with(&sender.url(), &[("Host", "localhost")]).await;
+    cache.unwrap().publish_accepted(&wrap_for(&bob.keys)).await;
+    let tags: &[&[&str]] = &[&["p", &"a".repeat(64)], &["p", &bob.keys.public_key().to_hex()]];
+    client.publish_rejected(&event(&page, 1_059, &"x".repeat(140_000), tags, now()), "error").await;
+    client.publish_accepted(&event(&page, 1_059, "two tags", tags, now())).await;
+    assert_eq!(bob.client.live("messages").await["content"], "two tags");
+
+    let withdrawal = recipient.command(&["inbox", "off", &npub(&bob.keys)]).await.json();
+    let late = wrap_for(&bob.keys);
+    client.publish_accepted(&late).await;
+    client.publish_accepted(&events::sign(&bob.keys, &withdrawal)).await;
+    assert_unknown(&mut client, &bob.keys).await;
+    // Bob moves to another gateway, and the pending message follows him.
+    let (_moved, mut bob, _) = direct_inbox(bob.keys).await;
+    client.publish_accepted(&bob.card).await;
+    assert_eq!(bob.client.live("messages").await["id"], late.id.to_hex());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deliveries_end_after_a_week_and_cards_expire() {
+    const LATER_S: u64 = 8 * 86_400;
+    let _place = among_few().await;
+    let builder = direct("sender");
+    let Some(later) =
+        with_clock("deliveries_end_after_a_week", builder.clone(), LATER_S.cast_signed())
+    else {
+        return;
+    };
+    let (mut sender, bob) = (builder.start().await, Keys::generate());
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let tags: &[&[&str]] = &[
+        &["d", &iroh::SecretKey::generate().public().to_string()],
+        &["expiration", &(now() + 86_400).to_string()],
+        &["address", &silent.local_addr().unwrap().to_string()],
+    ];
+    let (mut client, wrap) = (RawClient::connect(&sender.url()).await, wrap_for(&bob));
+    RawClient::connect(&sender.topic_url("town"))
+        .await
+        .publish_accepted(&event(&bob, 30_050, "", tags, now()))
+        .await;
+    client.publish_accepted(&wrap).await;
+    sender.interrupt().await;
+    let sender = later.start().await;
+    wait_until_located(&sender, &wrap, "/deliveries/0/state", "failed").await;
+    assert!(sender.command(&["status"]).await.stdout.contains("gave up after a week"));
+    let next =
+        event(&Keys::generate(), 1_059, "", &[&["p", &bob.public_key().to_hex()]], now() + LATER_S);
+    RawClient::connect(&sender.url()).await.publish_rejected(&next, "error").await;
+}
+
+async fn connect(inbox: &EndpointAddr) -> (Endpoint, SendStream, RecvStream) {
+    let builder = Endpoint::builder(presets::Minimal)
+        .relay_mode(RelayMode::Disabled)
+        .portmapper_config(PortmapperConfig::Disabled);
+    let builder = builder.clear_ip_transports().bind_addr(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let endpoint = builder.unwrap().bind().await.unwrap();
+    let connection = timeout(REPLY_TIMEOUT, endpoint.connect(inbox.clone(), ALPN)).await;
+    let (send, receive) = connection.unwrap().unwrap().open_bi().await.unwrap();
+    (endpoint, send, receive)
+}
+
+fn offer(event: &Event) -> Offer {
+    Offer { id: EventId(event.id.to_bytes()), nonce: 0, length: events::json(event).len() as u32 }
+}
+
+/// Offers and sends an event without a proof of work.
+async fn deliver(inbox: &EndpointAddr, offer: Offer, event: &Event) -> InboxReply {
+    let (_endpoint, mut send, mut receive) = connect(inbox).await;
+    let mut reply = [0; 2];
+    for bytes in [offer.encode(), events::json(event).into_bytes()] {
+        if InboxReply::decode(reply) == InboxReply::Accepted {
+            send.write_all(&bytes).await.unwrap();
+            receive.read_exact(&mut reply).await.unwrap();
+        }
+    }
+    InboxReply::decode(reply)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_inbox_takes_only_valid_gift_wraps_for_its_owner() {
+    let _place = among_few().await;
+    let (_gateway, mut bob, inbox) = direct_inbox(Keys::generate()).await;
+    let for_bob = |kind, at| {
+        event(&Keys::generate(), kind, "", &[&["p", &bob.keys.public_key().to_hex()]], at)
+    };
+    let (good, mut forged) = (wrap_for(&bob.keys), wrap_for(&bob.keys));
+    forged.sig = good.sig;
+    for bad in [forged, for_bob(1, now()), for_bob(1_059, 1_000), wrap_for(&Keys::generate())] {
+        assert_eq!(deliver(&inbox, offer(&bad), &bad).await, InboxReply::Refused, "{bad:?}");
+    }
+    for bad in
+        [Offer { length: u32::MAX, ..offer(&good) }, Offer { id: EventId([0; 32]), ..offer(&good) }]
+    {
+        assert_eq!(deliver(&inbox, bad, &good).await, InboxReply::Refused, "{bad:?}");
+    }
+    for _ in 0..2 {
+        assert_eq!(deliver(&inbox, offer(&good), &good).await, InboxReply::Accepted);
+    }
+    assert_eq!(sorted_ids(&mut bob.client, json!({})).await, events::ids([&good, &bob.card]));
+}
+
+/// A hundred endpoints offer ten gift wraps per second each, without waiting for answers.
+pub async fn messages_arrive_during_a_flood() {
+    let (recipient, mut bob, inbox) = direct_inbox(Keys::generate()).await;
+    let sender = direct("sender").start().await;
+    let mut client = RawClient::connect(&sender.url()).await;
+    client.publish_accepted(&bob.card).await;
+    let mut spam = wrap_for(&bob.keys);
+    while deliver(&inbox, offer(&spam), &spam).await == InboxReply::Accepted {
+        bob.client.live("messages").await;
+        spam = wrap_for(&bob.keys);
+    }
+    let (offers, spam) = (Arc::new(AtomicU64::new(0)), offer(&spam).encode());
+    let (mut connections, mut flood) = (Vec::new(), JoinSet::new());
+    for _ in 0..100 {
+        connections.push(connect(&inbox).await);
+    }
+    for (endpoint, mut send, receive) in connections {
+        let (offers, spam) = (offers.clone(), spam.clone());
+        flood.spawn(async move {
+            let (_open, mut tick) =
+                ((endpoint, receive), tokio::time::interval(Duration::from_millis(100)));
+            while send.write_all(&spam).await.is_ok() {
+                offers.fetch_add(1, Ordering::Relaxed);
+                tick.tick().await;
+            }
+        });
+    }
+    let (started_at, cpu) = (Instant::now(), cpu_seconds(&recipient));
+    sleep(Duration::from_secs(3)).await;
+    let took = send(&mut client, &mut bob).await;
+    let seconds = started_at.elapsed().as_secs_f64();
+    let rate = offers.load(Ordering::Relaxed) as f64 / seconds;
+    let share = (cpu_seconds(&recipient) - cpu) / seconds * 100.0;
+    report(&format!(
+        "inbox under {rate:.0} offers/s: {share:.1} % of a core; a message took {took:?}"
+    ));
+    assert!(rate > 100.0, "there was no flood");
+}

@@ -1,0 +1,107 @@
+//! Tests how an owner's events get to and from the relays in relay lists (NIP-65).
+
+use nostr_gateway_tests::{
+    REPLY_TIMEOUT, RawClient, ScriptedRelay,
+    events::{self, event, note, now},
+    free_port, poll_until,
+    scripted::Script,
+};
+use nostr_sdk::{Event, Keys};
+use serde_json::json;
+
+use crate::{
+    any,
+    sharing::{builder, locate, npub, sorted_ids, wait_until_located},
+};
+
+async fn wait_until_exactly(relay: &ScriptedRelay, expected: &[&Event]) {
+    let expected = events::ids(expected.iter().copied());
+    poll_until("the relay has exactly these", REPLY_TIMEOUT, async || {
+        (relay.ids() == expected).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn notes_reach_write_relays_and_mentioned_users_also_after_a_crash() {
+    let _place = any().await;
+    let start = || ScriptedRelay::start(Script::default());
+    let (own, mut theirs, unused) = (start().await, start().await, start().await);
+    let (owner, friend) = (Keys::generate(), Keys::generate());
+    let list = |keys, write: &ScriptedRelay, read: &ScriptedRelay| {
+        event(
+            keys,
+            10_002,
+            "",
+            &[&["r", &write.url(), "write"], &["r", &read.url(), "read"]],
+            now(),
+        )
+    };
+    let (own_list, their_list) = (list(&owner, &own, &unused), list(&friend, &unused, &theirs));
+    own.hold(&their_list);
+    theirs.stop();
+    let mut gateway = builder("gateway")
+        .set("relay", "owners", &format!("['{}']", npub(&owner)))
+        .set("outbox", "enabled", "true")
+        .set("outbox", "allow_private_relays", "true")
+        .table("[[private_topic]]\nname = 'den'\n[[route]]\nfilter = { kinds = [9] }\ntopics = ['den']")
+        .start()
+        .await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+    let about_friend =
+        |kind| event(&owner, kind, "", &[&["p", &friend.public_key().to_hex()]], now());
+    let (follows, mention) = (about_friend(3), about_friend(1));
+    let withheld = [about_friend(4), about_friend(9), about_friend(31_234), note(&friend, "")];
+    for event in withheld.iter().chain([&own_list, &follows, &mention]) {
+        client.publish_accepted(event).await;
+    }
+    wait_until_exactly(&own, &[&their_list, &own_list, &follows, &mention]).await;
+    wait_until_located(&gateway, &mention, "/deliveries/1/to", theirs.url().trim_end_matches('/'))
+        .await;
+    assert_eq!(locate(&gateway, &mention).await["topics"][0]["name"], "town");
+    assert_eq!(locate(&gateway, &their_list).await["local"]["reason"], "fetched");
+    gateway.sigkill().await;
+    theirs.restart().await;
+    let gateway = gateway.restart().await;
+    wait_until_located(&gateway, &mention, "/deliveries/1/state", "delivered").await;
+    assert_eq!(theirs.ids(), events::ids([&mention]));
+
+    let deletion = event(&owner, 5, "", &[&["e", &mention.id.to_hex()]], now());
+    RawClient::connect(&gateway.url()).await.publish_accepted(&deletion).await;
+    wait_until_exactly(&theirs, &[&mention, &deletion]).await;
+    assert!(unused.ids().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bring_copies_without_sharing_and_listed_private_addresses_get_nothing() {
+    let _place = any().await;
+    let relay = ScriptedRelay::start(Script::default()).await;
+    let (owner, other) = (Keys::generate(), Keys::generate());
+    let wanted = [
+        event(&owner, 0, "{}", &[], 1_000),
+        event(&owner, 1, "", &[], 1_001),
+        event(&owner, 10_002, "", &[&["r", &relay.url()]], 1_002),
+        event(&owner, 30_078, "", &[], 1_003),
+        event(&other, 1, "", &[&["p", &owner.public_key().to_hex()]], 1_004),
+    ];
+    wanted.iter().chain([&note(&other, "unrelated")]).for_each(|event| relay.hold(event));
+    let gateway = builder("gateway").set("outbox", "enabled", "true").start().await;
+    let dead = format!("ws://127.0.0.1:{}", free_port());
+    let brought = gateway.command(&["owner", "bring", &npub(&owner), &dead, &relay.url()]).await;
+    assert!(brought.code == Some(1) && brought.stderr.contains("cannot connect"), "{brought:?}");
+    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut town = RawClient::connect(&gateway.topic_url("town")).await;
+    assert_eq!(sorted_ids(&mut client, json!({})).await, events::ids(&wanted));
+    assert!(sorted_ids(&mut town, json!({})).await.is_empty());
+    gateway
+        .command(&["owner", "bring", &npub(&owner), &relay.url(), "--topic", "town"])
+        .await
+        .assert_success();
+    assert_eq!(sorted_ids(&mut town, json!({})).await, events::ids(&wanted[..3]));
+
+    let new = note(&owner, "new");
+    client.publish_accepted(&new).await;
+    let why = "the owner has no relay list (kind 10002) with a usable write relay";
+    wait_until_located(&gateway, &new, "/deliveries/0/detail", why).await;
+    assert!(!relay.ids().contains(&new.id.to_hex()));
+}

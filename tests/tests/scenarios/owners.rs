@@ -1,0 +1,158 @@
+//! Tests what owners get: no eviction, no rejection by plugins or rate limits, and the history of their lists.
+
+use nostr_gateway_tests::{
+    REPLY_TIMEOUT, RawClient, ScriptedRelay,
+    events::{self, event, note, now},
+    poll_until,
+    scripted::Script,
+};
+use nostr_sdk::{Event, Keys, ToBech32};
+use serde_json::json;
+
+use crate::{
+    any,
+    sharing::{builder, npub, sorted_ids},
+};
+
+async fn wait_until_only<'a>(client: &mut RawClient, kept: impl IntoIterator<Item = &'a Event>) {
+    let kept = events::ids(kept);
+    poll_until("retention has removed the others", REPLY_TIMEOUT, async || {
+        (sorted_ids(client, json!({})).await == kept).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_spares_owners_until_they_are_removed() {
+    let _place = any().await;
+    let rules = "[[retention]]\nmax_events = 2\n[[retention]]\ntopic = 'town'\nmax_age_s = 5000";
+    let mut gateway = builder("gateway").table(rules).start().await;
+    let (owner, other) = (Keys::generate(), Keys::generate());
+    gateway.command(&["owner", "add", &npub(&owner)]).await.assert_success();
+    gateway.sigkill().await;
+    let gateway = gateway.restart().await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+    client.authenticate(&owner, &gateway.url()).await;
+    let mut own: Vec<_> = (0..5).map(|n| event(&owner, 1, "", &[], now() - 9_000 + n)).collect();
+    own.push(events::wrap_for(&owner));
+    let others: Vec<_> = (0..5).map(|n| event(&other, 1, "", &[], now() - 900 + n)).collect();
+    for event in own.iter().chain(&others) {
+        client.publish_accepted(event).await;
+    }
+    wait_until_only(&mut client, own.iter().chain(&others[3..])).await;
+    client.publish_rejected(&event(&other, 1, "", &[], 1_000), "restricted").await;
+    client.publish_accepted(&event(&owner, 1, "", &[], 1_000)).await;
+    client.publish_accepted(&events::wrap_for(&owner)).await;
+
+    gateway.command(&["owner", "remove", &npub(&owner)]).await.assert_success();
+    wait_until_only(&mut client, &others[3..]).await;
+    gateway.command(&["owner", "remove", &npub(&owner)]).await.assert_fails(1, &["not an owner"]);
+    let nsec = owner.secret_key().to_bech32().unwrap();
+    let mistake = gateway.command(&["owner", "add", &nsec]).await;
+    mistake.assert_fails(2, &["not a public key"]);
+    assert!(!mistake.stderr.contains(&nsec));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plugins_and_rate_limits_do_not_reject_an_owner() {
+    let _place = any().await;
+    let (owner, other) = (Keys::generate(), Keys::generate());
+    let gateway = builder("gateway")
+        .set("relay", "owners", &format!("['{}']", npub(&owner)))
+        .set("rates", "events_per_minute_per_ip", "1")
+        .blocklist(&[], &["spam"])
+        .start()
+        .await;
+    let mut page = RawClient::connect_from_page(&gateway.url(), "https://client.example").await;
+    page.publish_rejected(&note(&other, "spam"), "blocked").await;
+    // Any client can repeat an owner's event.
+    page.publish_rejected(&note(&owner, "spam"), "rate-limited").await;
+    page.authenticate(&owner, &gateway.url()).await;
+    page.publish_accepted(&note(&owner, "spam")).await;
+    gateway.command(&["owner", "remove", &npub(&owner)]).await.assert_fails(1, &["relay.owners"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_size_limit_removes_newer_notes_before_an_owners_events_and_messages() {
+    let _place = any().await;
+    let (owner, other) = (Keys::generate(), Keys::generate());
+    let gateway = builder("gateway")
+        .set("relay", "owners", &format!("['{}']", npub(&owner)))
+        .set("storage", "max_bytes", "10000000")
+        .set("storage", "search", "false")
+        .start()
+        .await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+    client.authenticate(&owner, &gateway.url()).await;
+    let kept =
+        [event(&owner, 1, "", &[], 1_000), events::wrap_for(&owner), events::wrap_for(&owner)];
+    for event in &kept[..2] {
+        client.publish_accepted(event).await;
+    }
+    for n in 0..30 {
+        client.publish_accepted(&event(&other, 1, &"x".repeat(400_000), &[], now() + n)).await;
+    }
+    gateway.log_line(REPLY_TIMEOUT, |line| line.contains("removed by retention")).await;
+    client.publish_accepted(&kept[2]).await;
+    client.assert_stored(&events::ids(&kept)).await;
+}
+
+/// A follow list with these people and this many malformed tags.
+fn follows(keys: &Keys, people: std::ops::Range<u64>, malformed: usize, at: u64) -> Event {
+    let mut tags: Vec<_> = people.map(|n| json!(["p", format!("{n:064x}")])).collect();
+    tags.extend(
+        [json!(["p"]), json!(["p", ""]), json!(["", "x"])].into_iter().cycle().take(malformed),
+    );
+    let pubkey = keys.public_key().to_hex();
+    events::sign(
+        keys,
+        &json!({"kind": 3, "pubkey": pubkey, "created_at": at, "tags": tags, "content": ""}),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_overwritten_follow_list_is_reported_and_restored() {
+    let _place = any().await;
+    let (owner, day) = (Keys::generate(), (now() / 86_400 - 1) * 86_400);
+    // Another client has added a person since.
+    let relay =
+        ScriptedRelay::holding(Script::default(), &[follows(&owner, 900..904, 5_000, day + 99)])
+            .await;
+    let gateway = builder("gateway").set("outbox", "allow_private_relays", "true").start().await;
+    gateway.command(&["lists"]).await.assert_fails(1, &["owner add"]);
+    gateway.command(&["owner", "add", &npub(&owner)]).await.assert_success();
+    let mut client = RawClient::connect(&gateway.url()).await;
+    client.publish_accepted(&event(&owner, 10_002, "", &[&["r", &relay.url()]], now())).await;
+    let full = follows(&owner, 0..412, 0, day);
+    client.publish_accepted(&full).await;
+    // More changes than the history keeps.
+    for n in 1..30 {
+        client
+            .publish_accepted(&follows(&owner, 900..903, if n == 29 { 5_000 } else { 0 }, day + n))
+            .await;
+    }
+    gateway.log_line(REPLY_TIMEOUT, |line| line.contains("a list has shrunk")).await;
+    for command in ["status", "lists"] {
+        let shown = gateway.command(&[command]).await.stdout;
+        assert!(shown.contains("follows shrank from 412 to 3 entries"), "{shown}");
+    }
+    let lists = async || gateway.command(&["lists", "--json"]).await.json()["lists"].take();
+    assert_eq!(lists().await[0]["versions"].as_array().unwrap().len(), 21);
+    assert!(client.stored_ids(&[json!({"ids": [full.id]})]).await.is_empty());
+
+    let exact =
+        gateway.command(&["lists", "restore", "follows", "--version", "1", "--exact"]).await;
+    assert_eq!(exact.json()["tags"], events::value(&full)["tags"]);
+    let restored =
+        events::sign(&owner, &gateway.command(&["lists", "restore", "follows"]).await.json());
+    assert_eq!(restored.tags.len(), 416);
+    client.publish_accepted(&restored).await;
+    assert!(!gateway.command(&["status"]).await.stdout.contains("shrank"));
+    gateway.command(&["lists", "restore", "mutes"]).await.assert_fails(1, &["no such version"]);
+
+    let address = format!("3:{}:", owner.public_key());
+    client.publish_accepted(&event(&Keys::generate(), 5, "", &[&["a", &address]], now())).await;
+    assert_ne!(lists().await, json!([]));
+    client.publish_accepted(&event(&owner, 5, "", &[&["a", &address]], now())).await;
+    assert_eq!(lists().await, json!([]));
+}

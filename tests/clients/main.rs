@@ -13,6 +13,7 @@
 mod rust_sdk;
 
 use std::{
+    convert::identity,
     env,
     path::PathBuf,
     process::{Command, ExitCode},
@@ -42,13 +43,14 @@ const PATIENCE: Duration = Duration::from_secs(300);
 struct Library {
     name: &'static str,
     program: Program,
-    /// Required checks in addition to [`CHECKS`].
-    own_checks: &'static [&'static str],
+    required: &'static [&'static [&'static str]],
+    /// Adapts the settings of its gateway.
+    configure: fn(GatewayBuilder) -> GatewayBuilder,
 }
 
 impl Library {
     fn checks(&self) -> impl Iterator<Item = &'static str> {
-        CHECKS.iter().chain(self.own_checks).copied()
+        self.required.iter().copied().flatten().copied()
     }
 }
 
@@ -80,13 +82,45 @@ const CHECKS: &[&str] = &[
 
 const LIBRARIES: &[Library] = &[
     Library {
+        name: "browser",
+        program: Program::Node("browser.mjs"),
+        required: &[&[
+            "applesauce cache",
+            "snort cache",
+            "cache at the address",
+            "only own notes are shared",
+            "refusals",
+            "advice",
+        ]],
+        configure: |builder| {
+            let unlimited = ["messages_per_s", "messages_per_s_per_ip", "events_per_minute_per_ip"];
+            unlimited.iter().fold(builder.default_sharing(TOPIC), |b, key| b.set("rates", key, "0"))
+        },
+    },
+    Library {
         name: "nostr-tools",
         program: Program::Node("nostr-tools.mjs"),
-        own_checks: &["alive"],
+        required: &[CHECKS, &["alive"]],
+        configure: identity,
     },
-    Library { name: "ndk", program: Program::Node("ndk.mjs"), own_checks: &["alive"] },
-    Library { name: "nostr-sdk-rust", program: Program::Own(RUST_PROGRAM), own_checks: &[] },
-    Library { name: "nostr-sdk-python", program: Program::Python("nostr-sdk.py"), own_checks: &[] },
+    Library {
+        name: "ndk",
+        program: Program::Node("ndk.mjs"),
+        required: &[CHECKS, &["alive"]],
+        configure: identity,
+    },
+    Library {
+        name: "nostr-sdk-rust",
+        program: Program::Own(RUST_PROGRAM),
+        required: &[CHECKS],
+        configure: identity,
+    },
+    Library {
+        name: "nostr-sdk-python",
+        program: Program::Python("nostr-sdk.py"),
+        required: &[CHECKS],
+        configure: identity,
+    },
 ];
 
 #[tokio::main]
@@ -134,7 +168,8 @@ async fn main() -> ExitCode {
 /// Runs the program of one library. Returns the number of passed checks and of all checks.
 async fn run(library: &'static Library) -> (usize, usize) {
     // Restarts keep the port, so that clients can reconnect.
-    let gateway = GatewayBuilder::new(GATEWAY, library.name).topics(&[TOPIC]).start().await;
+    let gateway = GatewayBuilder::new(GATEWAY, library.name).topics(&[TOPIC]);
+    let gateway = (library.configure)(gateway).start().await;
     let mut gateway = Some(gateway);
     let url = gateway.as_ref().map(Gateway::url).unwrap();
     let mut child = Child::spawn(library.name, library.program.command(&url));

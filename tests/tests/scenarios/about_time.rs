@@ -40,6 +40,7 @@ alone! {
     load_and_faults:
         a_frozen_neighbor_is_dropped_and_catches_up_later,
         a_gossip_only_node_receives_all_fitting_events_under_load,
+        a_hostile_neighbor_does_not_disrupt_others,
         five_gateways_converge_within_seconds_after_a_steady_load;
     search:
         a_burst_is_searchable_within_seconds,

@@ -195,9 +195,7 @@ pub async fn five_gateways_converge_within_seconds_after_a_steady_load() {
 }
 
 /// Floods and endless streams delay no other peer, and forged events are not stored.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_hostile_neighbor_does_not_disrupt_others() {
-    let _place = among_few().await;
+pub async fn a_hostile_neighbor_does_not_disrupt_others() {
     let a = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     let peers = format!("[{:?}]", a.as_peer().await);
     let b = GatewayBuilder::new(GATEWAY, "B").topics(&["town"]);

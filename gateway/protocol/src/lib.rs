@@ -27,6 +27,9 @@ pub mod stream_filter;
 pub mod test_events;
 pub mod topic;
 
+// `just fuzz` instruments this package, so every test program with it needs the callbacks.
+#[cfg(feature = "test-utils")]
+use edge_coverage as _;
 pub use event::{
     Event, EventError, EventId, PublicKey, Tag, VerifiedEvent, Verifier, VerifyError, compute_id,
 };

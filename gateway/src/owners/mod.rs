@@ -28,7 +28,7 @@ use crate::{
 use config::{InboxConfig, OutboxConfig};
 
 /// Each owner costs retention some work in every round.
-pub const MAX_OWNERS: usize = 100;
+const MAX_OWNERS: usize = 100;
 
 /// Settings and parts for [`OwnerService::start`].
 pub struct OwnerSetup {

@@ -116,7 +116,7 @@ impl Rule {
 
 pub(in crate::store) const OLDEST_OF_KIND: &str = "SELECT created_at, row FROM events INDEXED BY events_by_kind \
      WHERE kind = ?2 AND created_at < ?1 ORDER BY created_at";
-/// Part 2 contains all kinds except those in `EXEMPT` (`store/config.rs`), and inbox cards.
+/// Part 2 contains inbox cards, and all kinds that are not in `EXEMPT` (`store/config.rs`).
 pub(in crate::store) const OLDEST_OF_TOPIC: &str = "SELECT created_at, event FROM memberships \
      WHERE topic = ?2 AND part = 2 AND created_at < ?1 ORDER BY created_at";
 pub(in crate::store) const OLDEST_OF_KIND_IN_TOPIC: &str = "SELECT memberships.created_at, event \

@@ -94,12 +94,23 @@ pub(super) struct ClientInfo {
 /// gateway stops or leaves the topic.
 pub(super) async fn run(
     // Boxed to keep the session's future small.
-    mut stream: Box<Metered<ClientStream>>,
+    stream: Box<Metered<ClientStream>>,
     visitor: Box<ClientInfo>,
     relay: Arc<Relay>,
     token: CancellationToken,
     _permit: Arc<OwnedSemaphorePermit>,
 ) {
+    let mut session = Box::pin(open(stream, visitor, relay)).await;
+    let end = session.serve(&token).await;
+    Box::pin(session.finish(end)).await;
+    tracing::debug!("disconnected");
+}
+
+async fn open(
+    mut stream: Box<Metered<ClientStream>>,
+    visitor: Box<ClientInfo>,
+    relay: Arc<Relay>,
+) -> Session {
     let ClientInfo {
         connection,
         address,
@@ -111,7 +122,7 @@ pub(super) async fn run(
         app,
         visit,
         rates,
-    } = unboxed(visitor);
+    } = *visitor;
     let mut config = WebSocketConfig::default();
     config.max_message_size = Some(relay.config.max_message_bytes);
     config.max_frame_size = Some(relay.config.max_message_bytes);
@@ -125,14 +136,13 @@ pub(super) async fn run(
         false => None,
     };
     let feed = relay.subscriptions.connect(connection, direct);
-    let socket =
-        WebSocketStream::from_raw_socket(unboxed(stream), Role::Server, Some(config)).await;
+    let socket = WebSocketStream::from_raw_socket(*stream, Role::Server, Some(config)).await;
     tracing::debug!(%address, trusted, ?scope, "connected");
     let open = Gauges { metrics: relay.metrics.clone(), subscriptions: 0 };
     open.metrics.connections.inc();
     let idle = Duration::from_secs(relay.config.idle_timeout_s);
     let max_wait = Duration::from_secs(relay.config.reader_patience_s);
-    let mut session = Session {
+    Session {
         out: FrameWriter::new(socket, max_wait),
         origin: Origin::Client { connection, address, viewer: viewer.load_full() },
         here,
@@ -158,16 +168,7 @@ pub(super) async fn run(
         idle,
         pinged: false,
         relay,
-    };
-    let end = session.serve(&token).await;
-    Box::pin(session.finish(end)).await;
-    tracing::debug!("disconnected");
-}
-
-/// Moves the value out and frees the box. With `*boxed`, the allocation would last as long as the variable.
-#[allow(clippy::boxed_local, reason = "taking the box is the purpose")]
-fn unboxed<T>(boxed: Box<T>) -> T {
-    *boxed
+    }
 }
 
 /// A session. Boxed fields are allocated only when needed, which is never for most connections.

@@ -12,6 +12,7 @@ mod tests;
 mod vacuum;
 
 use std::{
+    cell::Cell,
     path::{Path, PathBuf},
     sync::Arc,
     thread::JoinHandle,
@@ -43,7 +44,7 @@ use crate::{
     allocator,
     clock::unix_now,
     metrics::{CauseLabels, Metrics},
-    pipeline::StoreError,
+    pipeline::{MAX_IN_FLIGHT, StoreError},
     tasks,
 };
 use retention::Rule;
@@ -57,6 +58,8 @@ const SHARE: u32 = 20;
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Events removed per writer command. Other commits wait about ten milliseconds for it.
 const CHUNK: usize = 500;
+/// The same during a flood: more than can be stored between two commands.
+const MAX_CHUNK: usize = MAX_IN_FLIGHT;
 /// Expired events (NIP-40), the earliest expiry first.
 pub(super) const EXPIRED: &str = "SELECT row FROM events INDEXED BY events_by_expiry \
      WHERE expires_at IS NOT NULL AND expires_at <= ?1 ORDER BY expires_at LIMIT ?2";
@@ -71,6 +74,8 @@ pub(super) struct Maintenance {
     metrics: Arc<Metrics>,
     memory: Arc<MemoryIndex>,
     rules: Vec<Rule>,
+    /// Events that a rule removes in its next step.
+    chunk: Cell<usize>,
     size_limit: Option<SizeLimit>,
     joins: vacuum::Joins,
     /// The file is shrunk when it has this many free bytes.
@@ -125,6 +130,7 @@ impl Maintenance {
             writes,
             metrics,
             rules,
+            chunk: Cell::new(CHUNK),
             joins: vacuum::Joins::default(),
             least_free: vacuum::MIN_FREE_BYTES,
             measured: None,
@@ -185,7 +191,8 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Removes events with one writer command, then pauses if events were stored meanwhile.
+    /// Removes events with one writer command, then pauses if a few events were stored in that time. If many
+    /// were, the next step follows at once and is larger, because the store would otherwise grow without limit.
     fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError> {
         if rows.is_empty() {
             return Ok(0);
@@ -193,7 +200,9 @@ impl Maintenance {
         let (started, head) = (Instant::now(), open::head(&self.database)?);
         let removed = self.writes.send_and_wait(|answer| WriteCommand::Evict(rows, answer))?;
         self.metrics.evicted.get_or_create(&CauseLabels { cause }).inc_by(removed);
-        if open::head(&self.database)? != head {
+        let stored = open::head(&self.database)?.saturating_sub(head);
+        self.chunk.set(usize::try_from(stored * 2).unwrap_or(MAX_CHUNK).clamp(CHUNK, MAX_CHUNK));
+        if (1..CHUNK as u64 / 4).contains(&stored) {
             self.pause_after(started.elapsed());
         }
         Ok(removed)

@@ -7,7 +7,7 @@ use std::sync::{
 
 use rusqlite::{Connection, OptionalExtension, params_from_iter};
 
-use super::{CHUNK, Maintenance, retention_filter::RetentionCutoff, spared::SparedEvents};
+use super::{Maintenance, retention_filter::RetentionCutoff, spared::SparedEvents};
 use crate::{
     clock::unix_now,
     pipeline::StoreError,
@@ -229,7 +229,7 @@ impl Maintenance {
             if owners != self.memory.owners.all() {
                 (owners, spared) = (self.memory.owners.all(), self.spared(rule)?);
             }
-            let max = usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK);
+            let max = usize::try_from(left).unwrap_or(usize::MAX).min(self.chunk.get());
             let mut rows = Vec::new();
             let (mut newest, mut freed) = (0, 0);
             for (created_at, row) in rule.oldest(&self.database, before, max, &spared)? {

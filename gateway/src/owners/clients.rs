@@ -14,7 +14,7 @@ const ANONYMOUS_CACHE_TTL_S: u64 = 600;
 pub struct KnownClients {
     /// By kind: when each fact expires, and whether this is saved.
     facts: [HashMap<ClientFact, (u64, bool)>; ClientFact::KINDS],
-    /// The first unknown author of whom a client wrote an old event.
+    /// For each client, the first unknown author among its old events.
     first_old: HashMap<i64, PublicKey>,
 }
 

@@ -371,6 +371,7 @@ impl EventWriter for Store {
     }
 
     fn write(&self, write: Write) -> Result<(), StoreError> {
+        self.writes.backpressure.admit();
         self.writes.send(WriteCommand::Write(Box::new(write)))
     }
 

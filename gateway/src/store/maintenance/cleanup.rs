@@ -38,6 +38,7 @@ impl Maintenance {
         let held = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
         let mut removed = self.memory.removed();
         if self.tombstones_checked.is_none_or(|at| at.elapsed() >= TOMBSTONES_EVERY) {
+            self.writes.backpressure.release();
             tombstones::trim(&self.database, &self.writes)?;
             self.tombstones_checked = Some(Instant::now());
             // Also count removals of earlier runs: there are at most as many authors as events.
@@ -49,6 +50,7 @@ impl Maintenance {
             return Ok(());
         }
         let authors = self.remove_unused_authors()?;
+        self.writes.backpressure.release();
         self.rebuild_memory(held)?;
         tracing::debug!(authors, "cleaned up after removed events");
         Ok(())
@@ -66,8 +68,10 @@ impl Maintenance {
             let unused: Vec<i64> =
                 seen.iter().filter(|(_, is_used)| !is_used).map(|(author, _)| *author).collect();
             if unused.is_empty() {
+                self.writes.backpressure.release();
                 continue;
             }
+            self.writes.backpressure.removing(unused.len());
             // Check again, because events may have been stored meanwhile.
             let remove = move |connection: &Connection, changed: &ChangeTracker| {
                 let mut delete = connection.prepare_cached(

@@ -12,14 +12,13 @@ mod tests;
 mod vacuum;
 
 use std::{
-    cell::Cell,
     path::{Path, PathBuf},
     sync::Arc,
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, never, select_biased};
 use rusqlite::Connection;
 
 pub(super) use checkpoint::{Checkpointing, start as start_checkpoints};
@@ -44,7 +43,7 @@ use crate::{
     allocator,
     clock::unix_now,
     metrics::{CauseLabels, Metrics},
-    pipeline::{MAX_IN_FLIGHT, StoreError},
+    pipeline::StoreError,
     tasks,
 };
 use retention::Rule;
@@ -54,12 +53,16 @@ use size::SizeLimit;
 const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(3);
 /// The pause lasts this many times as long as the round before it: maintenance takes about 5 % of the time.
 const SHARE: u32 = 20;
-/// Maximum pause. During a flood of events, the database exceeds its limits until the next round.
+/// Maximum pause. With retention limits, many new events end it early.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Events removed per writer command. Other commits wait about ten milliseconds for it.
 const CHUNK: usize = 500;
-/// The same during a flood: more than can be stored between two commands.
-const MAX_CHUNK: usize = MAX_IN_FLIGHT;
+/// The same during a flood of events: larger commits write fewer pages for each event.
+const FLOOD_CHUNK: usize = 4_000;
+/// Whether the search index has more than two steps of removed events left.
+const SEARCH_BACKLOG: &str = "SELECT 1 FROM removed_rows LIMIT 1 OFFSET 32768";
+/// Limit on the wait for that after each step, because the index may be failing or rebuilding.
+const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
 /// Expired events (NIP-40), the earliest expiry first.
 pub(super) const EXPIRED: &str = "SELECT row FROM events INDEXED BY events_by_expiry \
      WHERE expires_at IS NOT NULL AND expires_at <= ?1 ORDER BY expires_at LIMIT ?2";
@@ -74,8 +77,7 @@ pub(super) struct Maintenance {
     metrics: Arc<Metrics>,
     memory: Arc<MemoryIndex>,
     rules: Vec<Rule>,
-    /// Events that a rule removes in its next step.
-    chunk: Cell<usize>,
+
     size_limit: Option<SizeLimit>,
     joins: vacuum::Joins,
     /// The file is shrunk when it has this many free bytes.
@@ -130,7 +132,7 @@ impl Maintenance {
             writes,
             metrics,
             rules,
-            chunk: Cell::new(CHUNK),
+
             joins: vacuum::Joins::default(),
             least_free: vacuum::MIN_FREE_BYTES,
             measured: None,
@@ -147,7 +149,14 @@ impl Maintenance {
     pub fn start(mut self, stop: Sender<()>) -> std::io::Result<MaintenanceHandle> {
         let thread = tasks::thread("store-upkeep", move || {
             let mut pause = MIN_ROUND_INTERVAL;
-            while matches!(self.stop.recv_timeout(pause), Err(RecvTimeoutError::Timeout)) {
+            let has_limits = !self.rules.is_empty() || self.size_limit.is_some();
+            let due = if has_limits { self.writes.backpressure.due() } else { never() };
+            loop {
+                select_biased! {
+                    recv(self.stop) -> _ => break,
+                    recv(due) -> _ => {}
+                    default(pause) => {}
+                }
                 let started = Instant::now();
                 if let Err(error) = self.round() {
                     tracing::error!(%error, "database maintenance failed");
@@ -160,10 +169,11 @@ impl Maintenance {
 
     /// Runs all tasks once.
     fn round(&mut self) -> Result<(), StoreError> {
-        self.expire()?;
-        self.retain()?;
+        self.writes.backpressure.begin_round();
+        let removed = self.expire().and_then(|()| self.retain()).and_then(|()| self.clean_up());
+        self.writes.backpressure.release();
+        removed?;
         self.joins.clean(&self.database, &self.writes)?;
-        self.clean_up()?;
         self.shrink_file()?;
         allocator::release_idle();
         self.measure()
@@ -191,26 +201,45 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Removes events with one writer command, then pauses if a few events were stored in that time. If many
-    /// were, the next step follows at once and is larger, because the store would otherwise grow without limit.
+    /// Events to remove in the next step.
+    fn chunk(&self) -> usize {
+        if self.writes.backpressure.is_flood() { FLOOD_CHUNK } else { CHUNK }
+    }
+
+    /// Removes events with one writer command, then pauses if others were stored in that time.
     fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError> {
         if rows.is_empty() {
             return Ok(0);
         }
         let (started, head) = (Instant::now(), open::head(&self.database)?);
+        self.writes.backpressure.removing(rows.len());
         let removed = self.writes.send_and_wait(|answer| WriteCommand::Evict(rows, answer))?;
         self.metrics.evicted.get_or_create(&CauseLabels { cause }).inc_by(removed);
-        let stored = open::head(&self.database)?.saturating_sub(head);
-        self.chunk.set(usize::try_from(stored * 2).unwrap_or(MAX_CHUNK).clamp(CHUNK, MAX_CHUNK));
-        if (1..CHUNK as u64 / 4).contains(&stored) {
+        self.wait_for_search_index()?;
+        if open::head(&self.database)? > head {
             self.pause_after(started.elapsed());
         }
         Ok(removed)
     }
 
+    /// During a flood, the index would otherwise keep more and more of the removed events.
+    fn wait_for_search_index(&self) -> rusqlite::Result<()> {
+        let started = Instant::now();
+        while self.writes.backpressure.is_flood()
+            && started.elapsed() < MAX_SEARCH_WAIT
+            && !self.is_stopped()
+            && self.database.prepare_cached(SEARCH_BACKLOG)?.exists([])?
+        {
+            std::thread::sleep(MAX_SEARCH_WAIT / 20);
+        }
+        Ok(())
+    }
+
     /// Pauses after a step, for twice its duration, so that a busy writer has more time for clients.
     fn pause_after(&self, took: Duration) {
-        let _ = self.stop.recv_timeout((took * 2).min(Duration::from_secs(1)));
+        if !self.writes.backpressure.is_flood() {
+            let _ = self.stop.recv_timeout((took * 2).min(Duration::from_secs(1)));
+        }
     }
 
     /// Returns free space in the database file to the file system, if there is much.

@@ -229,7 +229,7 @@ impl Maintenance {
             if owners != self.memory.owners.all() {
                 (owners, spared) = (self.memory.owners.all(), self.spared(rule)?);
             }
-            let max = usize::try_from(left).unwrap_or(usize::MAX).min(self.chunk.get());
+            let max = usize::try_from(left).unwrap_or(usize::MAX).min(self.chunk());
             let mut rows = Vec::new();
             let (mut newest, mut freed) = (0, 0);
             for (created_at, row) in rule.oldest(&self.database, before, max, &spared)? {

@@ -492,3 +492,24 @@ async fn the_write_ahead_log_stays_small_during_continuous_queries() {
     queries.shutdown().await;
     bench.store.close().await;
 }
+
+#[tokio::test]
+async fn retention_keeps_up_with_a_flood() {
+    let bench = Bench::with(&[]).await;
+    let rule = RetentionConfig { max_events: 1_000, ..Default::default() };
+    bench.store.start_maintenance(&[rule]).unwrap();
+    let sig = "0".repeat(128);
+    let by_new_author = |n: u64| {
+        let hex = format!("{n:016x}").repeat(4);
+        let json = serde_json::json!({
+            "id": hex, "pubkey": hex, "created_at": n, "kind": 1059, "tags": [], "content": "", "sig": sig
+        });
+        VerifiedEvent::from_store(&json.to_string()).unwrap()
+    };
+    for batch in 0..16 {
+        bench.write((batch * 4_000..(batch + 1) * 4_000).map(by_new_author).collect()).await;
+        let (events, authors) = (bench.rows("events"), bench.rows("authors"));
+        assert!(events < 25_000 && authors < 40_000, "{events} events, {authors} authors");
+        assert!(bench.rows("removed_rows") < 45_000, "the search index keeps removed events");
+    }
+}

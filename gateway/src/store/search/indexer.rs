@@ -161,6 +161,10 @@ impl Indexer {
                 if self.follow.tail.newest() > cursor {
                     self.stop.sleep(BATCH_DELAY);
                 }
+            } else if self.clearing.is_some() {
+                // More rows may be waiting for their removal.
+                self.stop.sleep(BATCH_DELAY);
+                self.tidied = false;
             } else if self.changed(cursor) {
                 self.stop.sleep(BATCH_DELAY);
                 self.tidied = false;
@@ -200,6 +204,10 @@ impl Indexer {
                 // The remaining entries belong to removed events.
                 *cursor = head;
             }
+            // A flood can last for hours, and the index must not keep what retention removes in that time.
+            if is_flood && self.remove(index, database, *cursor)? {
+                index.drop_empty()?;
+            }
             head = self.follow.tail.newest();
             if far && told.elapsed() > Duration::from_secs(5) {
                 told = Instant::now();
@@ -233,7 +241,7 @@ impl Indexer {
             self.clearing = None;
         }
         let rows: Vec<i64> = database
-            .prepare_cached("SELECT row FROM removed_rows WHERE row <= ?1 LIMIT 4096")?
+            .prepare_cached("SELECT row FROM removed_rows WHERE row <= ?1 LIMIT 16384")?
             .query_map([cursor.cast_signed()], |row| row.get(0))?
             .collect::<rusqlite::Result<_>>()?;
         if rows.is_empty() {

@@ -1,5 +1,6 @@
 //! The writer thread and all that runs in its transactions.
 
+mod backpressure;
 mod commit;
 pub(super) mod deletion_requests;
 pub(super) mod disk_space;

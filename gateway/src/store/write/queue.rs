@@ -6,6 +6,7 @@ use crossbeam_channel::Sender;
 use parking_lot::{Mutex, RwLock};
 use rusqlite::Connection;
 
+use super::backpressure::Backpressure;
 use crate::{
     pipeline::{Removal, StoreError, Write},
     store::memory::topic_versions::ChangeTracker,
@@ -30,13 +31,18 @@ pub(in crate::store) type Change =
 pub(in crate::store) type Answer = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
 
 pub(in crate::store) struct WriteQueue {
+    pub backpressure: Backpressure,
     queue: RwLock<Option<Sender<WriteCommand>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl WriteQueue {
     pub fn new(queue: Sender<WriteCommand>, thread: JoinHandle<()>) -> Self {
-        Self { queue: RwLock::new(Some(queue)), thread: Mutex::new(Some(thread)) }
+        Self {
+            backpressure: Backpressure::new(),
+            queue: RwLock::new(Some(queue)),
+            thread: Mutex::new(Some(thread)),
+        }
     }
 
     /// Queues a command; blocks while the queue is full.

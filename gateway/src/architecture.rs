@@ -25,7 +25,19 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("gossip", &["pipeline", "protocol", "metrics", "tasks", "clock", "ca_certs"]),
     ("secrets", &["pipeline", "protocol", "tasks", "files"]),
     ("upstream", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
-    ("plugins", &["pipeline", "protocol", "metrics", "tasks", "clock", "permissions", "files"]),
+    (
+        "plugins",
+        &[
+            "pipeline",
+            "protocol",
+            "metrics",
+            "tasks",
+            "clock",
+            "permissions",
+            "files",
+            "text_encoding",
+        ],
+    ),
     ("owners", &["store", "gossip", "upstream", "pipeline", "protocol", "tasks", "clock"]),
     ("admin", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
 ];

@@ -29,6 +29,7 @@ pub mod relay;
 pub mod secrets;
 pub mod store;
 pub mod subscriptions;
+mod text_encoding;
 pub mod upstream;
 
 pub use nostr_gateway_protocol as protocol;

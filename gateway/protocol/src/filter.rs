@@ -54,6 +54,16 @@ impl Filter {
         })
     }
 
+    /// Parses a filter that a person typed: keys and ids may also be `npub1…` and `note1…`.
+    pub fn from_text(json: &str) -> Result<Self, FilterError> {
+        let mut value = serde_json::from_str(json).unwrap_or_default();
+        if crate::nip19::decode_filter(&mut value) {
+            Self::parse(&value.to_string())
+        } else {
+            Self::parse(json)
+        }
+    }
+
     /// Whether the event satisfies all conditions except `search`. `limit` is not a condition.
     pub fn matches(&self, event: &Event) -> bool {
         self.since.is_none_or(|since| event.created_at >= since)

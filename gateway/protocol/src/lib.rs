@@ -14,6 +14,7 @@ pub mod kinds;
 pub mod limits;
 pub mod lists;
 pub mod network;
+pub mod nip19;
 pub mod pow;
 pub mod private;
 pub mod reason;

@@ -246,7 +246,10 @@ impl fmt::Debug for Lines {
 pub struct Imported {
     /// New events, including ephemeral ones that were delivered.
     pub added: u64,
+    /// Stored already, or replaced by a newer version.
     pub known: u64,
+    #[serde(default)]
+    pub expired: u64,
     pub refused: u64,
     /// Refused events that may be accepted later, because a plugin or the store failed.
     #[serde(default)]

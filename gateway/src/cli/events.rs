@@ -1,8 +1,9 @@
 //! `nostr-gateway export`, `scan` and `delete`: commands for stored events.
 
 use std::{
-    io::{self, IsTerminal, Write},
+    io::{self, IsTerminal},
     ops::ControlFlow,
+    path::{Path, PathBuf},
     process::ExitCode,
 };
 
@@ -12,8 +13,10 @@ use serde_json::{Value, json};
 use super::{
     GlobalArgs, Output, USAGE,
     command_target::{CommandTarget, Missing, ignore_progress, interrupted},
-    control::ControlError,
-    duration, print,
+    control::{self, ControlError},
+    duration,
+    event_file::output::EventOutput,
+    print,
     progress::Progress,
     topic,
 };
@@ -23,11 +26,15 @@ use crate::{
     clock::unix_now,
     plural::pluralize,
     protocol::{Filter, TopicName},
+    store::sqlite,
     tasks,
 };
 
 #[derive(Debug, Args)]
 pub struct ExportArgs {
+    /// Write to this file instead of standard output. Names that end with .gz, .zst or .xz are compressed
+    #[arg(long = "output", short = 'o', value_name = "FILE")]
+    pub file: Option<PathBuf>,
     /// Only events that match this NIP-01 filter, e.g. '{"kinds":[1],"authors":["…"]}'
     #[arg(long, value_name = "JSON")]
     pub filter: Option<String>,
@@ -77,14 +84,21 @@ pub struct DeleteArgs {
 
 pub fn export(args: ExportArgs, places: &GlobalArgs) -> ExitCode {
     let command = Command::Export { filter: args.filter, topic: args.topic };
-    listed(command, "exporting", "exported", args.output, places)
+    let file = args.file.as_deref().filter(|file| *file != Path::new("-"));
+    if let Some(file) = file
+        && control::data_dir(places.clone()).is_ok_and(|dir| sqlite::is_live(&dir, file))
+    {
+        eprintln!("{} is the database of this gateway; choose another file", file.display());
+        return ExitCode::from(USAGE);
+    }
+    listed(command, "exporting", "exported", file, args.output, places)
 }
 
 pub fn scan(args: ScanArgs, places: &GlobalArgs) -> ExitCode {
     let ScanArgs { filter, topic, count, output } = args;
     let command = Command::Scan { filter, topic, count };
     if !count {
-        return listed(command, "reading", "found", output, places);
+        return listed(command, "reading", "found", None, output, places);
     }
     let reached = match CommandTarget::open(places, RequiredParts::Store, Missing::Refuse) {
         Ok(reached) => reached,
@@ -104,29 +118,37 @@ fn listed(
     command: Command,
     what: &str,
     done: &str,
+    file: Option<&Path>,
     output: Output,
     places: &GlobalArgs,
 ) -> ExitCode {
+    let unwritable = |error: io::Error| {
+        eprintln!(
+            "cannot write to {}: {error}",
+            file.unwrap_or(Path::new("standard output")).display()
+        );
+        ExitCode::FAILURE
+    };
+    let mut out = match file.map(EventOutput::create) {
+        None => EventOutput::stdout(),
+        Some(Ok(out)) => out,
+        Some(Err(error)) => return unwritable(error),
+    };
     let reached = match CommandTarget::open(places, RequiredParts::Store, Missing::Refuse) {
         Ok(reached) => reached,
         Err(code) => return code,
     };
-    let shows = io::stderr().is_terminal() && !io::stdout().is_terminal() && !output.json;
+    let shows = io::stderr().is_terminal()
+        && (file.is_some() || !io::stdout().is_terminal())
+        && !output.json;
     let progress = if shows { Progress::new(what, 0) } else { Progress::silent() };
-    let mut out = io::BufWriter::new(io::stdout());
     let (mut written, mut count) = (Ok(()), 0_u64);
     let write = |step: Value| {
         let events = step["events"].as_array().map(Vec::as_slice).unwrap_or_default();
-        for event in events.iter().filter_map(Value::as_str) {
-            written = writeln!(out, "{event}");
-            if written.is_err() {
-                // The reader has stopped.
-                return ControlFlow::Break(());
-            }
-            count += 1;
-        }
-        // Flushes now, so that rare events appear as soon as they are found.
-        written = if events.is_empty() { Ok(()) } else { out.flush() };
+        let lines: String =
+            events.iter().filter_map(Value::as_str).flat_map(|event| [event, "\n"]).collect();
+        written = out.write(&lines);
+        count += events.len() as u64;
         progress.add(events.len() as u64);
         match written {
             Ok(()) => ControlFlow::Continue(()),
@@ -135,7 +157,7 @@ fn listed(
     };
     let answer = reached.ask(command, write);
     drop(progress);
-    let written = written.and_then(|()| out.flush());
+    let written = written.and_then(|()| if answer.is_ok() { out.finish() } else { Ok(()) });
     let code = match (answer, written) {
         // It is no error if the reader has stopped (`| head`).
         (Ok(_) | Err(ControlError::GivenUp), Err(error))
@@ -144,10 +166,7 @@ fn listed(
             ExitCode::SUCCESS
         }
         (Err(failure), Ok(())) => failure.report(),
-        (_, Err(error)) => {
-            eprintln!("cannot write to standard output: {error}");
-            ExitCode::FAILURE
-        }
+        (_, Err(error)) => unwritable(error),
         (Ok(answer), Ok(())) => {
             match output.json {
                 true => eprintln!("{answer}"),
@@ -212,8 +231,8 @@ fn deleted(
 
 /// The filter as JSON, limited to events of this age.
 fn build_filter(filter: Option<&str>, older_than: Option<u64>) -> Result<String, String> {
-    let mut filter =
-        Filter::parse(filter.unwrap_or("{}")).map_err(|error| format!("the filter: {error}"))?;
+    let mut filter = Filter::from_text(filter.unwrap_or("{}"))
+        .map_err(|error| format!("the filter: {error}"))?;
     if filter.words().is_some() {
         return Err(NO_WORDS.to_owned());
     }

@@ -1,4 +1,4 @@
-//! `nostr-gateway import`: imports events from a JSONL file.
+//! `nostr-gateway import`: imports events from a file.
 
 mod chunks;
 mod resume;
@@ -6,7 +6,7 @@ mod resume;
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, BufRead, BufReader, IsTerminal, Seek, SeekFrom},
+    io::{self, IsTerminal},
     path::{Path, PathBuf},
     process::ExitCode,
     time::{Duration, Instant},
@@ -34,7 +34,7 @@ use crate::{
     store::sqlite,
     tasks,
 };
-use chunks::{ImportChunk, read_part};
+use chunks::{ChunkReader, ImportChunk};
 use resume::{ImportCheckpoint, Position};
 
 /// Chunks of the file in flight, so that the cores stay busy. A running gateway also has clients to serve,
@@ -46,7 +46,8 @@ const REASONS: usize = 100;
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// A JSONL file with one event per line; - reads standard input
+    /// Any text with events in JSON: lines, arrays or relay messages, plain or compressed with gzip, zstd or
+    /// xz. - reads standard input
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// Add the events to this topic instead of those chosen by [[route]] and topics.default. Repeatable
@@ -72,6 +73,9 @@ struct ImportTotals {
     lines: u64,
     added: u64,
     known: u64,
+    expired: u64,
+    /// Whether anything looked like an event.
+    has_events: bool,
     refused: u64,
     /// Events refused by the earlier import that this one continues.
     refused_before: u64,
@@ -105,15 +109,15 @@ pub fn import(args: ImportArgs, places: &GlobalArgs) -> ExitCode {
         );
         return ExitCode::from(USAGE);
     }
-    let (mut reader, bytes) = match open(&file) {
+    let (opened, bytes) = match open(&file) {
         Ok(opened) => opened,
         Err(error) => {
             eprintln!("cannot read {}: {error}", file.display());
             return ExitCode::from(USAGE);
         }
     };
-    if resume && file == Path::new("-") {
-        eprintln!("--resume needs a file, not standard input");
+    if resume && (opened.is_none() || !file.is_file()) {
+        eprintln!("--resume needs a file, not standard input or a pipe");
         return ExitCode::from(USAGE);
     }
     let reached = match CommandTarget::open(places, RequiredParts::Pipeline, Missing::Make) {
@@ -123,7 +127,7 @@ pub fn import(args: ImportArgs, places: &GlobalArgs) -> ExitCode {
     let mark = ImportCheckpoint::new(&reached.data_dir, &file, topics.clone());
     let (mut begin, mut refused_before) = (Position::default(), 0);
     if resume {
-        (begin, refused_before) = match mark.read().and_then(|at| reader.skip(&at.0).map(|()| at)) {
+        (begin, refused_before) = match mark.read() {
             Ok(at) => at,
             Err(why) => {
                 eprintln!("{why}");
@@ -138,7 +142,17 @@ pub fn import(args: ImportArgs, places: &GlobalArgs) -> ExitCode {
     };
     progress.add(begin.offset);
     let (parts, read) = mpsc::channel(1);
-    let reading = tasks::thread("import-reader", move || reader.read(begin, &parts));
+    let path = file.clone();
+    let reading = tasks::thread("import-reader", move || {
+        let send_all = || {
+            let mut reader = ChunkReader::open(opened, &path, begin)?;
+            while reader.next()?.is_some_and(|chunk| parts.blocking_send(Ok(chunk)).is_ok()) {}
+            Ok(())
+        };
+        if let Err(error) = send_all() {
+            let _ = parts.blocking_send(Err(error));
+        }
+    });
     let importing = Importing {
         reached: &reached,
         topics,
@@ -176,10 +190,27 @@ fn told(
     {
         return failure.report();
     }
+    let no_events = match &broken {
+        _ if sum.has_events || sum.added + sum.known > 0 || begin.offset > 0 => None,
+        Some(ImportStop::Reading(error)) => Some(error.to_string()),
+        None if sum.refused > 0 => {
+            Some("it contains no events, which are JSON objects with id, pubkey and sig".to_owned())
+        }
+        None => {
+            eprintln!("warning: {} is empty or has no events", file.display());
+            None
+        }
+        Some(_) => None,
+    };
     let printed = print(&match output.json {
+        false if no_events.is_some() => String::new(),
         true => format!("{}\n", sum.json(begin, broken.is_none())),
         false => sum.text(file),
     });
+    if let Some(why) = no_events {
+        eprintln!("cannot import {}: {why}", file.display());
+        return ExitCode::FAILURE;
+    }
     let Some(broken) = broken else {
         let refused = sum.refused + sum.refused_before;
         return if refused == 0 { printed } else { ExitCode::FAILURE };
@@ -259,11 +290,11 @@ impl Importing<'_> {
                 Some((part, answer)) = in_flight.next(), if !in_flight.is_empty() => {
                     match answer.and_then(|value| self.understood(value)) {
                         Ok(imported) => {
-                            self.progress.add(part.end.offset - reached.offset);
+                            self.progress.add(part.end.offset.saturating_sub(reached.offset));
                             reached = part.end;
                             sum.merge(part.sum);
                             let undecided = imported.undecided;
-                            sum.add(imported);
+                            sum.add(imported, &part.lines);
                             if undecided > 0 && !self.skip_undecided {
                                 is_whole = false;
                                 match &mut broken {
@@ -302,7 +333,7 @@ impl Importing<'_> {
 
     async fn hand_over(&self, mut part: ImportChunk) -> Answered {
         let events = Lines(std::mem::take(&mut part.text));
-        let command = Command::Import { events, first: part.first, topics: self.topics.clone() };
+        let command = Command::Import { events, first: 0, topics: self.topics.clone() };
         let answer = self.reached.run(command, ignore_progress).await;
         (part, answer)
     }
@@ -323,71 +354,35 @@ async fn stopped(signal: &mut Option<StopSignal>) {
     }
 }
 
-/// The input of an import.
-struct Source {
-    reader: Box<dyn BufRead + Send>,
-    /// Absent for standard input.
-    file: Option<PathBuf>,
-}
-
-/// Opens the file. Returns its size as well, or 0 if that is unknown.
-fn open(file: &Path) -> io::Result<(Source, u64)> {
+/// Opens the file, unless it is standard input. Returns its size as well, or 0 if that is unknown.
+fn open(file: &Path) -> io::Result<(Option<File>, u64)> {
     if file == Path::new("-") {
-        let reader = Box::new(BufReader::with_capacity(256 * 1024, io::stdin()));
-        return Ok((Source { reader, file: None }, 0));
+        return Ok((None, 0));
     }
     let opened = File::open(file)?;
     let metadata = opened.metadata()?;
     if metadata.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
-    let reader = Box::new(BufReader::with_capacity(256 * 1024, opened));
-    Ok((Source { reader, file: Some(file.to_owned()) }, metadata.len()))
-}
-
-impl Source {
-    /// Continues at this position.
-    fn skip(&mut self, position: &Position) -> Result<(), String> {
-        let Some(file) = &self.file else { return Ok(()) };
-        let skipped = File::open(file).and_then(|mut opened| {
-            opened.seek(SeekFrom::Start(position.offset))?;
-            Ok(opened)
-        });
-        let opened = skipped.map_err(|error| format!("{}: {error}", file.display()))?;
-        self.reader = Box::new(BufReader::with_capacity(256 * 1024, opened));
-        Ok(())
-    }
-
-    /// Reads chunks until the end, or until the receiver is closed.
-    fn read(mut self, begin: Position, parts: &mpsc::Sender<io::Result<ImportChunk>>) {
-        let mut at = begin;
-        loop {
-            match read_part(&mut *self.reader, at) {
-                Ok(None) => return,
-                Ok(Some(part)) => {
-                    at = part.end;
-                    if parts.blocking_send(Ok(part)).is_err() {
-                        return;
-                    }
-                }
-                Err(error) => return drop(parts.blocking_send(Err(error))),
-            }
-        }
-    }
+    Ok((Some(opened), metadata.len()))
 }
 
 impl ImportTotals {
-    fn add(&mut self, imported: Imported) {
-        let Imported { added, known, refused, reasons, lines, .. } = imported;
-        let first = lines.into_iter().min();
-        self.merge(Self { added, known, refused, reasons, first, ..Self::default() });
+    fn add(&mut self, imported: Imported, lines_in_file: &[u64]) {
+        let Imported { added, known, expired, refused, reasons, lines, .. } = imported;
+        let first = lines.into_iter().min().and_then(|(index, reason)| {
+            Some((*lines_in_file.get(usize::try_from(index).ok()?)?, reason))
+        });
+        self.merge(Self { added, known, expired, refused, reasons, first, ..Self::default() });
     }
 
     fn merge(&mut self, other: Self) {
-        let Self { lines, added, known, refused, reasons, first, .. } = other;
+        let Self { lines, added, known, expired, refused, reasons, first, .. } = other;
         self.lines += lines;
         self.added += added;
         self.known += known;
+        self.expired += expired;
+        self.has_events |= other.has_events;
         self.refused += refused;
         for (reason, count) in reasons {
             let reason = match self.reasons.len() < REASONS || self.reasons.contains_key(&reason) {
@@ -414,6 +409,7 @@ impl ImportTotals {
             "lines": self.lines,
             "added": self.added,
             "known": self.known,
+            "expired": self.expired,
             "refused": self.refused,
             "refused_before": self.refused_before,
             "reasons": self.reasons,
@@ -432,6 +428,9 @@ impl ImportTotals {
         }
         if let Some((line, reason)) = &self.first {
             text.push_str(&format!("first refused: {}:{line}: {reason}\n", file.display()));
+        }
+        if self.expired > 0 {
+            text.push_str(&format!("{} skipped, because they have expired\n", self.expired));
         }
         if self.refused_before > 0 {
             text.push_str(&format!("{} refused before the interruption\n", self.refused_before));

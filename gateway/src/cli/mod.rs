@@ -7,6 +7,7 @@ mod config;
 mod control;
 mod doctor;
 mod duration;
+mod event_file;
 pub mod events;
 pub mod import;
 mod json_fields;
@@ -95,7 +96,7 @@ pub enum Command {
     ///
     /// If a gateway is running in the data directory, changes take effect at once.
     Plugin(plugin::PluginArgs),
-    /// Import events from a JSONL file as if a client had published them
+    /// Import events from a file as if a client had published them
     ///
     /// Deletions, bans and plugins apply; duplicates are skipped. With or without a running gateway. Exit
     /// code: 1 if events were refused or the import stopped early, 130 after Ctrl-C. Events counted so far

@@ -123,8 +123,8 @@ pub fn sync(args: SyncArgs, places: &GlobalArgs) -> ExitCode {
 
 /// The filter as JSON, limited to events since this time.
 fn chosen(filter: Option<&str>, since: Option<u64>) -> Result<String, String> {
-    let mut filter =
-        Filter::parse(filter.unwrap_or("{}")).map_err(|error| format!("the filter: {error}"))?;
+    let mut filter = Filter::from_text(filter.unwrap_or("{}"))
+        .map_err(|error| format!("the filter: {error}"))?;
     if let Some(time) = since {
         filter.since = Some(filter.since.map_or(time, |since| since.max(time)));
     }

@@ -100,6 +100,9 @@ fn read_table(
             problems.push(Problem::new(path, keys::unknown_key(name, section.keys)));
             continue;
         };
+        let decoded =
+            matches!(key.form, keys::Form::Filter).then(|| with_hex_keys(value)).flatten();
+        let value = decoded.as_ref().unwrap_or(value);
         let wrong = key.form.problems(value);
         if wrong.is_empty() {
             target.insert(name.clone(), value.clone());
@@ -107,6 +110,12 @@ fn read_table(
         let wrong = wrong.into_iter();
         problems.extend(wrong.map(|(place, text)| Problem::new(format!("{path}{place}"), text)));
     }
+}
+
+/// The filter with `npub1…` and `note1…` in hexadecimal; `None` if it has none.
+fn with_hex_keys(filter: &Value) -> Option<Value> {
+    let mut json = serde_json::to_value(filter).ok()?;
+    crate::protocol::nip19::decode_filter(&mut json).then(|| Value::serialize(json).ok())?
 }
 
 /// Reads one table of a `[[…]]` section. Invalid and missing values get placeholders, so that the other

@@ -29,8 +29,8 @@ impl File {
         let wrong = |message: String| ConfigError::new(path.display().to_string(), message);
         match std::fs::read(path) {
             Ok(bytes) => {
-                let text = String::from_utf8(bytes)
-                    .map_err(|_| wrong("the configuration file is not UTF-8 text".to_owned()))?;
+                let text = crate::text_encoding::decode(&bytes)
+                    .ok_or_else(|| wrong("the configuration file is not UTF-8 text".to_owned()))?;
                 Self::parse(path, &text).map(Some)
             }
             Err(error) if optional && error.kind() == io::ErrorKind::NotFound => Ok(None),

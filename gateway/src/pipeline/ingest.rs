@@ -204,9 +204,15 @@ impl Ingest {
         if let Some(reason) = protection(&event, &origin) {
             return Outcome::Refused(reason);
         }
-        let vanish = event.kind == kinds::VANISH;
+        let mut vanish = event.kind == kinds::VANISH;
         if vanish && let Some(reason) = self.vanish_refusal(&event, &origin) {
-            return Outcome::Refused(reason);
+            if origin != Origin::Import {
+                return Outcome::Refused(reason);
+            }
+            // Exports contain requests to the relay that wrote them. They are stored, but apply only if this
+            // gateway has taken over its URL.
+            vanish =
+                event.tag_values("relay").any(|url| self.own_urls.contains_from_elsewhere(url));
         }
         let local = match target {
             Target::Routed | Target::Local(_) if self.routing.is_personal(&event) => {

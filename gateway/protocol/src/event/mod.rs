@@ -57,39 +57,14 @@ impl PublicKey {
 
     /// Parses a key as users enter it: 64 hexadecimal digits or an `npub1…` (NIP-19).
     pub fn from_text(text: &str) -> Option<Self> {
-        let text = text.trim();
-        if let Some(key) = Self::parse(&text.to_ascii_lowercase()) {
-            return Some(key);
-        }
-        let (prefix, bytes) = bech32::decode(text).ok()?;
-        if prefix != bech32::Hrp::parse_unchecked("npub") {
-            return None;
-        }
-        bytes.try_into().ok().map(Self)
+        crate::nip19::decode(text, "npub", "nprofile").map(Self)
     }
 }
 
 impl EventId {
     /// Parses an id as users have it: 64 hex digits, `note1…` or `nevent1…` (NIP-19, NIP-21).
     pub fn from_text(text: &str) -> Option<Self> {
-        let text = text.trim().trim_start_matches("nostr:").to_ascii_lowercase();
-        if let Some(id) = Self::parse(&text) {
-            return Some(id);
-        }
-        let (prefix, bytes) = bech32::decode(&text).ok()?;
-        let mut rest = bytes.as_slice();
-        match prefix.as_str() {
-            "note" => rest.try_into().ok().map(Self),
-            "nevent" => loop {
-                let ([field, length], tail) = rest.split_first_chunk()?;
-                let (value, tail) = tail.split_at_checked(usize::from(*length))?;
-                if *field == 0 {
-                    return value.try_into().ok().map(Self);
-                }
-                rest = tail;
-            },
-            _ => None,
-        }
+        crate::nip19::decode(text, "note", "nevent").map(Self)
     }
 }
 

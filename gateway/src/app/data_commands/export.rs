@@ -39,7 +39,13 @@ pub(super) fn export(
 }
 
 /// Ends the line of a local event, so that an import does not share it. Other programs ignore the field.
-pub(super) const LOCAL_MARK: &str = r#","local":true}"#;
+const LOCAL_MARK: &str = r#","local":true}"#;
+
+/// Whether an event has that field, even if another program has formatted it.
+pub(super) fn is_marked_local(json: &str) -> bool {
+    json.contains("\"local\"")
+        && serde_json::from_str::<serde_json::Value>(json).is_ok_and(|event| event["local"] == true)
+}
 
 fn line(entry: &LogEntry) -> Arc<str> {
     let json = entry.event.json();

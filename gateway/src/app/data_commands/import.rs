@@ -2,11 +2,12 @@
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
-use super::export::LOCAL_MARK;
+use super::export::is_marked_local;
 use crate::{
     admin::api::Imported,
+    clock::unix_now,
     pipeline::{Candidate, Ingest, LocalReason, Origin, Outcome, Target},
-    protocol::{Event, TopicName},
+    protocol::{Event, Prefix, TopicName},
 };
 
 /// Events in flight per chunk. As several chunks are imported at the same time, this keeps the ingest threads
@@ -34,9 +35,10 @@ pub(super) async fn import(
         {
             match Event::parse(line.trim()) {
                 _ if line.trim().is_empty() => {}
+                Ok(event) if event.is_expired(unix_now()) => imported.expired += 1,
                 Ok(event) => {
                     let is_named = matches!(&target, Target::Topics(topics) if !topics.is_empty());
-                    let target = match !is_named && line.trim_end().ends_with(LOCAL_MARK) {
+                    let target = match !is_named && is_marked_local(line) {
                         true => Target::Local(LocalReason::Fetched),
                         false => target.clone(),
                     };
@@ -50,6 +52,7 @@ pub(super) async fn import(
         match outcome {
             Outcome::Stored(_) | Outcome::Passed => imported.added += 1,
             Outcome::Joined(_) | Outcome::Duplicate => imported.known += 1,
+            Outcome::Refused(reason) if reason.prefix == Prefix::Replaced => imported.known += 1,
             Outcome::Shadowed => {
                 imported.refuse(number, "blocked: rejected by a plugin".to_owned(), MAX_REPORTED);
             }

@@ -159,7 +159,7 @@ impl IngestAccess {
 }
 
 fn read(filter: &str) -> Result<Filter, CommandError> {
-    Filter::parse(filter)
+    Filter::from_text(filter)
         .map_err(|error| CommandError::new(CommandErrorKind::Wrong, format!("the filter: {error}")))
 }
 

@@ -1,79 +1,126 @@
-//! Splits a JSONL file into chunks for import.
+//! Reads the events of a file in chunks, from its start or from a saved position.
 
-use std::io::{self, BufRead, Read};
+use std::{
+    fs::File,
+    io::{self, Read, Seek, SeekFrom},
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use super::{ImportTotals, resume::Position};
-use crate::admin::api::{IMPORT_LINE, IMPORT_PART};
+use crate::{
+    admin::api::IMPORT_PART,
+    cli::event_file::{
+        compression::Reader,
+        decode::decode,
+        scanner::{Record, Scanner},
+    },
+};
 
-/// Bytes per chunk; a single event may be longer.
-const PART: usize = IMPORT_PART;
-/// Capacity for a chunk and an average last line.
-const ROOM: usize = PART + (64 << 10);
-/// Maximum length of a line in bytes. The gateway has its own limit for events.
-const MAX_LINE: u64 = IMPORT_LINE as u64;
-
-/// A chunk: some lines of the file.
+/// Some events of the file.
+#[derive(Default)]
 pub(super) struct ImportChunk {
+    /// One event per line.
     pub text: String,
-    /// Number of the first line.
-    pub first: u64,
+    /// The line in the file where each of them begins.
+    pub lines: Vec<u64>,
     /// Counts of the lines read, and of those that are invalid.
     pub sum: ImportTotals,
-    /// The position after the last line.
+    /// All events before this position are in this chunk or an earlier one.
     pub end: Position,
 }
 
-/// Reads the next chunk; returns `None` at the end. Lines that are too long or not UTF-8 are counted as
-/// refused and replaced by empty lines, so that line numbers stay correct.
-pub(super) fn read_part(
-    reader: &mut dyn BufRead,
-    begin: Position,
-) -> io::Result<Option<ImportChunk>> {
-    let (mut sum, mut end) = (ImportTotals::default(), begin);
-    let mut text = Vec::with_capacity(ROOM);
-    while text.len() < PART {
-        let start = text.len();
-        let read = (&mut *reader).take(MAX_LINE).read_until(b'\n', &mut text)?;
-        if read == 0 {
-            break;
-        }
-        sum.lines += 1;
-        end.line += 1;
-        end.offset += read as u64;
-        let line = text.get(start..).unwrap_or_default();
-        let is_whole = line.ends_with(b"\n") || (line.len() as u64) < MAX_LINE;
-        let length = match std::str::from_utf8(line) {
-            Ok(line) if is_whole => line.trim_end_matches(['\n', '\r']).len(),
-            Err(_) if is_whole => {
-                sum.refuse(end.line, "invalid: not UTF-8");
-                0
-            }
-            _ => {
-                end.offset += skip_line(reader)?;
-                sum.refuse(end.line, "invalid: the line is too long");
-                0
-            }
-        };
-        text.truncate(start + length);
-        text.push(b'\n');
-    }
-    // Frees the memory of a line that was too long.
-    text.shrink_to(ROOM);
-    let text = String::from_utf8(text).map_err(io::Error::other)?;
-    Ok((!text.is_empty()).then_some(ImportChunk { text, first: begin.line + 1, sum, end }))
+pub(super) struct ChunkReader {
+    scanner: Scanner,
+    position: Position,
+    /// Bytes read from the file, if they are not the text itself.
+    encoded_bytes: Option<Arc<AtomicU64>>,
 }
 
-/// Skips the rest of a line and returns its length in bytes.
-fn skip_line(reader: &mut dyn BufRead) -> io::Result<u64> {
-    let mut skipped = 0;
-    loop {
-        let bytes = reader.fill_buf()?;
-        let end = bytes.iter().position(|byte| *byte == b'\n');
-        let used = end.map_or(bytes.len(), |end| end + 1);
-        reader.consume(used);
-        skipped += used as u64;
-        if end.is_some() || used == 0 {
-            return Ok(skipped);
+struct CountingReader(Reader, Arc<AtomicU64>);
+
+impl Read for CountingReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(buffer)?;
+        self.1.fetch_add(count as u64, Ordering::Relaxed);
+        Ok(count)
+    }
+}
+
+impl ChunkReader {
+    /// Without a file, it reads standard input.
+    pub fn open(file: Option<File>, path: &Path, position: Position) -> io::Result<Self> {
+        let input: Reader = match file {
+            Some(mut file) if position.offset > 0 && position.text_offset.is_none() => {
+                file.seek(SeekFrom::Start(position.offset))?;
+                let scanner = Scanner::new(Box::new(file), position.line, position.offset);
+                return Ok(Self { scanner, position, encoded_bytes: None });
+            }
+            Some(file) => Box::new(file),
+            None => Box::new(io::stdin()),
+        };
+        let bytes = Arc::<AtomicU64>::default();
+        let decoded = decode(Box::new(CountingReader(input, bytes.clone())), path)?;
+        let mut scanner = Scanner::new(decoded.text, 0, 0);
+        while Some(scanner.offset()) < position.text_offset && scanner.step() {
+            scanner.records.clear();
+        }
+        Ok(Self { scanner, position, encoded_bytes: (!decoded.is_plain).then_some(bytes) })
+    }
+
+    /// The next chunk; `None` at the end.
+    pub fn next(&mut self) -> io::Result<Option<ImportChunk>> {
+        let scanner = &mut self.scanner;
+        let mut chunk = ImportChunk {
+            text: String::with_capacity(IMPORT_PART + (64 << 10)),
+            ..ImportChunk::default()
+        };
+        let mut has_more = true;
+        while chunk.text.len() < IMPORT_PART {
+            match scanner.records.pop_front() {
+                Some(record) => chunk.add(record),
+                None if has_more => has_more = scanner.step(),
+                None => break,
+            }
+        }
+        scanner.skip_line_end();
+        let before = self.position;
+        // The position cannot move past events that did not fit.
+        if scanner.records.is_empty() {
+            let encoded = self.encoded_bytes.as_ref().map(|bytes| bytes.load(Ordering::Relaxed));
+            let can_seek = encoded.is_none() && scanner.is_between_lines();
+            self.position = Position {
+                line: scanner.lines(),
+                offset: encoded.unwrap_or(scanner.offset()),
+                text_offset: (!can_seek).then(|| scanner.offset()),
+            };
+        }
+        chunk.end = self.position;
+        chunk.sum.lines = chunk.end.line.saturating_sub(before.line);
+        if chunk.text.is_empty() && chunk.sum.lines + chunk.sum.refused == 0 {
+            return scanner.take_error().map_or(Ok(None), Err);
+        }
+        // The rest of a file that ends too early may be added later.
+        if !has_more && scanner.has_failed() {
+            chunk.end = before;
+        }
+        Ok(Some(chunk))
+    }
+}
+
+impl ImportChunk {
+    fn add(&mut self, Record { line, json, is_event }: Record) {
+        self.sum.has_events |= is_event;
+        match json {
+            Ok(json) => {
+                self.text.push_str(&json);
+                self.text.push('\n');
+                self.lines.push(line);
+            }
+            Err(why) => self.sum.refuse(line, &format!("invalid: {why}")),
         }
     }
 }
@@ -81,42 +128,55 @@ fn skip_line(reader: &mut dyn BufRead) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::limits::MAX_EVENT_BYTES;
+    use crate::{admin::api::IMPORT_LINE, protocol::limits::MAX_EVENT_BYTES};
+
+    fn chunks(bytes: &[u8], from: Position) -> Vec<ImportChunk> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        let mut reader = ChunkReader::open(file.reopen().ok(), file.path(), from).unwrap();
+        std::iter::from_fn(|| reader.next().unwrap()).collect()
+    }
+
+    fn event(length: usize) -> String {
+        format!(r#"{{"sig":"{}"}}"#, "x".repeat(length))
+    }
 
     #[test]
     fn long_lines_are_skipped_and_line_numbers_stay_correct() {
-        let mut text = b"one\r\n\n".to_vec();
-        text.extend(vec![b'x'; MAX_LINE as usize + 100]);
-        text.extend(b"\n\xff\xfe\nlast");
-        let mut reader = text.as_slice();
-        let part = read_part(&mut reader, Position::default()).unwrap().unwrap();
-        assert_eq!((&*part.text, part.first), ("one\n\n\n\nlast\n", 1));
-        assert_eq!((part.sum.lines, part.sum.refused), (5, 2));
-        assert_eq!(part.sum.first, Some((3, "invalid: the line is too long".to_owned())));
-        assert_eq!(part.end, Position { line: 5, offset: text.len() as u64 });
-        assert!(read_part(&mut reader, part.end).unwrap().is_none());
+        let mut text = format!("{}\r\n\n{}\n", event(1), event(2 * IMPORT_LINE)).into_bytes();
+        text.extend(b"{\"sig\":\"\xff\"}\n{\"sig\":1}");
+        let [chunk] = &chunks(&text, Position::default())[..] else { panic!() };
+        assert_eq!((&chunk.lines[..], chunk.sum.lines, chunk.sum.refused), (&[1, 5][..], 5, 2));
+        assert_eq!(chunk.sum.first, Some((3, "invalid: the event is too long".to_owned())));
+        assert_eq!(chunk.end, Position { line: 5, offset: text.len() as u64, text_offset: None });
     }
 
     /// `export` writes such lines.
     #[test]
     fn the_largest_valid_event_fits_in_a_line() {
-        let text = "x".repeat(MAX_EVENT_BYTES) + "\nlast\n";
-        let part = read_part(&mut text.as_bytes(), Position::default()).unwrap().unwrap();
-        assert_eq!((part.sum.refused, part.text.len()), (0, MAX_EVENT_BYTES + 1));
+        let line = event(MAX_EVENT_BYTES) + "\n";
+        assert!(chunks(line.as_bytes(), Position::default())[0].text == line);
     }
 
     #[test]
-    fn large_files_are_split_into_chunks_with_correct_positions() {
-        let line = "y".repeat(1_000) + "\n";
-        let text = line.repeat(3_000);
-        let (mut at, mut parts) = (Position::default(), Vec::new());
-        let mut reader = text.as_bytes();
-        while let Some(part) = read_part(&mut reader, at).unwrap() {
-            assert!(part.text.len() < PART + 1_001 && part.first == at.line + 1);
-            assert_eq!(&text[at.offset as usize..part.end.offset as usize], part.text);
-            at = part.end;
-            parts.push(part.text);
+    fn every_form_continues_after_every_chunk() {
+        let events: Vec<_> = (10_000..10_300).map(event).collect();
+        let lines = events.join("\n") + "\n";
+        let text =
+            |chunks: &[ImportChunk]| String::from_iter(chunks.iter().map(|chunk| &*chunk.text));
+        for file in [
+            lines.clone().into_bytes(),
+            zstd::encode_all(lines.as_bytes(), 1).unwrap(),
+            format!("[{}]", events.join(",")).into_bytes(),
+            format!("{{\"events\":[\n{}\n],\n\"count\":300}}", events.join(",\n")).into_bytes(),
+        ] {
+            let all = chunks(&file, Position::default());
+            assert!(all.len() == 3 && text(&all) == lines);
+            for (done, chunk) in all.iter().enumerate() {
+                let rest = chunks(&file, chunk.end);
+                assert!(text(&rest) == text(&all[done + 1..]));
+                assert!(rest.iter().all(|chunk| chunk.sum.refused == 0));
+            }
         }
-        assert!(parts.len() > 2 && parts.concat() == text && at.line == 3_000);
     }
 }

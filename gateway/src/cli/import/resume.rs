@@ -24,6 +24,10 @@ const FINGERPRINT_BYTES: u64 = 16 << 10;
 pub(super) struct Position {
     pub line: u64,
     pub offset: u64,
+    /// Set if reading cannot begin at `offset`, for example in a compressed file. The file is then scanned again,
+    /// up to this offset in its text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub text_offset: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,7 +48,7 @@ struct SavedCheckpoint {
 /// The saved progress of an import. A data directory has only one, that of the last import.
 pub(super) struct ImportCheckpoint {
     path: PathBuf,
-    /// The absolute path; absent for standard input.
+    /// The absolute path; absent for standard input and pipes.
     file: Option<PathBuf>,
     topics: Option<Vec<TopicName>>,
     /// The position, and the number of events before it that were refused.
@@ -58,7 +62,9 @@ impl ImportCheckpoint {
             topics.sort();
             topics.dedup();
         }
-        let file = (file != Path::new("-")).then(|| fs::canonicalize(file).ok()).flatten();
+        let file = (file != Path::new("-") && file.is_file())
+            .then(|| fs::canonicalize(file).ok())
+            .flatten();
         Self {
             path: data_dir.join(FILE),
             file,
@@ -146,6 +152,9 @@ impl ImportCheckpoint {
         let same =
             |written: &SavedCheckpoint| written.topics == self.topics && self.is_of_this_file();
         match self.load().filter(same) {
+            Some(saved) if saved.position.line == 0 => {
+                "Run the same command with --resume to continue.".to_owned()
+            }
             Some(SavedCheckpoint { position, .. }) => {
                 format!(
                     "Run the same command with --resume to continue after line {}.",
@@ -193,7 +202,7 @@ mod tests {
         fs::write(&file, "one\ntwo\nthree\n").unwrap();
         let mark = ImportCheckpoint::new(data.path(), &file, None);
         assert!(mark.read().unwrap_err().contains("no interrupted import"));
-        let at = Position { line: 2, offset: 8 };
+        let at = Position { line: 2, offset: 8, text_offset: None };
         mark.reached(&at, 3);
         assert!(mark.advice().contains("--resume to continue after line 2"));
         assert_eq!(ImportCheckpoint::new(data.path(), &file, None).read(), Ok((at, 3)));
@@ -228,7 +237,7 @@ mod tests {
             Some(names.iter().map(|name| TopicName::new(name).unwrap()).collect::<Vec<_>>())
         };
         let begun = ImportCheckpoint::new(data.path(), &file, topics(&["b", "a", "b"]));
-        begun.reached(&Position { line: 1, offset: 4 }, 0);
+        begun.reached(&Position { line: 1, offset: 4, text_offset: None }, 0);
         assert!(ImportCheckpoint::new(data.path(), &file, topics(&["a", "b"])).read().is_ok());
         for other in [None, topics(&[]), topics(&["a"])] {
             let other = ImportCheckpoint::new(data.path(), &file, other);
@@ -238,7 +247,7 @@ mod tests {
         }
         begun.forget();
         let nowhere = ImportCheckpoint::new(data.path(), &file, topics(&[]));
-        nowhere.reached(&Position { line: 1, offset: 4 }, 0);
+        nowhere.reached(&Position { line: 1, offset: 4, text_offset: None }, 0);
         let refused = ImportCheckpoint::new(data.path(), &file, None).read().unwrap_err();
         assert!(refused.contains("with --no-topics"), "{refused}");
     }

@@ -59,7 +59,7 @@ impl TypedValueParser for KeyParser {
         value: &OsStr,
     ) -> Result<PublicKey, clap::Error> {
         let why = "not a public key; write npub1… or 64 hex digits, and never your nsec\n";
-        PublicKey::from_text(value.to_string_lossy().trim().trim_start_matches("nostr:"))
+        PublicKey::from_text(&value.to_string_lossy())
             .ok_or_else(|| clap::Error::raw(ErrorKind::InvalidValue, why))
     }
 }

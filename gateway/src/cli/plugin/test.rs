@@ -2,6 +2,8 @@
 //! ones.
 
 use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -15,33 +17,41 @@ use tempfile::TempDir;
 
 use super::{CommandFailure, Output, in_folder};
 use crate::{
-    cli::{logging, print, table::table},
-    clock,
+    cli::{
+        event_file::{decode::decode, scanner::Scanner},
+        logging, print,
+        table::table,
+    },
+    clock, files,
     metrics::Metrics,
     pipeline::{EventWriter, Write},
     plugins::{
         HostServices,
-        package::install::Package,
-        test_run::{Answer, TestAnswer, TestCase, TestQuestion, TestRun, parse},
+        package::{install::Package, manifest::World},
+        test_run::{Answer, TestAnswer, TestCase, TestQuestion, TestRun},
     },
     protocol::VerifiedEvent,
     store::{Store, config::StorageConfig},
+    text_encoding,
 };
 
 /// Default file names in the plugin's folder.
 const EVENTS: &str = "events.jsonl";
 const GOLDEN: &str = "golden.txt";
+/// Reasons in the summary.
+const MAX_REASONS: usize = 20;
 
 #[derive(Debug, Args)]
 pub struct TestArgs {
     /// The plugin's folder, or a component (.wasm) that contains its manifest or has it in the same folder
     #[arg(value_name = "PATH", default_value = ".")]
     path: PathBuf,
-    /// Input for the plugin, one JSON object per line: an event, or an event with details of its arrival
+    /// Input for the plugin, in any form that import reads: events, or events with details of their arrival
     /// [default: events.jsonl in the plugin's folder]
     #[arg(long, value_name = "FILE")]
     events: Option<PathBuf>,
-    /// The expected output [default: golden.txt in the plugin's folder, if it exists]
+    /// The expected output [default: golden.txt in the plugin's folder, if it exists and --events is not
+    /// another file]
     #[arg(long, value_name = "FILE")]
     golden: Option<PathBuf>,
     /// Write the output to the golden file instead of comparing
@@ -78,10 +88,7 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
         false => args.path.parent().map(Path::to_owned).unwrap_or_default(),
     };
     let world = package.manifest.world;
-    let read = |file: &Path| {
-        let text = fs::read_to_string(file).map_err(|error| in_file(file, &error))?;
-        parse(&text, world).map_err(|error| CommandFailure(format!("{}:{error}", file.display())))
-    };
+    let read = |file: &Path| read_cases(file, world);
     let events = args.events.clone().unwrap_or_else(|| in_folder(&folder, EVENTS));
     let asked = read(&events)?;
     if asked.is_empty() {
@@ -119,12 +126,16 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
         Golden::None => failed == 0,
     };
     let times = Times::of(&answers);
+    let reasons = refusals(&answers);
+    let refused: usize = reasons.iter().map(|(_, count)| count).sum();
     let text = if args.output.json {
         let json = json!({
             "plugin": package.manifest.id,
             "version": package.manifest.version,
             "events": asked.iter().zip(&answers).map(as_json).collect::<Vec<_>>(),
             "failed": failed,
+            "refused": refused,
+            "reasons": BTreeMap::from_iter(reasons),
             "p50_us": times.p50,
             "p99_us": times.p99,
             "golden": golden.name(),
@@ -135,6 +146,12 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
     } else {
         let mut text = table_of(&asked, &answers);
         text.push_str(&format!("\n{times}\n"));
+        if world.judges_events() {
+            text.push_str(&format!("{refused} of {} refused\n", answers.len()));
+        }
+        for (reason, count) in reasons.iter().take(MAX_REASONS) {
+            text.push_str(&format!("{count:>9} × {reason}\n"));
+        }
         for difference in &differences {
             text.push_str(difference);
             text.push('\n');
@@ -143,6 +160,45 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
         text
     };
     Ok((text, is_right))
+}
+
+fn read_cases(file: &Path, world: World) -> Result<Vec<TestCase>, CommandFailure> {
+    let decoded = fs::File::open(file).and_then(|opened| decode(Box::new(opened), file));
+    let mut scanner = Scanner::new(decoded.map_err(|error| in_file(file, &error))?.text, 0, 0);
+    scanner.keeps_test_cases = true;
+    let (mut cases, mut has_more) = (Vec::new(), true);
+    while has_more {
+        has_more = scanner.step();
+        if let Some(error) = scanner.take_error() {
+            return Err(in_file(file, &error));
+        }
+        while let Some(record) = scanner.records.pop_front() {
+            let line = usize::try_from(record.line)?;
+            let json = record
+                .json
+                .map_err(|why| CommandFailure(format!("{}:{line}: {why}", file.display())))?;
+            let case = TestCase::parse(line, &json, world);
+            cases
+                .push(case.map_err(|error| CommandFailure(format!("{}:{error}", file.display())))?);
+        }
+    }
+    Ok(cases)
+}
+
+/// How often the plugin refused for each reason, the most frequent first.
+fn refusals(answers: &[Answer]) -> Vec<(String, usize)> {
+    let mut counts = BTreeMap::new();
+    for answer in answers {
+        let reason = match &answer.told {
+            TestAnswer::Reject(Some(reason)) => reason.to_string(),
+            other @ (TestAnswer::Reject(None) | TestAnswer::ShadowReject) => other.to_string(),
+            _ => continue,
+        };
+        *counts.entry(reason).or_default() += 1;
+    }
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    counts
 }
 
 fn in_file(file: &Path, error: &io::Error) -> CommandFailure {
@@ -226,7 +282,14 @@ impl Golden {
         if args.update {
             return Ok(Self::Written(file));
         }
-        match fs::read_to_string(&file) {
+        let usual = in_folder(folder, EVENTS);
+        let is_other =
+            |events: &PathBuf| usual.exists() && files::identity(events) != files::identity(&usual);
+        if args.golden.is_none() && args.events.as_ref().is_some_and(is_other) {
+            return Ok(Self::None);
+        }
+        let not_text = || io::Error::other("not UTF-8 text");
+        match fs::read(&file).and_then(|bytes| text_encoding::decode(&bytes).ok_or_else(not_text)) {
             Ok(text) => Ok(Self::Read(file, text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound && args.golden.is_none() => {
                 Ok(Self::None)
@@ -246,7 +309,9 @@ impl Golden {
     fn said(&self, differences: usize, failed: usize) -> String {
         match self {
             Self::None if failed > 0 => format!("{failed} calls failed\n"),
-            Self::None => "no golden file to compare with; --update writes one\n".to_owned(),
+            Self::None => {
+                "no golden file to compare with; --golden FILE --update writes one\n".to_owned()
+            }
             Self::Written(file) => format!("wrote {}\n", file.display()),
             Self::Read(file, _) if differences == 0 => format!("matches {}\n", file.display()),
             Self::Read(file, _) => {

@@ -77,7 +77,8 @@ impl Grants {
         };
         let wrong = |why: String| GrantedError::Wrong { path: path.clone(), why };
         let bytes = bytes.ok_or_else(|| wrong(format!("it is larger than {MAX_BYTES} bytes")))?;
-        let text = std::str::from_utf8(&bytes).map_err(|_| wrong("it is not UTF-8".to_owned()))?;
+        let text = &crate::text_encoding::decode(&bytes)
+            .ok_or_else(|| wrong("it is not UTF-8".to_owned()))?;
         toml_edit::de::from_str(text)
             .map_err(|error| wrong(manifest::described(&error, text).to_string()))
     }

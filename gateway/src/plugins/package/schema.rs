@@ -127,7 +127,8 @@ impl Schema {
         if text.len() > MAX_BYTES {
             return Err(SchemaError(format!("it is larger than {MAX_BYTES} bytes")));
         }
-        let value: Value = serde_json::from_slice(text)
+        let decoded = crate::text_encoding::decode(text);
+        let value: Value = serde_json::from_slice(decoded.as_ref().map_or(text, String::as_bytes))
             .map_err(|error| SchemaError(format!("invalid JSON: {error}")))?;
         let mut parser = Parser { nodes: 0, patterns: 0 };
         parser.node(&value, &Place::Root("#")).map(Self)

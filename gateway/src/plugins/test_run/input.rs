@@ -1,4 +1,4 @@
-//! Parses the questions for a plugin test: one JSON object per line.
+//! Parses the questions for a plugin test: one JSON object each.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -71,19 +71,17 @@ impl Arrival {
     }
 }
 
-/// Parses the questions for a plugin of this world. Skips empty lines.
-///
-/// # Errors
-/// Names the first invalid line.
+impl TestCase {
+    /// Parses the question in a line, for a plugin of this world.
+    pub fn parse(line: usize, json: &str, world: World) -> Result<Self, LineError> {
+        Ok(Self { line, ..one(json, world).map_err(|why| LineError { line, why })? })
+    }
+}
+
+#[cfg(test)]
 pub fn parse(text: &str, world: World) -> Result<Vec<TestCase>, LineError> {
-    let lines = text.lines().enumerate().map(|(at, line)| (at + 1, line.trim()));
-    let lines = lines.filter(|(_, text)| !text.is_empty());
-    lines
-        .map(|(line, text)| {
-            let asked = one(text, world).map_err(|why| LineError { line, why })?;
-            Ok(TestCase { line, ..asked })
-        })
-        .collect()
+    let lines = (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty());
+    lines.map(|(line, text)| TestCase::parse(line, text, world)).collect()
 }
 
 fn one(text: &str, world: World) -> Result<TestCase, String> {
@@ -103,6 +101,12 @@ fn one(text: &str, world: World) -> Result<TestCase, String> {
         });
     }
     let line = match value.get("event") {
+        // Other programs wrap events with details of their own.
+        Some(event)
+            if event.get("sig").is_some() && DETAILS.iter().all(|key| value.get(key).is_none()) =>
+        {
+            Line { event: event.clone(), ..Line::default() }
+        }
         Some(_) => read::<Line>(value)?,
         None => Line { event: value, ..Line::default() },
     };
@@ -137,6 +141,9 @@ struct Line {
     /// Time of arrival, in Unix seconds.
     at: Option<u64>,
 }
+
+const DETAILS: [&str; 7] =
+    ["direction", "origin", "from", "topics", "authenticated", "address", "at"];
 
 impl Line {
     fn asked(self) -> Result<TestCase, String> {

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use input::{Arrival, LineError, TestCase, TestQuestion, parse};
+pub use input::{Arrival, LineError, TestCase, TestQuestion};
 
 use super::{
     chain::{
@@ -233,7 +233,7 @@ mod tests {
     }
 
     fn told(trial: &mut TestRun, text: &str) -> Vec<String> {
-        let asked = parse(text, trial.manifest().world).unwrap();
+        let asked = input::parse(text, trial.manifest().world).unwrap();
         asked.iter().map(|asked| trial.ask(&asked.question).told.to_string()).collect()
     }
 

@@ -22,7 +22,7 @@ impl Params<'_> {
 
     pub fn event(&self) -> Result<EventId, String> {
         let wanted = "params[0] is not an event id of 64 hexadecimal digits";
-        EventId::parse(&self.text()?.to_ascii_lowercase()).ok_or_else(|| wanted.to_owned())
+        EventId::from_text(self.text()?).ok_or_else(|| wanted.to_owned())
     }
 
     pub fn kind(&self) -> Result<u16, String> {

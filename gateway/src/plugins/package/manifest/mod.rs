@@ -104,7 +104,7 @@ impl Manifest {
     /// When the file is unreadable, larger than [`MAX_BYTES`] or not text.
     pub fn read_text(path: &Path) -> Result<String, ManifestError> {
         let bytes = read_bounded(path, MAX_BYTES)?.ok_or(ManifestError::TooLarge)?;
-        String::from_utf8(bytes).map_err(|_| ManifestError::Encoding)
+        crate::text_encoding::decode(&bytes).ok_or(ManifestError::Encoding)
     }
 
     /// Parses and validates a manifest.

@@ -83,10 +83,10 @@ impl App {
         let metrics = Arc::new(Metrics::default());
         let limits = Limits::from(&config.limits);
         // Starts with what fails most often, to leave nothing half done.
-        let relay_socket = relay::bind_again("relay.listen", config.relay.listen, port)?;
+        let sockets = relay::RelaySockets::bind(&config.relay.listen, port)?;
         let admin_socket = relay::bind("admin.listen", config.admin.listen);
         let secrets = secrets::open(&config.secrets, data_dir.path()).await?;
-        let own_urls = relay::own_urls(&config.relay, relay_socket.local_addr()?);
+        let own_urls = relay::own_urls(&config.relay, &sockets.addresses);
         let local =
             GatewayCore::start(&config, &data_dir, own_urls.clone(), metrics.clone()).await?;
         let GatewayCore { store, moderation, plugins, ingest, gate, joined, private, .. } =
@@ -195,7 +195,8 @@ impl App {
             move || store.trouble().or_else(|| gossip.trouble())
         };
         let banner = Banner {
-            relay: relay_socket.local_addr()?,
+            relay: *sockets.addresses.first().context("relay.listen is empty")?,
+            further: sockets.addresses.iter().skip(1).copied().collect(),
             admin: match &admin_socket {
                 Ok(socket) => Some(socket.local_addr()?),
                 Err(error) => {
@@ -216,7 +217,7 @@ impl App {
             started,
             data_dir: data_dir.path().to_owned(),
             relay: format!("ws://{}", banner.relay),
-            relay_url: config.relay.url.clone(),
+            relay_url: config.relay.urls().next().unwrap_or_default().to_owned(),
             admin: banner.admin.map(|address| format!("http://{address}")),
             endpoint: config.endpoint,
             discovery: config.discovery,
@@ -271,6 +272,8 @@ impl App {
             search: config.storage.search,
             syncs: relay::ReconciliationLimits::new(config.relay.max_negentropy_events),
             silent_proxy: AtomicBool::default(),
+            tls_warning: Default::default(),
+            old_http_warning: Default::default(),
             config: config.relay,
             limits,
             ingest: ingest.clone(),
@@ -284,7 +287,7 @@ impl App {
             metrics,
             trouble: Box::new(trouble),
         };
-        let listener = Listener { socket: relay_socket, relay: Arc::new(relay) };
+        let listener = Listener { sockets, relay: Arc::new(relay) };
         clients.spawn("listener", listener.run(clients.clone()));
 
         Ok(Self { local, gossip, clients, upstreams, streams, background, banner, asked, data_dir })
@@ -331,6 +334,8 @@ impl App {
 
 struct Banner {
     relay: SocketAddr,
+    /// The other addresses of `relay.listen`.
+    further: Vec<SocketAddr>,
     admin: Option<SocketAddr>,
     endpoint: String,
     addresses: Vec<SocketAddr>,
@@ -350,6 +355,9 @@ impl std::fmt::Display for Banner {
         let addresses: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
         writeln!(f, "nostr-gateway {}", env!("CARGO_PKG_VERSION"))?;
         writeln!(f, "  relay     ws://{}", self.relay)?;
+        for address in &self.further {
+            writeln!(f, "            ws://{address}")?;
+        }
         match self.admin {
             Some(admin) => writeln!(f, "  admin     http://{admin}")?,
             None => writeln!(f, "  admin     none")?,

@@ -3,10 +3,9 @@
 
 use std::{borrow::Cow, fmt};
 
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 
-use super::{Event, EventId, Filter, FilterError, Prefix, Reason, hex};
+use super::{Event, EventId, Filter, FilterError, Prefix, Reason, hex, hyperloglog::HyperLogLog};
 
 /// Maximum length of a subscription id, in characters (NIP-01).
 pub const MAX_SUBSCRIPTION_ID: usize = 64;
@@ -74,6 +73,44 @@ impl Verb {
 }
 
 impl MessageError {
+    /// Refuses a message by the subscription or event that it names. The text need not be complete or valid.
+    pub fn naming(text: &str, reason: Reason) -> Self {
+        let mut rest = text.trim_start_matches('\u{feff}');
+        let mut next = |separator: char| {
+            rest = rest.trim_start().strip_prefix(separator)?;
+            let mut values = serde_json::Deserializer::from_str(rest).into_iter::<&RawValue>();
+            let raw = values.next()?.ok()?.get();
+            rest = &rest[values.byte_offset()..];
+            match serde_json::from_str((!raw.starts_with(['[', '{'])).then_some(raw)?).ok()? {
+                Value::String(text) => Some(text),
+                Value::Number(_) => Some(raw.to_owned()),
+                _ => None,
+            }
+        };
+        match (next('[').as_deref(), next(',')) {
+            (Some("REQ"), Some(subscription)) => {
+                Self::Closed { verb: Verb::Req, subscription, reason }
+            }
+            (Some("COUNT"), Some(subscription)) => {
+                Self::Closed { verb: Verb::Count, subscription, reason }
+            }
+            (Some("NEG-OPEN" | "NEG-MSG"), Some(subscription)) => {
+                Self::Negentropy(subscription, reason)
+            }
+            (Some("EVENT" | "AUTH"), _) if let Some(id) = id_in(text) => Self::Event(id, reason),
+            _ => Self::Notice(reason.to_string()),
+        }
+    }
+
+    pub fn subscription(&self) -> Option<&str> {
+        match self {
+            Self::Closed { subscription, .. } | Self::Negentropy(subscription, _) => {
+                Some(subscription)
+            }
+            Self::Notice(_) | Self::Event(..) => None,
+        }
+    }
+
     /// The answer to send.
     pub fn answer(&self) -> String {
         match self {
@@ -87,6 +124,10 @@ impl MessageError {
 
 /// Parses a text message. Refuses more than `max_filters` filters.
 pub fn parse(text: &str, max_filters: usize) -> Result<ClientMessage, MessageError> {
+    parse_message(text, max_filters).map_err(|reason| MessageError::naming(text, reason))
+}
+
+fn parse_message(text: &str, max_filters: usize) -> Result<ClientMessage, Reason> {
     let parts: Vec<&RawValue> = serde_json::from_str(text)
         .map_err(|_| bad("expected a JSON array that starts with a verb"))?;
     let verb = parts
@@ -107,55 +148,44 @@ pub fn parse(text: &str, max_filters: usize) -> Result<ClientMessage, MessageErr
             Ok(ClientMessage::Count { subscription, filters })
         }
         "NEG-OPEN" => {
-            let [subscription, rest @ ..] = rest else {
+            let [subscription, filter, message] = rest else {
                 return Err(bad("NEG-OPEN takes a subscription id, a filter and a message"));
             };
-            let subscription = subscription_id(subscription)?;
-            let refuse = |reason| MessageError::Negentropy(subscription.clone(), reason);
-            let [filter, message] = rest else {
-                let text = "NEG-OPEN takes a subscription id, a filter and a message";
-                return Err(refuse(Reason::invalid(text)));
-            };
-            let filters = one_or_more(filter, max_filters).map_err(&refuse)?;
-            let message = negentropy_bytes(message).map_err(refuse)?;
-            Ok(ClientMessage::NegOpen { subscription, filters, message })
+            Ok(ClientMessage::NegOpen {
+                subscription: subscription_id(subscription)?,
+                filters: one_or_more(filter, max_filters)?,
+                message: negentropy_bytes(message)?,
+            })
         }
         "NEG-MSG" => {
-            let [subscription, rest @ ..] = rest else {
+            let [subscription, message] = rest else {
                 return Err(bad("NEG-MSG takes a subscription id and a message"));
             };
-            let subscription = subscription_id(subscription)?;
-            let refuse = |reason| MessageError::Negentropy(subscription.clone(), reason);
-            let [message] = rest else {
-                let text = "NEG-MSG takes a subscription id and a message";
-                return Err(refuse(Reason::invalid(text)));
-            };
-            let message = negentropy_bytes(message).map_err(refuse)?;
-            Ok(ClientMessage::NegMessage { subscription, message })
+            Ok(ClientMessage::NegMessage {
+                subscription: subscription_id(subscription)?,
+                message: negentropy_bytes(message)?,
+            })
         }
         "NEG-CLOSE" => Ok(ClientMessage::NegClose { subscription: sole_id("NEG-CLOSE", rest)? }),
         other => {
             let short: String = other.chars().take(32).collect();
-            Err(MessageError::Notice(format!("unsupported: unknown verb {short:?}")))
+            Err(Reason::new(Prefix::Unsupported, format!("unknown verb {short:?}")))
         }
     }
 }
 
-fn bad(what: &str) -> MessageError {
-    MessageError::Notice(format!("invalid: {what}"))
+fn bad(what: &str) -> Reason {
+    Reason::invalid(what.to_owned())
 }
 
 /// Parses the event that must be the only argument.
-fn sole_event(verb: &str, rest: &[&RawValue]) -> Result<Box<Event>, MessageError> {
+fn sole_event(verb: &str, rest: &[&RawValue]) -> Result<Box<Event>, Reason> {
     let [event] = rest else { return Err(bad(&format!("{verb} takes one event"))) };
-    Event::parse(event.get()).map(Box::new).map_err(|error| match id_of(event.get()) {
-        Some(id) => MessageError::Event(id, Reason::invalid(error.to_string())),
-        None => bad(&error.to_string()),
-    })
+    Event::parse(event.get()).map(Box::new).map_err(|error| bad(&error.to_string()))
 }
 
 /// Parses the subscription id that must be the only argument.
-fn sole_id(verb: &str, rest: &[&RawValue]) -> Result<String, MessageError> {
+fn sole_id(verb: &str, rest: &[&RawValue]) -> Result<String, Reason> {
     match rest {
         [subscription] => subscription_id(subscription),
         _ => Err(bad(&format!("{verb} takes one subscription id"))),
@@ -167,22 +197,21 @@ fn question(
     verb: Verb,
     rest: &[&RawValue],
     max_filters: usize,
-) -> Result<(String, Vec<Filter>), MessageError> {
+) -> Result<(String, Vec<Filter>), Reason> {
     let name = verb.as_str();
     let [subscription, filters @ ..] = rest else {
         return Err(bad(&format!("{name} takes a subscription id and filters")));
     };
     let subscription = subscription_id(subscription)?;
-    let refuse = |reason| MessageError::Closed { verb, subscription: subscription.clone(), reason };
     if filters.is_empty() {
-        return Err(refuse(Reason::invalid(format!("{name} needs at least one filter"))));
+        return Err(Reason::invalid(format!("{name} needs at least one filter")));
     }
     if filters.len() > max_filters {
         let text = format!("{name} has more than {max_filters} filters");
-        return Err(refuse(Reason::invalid(text)));
+        return Err(Reason::invalid(text));
     }
     let filters = filters.iter().map(|filter| Filter::parse(filter.get()));
-    let filters = filters.collect::<Result<_, _>>().map_err(|error| refuse(bad_filter(&error)))?;
+    let filters = filters.collect::<Result<_, _>>().map_err(|error| bad_filter(&error))?;
     Ok((subscription, filters))
 }
 
@@ -221,7 +250,7 @@ fn negentropy_bytes(raw: &RawValue) -> Result<Vec<u8>, Reason> {
     }
 }
 
-fn subscription_id(raw: &RawValue) -> Result<String, MessageError> {
+fn subscription_id(raw: &RawValue) -> Result<String, Reason> {
     let id: String =
         serde_json::from_str(raw.get()).map_err(|_| bad("a subscription id must be a string"))?;
     if id.is_empty() || id.chars().count() > MAX_SUBSCRIPTION_ID {
@@ -232,13 +261,19 @@ fn subscription_id(raw: &RawValue) -> Result<String, MessageError> {
 }
 
 /// The id of an invalid event, so that the answer can be OK with false.
-fn id_of(json: &str) -> Option<EventId> {
-    #[derive(Deserialize)]
+fn id_in(text: &str) -> Option<EventId> {
+    #[derive(serde::Deserialize)]
     struct Id {
         id: String,
     }
-    let Id { id } = serde_json::from_str(json).ok()?;
-    EventId::parse(&id)
+    if let Ok((_, Id { id })) = serde_json::from_str::<(String, Id)>(text) {
+        return EventId::parse(&id);
+    }
+    // Within strings, the quotation marks would be escaped.
+    text.split("\"id\"").skip(1).find_map(|rest| {
+        let value = rest.trim_start().strip_prefix(':')?.trim_start().strip_prefix('"')?;
+        EventId::parse(value.split_once('"')?.0)
+    })
 }
 
 /// The parts of `["EVENT", subscription, event]`, with the event's canonical JSON. There is no white space,
@@ -258,9 +293,22 @@ pub fn ok(id: &EventId, accepted: bool, message: &str) -> String {
     format!("[\"OK\",\"{id}\",{accepted},{}]", quoted(message))
 }
 
-/// `["EOSE", subscription]`, with `["finish"]` appended if all matching stored events were sent (NIP-67).
-pub fn eose(subscription: &str, complete: bool) -> String {
-    let hint = if complete { ",[\"finish\"]" } else { "" };
+/// Whether a result has all matching stored events (NIP-67).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Completeness {
+    Finish,
+    Unknown,
+    /// A limit cut it.
+    More,
+}
+
+/// `["EOSE", subscription]`, with a hint if the completeness is known.
+pub fn eose(subscription: &str, completeness: Completeness) -> String {
+    let hint = match completeness {
+        Completeness::Finish => ",[\"finish\"]",
+        Completeness::Unknown => "",
+        Completeness::More => ",[\"more\"]",
+    };
     format!("[\"EOSE\",{}{hint}]", quoted(subscription))
 }
 
@@ -275,9 +323,15 @@ pub fn auth(challenge: &str) -> String {
 }
 
 /// `["COUNT", subscription, {"count": n}]` (NIP-45).
-pub fn count(subscription: &str, count: u64, approximate: bool) -> String {
+pub fn count(
+    subscription: &str,
+    count: u64,
+    approximate: bool,
+    hll: Option<&HyperLogLog>,
+) -> String {
+    let hll = hll.map(|hll| format!(",\"hll\":\"{}\"", hll.to_hex())).unwrap_or_default();
     let approximate = if approximate { ",\"approximate\":true" } else { "" };
-    format!("[\"COUNT\",{},{{\"count\":{count}{approximate}}}]", quoted(subscription))
+    format!("[\"COUNT\",{},{{\"count\":{count}{approximate}{hll}}}]", quoted(subscription))
 }
 
 /// `["NEG-MSG", subscription, message]` (NIP-77).
@@ -326,7 +380,7 @@ mod tests {
             (r#"["REQ"]"#, r#"["NOTICE","invalid: REQ takes a subscription id and filters"]"#),
             (
                 r#"["REQ",""]"#,
-                r#"["NOTICE","invalid: a subscription id must have 1 to 64 characters"]"#,
+                r#"["CLOSED","","invalid: a subscription id must have 1 to 64 characters"]"#,
             ),
             (r#"["REQ","a"]"#, r#"["CLOSED","a","invalid: REQ needs at least one filter"]"#),
             (

@@ -212,9 +212,17 @@ impl<'de> Deserialize<'de> for Filter {
                                 kinds.into_iter().filter_map(|k| u16::try_from(k).ok()).collect();
                             set(&mut filter.kinds, &key, sorted(kinds))?;
                         }
-                        "since" => set(&mut filter.since, &key, map.next_value().map_err(named)?)?,
-                        "until" => set(&mut filter.until, &key, map.next_value().map_err(named)?)?,
-                        "limit" => set(&mut filter.limit, &key, map.next_value().map_err(named)?)?,
+                        "since" | "until" | "limit" => {
+                            let slot = match key.as_str() {
+                                "since" => &mut filter.since,
+                                "until" => &mut filter.until,
+                                _ => &mut filter.limit,
+                            };
+                            // Some libraries write `null` for what is not set.
+                            if let Some(value) = map.next_value().map_err(named)? {
+                                set(slot, &key, value)?;
+                            }
+                        }
                         "search" => {
                             let text: String = map.next_value().map_err(named)?;
                             let search = Search::parse(text).map_err(|error| {
@@ -240,6 +248,10 @@ impl<'de> Deserialize<'de> for Filter {
                     }
                 }
                 filter.tags.sort();
+                // Clients search for profiles while the user types a name.
+                if filter.kinds.as_deref() == Some(&[0]) {
+                    filter.search = filter.search.map(Search::with_last_word_as_prefix);
+                }
                 Ok(filter)
             }
         }

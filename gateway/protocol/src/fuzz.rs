@@ -128,7 +128,12 @@ pub fn message(input: &[u8]) {
         }
         Err(error) => {
             let answer = error.answer();
-            assert!(answer.len() <= MAX_ANSWER, "{} bytes", answer.len());
+            // Only a subscription id is repeated in full.
+            assert!(
+                answer.len() <= MAX_ANSWER + error.subscription().map_or(0, |_| text.len()),
+                "{} bytes",
+                answer.len()
+            );
             assert!(relay_message::parse(&answer).is_some(), "{answer}");
         }
     }
@@ -189,7 +194,7 @@ pub fn search(input: &[u8]) {
         assert_eq!(found.terms().iter().map(|term| &*term.words).collect::<Vec<_>>(), [word]);
     }
     if let Ok(search) = Search::parse(text) {
-        assert!(text.chars().count() <= search::MAX_CHARS);
+        assert!(search.as_str().chars().count() <= search::MAX_CHARS);
         assert!(search.terms().len() <= search::MAX_TERMS);
         assert!(!search.is_condition() || search.terms().iter().any(|term| !term.excluded));
     }

@@ -8,6 +8,7 @@ pub mod frame;
 #[allow(clippy::unwrap_used, reason = "test code fails loudly")]
 pub mod fuzz;
 pub mod hex;
+pub mod hyperloglog;
 pub mod id_set;
 pub mod inbox;
 pub mod kinds;

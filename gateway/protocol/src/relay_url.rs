@@ -29,7 +29,7 @@ pub fn normal_url(url: &str) -> Option<String> {
 }
 
 /// The URLs of this relay.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OwnUrls(Vec<(String, u16)>);
 
 impl OwnUrls {
@@ -41,6 +41,12 @@ impl OwnUrls {
     /// Adds a URL.
     pub fn and(mut self, url: &str) -> Self {
         self.0.extend(place(url));
+        self
+    }
+
+    /// Adds the URLs of another list.
+    pub fn union(mut self, other: &Self) -> Self {
+        self.0.extend_from_slice(&other.0);
         self
     }
 

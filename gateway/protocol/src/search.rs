@@ -29,23 +29,39 @@ pub struct Term {
 }
 
 impl Search {
-    /// Parses a search. Ignores extensions (`key:value`), because none is supported (NIP-50).
+    /// Parses a search. Ignores extensions (`key:value`), because none is supported (NIP-50), and
+    /// whatever exceeds the limits.
     ///
     /// # Errors
-    /// When it is too long, or only excludes words.
+    /// When it only excludes words.
     pub fn parse(text: impl Into<String>) -> Result<Self, String> {
-        let text = text.into();
-        if text.chars().count() > MAX_CHARS {
-            return Err(format!("longer than {MAX_CHARS} characters"));
+        let mut text = text.into();
+        if let Some((end, next)) = text.char_indices().nth(MAX_CHARS) {
+            // Half a word would match nothing.
+            let space = text[..end + next.len_utf8()].rfind(char::is_whitespace);
+            text.truncate(space.filter(|at| !text[..*at].trim().is_empty()).unwrap_or(end));
+            text.shrink_to_fit();
         }
-        let terms: Vec<Term> = pieces(&text).filter_map(term).collect();
-        if terms.len() > MAX_TERMS {
-            return Err(format!("more than {MAX_TERMS} words and phrases"));
-        }
+        let terms: Vec<Term> = pieces(&text).filter_map(term).take(MAX_TERMS).collect();
         if !terms.is_empty() && terms.iter().all(|term| term.excluded) {
             return Err("needs at least one word that is not excluded".to_owned());
         }
         Ok(Self { text, terms })
+    }
+
+    /// Treats the last word as if it ended with `*`, unless it is quoted or excluded.
+    pub fn with_last_word_as_prefix(mut self) -> Self {
+        let last = pieces(&self.text).filter(|piece| term(*piece).is_some()).take(MAX_TERMS).last();
+        if let Some(term) = self.terms.last_mut()
+            && last.is_some_and(|piece| !piece.quoted && !piece.excluded)
+        {
+            term.prefix |= term
+                .words
+                .rsplit(' ')
+                .next()
+                .is_some_and(|word| word.chars().count() >= MIN_PREFIX);
+        }
+        self
     }
 
     /// The original text.
@@ -64,6 +80,7 @@ impl Search {
 }
 
 /// A word, or a phrase in quotation marks.
+#[derive(Clone, Copy)]
 struct Piece<'t> {
     text: &'t str,
     excluded: bool,
@@ -150,11 +167,11 @@ mod tests {
     }
 
     #[test]
-    fn invalid_searches_are_refused() {
+    fn long_searches_are_cut_and_invalid_ones_refused() {
         assert!(Search::parse("é".repeat(256)).is_ok());
-        assert!(Search::parse("é".repeat(257)).is_err());
+        assert_eq!(Search::parse("é".repeat(257)), Search::parse("é".repeat(256)));
         assert!(Search::parse("a ".repeat(16)).is_ok());
-        assert!(Search::parse("a ".repeat(17)).is_err());
+        assert_eq!(Search::parse("a ".repeat(17)).unwrap().terms().len(), 16);
         assert!(Search::parse("-spam").is_err());
         assert!(Search::parse("-spam language:en").is_err());
     }

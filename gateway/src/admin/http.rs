@@ -21,6 +21,8 @@ pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 /// Time limit for receiving a request.
 const REQUEST: Duration = Duration::from_secs(10);
+/// 64 KiB of cookies, which browsers send to every port of `localhost`, and the other headers.
+const MAX_HEAD_BYTES: usize = 72 << 10;
 /// Maximum size of a request's body, in bytes. Imports need this much, other commands far less.
 const MAX_BODY: usize = IMPORT_PART + IMPORT_LINE + (64 << 10);
 /// Content type of JSON Lines.
@@ -40,7 +42,7 @@ where
         async move { Ok::<_, Infallible>(answer.await) }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(REQUEST).max_buf_size(16 * 1024);
+    http.timer(TokioTimer::new()).header_read_timeout(REQUEST).max_buf_size(MAX_HEAD_BYTES);
     http.serve_connection(TokioIo::new(stream), service).await
 }
 

@@ -1,6 +1,6 @@
 //! Runs commands on a data directory while no gateway is running in it.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::sync::Arc;
 
 use super::{
     data_commands::{DataCommands, IngestAccess},
@@ -58,7 +58,7 @@ impl Offline {
             RequiredParts::Store | RequiredParts::Pipeline => None,
         };
         // No relay is listening, so no event can refer to this one by its address.
-        let own_urls = relay::own_urls(&config.relay, (Ipv4Addr::LOCALHOST, 0).into());
+        let own_urls = relay::own_urls(&config.relay, &[]);
         let local = GatewayCore::start(config, &data_dir, own_urls, metrics).await?;
         let tools = DataCommands::new(&local, path, secrets);
         let offline = Self { tools, local: Some(local), _data_dir: data_dir };

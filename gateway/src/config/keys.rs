@@ -60,8 +60,8 @@ pub(super) const SECTIONS: &[Section] = &[
         name: "relay",
         list: false,
         keys: &[
-            key("listen", Form::Text(values::address)),
-            key("url", Form::Text(values::websocket_url_or_empty)),
+            key("listen", Form::WordOrTexts(&[], values::address)),
+            key("url", Form::WordOrTexts(&[], values::websocket_url_or_empty)),
             key("trusted_origins", Form::Texts(values::origin)),
             key("trusted_proxies", Form::Texts(values::network)),
             key("admins", Form::Texts(values::public_key)),
@@ -75,6 +75,8 @@ pub(super) const SECTIONS: &[Section] = &[
             key("max_connections", Form::Number(1, 100_000)),
             key("max_subscriptions", Form::Number(1, 10_000)),
             key("max_filters", Form::Number(1, 1_000)),
+            key("max_filter_values", Form::Number(1, 10_000_000)),
+            key("max_filter_values_remote", Form::Number(1, 10_000_000)),
             key("max_limit", Form::Number(1, 1_000_000)),
             key("default_limit", Form::Number(1, 1_000_000)),
             key("max_negentropy_events", Form::Number(1, 10_000_000)),
@@ -305,7 +307,7 @@ impl Form {
                 })
                 .collect(),
             (Self::Numbers(..), other) => one(other, "a list of numbers, like [1, 30023]"),
-            (Self::Text(check), Value::String(_, text)) => {
+            (Self::Text(check) | Self::WordOrTexts([], check), Value::String(_, text)) => {
                 check(text).err().map(|error| (String::new(), error)).into_iter().collect()
             }
             (Self::Text(_), other) => one(other, "a text in quotation marks"),
@@ -336,6 +338,7 @@ impl Form {
                 })
                 .collect(),
             (Self::Texts(_), other) => one(other, "a list of texts, like [\"one\", \"two\"]"),
+            (Self::WordOrTexts([], _), other) => one(other, "a text in quotation marks"),
             (Self::WordOrTexts(..), other) => one(other, "a text or a list of texts"),
             (Self::Filter, Value::Dict(..)) => {
                 match value.deserialize::<crate::protocol::Filter>() {

@@ -228,7 +228,12 @@ impl Target {
             Self::Key(section, key) => {
                 let value = match &key.form {
                     Form::Text(_) => text.into(),
-                    Form::WordOrTexts(..) if !text.trim_start().starts_with('[') => text.into(),
+                    // An IPv6 address begins with a bracket too.
+                    Form::WordOrTexts(_, check)
+                        if check(text).is_ok() || !text.trim_start().starts_with('[') =>
+                    {
+                        text.into()
+                    }
                     Form::Switch | Form::Number(..) => {
                         // Invalid TOML is reported later, with the allowed values.
                         toml(text, "").unwrap_or_else(|_| text.into())

@@ -145,7 +145,7 @@ fn later_layers_override_earlier_ones() {
     .variable("PATH", "/bin")
     .flags(|flags| flags.listen = Some("127.0.0.1:3".to_owned()));
     let loaded = user.load();
-    assert_eq!(loaded.config.relay.listen.port(), 3);
+    assert_eq!(loaded.config.relay.listen[0].port(), 3);
     assert_eq!(loaded.config.relay.name, "12");
     assert_eq!(loaded.config.relay.max_filters, 7);
     assert_eq!(loaded.config.discovery.retries, 9);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Config, errors::Problem};
 use crate::{
     pipeline::joined_topics::MAX_TOPICS,
-    protocol::{OwnUrls, TopicName, normal_url},
+    protocol::{TopicName, normal_url},
     relay::config::AccessRule,
     secrets::config::StoreChoice,
     upstream::config::{MAX_FOLLOWED, MAX_OWN_RELAYS, MAX_STREAMS, MAX_URLS, UpstreamConfig},
@@ -14,8 +14,13 @@ use crate::{
 impl Config {
     /// Settings that are valid, but probably a mistake or a risk. They are logged at the start.
     pub fn warnings(&self) -> Vec<String> {
-        let listeners = [("relay.listen", self.relay.listen), ("admin.listen", self.admin.listen)];
-        let open = listeners.iter().filter(|(_, address)| !address.ip().is_loopback());
+        let listeners = self
+            .relay
+            .listen
+            .iter()
+            .map(|address| ("relay.listen", address))
+            .chain([("admin.listen", &self.admin.listen)]);
+        let open = listeners.filter(|(_, address)| !address.ip().is_loopback());
         let mut warnings: Vec<String> = open
             .map(|(key, address)| {
                 format!("{key} is {address}: other machines may be able to connect")
@@ -23,21 +28,25 @@ impl Config {
             .collect();
         let (relay, access) = (&self.relay, &self.access);
         let rules = [access.read, access.write];
-        if !relay.url.is_empty() && rules.contains(&AccessRule::Unstated) {
+        if let Some(url) = relay.urls().next()
+            && rules.contains(&AccessRule::Unstated)
+        {
             warnings.push(format!(
-                "relay.url is {:?}, but access.read and access.write are not both set: anyone who \
-                 can reach the relay may use it",
-                relay.url
+                "relay.url is {url:?}, but access.read and access.write are not both set: anyone who \
+                 can reach the relay may use it"
             ));
         }
         let needs_url = !relay.admins.is_empty()
             || rules
                 .iter()
                 .any(|rule| matches!(rule, AccessRule::Authenticated | AccessRule::List));
-        if needs_url && relay.url.is_empty() && relay.listen.ip().is_unspecified() {
+        if needs_url
+            && relay.urls().next().is_none()
+            && relay.listen.iter().any(|address| address.ip().is_unspecified())
+        {
             warnings.push(
-                "relay.url is empty: only clients on this machine can authenticate, because they \
-                 have to name the relay's URL (NIP-42)"
+                "relay.url is empty: clients that use a host name or a forwarded address cannot \
+                 authenticate, because they have to name the relay's URL (NIP-42)"
                     .to_owned(),
             );
         }
@@ -79,21 +88,26 @@ pub(super) fn across(config: &Config) -> Vec<Problem> {
 }
 
 fn listeners(config: &Config, problems: &mut Vec<Problem>) {
-    let (relay, admin) = (config.relay.listen, config.admin.listen);
-    let same_ip = relay.ip() == admin.ip()
-        || (relay.is_ipv4() == admin.is_ipv4()
-            && (relay.ip().is_unspecified() || admin.ip().is_unspecified()));
-    if relay.port() != 0 && relay.port() == admin.port() && same_ip {
-        let text = format!("{admin} is taken by relay.listen ({relay}); use another port");
-        problems.push(Problem::new("admin.listen", text).with("relay.listen"));
+    if config.relay.listen.is_empty() {
+        problems.push(Problem::new("relay.listen", "needs at least one address"));
+    }
+    let admin = config.admin.listen;
+    for relay in config.relay.listen.iter() {
+        let same_ip = relay.ip() == admin.ip()
+            || (relay.is_ipv4() == admin.is_ipv4()
+                && (relay.ip().is_unspecified() || admin.ip().is_unspecified()));
+        if relay.port() != 0 && relay.port() == admin.port() && same_ip {
+            let text = format!("{admin} is taken by relay.listen ({relay}); use another port");
+            problems.push(Problem::new("admin.listen", text).with("relay.listen"));
+        }
     }
 }
 
 /// Prevents running an open relay by accident.
 fn access(config: &Config, problems: &mut Vec<Problem>) {
     let (relay, access) = (&config.relay, &config.access);
-    let (key, value) = if !relay.listen.ip().to_canonical().is_loopback() {
-        ("relay.listen", relay.listen.to_string())
+    let (key, value) = if let Some(address) = relay.open_address() {
+        ("relay.listen", address.to_string())
     } else if let Some(proxy) = relay.trusted_proxies.first() {
         ("relay.trusted_proxies", proxy.to_string())
     } else {
@@ -255,7 +269,7 @@ fn relays(config: &Config, upstream: &UpstreamConfig, wrong: &mut impl FnMut(&st
         }
         _ => {}
     }
-    let own = own_urls(config);
+    let own = crate::relay::own_urls(&config.relay, &config.relay.listen);
     let lists =
         [("urls", urls), ("discover", &upstream.discover), ("fallback", &upstream.fallback)];
     for (name, urls) in lists {
@@ -275,22 +289,6 @@ fn relays(config: &Config, upstream: &UpstreamConfig, wrong: &mut impl FnMut(&st
             }
         }
     }
-}
-
-/// The URLs of this gateway's own relay.
-fn own_urls(config: &Config) -> OwnUrls {
-    let relay = &config.relay;
-    let mut own = OwnUrls::new([relay.url.as_str()]);
-    let port = relay.listen.port();
-    if port != 0 {
-        own = own.and(&format!("ws://{}", relay.listen));
-        if relay.listen.ip().is_loopback() || relay.listen.ip().is_unspecified() {
-            own = ["127.0.0.1", "localhost", "[::1]"]
-                .into_iter()
-                .fold(own, |own, host| own.and(&format!("ws://{host}:{port}")));
-        }
-    }
-    own
 }
 
 /// Checks a stream that sends events to relays.

@@ -320,7 +320,7 @@ impl Ingest {
         if event.asks_all_relays_to_vanish() {
             return None;
         }
-        let Origin::Client { address, .. } = origin else {
+        let Origin::Client { address, viewer, .. } = origin else {
             return Some(Reason::restricted(
                 "a request to vanish from one relay stays there (NIP-62)",
             ));
@@ -331,7 +331,10 @@ impl Ingest {
         } else {
             |own: &OwnUrls, url: &str| own.contains_from_elsewhere(url)
         };
-        if event.tag_values("relay").any(|url| own(&self.own_urls, url)) {
+        if event
+            .tag_values("relay")
+            .any(|url| own(&self.own_urls, url) || viewer.urls().contains(url))
+        {
             return None;
         }
         Some(Reason::invalid("the request to vanish does not name this relay (relay.url, NIP-62)"))

@@ -15,6 +15,7 @@ use std::{
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::{Seq, StoreError};
+use crate::protocol::client_message::Completeness;
 
 /// An item of a scan: batches of events, newest first (filter by filter, each event once), then one
 /// [`ScanItem::End`].
@@ -25,8 +26,7 @@ pub enum ScanItem {
     End {
         /// The sequence number of the snapshot that was read.
         at: Seq,
-        /// Whether every stored match was sent (NIP-67), that is, no limit cut the result.
-        complete: bool,
+        completeness: Completeness,
     },
     Failed(StoreError),
 }
@@ -203,10 +203,10 @@ impl ScanSender {
     }
 
     /// Ends the scan successfully; see [`ScanItem::End`].
-    pub fn end(&self, at: Seq, complete: bool) {
+    pub fn end(&self, at: Seq, completeness: Completeness) {
         if self.flush().is_ok() {
             // Ignore a receiver that is gone.
-            let _ = self.send(ScanItem::End { at, complete });
+            let _ = self.send(ScanItem::End { at, completeness });
         }
     }
 

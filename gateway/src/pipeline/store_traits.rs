@@ -7,7 +7,8 @@ use tokio::sync::watch;
 
 use super::{Audience, LocalWrite, Origin, Viewer, scan::Scan};
 use crate::protocol::{
-    Event, EventId, Filter, PublicKey, TopicName, VerifiedEvent, kinds::TopicPart,
+    Event, EventId, Filter, PublicKey, TopicName, VerifiedEvent, hyperloglog::HyperLogLog,
+    kinds::TopicPart,
 };
 
 /// Sequence number in the store's event log: assigned at commit, increasing, never reused. 0 is before the
@@ -312,6 +313,8 @@ pub struct Count {
     pub count: u64,
     /// Counting stopped at a limit: `count` is a lower bound.
     pub approximate: bool,
+    /// The authors of the counted events, for queries that support it.
+    pub hll: Option<HyperLogLog>,
 }
 
 /// Ids to reconcile, in no particular order.

@@ -8,7 +8,7 @@ use std::{
 use arc_swap::{ArcSwap, Guard};
 
 use super::QueryClient;
-use crate::protocol::{Event, PublicKey, TopicName, kinds};
+use crate::protocol::{Event, Filter, OwnUrls, PublicKey, TopicName, kinds};
 
 /// The private topics of this gateway, each with the keys that may read it. Cheap to clone; all clones share
 /// one list.
@@ -80,6 +80,8 @@ pub struct Viewer {
     sees_all: bool,
     /// The client whose queries these are; `None` for the gateway itself.
     client: Option<QueryClient>,
+    /// URLs that name this relay only for this connection, such as a published port of a container.
+    urls: OwnUrls,
 }
 
 /// The current viewer of a connection. Cheap to clone; all clones share the same state.
@@ -89,7 +91,6 @@ pub struct SharedViewer(Arc<Connected>);
 struct Connected {
     private: PrivateTopics,
     trusted: bool,
-    client: Option<QueryClient>,
     viewer: ArcSwap<Viewer>,
 }
 
@@ -99,19 +100,26 @@ impl SharedViewer {
         let client = Some(client);
         let viewer = Viewer { client, ..Viewer::new(BTreeSet::new(), trusted, private) };
         let viewer = ArcSwap::from_pointee(viewer);
-        Self(Arc::new(Connected { private: private.clone(), trusted, client, viewer }))
+        Self(Arc::new(Connected { private: private.clone(), trusted, viewer }))
+    }
+
+    /// Sets [`Viewer::urls`].
+    pub fn with_urls(self, urls: OwnUrls) -> Self {
+        self.0.viewer.store(Arc::new(Viewer { urls, ..Viewer::clone(&self.load()) }));
+        self
     }
 
     /// The current read access, including private topics created after the connection.
     pub fn load(&self) -> Guard<Arc<Viewer>> {
-        let Connected { private, trusted, client, viewer } = &*self.0;
+        let Connected { private, trusted, viewer } = &*self.0;
         let now = viewer.load();
         if now.version == private.0.load().version {
             return now;
         }
         // `rcu` repeats this if a key is added at the same moment, so no key is lost.
         viewer.rcu(|viewer| Viewer {
-            client: *client,
+            client: viewer.client,
+            urls: viewer.urls.clone(),
             ..Viewer::new(viewer.keys.clone(), *trusted, private)
         });
         viewer.load()
@@ -124,11 +132,15 @@ impl SharedViewer {
 
     /// Adds a key that the connection has authenticated with.
     pub fn add_key(&self, key: PublicKey) {
-        let Connected { private, trusted, client, viewer } = &*self.0;
+        let Connected { private, trusted, viewer } = &*self.0;
         viewer.rcu(|viewer| {
             let mut keys = viewer.keys.clone();
             keys.insert(key);
-            Viewer { client: *client, ..Viewer::new(keys, *trusted, private) }
+            Viewer {
+                client: viewer.client,
+                urls: viewer.urls.clone(),
+                ..Viewer::new(keys, *trusted, private)
+            }
         });
     }
 }
@@ -139,7 +151,14 @@ impl Viewer {
     pub fn new(keys: BTreeSet<PublicKey>, trusted: bool, private: &PrivateTopics) -> Self {
         let list = private.0.load();
         let topics = list.readable_by(&keys, trusted);
-        Self { keys, topics, version: list.version, sees_all: false, client: None }
+        Self {
+            keys,
+            topics,
+            version: list.version,
+            sees_all: false,
+            client: None,
+            urls: OwnUrls::default(),
+        }
     }
 
     /// The operator, who may read everything, including direct messages and private topics.
@@ -166,6 +185,40 @@ impl Viewer {
         self.sees_all
             || !kinds::is_for_parties_only(event.kind)
             || parties(event).any(|party| self.keys.contains(&party))
+    }
+
+    pub const fn urls(&self) -> &OwnUrls {
+        &self.urls
+    }
+
+    /// For the recipients that a filter names, whether each is one of the viewer's keys.
+    fn recipients(&self, filter: &Filter) -> Vec<bool> {
+        let values =
+            filter.tags.iter().filter(|(letter, _)| *letter == b'p').flat_map(|(_, values)| values);
+        values
+            .map(|value| PublicKey::parse(value).is_some_and(|key| self.keys.contains(&key)))
+            .collect()
+    }
+
+    /// Whether the viewer may read every direct message that the filter could match.
+    pub fn reads_all_messages_in(&self, filter: &Filter) -> bool {
+        let recipients = self.recipients(filter);
+        self.sees_all
+            || !recipients.is_empty() && !recipients.contains(&false)
+            || filter
+                .authors
+                .as_ref()
+                .is_some_and(|authors| authors.iter().all(|key| self.keys.contains(key)))
+    }
+
+    /// Whether the filter names authors or recipients, and none of them is the viewer.
+    pub fn is_stranger_to(&self, filter: &Filter) -> bool {
+        let mut parties = self.recipients(filter);
+        // The authors of gift wraps are random keys.
+        if filter.kinds.as_ref().is_some_and(|kinds| kinds.contains(&kinds::DIRECT_MESSAGE)) {
+            parties.extend(filter.authors.iter().flatten().map(|key| self.keys.contains(key)));
+        }
+        !parties.is_empty() && !parties.contains(&true)
     }
 
     /// Whether this is a deletion request (NIP-09) by one of the viewer's keys.

@@ -10,11 +10,11 @@ use crate::protocol::{Network, PublicKey};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RelayConfig {
-    /// Address and port of the listener.
-    pub listen: SocketAddr,
-    /// The URL under which clients reach this relay, like `wss://relay.example.org`; empty if they only use
-    /// the listener's own address. NIP-42 and NIP-62 events must name it.
-    pub url: String,
+    /// Addresses and ports of the listeners.
+    pub listen: OneOrMany<SocketAddr>,
+    /// The URLs under which clients reach this relay, like `wss://relay.example.org`; empty if they only use
+    /// the listener's own address. NIP-42 and NIP-62 events must name one.
+    pub url: OneOrMany<String>,
     /// Origins of web pages that may read private topics without authenticating, as in the `Origin` header.
     pub trusted_origins: Vec<String>,
     /// Reverse proxies whose `X-Forwarded-For` header is trusted.
@@ -41,6 +41,10 @@ pub struct RelayConfig {
     pub max_subscriptions: usize,
     /// Filters per REQ.
     pub max_filters: usize,
+    /// Ids, authors, kinds and tag values in all subscriptions of a connection from this machine.
+    pub max_filter_values: usize,
+    /// The same for other machines.
+    pub max_filter_values_remote: usize,
     /// Maximum number of stored events per filter; larger limits are reduced to this.
     pub max_limit: u64,
     /// Stored events returned for a filter without a limit.
@@ -49,7 +53,7 @@ pub struct RelayConfig {
     pub max_negentropy_events: usize,
     /// Maximum size of a websocket message from a client, in bytes.
     pub max_message_bytes: usize,
-    /// Seconds without a message until the client is pinged; after the same time again it is disconnected.
+    /// A client that does not answer pings is disconnected after twice this many seconds.
     pub idle_timeout_s: u64,
     /// Seconds after which a client that does not read is disconnected.
     pub reader_patience_s: u64,
@@ -57,11 +61,42 @@ pub struct RelayConfig {
     pub direct_delivery: bool,
 }
 
+/// A setting that is a single value or a list.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum OneOrMany<T> {
+    One(T),
+    Many(Vec<T>),
+}
+
+impl<T> std::ops::Deref for OneOrMany<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        match self {
+            Self::One(value) => std::slice::from_ref(value),
+            Self::Many(values) => values,
+        }
+    }
+}
+
+impl RelayConfig {
+    /// The configured URLs.
+    pub fn urls(&self) -> impl Iterator<Item = &str> {
+        self.url.iter().map(String::as_str).filter(|url| !url.is_empty())
+    }
+
+    /// The first listener that other machines may be able to reach.
+    pub fn open_address(&self) -> Option<&SocketAddr> {
+        self.listen.iter().find(|address| !address.ip().to_canonical().is_loopback())
+    }
+}
+
 impl Default for RelayConfig {
     fn default() -> Self {
         Self {
-            listen: SocketAddr::from(([127, 0, 0, 1], 4869)),
-            url: String::new(),
+            listen: OneOrMany::One(SocketAddr::from(([127, 0, 0, 1], 4869))),
+            url: OneOrMany::One(String::new()),
             trusted_origins: Vec::new(),
             trusted_proxies: Vec::new(),
             admins: Vec::new(),
@@ -75,6 +110,8 @@ impl Default for RelayConfig {
             max_connections: 20_000,
             max_subscriptions: 100,
             max_filters: 50,
+            max_filter_values: 100_000,
+            max_filter_values_remote: 20_000,
             max_limit: 5_000,
             default_limit: 500,
             max_negentropy_events: 500_000,

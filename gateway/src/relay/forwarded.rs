@@ -12,10 +12,10 @@ use hyper::{
 };
 use sha2::{Digest, Sha256};
 
-use super::rate_limits::grouped;
+use super::{config::RelayConfig, rate_limits::grouped};
 use crate::{
     pipeline::{ClientApp, QueryClient, RelayHost},
-    protocol::{Network, OwnUrls},
+    protocol::{Network, OwnUrls, is_global},
 };
 
 /// Headers in which proxies name the client.
@@ -108,6 +108,36 @@ impl Client {
         let hash = Sha256::digest(parts.join(&b'\n'));
         let id = hash.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes));
         ClientApp { id, is_anonymous: agent.is_empty() && header(ORIGIN).is_empty(), host }
+    }
+
+    /// URLs that name this relay for this client: the address that it connected to (`here`), and a published port
+    /// of a container, which only the `Host` header shows.
+    ///
+    /// A hostile relay that passes on a challenge also chooses that header. So it counts only for loopback
+    /// names, which no relay on another machine has, and only from private networks.
+    pub fn urls(
+        &self,
+        here: Option<SocketAddr>,
+        headers: &HeaderMap,
+        config: &RelayConfig,
+    ) -> OwnUrls {
+        let mut urls = OwnUrls::default();
+        if config.open_address().is_none() {
+            return urls;
+        }
+        if let Some(here) = here.map(|here| SocketAddr::new(here.ip().to_canonical(), here.port()))
+            && (self.local || !here.ip().is_loopback())
+        {
+            urls = urls.and(&format!("ws://{here}"));
+        }
+        if !is_global(self.address)
+            && self.app(headers).host != RelayHost::Other
+            && let Some(host) =
+                headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok())
+        {
+            urls = urls.and(&format!("ws://{}:{}", host.host(), host.port_u16().unwrap_or(80)));
+        }
+        urls
     }
 
     /// The client as which its queries are scheduled. `trusted` is the result of [`Self::is_trusted`].

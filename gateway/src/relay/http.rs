@@ -11,7 +11,7 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use http_body_util::Full;
 use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    HeaderMap, Method, Request, Response, StatusCode, Version,
     body::Incoming,
     header::{
         ACCEPT, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
@@ -74,6 +74,12 @@ pub(super) async fn answer(
     {
         return too_many(&relay, "requests", &reason);
     }
+    // A proxy without any websocket settings drops `Upgrade`, but not the key.
+    if request.version() < Version::HTTP_11
+        && (is_upgrade(&request) || request.headers().contains_key(SEC_WEBSOCKET_KEY))
+    {
+        return old_http(&relay, accepted.peer);
+    }
     let trusted = is_trusted(&client, &request, &relay);
     let Some(place) = route(request.uri().path(), trusted, &relay) else {
         return text(StatusCode::NOT_FOUND, "no relay at this path\n");
@@ -102,7 +108,9 @@ pub(super) async fn answer(
     match *request.method() {
         Method::OPTIONS => return with_cors(status(StatusCode::NO_CONTENT)),
         Method::POST if scope == Scope::All && is_management(&relay, request.headers()) => {
-            return with_cors(management::answer(relay, client, request, tasks).await);
+            return with_cors(
+                management::answer(relay, client, accepted.here, request, tasks).await,
+            );
         }
         Method::GET | Method::HEAD => {}
         _ => {
@@ -168,7 +176,11 @@ fn upgrade(
         }
     };
     let asking = client.for_queries(connection, trusted, request.headers());
-    let viewer = SharedViewer::new(asking, trusted, &relay.private);
+    let viewer = SharedViewer::new(asking, trusted, &relay.private).with_urls(client.urls(
+        here,
+        request.headers(),
+        &relay.config,
+    ));
     // Registered before the check: a later block finds it in the registry, an earlier one is found here.
     let listed = relay.connections.register(connection, client.address, viewer.clone());
     if relay.moderation.blocks(client.address) {
@@ -197,7 +209,6 @@ fn upgrade(
     let visitor = Box::new(ClientInfo {
         connection,
         address,
-        here,
         trusted,
         viewer,
         scope,
@@ -387,6 +398,17 @@ fn greeting(scope: &Scope) -> &'static str {
 fn status(status: StatusCode) -> Answer {
     let mut answer = Response::new(Full::default());
     *answer.status_mut() = status;
+    answer
+}
+
+fn old_http(relay: &Relay, peer: IpAddr) -> Answer {
+    const WHY: &str =
+        "websockets need HTTP/1.1, not HTTP/1.0; in nginx, set proxy_http_version 1.1";
+    if relay.old_http_warning.is_due() {
+        tracing::warn!(%peer, "{WHY}");
+    }
+    let mut answer = text(StatusCode::UPGRADE_REQUIRED, format!("{WHY}\n"));
+    answer.headers_mut().insert(UPGRADE, HeaderValue::from_static("HTTP/1.1"));
     answer
 }
 

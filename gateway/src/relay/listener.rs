@@ -1,80 +1,29 @@
-//! Accepts client connections for the relay; also binds the admin listener.
+//! Accepts client connections for the relay.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
-    net::{TcpListener, TcpSocket, TcpStream},
+    net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 
-use super::{ListenError, Relay, http, open_files};
+use super::{Relay, http, open_files, sockets::RelaySockets};
 use crate::tasks::Tasks;
-
-/// The kernel's queue of pending connections. All clients reconnect at once after a restart, and one that
-/// finds the queue full retries only after seconds.
-const BACKLOG: u32 = 4_096;
-
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // On Windows this option would let two programs use the same port.
-    #[cfg(unix)]
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
-}
-
-/// Binds a listener.
-///
-/// # Errors
-/// Names the setting and the address, with a hint for common causes such as a port in use.
-pub fn bind(setting: &'static str, address: SocketAddr) -> Result<TcpListener, ListenError> {
-    listen(address).map_err(|error| {
-        let hint = match error.kind() {
-            io::ErrorKind::AddrInUse => {
-                "; the port is in use, perhaps by another gateway: stop that program or choose \
-                 another port"
-            }
-            io::ErrorKind::PermissionDenied => "; ports below 1024 need privileges",
-            io::ErrorKind::AddrNotAvailable => "; this machine has no such address",
-            _ => "",
-        };
-        ListenError { setting, address, error, hint }
-    })
-}
-
-/// Binds a listener. If the system may choose the port (port 0), it first tries the previous one, because
-/// clients still use that.
-///
-/// # Errors
-/// Those of [`bind`].
-pub fn bind_again(
-    setting: &'static str,
-    address: SocketAddr,
-    before: Option<u16>,
-) -> Result<TcpListener, ListenError> {
-    if let Some(port) = before.filter(|_| address.port() == 0) {
-        let mut there = address;
-        there.set_port(port);
-        match listen(there) {
-            Ok(listener) => return Ok(listener),
-            Err(error) => {
-                tracing::warn!(setting, port, %error, "cannot reuse the previous port")
-            }
-        }
-    }
-    bind(setting, address)
-}
 
 /// The relay's listener.
 pub struct Listener {
-    pub socket: TcpListener,
+    pub sockets: RelaySockets,
     pub relay: Arc<Relay>,
 }
 
 /// Time limit for the headers of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// 64 KiB of cookies, which browsers send to every port of `localhost`, and the other headers.
+const MAX_HEAD_BYTES: usize = 72 << 10;
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 impl Listener {
     /// Accepts connections until the token of `tasks` is cancelled. At the connection limit it stops
@@ -86,7 +35,7 @@ impl Listener {
         loop {
             let accepted = tokio::select! {
                 () = tasks.token().cancelled() => return,
-                accepted = accept(&self.socket, &permits) => accepted,
+                accepted = accept(&self.sockets, &permits) => accepted,
             };
             let Some((stream, remote, permit)) = accepted else { continue };
             next_connection += 1;
@@ -100,14 +49,14 @@ impl Listener {
 }
 
 async fn accept(
-    socket: &TcpListener,
+    sockets: &RelaySockets,
     permits: &Arc<Semaphore>,
 ) -> Option<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
     if permits.available_permits() == 0 {
         tracing::warn!("connection limit reached (relay.max_connections); new connections wait");
     }
     let permit = permits.clone().acquire_owned().await.ok()?;
-    match socket.accept().await {
+    match sockets.accept().await {
         Ok((stream, remote)) => Some((stream, remote, permit)),
         Err(error) => {
             // Usually out of file descriptors: wait, instead of spinning.
@@ -142,6 +91,14 @@ async fn serve(
         tracing::debug!(%peer, "too many connections from one address; closing this one");
         return;
     }
+    let mut first = [0];
+    let peek = tokio::time::timeout(REQUEST_TIMEOUT, stream.peek(&mut first));
+    if !matches!(tasks.token().run_until_cancelled(peek).await, Some(Ok(_))) {
+        return;
+    }
+    if first == [TLS_HANDSHAKE] && relay.tls_warning.is_due() {
+        tracing::warn!(%peer, "a client speaks TLS to this plain port; use ws:// instead of wss://, or a reverse proxy");
+    }
     let service = hyper::service::service_fn(|request| {
         let (relay, permit, tasks) = (relay.clone(), permit.clone(), tasks.clone());
         async move {
@@ -150,7 +107,7 @@ async fn serve(
         }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).max_buf_size(16 * 1024);
+    http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     let served = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
     tokio::select! {
         () = tasks.token().cancelled() => {}
@@ -159,22 +116,5 @@ async fn serve(
                 tracing::debug!(connection, %error, "a request failed");
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn the_previous_port_is_reused_if_free() {
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let port = |listener: &TcpListener| listener.local_addr().unwrap().port();
-        let first = bind("relay.listen", any).unwrap();
-        let before = port(&first);
-        let other = bind_again("relay.listen", any, Some(before)).unwrap();
-        assert_ne!(port(&other), before);
-        drop(first);
-        assert_eq!(port(&bind_again("relay.listen", any, Some(before)).unwrap()), before);
     }
 }

@@ -10,11 +10,14 @@ use std::{
     fmt, io,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
+
+use super::oversized::OversizedExcerpt;
 
 /// Bytes that are not charged: frame headers, and data read ahead of the reported message.
 const AHEAD: usize = 4 * 1024;
@@ -22,6 +25,9 @@ const AHEAD: usize = 4 * 1024;
 const HEADERS: usize = 64 * 1024;
 /// Size of a single read while more data is waiting.
 const READ: usize = 16 * 1024;
+/// Limits for reading the rest of a message that is too large.
+const SKIP_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_SKIPPED: usize = 16 << 20;
 
 /// A stream that counts the bytes read from it. Reading fails with an error that [`is_endless`] recognizes
 /// when a message takes far more bytes than allowed.
@@ -34,6 +40,7 @@ pub(super) struct Metered<S> {
     /// Bytes passed on, but not yet assigned to a message by [`Self::account`].
     open: usize,
     max_open: usize,
+    excerpt: Box<OversizedExcerpt>,
 }
 
 /// One message takes far more bytes than allowed.
@@ -56,7 +63,14 @@ impl<S> Metered<S> {
     /// `max_message` is the maximum message size in bytes, `ahead` what was already read.
     pub fn new(inner: S, ahead: &[u8], max_message: usize) -> Self {
         let max_open = max_message.saturating_mul(2).saturating_add(HEADERS);
-        Self { inner, ahead: ahead.into(), more: false, open: 0, max_open }
+        Self {
+            inner,
+            ahead: ahead.into(),
+            more: false,
+            open: 0,
+            max_open,
+            excerpt: Box::new(OversizedExcerpt::new(max_message)),
+        }
     }
 
     /// Assigns the received bytes to a message of this size. Returns roughly how many it took on the wire:
@@ -75,6 +89,17 @@ impl<S> Metered<S> {
 }
 
 impl<S: AsyncRead + Unpin> Metered<S> {
+    /// Reads on to the end of a message that is too large, and returns its first and last bytes.
+    pub async fn skip_oversized(&mut self) -> String {
+        self.max_open = self.max_open.max(MAX_SKIPPED);
+        let mut buffer = vec![0; READ];
+        let skip = async {
+            while !self.excerpt.is_complete() && matches!(self.read(&mut buffer).await, Ok(1..)) {}
+        };
+        let _ = tokio::time::timeout(SKIP_TIMEOUT, skip).await;
+        self.excerpt.text()
+    }
+
     /// Reads a large chunk into a new buffer. If no data is waiting, the buffer is dropped, so idle
     /// connections hold none.
     fn read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -112,6 +137,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
                 self.ahead = BytesMut::new();
             }
         }
+        self.excerpt.feed(&buffer.filled()[before..]);
         self.open = self.open.saturating_add(buffer.filled().len().saturating_sub(before));
         Poll::Ready(Ok(()))
     }

@@ -12,24 +12,30 @@ mod management;
 mod metered_stream;
 mod nip11;
 mod open_files;
+mod oversized;
 mod rate_limits;
 mod session;
+mod sockets;
 mod text_frame;
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 pub use access::{Access, Action};
 pub use config::{AccessConfig, RatesConfig, RelayConfig};
 pub use connections::ClientConnections;
-pub use listener::{Listener, bind, bind_again};
+pub use listener::Listener;
 pub use management::Management;
 #[cfg(test)]
 pub use management::fuzz;
 pub use rate_limits::RateLimits;
 pub use session::ReconciliationLimits;
+pub use sockets::{RelaySockets, bind};
 
 use crate::{
     metrics::{CauseLabels, Metrics},
@@ -65,6 +71,8 @@ pub struct Relay {
     pub management: Option<Management>,
     /// The log already has a warning about a trusted proxy without `X-Forwarded-For`.
     pub silent_proxy: AtomicBool,
+    pub tls_warning: OncePerMinute,
+    pub old_http_warning: OncePerMinute,
     /// Search is enabled (NIP-50).
     pub search: bool,
     pub metrics: Arc<Metrics>,
@@ -81,13 +89,32 @@ impl Relay {
 
 /// The URLs under which clients know this relay: `relay.url` and the listener's address. A loopback address
 /// has three names.
-pub fn own_urls(config: &RelayConfig, listening: SocketAddr) -> OwnUrls {
-    let mut urls = vec![config.url.clone(), format!("ws://{listening}")];
-    if listening.ip().is_loopback() || listening.ip().is_unspecified() {
-        let port = listening.port();
-        urls.extend(["127.0.0.1", "localhost", "[::1]"].map(|host| format!("ws://{host}:{port}")));
+pub fn own_urls(config: &RelayConfig, listening: &[SocketAddr]) -> OwnUrls {
+    let mut urls = OwnUrls::new(config.urls());
+    for address in listening {
+        urls = urls.and(&format!("ws://{address}"));
+        if address.ip().is_loopback() || address.ip().is_unspecified() {
+            for host in ["127.0.0.1", "localhost", "[::1]"] {
+                urls = urls.and(&format!("ws://{host}:{}", address.port()));
+            }
+        }
     }
-    OwnUrls::new(urls.iter().map(String::as_str))
+    urls
+}
+
+/// Limits a warning that clients can cause.
+#[derive(Default)]
+pub struct OncePerMinute(AtomicU64);
+
+impl OncePerMinute {
+    fn is_due(&self) -> bool {
+        let now = crate::clock::unix_now();
+        self.0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+                (last.abs_diff(now) >= 60).then_some(now)
+            })
+            .is_ok()
+    }
 }
 
 /// Tells a client how to join a topic. Users copy the command, so the name must be safe in a shell.

@@ -2,15 +2,22 @@
 
 /// Files reserved for everything else: the database, the iroh endpoint, upstream relays.
 const RESERVE: u64 = 256;
+/// Under a low limit, clients get half of what an idle gateway leaves.
+const IDLE_FILES: u64 = 56;
+const MIN_CONNECTIONS: u64 = 4;
 
-/// Raises the limit as far as permitted. Returns how many of `connections` fit, at least one.
+/// Raises the limit as far as permitted. Returns how many of `connections`  fit.
 pub(super) fn make_room(connections: usize) -> usize {
     let wanted = (connections as u64).saturating_add(RESERVE);
     let allowed = raise(wanted);
     if allowed >= wanted {
         return connections;
     }
-    let room = allowed.saturating_sub(RESERVE).max(1);
+    let room = allowed
+        .saturating_sub(RESERVE)
+        .max(allowed.saturating_sub(IDLE_FILES) / 2)
+        .max(MIN_CONNECTIONS)
+        .min(connections as u64);
     tracing::info!(
         room,
         "relay.max_connections is reduced: the system allows only {allowed} open files \

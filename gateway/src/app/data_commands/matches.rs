@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::{
     admin::api::{CommandError, CommandErrorKind, Line},
     pipeline::{EventReader, ScanItem, Scope, StoreError, Viewer},
-    protocol::{Event, EventId, Filter},
+    protocol::{Event, EventId, Filter, client_message::Completeness},
 };
 
 /// Events per query. Between queries, no database snapshot or connection is held.
@@ -103,7 +103,9 @@ impl MatchPager {
                         }
                     }
                 }
-                Some(ScanItem::End { complete, .. }) => return Ok((events, complete)),
+                Some(ScanItem::End { completeness, .. }) => {
+                    return Ok((events, completeness == Completeness::Finish));
+                }
                 Some(ScanItem::Failed(error)) => return Err(error),
                 None => return Err(StoreError("the query stopped unexpectedly".to_owned())),
             }

@@ -10,25 +10,21 @@ use crate::{
 
 pub(super) fn check(loaded: &Loaded, gateway: &Examined) -> Vec<CheckResult> {
     let config = &loaded.config;
-    vec![
-        port(
-            "relay port",
-            "relay",
-            "relay.listen",
-            config.relay.listen,
-            CheckStatus::Failed,
-            gateway,
-        ),
-        // Without the admin port, the relay still works.
-        port(
-            "admin port",
-            "admin",
-            "admin.listen",
-            config.admin.listen,
-            CheckStatus::Warning,
-            gateway,
-        ),
-    ]
+    // A running gateway has opened all of them.
+    let checked = if matches!(gateway, Examined::Stopped) { usize::MAX } else { 1 };
+    let relay = config.relay.listen.iter().take(checked).map(|address| {
+        port("relay port", "relay", "relay.listen", *address, CheckStatus::Failed, gateway)
+    });
+    // Without the admin port, the relay still works.
+    let admin = port(
+        "admin port",
+        "admin",
+        "admin.listen",
+        config.admin.listen,
+        CheckStatus::Warning,
+        gateway,
+    );
+    relay.chain([admin]).collect()
 }
 
 fn port(

@@ -18,8 +18,8 @@ const MAX_REPLAYS: usize = 10_000;
 /// The request to authorize: a POST to the relay's root.
 pub(super) struct SignedRequest<'a> {
     pub query: Option<&'a str>,
-    /// The path of `relay.url`, for a relay behind a reverse proxy.
-    pub path: &'a str,
+    /// The paths in `relay.url`, for a relay behind a reverse proxy.
+    pub paths: &'a [&'a str],
     pub body: &'a [u8],
     pub own: &'a OwnUrls,
 }
@@ -78,7 +78,7 @@ fn is_own_url(text: &str, asked: &SignedRequest<'_>) -> bool {
     };
     let Ok(url) = Url::parse(&websocket) else { return false };
     asked.own.contains(&websocket)
-        && (url.path() == "/" || url.path() == asked.path)
+        && (url.path() == "/" || asked.paths.contains(&url.path()))
         && url.query() == asked.query
         && url.fragment().is_none()
         && url.username().is_empty()
@@ -128,7 +128,7 @@ mod tests {
         query: Option<&str>,
     ) -> Result<(), &'static str> {
         let own = OwnUrls::new(["wss://relay.example.org", "ws://127.0.0.1:4869"]);
-        let asked = SignedRequest { query, path: "/relay", body: BODY, own: &own };
+        let asked = SignedRequest { query, paths: &["/relay"], body: BODY, own: &own };
         check(&Author::new(1).sign(at, kind, tags, ""), &asked, NOW)
     }
 

@@ -24,7 +24,7 @@ pub fn management(input: &[u8]) {
         let Ok(event) = auth::event(header.as_ref()) else { continue };
         is_canonical(&event);
         let own = OwnUrls::new(["wss://relay.example.org"]);
-        let asked = SignedRequest { query: None, path: "/", body: b"{}", own: &own };
+        let asked = SignedRequest { query: None, paths: &["/"], body: b"{}", own: &own };
         let _ = auth::check(&event, &asked, event.created_at);
     }
 }

@@ -6,7 +6,7 @@ pub mod fuzz;
 mod methods;
 mod params;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -56,12 +56,14 @@ impl Management {
 pub(super) async fn answer(
     relay: Arc<Relay>,
     client: Client,
+    here: Option<SocketAddr>,
     request: Request<Incoming>,
     tasks: &Tasks,
 ) -> Response<Full<Bytes>> {
     let Some(management) = &relay.management else {
         return failure(StatusCode::NOT_FOUND, "the management API is disabled (relay.admins)");
     };
+    let own = client.urls(here, request.headers(), &relay.config).union(&relay.own_urls);
     let query = request.uri().query().map(str::to_owned);
     let authorization = request.headers().get(AUTHORIZATION).cloned();
     let body = Limited::new(request.into_body(), MAX_BODY).collect();
@@ -73,9 +75,9 @@ pub(super) async fn answer(
         }
         Err(_) => return failure(StatusCode::REQUEST_TIMEOUT, "the request timed out"),
     };
-    let url = Url::parse(&relay.config.url).ok();
-    let path = url.as_ref().map_or("/", Url::path);
-    let asked = SignedRequest { query: query.as_deref(), path, body: &body, own: &relay.own_urls };
+    let urls: Vec<_> = relay.config.urls().filter_map(|url| Url::parse(url).ok()).collect();
+    let paths = &Vec::from_iter(urls.iter().map(Url::path));
+    let asked = SignedRequest { query: query.as_deref(), paths, body: &body, own: &own };
     let admin = match management.admin(authorization.as_ref(), &asked).await {
         Ok(admin) => admin,
         Err((code, why)) => return failure(code, &why),

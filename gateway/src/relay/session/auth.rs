@@ -23,8 +23,10 @@ const MAX_AGE_S: u64 = 600;
 
 /// Authentication state of a connection that received a challenge.
 pub(super) struct Auth {
-    /// Sent once, and valid for the whole connection.
+    /// Valid for the whole connection.
     challenge: String,
+    /// The number of authenticated keys when the challenge was last sent.
+    sent_at_keys: usize,
     attempts: usize,
 }
 
@@ -35,24 +37,28 @@ pub(super) struct Authenticated {
 }
 
 impl Session {
-    /// Sends the challenge, unless the client already has it.
+    /// Sends the challenge, unless the client already has it. It is repeated once for each further account,
+    /// because some libraries authenticate only when they get one.
     pub(super) async fn challenge(&mut self) -> Result<(), SessionEnd> {
-        if self.auth.is_some() {
+        let keys = self.viewer.load().keys().len();
+        if self.auth.as_ref().is_some_and(|auth| auth.sent_at_keys == keys) {
             return Ok(());
         }
-        let challenge = hex::encode(&rand::random::<[u8; 16]>());
-        let text = client_message::auth(&challenge);
-        self.auth = Some(Box::new(Auth { challenge, attempts: 0 }));
+        let auth = self.auth.get_or_insert_with(|| {
+            Box::new(Auth {
+                challenge: hex::encode(&rand::random::<[u8; 16]>()),
+                sent_at_keys: keys,
+                attempts: 0,
+            })
+        });
+        auth.sent_at_keys = keys;
+        let text = client_message::auth(&auth.challenge);
         self.send(text).await
     }
 
     pub(super) async fn authenticate(&mut self, event: Event) -> Result<(), SessionEnd> {
         let id = event.id;
-        // If the listener is bound to all addresses, clients know the one that they connected to.
-        let own = match self.here {
-            Some(here) => self.relay.own_urls.clone().and(&format!("ws://{here}")),
-            None => self.relay.own_urls.clone(),
-        };
+        let own = self.relay.own_urls.clone().union(self.viewer.load().urls());
         let checked = match &mut self.auth {
             Some(auth) => {
                 check(&event, &auth.challenge, &own, unix_now()).and_then(|()| auth.count_attempt())
@@ -61,7 +67,9 @@ impl Session {
         };
         if let Err(reason) = checked {
             // Without a challenge so far, the client now gets one to try again with.
-            self.challenge().await?;
+            if self.auth.is_none() {
+                self.challenge().await?;
+            }
             return self.send(client_message::ok(&id, false, &reason.to_string())).await;
         }
         let verified = tasks::blocking(move || VerifiedEvent::verify(event).map(|e| e.pubkey));
@@ -115,7 +123,7 @@ impl Session {
     }
 
     /// Why this connection may not run this query, or `None`. Queries for nothing but direct messages and
-    /// gift wraps (NIP-04, NIP-59) need authentication.
+    /// gift wraps (NIP-04, NIP-59) need authentication, as one of the parties that they name.
     pub(super) fn refusal_to_read(&self, filters: &[Filter]) -> Option<Reason> {
         let refusal = self.relay.access.refusal(&self.viewer.load(), Action::Read);
         if let Some(reason) = refusal.or_else(|| self.refusal_of_topic()) {
@@ -125,25 +133,34 @@ impl Session {
         {
             return Some(Reason::new(Prefix::Unsupported, "search is off (storage.search)"));
         }
-        let only_guarded = |filter: &Filter| {
-            filter.kinds.as_ref().is_some_and(|asked| {
-                !asked.is_empty() && asked.iter().all(|kind| kinds::is_for_parties_only(*kind))
-            })
+        // A filter for kind 4 that names only another key can mean the conversation with that key.
+        let may_match = |filter: &Filter| {
+            !self.is_unknown()
+                && filter.kinds.iter().flatten().any(|kind| *kind == kinds::DIRECT_MESSAGE)
         };
-        (self.is_unknown() && filters.iter().all(only_guarded)).then(|| {
-            let text = "these kinds are visible only to the sender and recipients";
-            Reason::new(Prefix::AuthRequired, text)
-        })
+        self.refusal_if_empty(filters).filter(|_| !filters.iter().any(may_match))
     }
 
-    /// Whether the query names kinds of direct messages or gift wraps that are missing from the result,
-    /// because the client has not authenticated.
-    pub(super) fn withholds(&self, filters: &[Filter]) -> bool {
-        let asks_for_guarded = |filter: &Filter| {
-            let asked = filter.kinds.as_deref().unwrap_or_default();
-            asked.iter().any(|kind| kinds::is_for_parties_only(*kind))
+    /// The answer that replaces an empty result, if the query is only for messages of another account.
+    pub(super) fn refusal_if_empty(&self, filters: &[Filter]) -> Option<Reason> {
+        let is_refused = |filter: &Filter| {
+            self.needs_auth_for(filter)
+                && filter.kinds.iter().flatten().all(|kind| kinds::is_for_parties_only(*kind))
         };
-        self.is_unknown() && filters.iter().any(asks_for_guarded)
+        let text = "these kinds are visible only to the sender and recipients";
+        filters.iter().all(is_refused).then(|| Reason::new(Prefix::AuthRequired, text))
+    }
+
+    /// Whether the filter asks for messages of an account that has not authenticated.
+    pub(super) fn needs_auth_for(&self, filter: &Filter) -> bool {
+        names_messages(filter) && (self.is_unknown() || self.viewer.load().is_stranger_to(filter))
+    }
+
+    /// Whether the query asks for messages that may be missing from its result.
+    pub(super) fn withholds(&self, filters: &[Filter]) -> bool {
+        filters.iter().any(|filter| {
+            names_messages(filter) && !self.viewer.load().reads_all_messages_in(filter)
+        })
     }
 
     fn is_unknown(&self) -> bool {
@@ -162,6 +179,11 @@ impl Session {
         let prefix = if self.is_unknown() { Prefix::AuthRequired } else { Prefix::Restricted };
         Some(Reason::new(prefix, "this topic is restricted to its readers"))
     }
+}
+
+/// Whether the filter names kinds of direct messages or gift wraps.
+fn names_messages(filter: &Filter) -> bool {
+    filter.kinds.iter().flatten().any(|kind| kinds::is_for_parties_only(*kind))
 }
 
 impl Auth {

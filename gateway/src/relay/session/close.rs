@@ -6,7 +6,13 @@ use futures_util::StreamExt;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use super::Session;
-use crate::{protocol::client_message, relay::frame_writer::ClientGone};
+use crate::{
+    protocol::{
+        Reason,
+        client_message::{self, MessageError},
+    },
+    relay::frame_writer::ClientGone,
+};
 
 /// How long to wait for events in flight when a session ends.
 const PARTING: Duration = Duration::from_secs(5);
@@ -69,11 +75,12 @@ impl Session {
             }
             SessionEnd::TooLong => {
                 let max = self.relay.config.max_message_bytes;
-                let notice = client_message::notice(&format!(
-                    "invalid: message larger than {max} bytes (max_message_length)"
+                let reason = Reason::invalid(format!(
+                    "message larger than {max} bytes (max_message_length)"
                 ));
+                let excerpt = self.out.socket.get_mut().skip_oversized().await;
                 // If this fails, the close frame still gives the reason.
-                let _ = self.send(notice).await;
+                let _ = self.refuse(MessageError::naming(&excerpt, reason)).await;
                 Some((CloseCode::Size, "the message is too long"))
             }
             SessionEnd::Idle => Some((CloseCode::Away, "the connection was idle")),

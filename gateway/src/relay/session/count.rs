@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{MAX_FILTER_VALUES, Session, SessionEnd};
+use super::{Session, SessionEnd};
 use crate::{
     pipeline::{Count, StoreError},
     protocol::{Filter, Prefix, Reason, client_message},
@@ -16,6 +16,8 @@ pub(super) struct Counting {
     waiting: VecDeque<Waiting>,
     /// A separate task: others wait for it, so it must finish even while the client does not read.
     running: Option<(Arc<str>, OwnedTask<Answer>)>,
+    /// Of the running request.
+    refusal_if_empty: Option<Reason>,
 }
 
 /// A queued COUNT request.
@@ -24,6 +26,7 @@ struct Waiting {
     filters: Vec<Filter>,
     /// Its permit among the long queries of the address; `None` for programs on this machine.
     query: Option<LongQuery>,
+    refusal_if_empty: Option<Reason>,
 }
 
 type Answer = Result<Count, StoreError>;
@@ -68,10 +71,11 @@ impl Session {
             Some(Ok(query)) => Some(query),
             None => None,
         };
-        if self.withholds(&filters) {
+        if filters.iter().any(|filter| self.needs_auth_for(filter)) {
             self.challenge().await?;
         }
-        let waiting = Waiting { id, filters, query };
+        let waiting =
+            Waiting { refusal_if_empty: self.refusal_if_empty(&filters), id, filters, query };
         self.counting.get_or_insert_default().waiting.push_back(waiting);
         Ok(())
     }
@@ -87,10 +91,11 @@ impl Session {
             return Some(Reason::new(Prefix::RateLimited, text));
         }
         let waiting = waiting.into_iter().flatten().flat_map(|one| &one.filters);
+        let (max, setting) = self.max_filter_values();
         let values: usize = waiting.chain(filters).map(Filter::values).sum();
-        (values > MAX_FILTER_VALUES).then(|| {
+        (values > max).then(|| {
             let text = format!(
-                "more than {MAX_FILTER_VALUES} ids, authors, kinds and tag values in all counts"
+                "more than {max} ids, authors, kinds and tag values in all counts ({setting})"
             );
             Reason::new(Prefix::RateLimited, text)
         })
@@ -101,7 +106,8 @@ impl Session {
         if counting.running.is_some() {
             return;
         }
-        let Some(Waiting { id, filters, query }) = counting.waiting.pop_front() else {
+        let Some(Waiting { id, filters, query, refusal_if_empty }) = counting.waiting.pop_front()
+        else {
             self.counting = None;
             return;
         };
@@ -115,13 +121,18 @@ impl Session {
             reader.count(filters, scope, viewer).await
         });
         counting.running = Some((id, running));
+        counting.refusal_if_empty = refusal_if_empty;
     }
 
     pub(super) async fn counted(&mut self, counted: Counted) -> Result<(), SessionEnd> {
         let Counted { id, result } = counted;
+        let refusal = self.counting.as_mut().and_then(|counting| counting.refusal_if_empty.take());
         let answer = match result {
-            Some(Ok(Count { count, approximate })) => {
-                client_message::count(&id, count, approximate)
+            Some(Ok(Count { count: 0, .. })) if let Some(reason) = &refusal => {
+                client_message::closed(&id, reason)
+            }
+            Some(Ok(Count { count, approximate, hll })) => {
+                client_message::count(&id, count, approximate, hll.as_ref())
             }
             Some(Err(error)) => {
                 tracing::error!(%error, "a count failed");

@@ -13,7 +13,7 @@ mod requests;
 
 use std::{
     collections::{HashMap, VecDeque},
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     pin::{Pin, pin},
     sync::Arc,
     time::Duration,
@@ -47,7 +47,7 @@ use crate::{
         ClientApp, LogEntry, Origin, Scan, ScanItem, Scope, Seq, SharedViewer, StoreError, Visit,
     },
     protocol::{
-        Prefix,
+        Prefix, Reason,
         client_message::{self, ClientMessage, MessageError, Verb},
     },
     subscriptions::{DirectWriter, Feed, FeedBatch, Interest, Lagged},
@@ -63,8 +63,8 @@ pub use negentropy::ReconciliationLimits;
 /// Events in flight per connection, and their size in bytes. At either limit the session stops reading.
 const MAX_IN_FLIGHT: usize = 1_024;
 const MAX_BYTES_IN_FLIGHT: usize = 2 << 20;
-/// Ids, authors, kinds and tag values in all open subscriptions of one connection.
-const MAX_FILTER_VALUES: usize = 20_000;
+/// Clients and proxies drop connections that are silent for a minute.
+const MAX_PING_INTERVAL_S: u64 = 50;
 /// Messages written between two flushes, while more are ready.
 const MAX_UNFLUSHED: usize = 128;
 /// Log entries per read while a subscription catches up.
@@ -74,8 +74,6 @@ const PAGE: usize = 500;
 pub(super) struct ClientInfo {
     pub connection: u64,
     pub address: IpAddr,
-    /// The local address of the TCP connection.
-    pub here: Option<SocketAddr>,
     /// A local program, or a web page in `relay.trusted_origins`. It may read private topics without
     /// authenticating.
     pub trusted: bool,
@@ -111,18 +109,8 @@ async fn open(
     visitor: Box<ClientInfo>,
     relay: Arc<Relay>,
 ) -> Session {
-    let ClientInfo {
-        connection,
-        address,
-        here,
-        trusted,
-        viewer,
-        scope,
-        is_unjoined,
-        app,
-        visit,
-        rates,
-    } = *visitor;
+    let ClientInfo { connection, address, trusted, viewer, scope, is_unjoined, app, visit, rates } =
+        *visitor;
     let mut config = WebSocketConfig::default();
     config.max_message_size = Some(relay.config.max_message_bytes);
     config.max_frame_size = Some(relay.config.max_message_bytes);
@@ -140,12 +128,14 @@ async fn open(
     tracing::debug!(%address, trusted, ?scope, "connected");
     let open = Gauges { metrics: relay.metrics.clone(), subscriptions: 0 };
     open.metrics.connections.inc();
-    let idle = Duration::from_secs(relay.config.idle_timeout_s);
+    // A silent connection ends after twice the timeout, which is divided into equal intervals.
+    let timeout_s = relay.config.idle_timeout_s;
+    let intervals = timeout_s.div_ceil(MAX_PING_INTERVAL_S).max(1);
+    let idle = Duration::from_millis(timeout_s * 1_000 / intervals);
     let max_wait = Duration::from_secs(relay.config.reader_patience_s);
     Session {
         out: FrameWriter::new(socket, max_wait),
         origin: Origin::Client { connection, address, viewer: viewer.load_full() },
-        here,
         viewer,
         rates,
         auth: None,
@@ -166,7 +156,8 @@ async fn open(
         in_flight: FuturesUnordered::new(),
         generation: 0,
         idle,
-        pinged: false,
+        pings: 1,
+        max_pings: u16::try_from(2 * intervals).unwrap_or(u16::MAX),
         relay,
     }
 }
@@ -176,7 +167,6 @@ struct Session {
     relay: Arc<Relay>,
     out: FrameWriter,
     origin: Origin,
-    here: Option<SocketAddr>,
     /// Read access, shared by all subscriptions.
     viewer: SharedViewer,
     rates: Option<Arc<ClientRateLimits>>,
@@ -201,7 +191,9 @@ struct Session {
     gauges: Gauges,
     generation: u64,
     idle: Duration,
-    pinged: bool,
+    /// Ping intervals that began since the client last sent anything.
+    pings: u16,
+    max_pings: u16,
 }
 
 struct Subscription {
@@ -246,6 +238,7 @@ impl Drop for Gauges {
 struct Scanning {
     subscription: Arc<str>,
     scan: Scan,
+    has_events: bool,
 }
 
 impl Session {
@@ -253,7 +246,6 @@ impl Session {
         // Created once, so that waiting does not register them again in every iteration.
         let (stop, idle) = (pin!(token.cancelled()), pin!(sleep(self.idle)));
         let mut waits = SessionTimers { stop, idle };
-        let mut deadline = Instant::now() + self.idle;
         let mut unflushed = 0;
         if self.demands_auth()
             && let Err(end) = Box::pin(self.challenge()).await
@@ -292,20 +284,15 @@ impl Session {
                     return SessionEnd::TopicLeft;
                 }
                 SessionEvent::Stop => return SessionEnd::Stopping,
-                SessionEvent::Idle if Instant::now() < deadline => {
-                    waits.idle.as_mut().reset(deadline);
-                    Ok(())
-                }
-                SessionEvent::Idle if self.pinged => return SessionEnd::Idle,
+
+                SessionEvent::Idle if self.pings == self.max_pings => return SessionEnd::Idle,
                 SessionEvent::Idle => {
-                    self.pinged = true;
-                    deadline = Instant::now() + self.idle;
-                    waits.idle.as_mut().reset(deadline);
+                    self.pings += 1;
+                    waits.idle.as_mut().reset(Instant::now() + self.idle);
                     self.out.ping().await.map_err(SessionEnd::from)
                 }
                 SessionEvent::Received(message) => {
-                    self.pinged = false;
-                    deadline = Instant::now() + self.idle;
+                    self.pings = 0;
                     self.receive(message).await
                 }
                 SessionEvent::Done(done) => self.done(done).await,
@@ -381,9 +368,11 @@ impl Session {
                     return self.refuse_or_close(limited).map(drop);
                 }
                 self.malformed("binary");
-                return self
-                    .send(client_message::notice("invalid: binary frames are not supported"))
-                    .await;
+                let reason = Reason::invalid("binary frames are not supported");
+                let refusal = Box::pin(
+                    self.refuse(MessageError::naming(&String::from_utf8_lossy(&bytes), reason)),
+                );
+                return refusal.await;
             }
             // Pings count like messages, because they are answered.
             Some(Ok(Message::Ping(bytes) | Message::Pong(bytes))) => {
@@ -457,19 +446,23 @@ impl Session {
             }
             Err(error) => {
                 self.malformed("message");
-                // The error also ends what was open under this id.
-                match &error {
-                    MessageError::Closed { verb: Verb::Req, subscription, .. } => {
-                        self.close_subscription(&subscription.as_str().into());
-                    }
-                    MessageError::Negentropy(subscription, _) => {
-                        self.close_negentropy(&subscription.as_str().into());
-                    }
-                    _ => {}
-                }
-                self.send(error.answer()).await
+                self.refuse(error).await
             }
         }
+    }
+
+    /// Answers with the error, which also ends what was open under its id.
+    async fn refuse(&mut self, error: MessageError) -> Result<(), SessionEnd> {
+        match &error {
+            MessageError::Closed { verb: Verb::Req, subscription, .. } => {
+                self.close_subscription(&subscription.as_str().into());
+            }
+            MessageError::Negentropy(subscription, _) => {
+                self.close_negentropy(&subscription.as_str().into());
+            }
+            _ => {}
+        }
+        self.send(error.answer()).await
     }
 
     async fn done(&mut self, done: CompletedTask) -> Result<(), SessionEnd> {
@@ -501,7 +494,7 @@ impl Session {
 /// What a session waits for during its whole life.
 struct SessionTimers<'w, 't> {
     stop: Pin<&'w mut WaitForCancellationFuture<'t>>,
-    /// Not reset for each message. If it fires before the deadline, it is set again.
+    /// The next ping. Messages do not delay it, because some get no answer.
     idle: Pin<&'w mut Sleep>,
 }
 

@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{MAX_FILTER_VALUES, Session, SessionEnd};
+use super::{Session, SessionEnd};
 use crate::{
     pipeline,
     protocol::{EventId, Filter, Prefix, Reason, client_message, id_set::IdSet},
@@ -226,7 +226,7 @@ impl Session {
             Some(Ok(query)) => Some(query),
             None => None,
         };
-        if self.withholds(&filters) {
+        if filters.iter().any(|filter| self.needs_auth_for(filter)) {
             self.challenge().await?;
         }
         let negentropies = self.negentropies.get_or_insert_default();
@@ -245,8 +245,9 @@ impl Session {
             return Some(Reason::new(Prefix::RateLimited, text));
         }
         let values: usize = filters.iter().map(Filter::values).sum();
-        (values > MAX_FILTER_VALUES).then(|| {
-            let text = format!("more than {MAX_FILTER_VALUES} ids, authors, kinds and tag values");
+        let (max, setting) = self.max_filter_values();
+        (values > max).then(|| {
+            let text = format!("more than {max} ids, authors, kinds and tag values ({setting})");
             Reason::new(Prefix::RateLimited, text)
         })
     }

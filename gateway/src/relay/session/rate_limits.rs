@@ -2,9 +2,10 @@
 
 use super::{Session, SessionEnd};
 use crate::{
+    pipeline::QueryClient,
     protocol::{
         Reason,
-        client_message::{self, ClientMessage},
+        client_message::{self, ClientMessage, MessageError},
     },
     relay::rate_limits::{ClientRateLimits, RateLimited},
 };
@@ -30,37 +31,24 @@ impl Session {
         text: &str,
         limited: RateLimited,
     ) -> Result<(), SessionEnd> {
-        let reason: &Reason = &self.refuse_or_close(limited)?;
-        let answer = match client_message::parse(text, self.relay.config.max_filters) {
-            Ok(ClientMessage::Event(event) | ClientMessage::Auth(event)) => {
-                client_message::ok(&event.id, false, &reason.to_string())
+        let reason = self.refuse_or_close(limited)?;
+        match client_message::parse(text, self.relay.config.max_filters) {
+            close @ Ok(ClientMessage::Close { .. } | ClientMessage::NegClose { .. }) => {
+                self.handle_message(close).await
             }
-            Ok(ClientMessage::Req { subscription, .. }) => {
-                // CLOSED also ends a subscription that was open under this id.
-                self.close_subscription(&subscription.as_str().into());
-                client_message::closed(&subscription, reason)
+            _ => self.refuse(MessageError::naming(text, reason)).await,
+        }
+    }
+
+    /// The limit on ids, authors, kinds and tag values in the open queries of this connection, and its setting.
+    pub(super) fn max_filter_values(&self) -> (usize, &'static str) {
+        let config = &self.relay.config;
+        match self.viewer.load().client() {
+            Some(QueryClient::Address(_)) => {
+                (config.max_filter_values_remote, "relay.max_filter_values_remote")
             }
-            Ok(ClientMessage::Count { subscription, .. }) => {
-                client_message::closed(&subscription, reason)
-            }
-            Ok(
-                ClientMessage::NegOpen { subscription, .. }
-                | ClientMessage::NegMessage { subscription, .. },
-            ) => {
-                self.close_negentropy(&subscription.as_str().into());
-                client_message::neg_error(&subscription, reason)
-            }
-            Ok(ClientMessage::Close { subscription }) => {
-                self.close_subscription(&subscription.into());
-                return Ok(());
-            }
-            Ok(ClientMessage::NegClose { subscription }) => {
-                self.close_negentropy(&subscription.into());
-                return Ok(());
-            }
-            Err(_) => client_message::notice(&reason.to_string()),
-        };
-        self.send(answer).await
+            _ => (config.max_filter_values, "relay.max_filter_values"),
+        }
     }
 
     /// Counts a refusal. Returns its reason, or ends the session if there were too many.

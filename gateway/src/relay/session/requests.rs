@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 
-use super::{LogPage, MAX_FILTER_VALUES, PAGE, Scanning, Session, SessionEnd, Subscription};
+use super::{LogPage, PAGE, Scanning, Session, SessionEnd, Subscription};
 use crate::{
     clock::unix_now,
     pipeline::{ScanItem, Seq, StoreError},
-    protocol::{Filter, Prefix, Reason, client_message},
+    protocol::{
+        Filter, Prefix, Reason,
+        client_message::{self, Completeness, MessageError, Verb},
+    },
     subscriptions::{Delivery, FeedBatch, Interest, Lagged},
 };
 
@@ -30,10 +33,11 @@ impl Session {
             return self.send(client_message::closed(&id, &reason)).await;
         }
         let open = self.open.values().flat_map(|open| &open.interest.filters);
+        let (max, setting) = self.max_filter_values();
         let values: usize = open.chain(&filters).map(Filter::values).sum();
-        if values > MAX_FILTER_VALUES {
+        if values > max {
             let text = format!(
-                "more than {MAX_FILTER_VALUES} ids, authors, kinds and tag values in all subscriptions"
+                "more than {max} ids, authors, kinds and tag values in all subscriptions ({setting})"
             );
             let reason = Reason::new(Prefix::RateLimited, text);
             return self.send(client_message::closed(&id, &reason)).await;
@@ -51,7 +55,7 @@ impl Session {
             let limit = filter.limit.unwrap_or(config.default_limit);
             filter.limit = Some(limit.min(config.max_limit));
         }
-        if self.withholds(&filters) {
+        if filters.iter().any(|filter| self.needs_auth_for(filter)) {
             self.challenge().await?;
         }
         self.generation += 1;
@@ -85,11 +89,12 @@ impl Session {
         let interest = &subscription.interest;
         let (filters, scope) = (interest.filters.clone(), interest.scope.clone());
         let scan = self.relay.reader.scan(filters, scope, self.viewer.load_full());
-        self.scanning = Some(Scanning { subscription: id, scan });
+        self.scanning = Some(Scanning { subscription: id, scan, has_events: false });
     }
 
     pub(super) async fn scanned(&mut self, item: Option<ScanItem>) -> Result<(), SessionEnd> {
-        let Some(scanning) = &self.scanning else { return Ok(()) };
+        let Some(scanning) = &mut self.scanning else { return Ok(()) };
+        let has_events = std::mem::replace(&mut scanning.has_events, true);
         let id = scanning.subscription.clone();
         match item {
             Some(ScanItem::Events(events)) => {
@@ -98,11 +103,22 @@ impl Session {
                 }
                 Ok(())
             }
-            Some(ScanItem::End { at, complete }) => {
+            Some(ScanItem::End { at, mut completeness }) => {
                 self.scanning = None;
                 let filters = self.open.get(&id).map_or(&[][..], |open| &open.interest.filters);
-                let complete = complete && !self.withholds(filters);
-                self.send(client_message::eose(&id, complete)).await?;
+                if !has_events && let Some(reason) = self.refusal_if_empty(filters) {
+                    let subscription = id.to_string();
+                    return Box::pin(self.refuse(MessageError::Closed {
+                        verb: Verb::Req,
+                        subscription,
+                        reason,
+                    }))
+                    .await;
+                }
+                if self.withholds(filters) {
+                    completeness = completeness.max(Completeness::Unknown);
+                }
+                self.send(client_message::eose(&id, completeness)).await?;
                 // Flush before the subscription becomes live, which takes a while for very many filters.
                 self.out.flush().await?;
                 self.go_live(&id, at).await

@@ -16,6 +16,7 @@ use crate::{
 };
 
 /// Columns of the row that [`RowFilter::take`] passes on.
+pub(super) const AUTHOR_COLUMN: usize = 0;
 pub(super) const ID_COLUMN: usize = 5;
 pub(super) const JSON_COLUMN: usize = 6;
 

@@ -1,6 +1,6 @@
 //! REQ: sends the matching stored events, newest first.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{cell::Cell, collections::HashSet, sync::Arc};
 
 use rusqlite::Connection;
 
@@ -14,10 +14,12 @@ use super::{
 use crate::{
     clock::unix_now,
     pipeline::{ScanSender, Scope, Seq, Viewer},
-    protocol::Filter,
+    protocol::{Filter, client_message::Completeness},
     store::{memory::MemoryIndex, open},
 };
 
+pub(super) const ANY_MESSAGE: &str =
+    "SELECT 1 FROM events INDEXED BY events_by_kind WHERE kind IN (4, 1059)";
 /// Candidates that are checked beyond a limit, to find out whether it cut the result (NIP-67).
 const LOOK_FURTHER: u64 = 64;
 
@@ -30,15 +32,35 @@ pub(in crate::store) fn scan(
     viewer: &Viewer,
     out: &ScanSender,
 ) {
-    let send = |json| Ok(out.event(json)?);
+    let sent = Cell::new(0);
+    let send = |json| {
+        sent.set(sent.get() + 1);
+        Ok(out.event(json)?)
+    };
+    let has_all_ids =
+        || matches!(filters, [Filter { ids: Some(ids), .. }] if ids.len() == sent.get());
     match run(connection, memory, filters, scope, viewer, ScanBudget::USUAL, out, send) {
-        Ok((at, complete)) => out.end(at, complete),
+        Ok((at, Completeness::Finish))
+            if *scope == Scope::All
+                && !has_all_ids()
+                && may_withhold(connection, filters, viewer) =>
+        {
+            out.end(at, Completeness::Unknown)
+        }
+        Ok((at, completeness)) => out.end(at, completeness),
         Err(QueryEnd::Stopped | QueryEnd::OutOfBounds) => {}
         Err(QueryEnd::Failed(error)) => {
             tracing::error!(%error, "a query failed");
             out.fail(error);
         }
     }
+}
+
+/// Whether direct messages of others could match a filter without kinds. It must not depend on whether one does,
+/// or the hint would reveal who has messages.
+fn may_withhold(connection: &Connection, filters: &[Filter], viewer: &Viewer) -> bool {
+    filters.iter().any(|filter| filter.kinds.is_none() && !viewer.reads_all_messages_in(filter))
+        && connection.prepare_cached(ANY_MESSAGE).and_then(|mut any| any.exists([])).unwrap_or(true)
 }
 
 /// Returns the log position of the snapshot and whether every match was sent.
@@ -52,7 +74,7 @@ pub(super) fn run(
     scan_budget: ScanBudget,
     stop: &impl QueryLimits,
     send: impl Fn(Arc<str>) -> Result<(), QueryEnd>,
-) -> Result<(Seq, bool), QueryEnd> {
+) -> Result<(Seq, Completeness), QueryEnd> {
     // The first read of the transaction fixes the snapshot for all filters and the log position.
     let snapshot = connection.unchecked_transaction()?;
     let at = open::head(&snapshot)?;
@@ -60,19 +82,19 @@ pub(super) fn run(
         Scope::All => None,
         Scope::Topic(name) => match topic_number(&snapshot, name)? {
             Some(number) => Some(number),
-            None => return Ok((at, true)),
+            None => return Ok((at, Completeness::Finish)),
         },
     };
     let now = unix_now();
-    let mut complete = true;
-    let mut sent = HashSet::new();
+    let mut completeness = Completeness::Finish;
+    let (mut sent, mut further) = (HashSet::new(), Vec::new());
     for filter in filters {
         if filter.matches_nothing() {
             continue;
         }
         let mut left = filter.limit.unwrap_or(u64::MAX);
         if left == 0 {
-            complete = false;
+            completeness = completeness.max(Completeness::Unknown);
             continue;
         }
         let conditions = Conditions::new(&snapshot, memory, filter, topic)?;
@@ -87,19 +109,27 @@ pub(super) fn run(
                 send(json)?;
             }
         }
-        if left == 0 && complete {
+        if left == 0 {
             let few = RowLimit::new(stop, LOOK_FURTHER);
-            complete = match matches.next(&few, |_| Ok(())) {
-                Ok(further) => further.is_none(),
-                Err(QueryEnd::OutOfBounds) => false,
+            completeness = match matches.next(&few, |_| Ok(())) {
+                Ok(None) => completeness,
+                // With several filters, another one may send that event.
+                Ok(Some((row, ()))) => {
+                    further.push(row);
+                    Completeness::Unknown
+                }
+                Err(QueryEnd::OutOfBounds) => Completeness::Unknown,
                 Err(end) => return Err(end),
             };
         }
     }
     // The search index may be slightly behind.
     let is_behind = || memory.search.get().is_none_or(|search| search.cursor() < at);
-    if complete && filters.iter().any(|filter| filter.words().is_some()) && is_behind() {
-        complete = false;
+    if filters.iter().any(|filter| filter.words().is_some()) && is_behind() {
+        completeness = completeness.max(Completeness::Unknown);
     }
-    Ok((at, complete))
+    if further.iter().any(|row| !sent.contains(row)) {
+        completeness = Completeness::More;
+    }
+    Ok((at, completeness))
 }

@@ -100,7 +100,7 @@ async fn long_queries_of_many_clients_are_all_answered() {
         assert_eq!(events.unwrap(), EVENTS);
     }
     for count in futures_util::future::join_all(counts).await {
-        assert_eq!(count.unwrap(), Count { count: EVENTS, approximate: false });
+        assert_eq!(count.unwrap(), Count { count: EVENTS, approximate: false, hll: None });
     }
     store.close().await;
 }

@@ -11,12 +11,13 @@ use tokio::{
     net::TcpStream,
     time::{Instant, timeout, timeout_at},
 };
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{self, pki_types::ServerName};
 use tokio_tungstenite::{
     MaybeTlsStream, WebSocketStream, client_async_with_config,
     tungstenite::{
         Error,
         client::IntoClientRequest,
+        error::ProtocolError,
         handshake::client::Response,
         http::{HeaderMap, HeaderValue, header},
         protocol::WebSocketConfig,
@@ -70,6 +71,16 @@ pub(super) async fn connect(
     let Some(name) = name else { return Ok(MaybeTlsStream::Plain(stream)) };
     match timeout_at(deadline, options.tls.connect(name, stream)).await {
         Ok(Ok(stream)) => Ok(MaybeTlsStream::Rustls(stream)),
+        Ok(Err(error))
+            if matches!(
+                error.get_ref().and_then(|cause| cause.downcast_ref()),
+                Some(rustls::Error::InvalidMessage(_))
+            ) =>
+        {
+            Err(RelayClientError::Unreachable(
+                "this port does not speak TLS; use ws:// instead of wss://".to_owned(),
+            ))
+        }
         Ok(Err(error)) => Err(RelayClientError::Unreachable(format!("TLS: {error}"))),
         Err(_) => Err(slow("TLS")),
     }
@@ -158,9 +169,33 @@ pub(super) async fn websocket(
     request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(CLIENT_NAME));
     match timeout_at(deadline, client_async_with_config(request, counted, Some(config))).await {
         Ok(Ok((socket, _))) => Ok(socket),
+        Ok(Err(error)) if url.scheme() == "ws" && suggests_tls(&error) => {
+            Err(RelayClientError::Unreachable(format!(
+                "no websocket: {error}; if this port speaks TLS, use wss:// instead of ws://"
+            )))
+        }
         Ok(Err(Error::Http(answer))) => Err(http(&answer)),
         Ok(Err(error)) => Err(RelayClientError::Unreachable(format!("no websocket: {error}"))),
         Err(_) => Err(RelayClientError::Slow { what: "websocket", after }),
+    }
+}
+
+/// Whether this is how TLS servers react to plain HTTP: with an alert, by closing, or with an error page.
+fn suggests_tls(error: &Error) -> bool {
+    match error {
+        Error::Protocol(
+            ProtocolError::HttparseError(_)
+            | ProtocolError::HandshakeIncomplete
+            | ProtocolError::WrongHttpVersion,
+        ) => true,
+        Error::Http(answer) => {
+            answer.status() == 400
+                && answer
+                    .body()
+                    .as_ref()
+                    .is_some_and(|body| memchr::memmem::find(body, b"HTTPS").is_some())
+        }
+        _ => false,
     }
 }
 

@@ -14,7 +14,7 @@ pub enum RelayClientError {
     #[error("{0} is a private address")]
     PrivateAddress(String),
     /// The relay answered the websocket upgrade with another HTTP status.
-    #[error("HTTP {status}{}", place(.location))]
+    #[error("HTTP {status}{}", hint(*.status, .location))]
     Http { status: u16, retry_after: Option<Duration>, location: Option<String> },
     /// The relay did not answer in time.
     #[error("no {what} within {} s", .after.as_secs())]
@@ -40,9 +40,13 @@ pub enum RelayClientError {
     ClosedHere,
 }
 
-fn place(location: &Option<String>) -> String {
+fn hint(status: u16, location: &Option<String>) -> String {
     match location {
         Some(location) => format!("; the relay redirects to {location}: update `urls`"),
+        None if matches!(status, 200 | 426) => {
+            "; no websocket: check the URL, and that a proxy uses HTTP/1.1 and passes Upgrade on"
+                .to_owned()
+        }
         None => String::new(),
     }
 }

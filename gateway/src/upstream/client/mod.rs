@@ -250,7 +250,9 @@ impl RelayClient {
     /// When there is no answer in time, or the link has ended.
     pub async fn publish(&self, event: &Arc<Event>) -> Result<Ack, RelayClientError> {
         let Inner { limits, timeouts, publishes, .. } = &*self.0;
-        if let Some(reason) = pow::refusal(event, limits.min_pow) {
+        if let Some(reason) =
+            pow::refusal(event, limits.min_pow).or_else(|| limits.refusal_of_expiring(event))
+        {
             return Ok(Ack { accepted: false, message: reason.to_string() });
         }
         let length = event.json().len() + "[\"EVENT\",]".len();

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use url::{Position, Url};
 
 use super::{RelayClientOptions, connect, sanitize::sanitize};
+use crate::protocol::{Event, Reason, kinds::Class};
 
 /// Maximum size of a document, in bytes.
 const MAX_BYTES: usize = 256 * 1024;
@@ -42,9 +43,21 @@ pub struct RemoteLimits {
     pub min_pow: u32,
     /// The relay announces NIP-77.
     pub negentropy: bool,
+    /// The relay announces NIP-40.
+    pub expiration: bool,
 }
 
 impl RemoteLimits {
+    /// Why an event must not be sent, if the relay would keep it after its expiry.
+    pub fn refusal_of_expiring(&self, event: &Event) -> Option<Reason> {
+        (!self.expiration && event.expires_at().is_some() && event.class() != Class::Ephemeral)
+            .then(|| {
+                Reason::blocked(
+                    "not sent: the event expires, and the relay does not announce NIP-40",
+                )
+            })
+    }
+
     /// Maximum length of the filters in one request, in bytes.
     pub fn filter_bytes(&self) -> usize {
         self.max_message_length.unwrap_or(MESSAGE).saturating_sub(WRAPPING)
@@ -148,6 +161,7 @@ pub(super) fn parse(body: &[u8]) -> RemoteLimits {
         min_pow: u32::try_from(number("min_pow_difficulty", 0).unwrap_or(0).min(MOST_POW))
             .unwrap_or(0),
         negentropy: nips.is_some_and(|nips| nips.iter().any(|nip| nip.as_u64() == Some(77))),
+        expiration: nips.is_some_and(|nips| nips.iter().any(|nip| *nip == 40 || *nip == "40")),
     }
 }
 

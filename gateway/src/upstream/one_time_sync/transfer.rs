@@ -106,9 +106,10 @@ impl SyncRun<'_> {
             }
         }
         let now = unix_now();
-        let (stay, leave): (Vec<_>, Vec<_>) = events
-            .into_iter()
-            .partition(|event| kinds::barred_from_public_topics(event, now).is_some());
+        let (stay, leave): (Vec<_>, Vec<_>) = events.into_iter().partition(|event| {
+            kinds::barred_from_public_topics(event, now).is_some()
+                || self.link.limits().refusal_of_expiring(event).is_some()
+        });
         self.tally.change().stayed += stay.len() as u64;
         Ok(leave.into_iter().map(Arc::new).collect())
     }

@@ -539,6 +539,9 @@ fn ruled_out(link: &RelayClient, event: &Event) -> Option<(PublishRefusal, Strin
     if let Some(reason) = pow::refusal(event, limits.min_pow) {
         return Some((PublishRefusal::Pow, reason.to_string()));
     }
+    if let Some(reason) = limits.refusal_of_expiring(event) {
+        return Some((PublishRefusal::Expiring, reason.to_string()));
+    }
     let bytes = event.json().len() + FRAME;
     let max = limits.max_message_length.filter(|max| bytes > *max)?;
     let text = format!("message of {bytes} bytes exceeds the relay's limit of {max}");

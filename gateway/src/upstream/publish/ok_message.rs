@@ -26,6 +26,8 @@ pub enum PublishRefusal {
     Pow,
     /// Larger than the relay accepts; not sent.
     TooLong,
+    /// The relay would keep it after its expiry (NIP-40); not sent.
+    Expiring,
     /// A plugin of this gateway withheld it.
     Plugin,
     /// The relay failed too often.
@@ -36,13 +38,14 @@ pub enum PublishRefusal {
 }
 
 impl PublishRefusal {
-    pub const NAMES: [&str; 10] = [
+    pub const NAMES: [&str; 11] = [
         "restricted",
         "auth-required",
         "blocked",
         "invalid",
         "pow",
         "too-long",
+        "expiring",
         "plugin",
         "error",
         "silent",
@@ -58,6 +61,7 @@ impl PublishRefusal {
             Self::Invalid => "invalid",
             Self::Pow => "pow",
             Self::TooLong => "too-long",
+            Self::Expiring => "expiring",
             Self::Plugin => "plugin",
             Self::Error => "error",
             Self::Silent => "silent",

@@ -197,7 +197,7 @@ impl Asked<'_> {
         let answer =
             super::scan::run(connection, memory, filters, scope, viewer, scan_budget, &stop, send);
         let (_, complete) = answer.map_err(|end| format!("scan: {end:?}"))?;
-        Ok((sent.into_inner(), complete))
+        Ok((sent.into_inner(), complete == crate::protocol::client_message::Completeness::Finish))
     }
 }
 
@@ -287,7 +287,7 @@ fn a_count_that_reaches_a_limit_is_marked_as_approximate() {
         let stop = TimeAndRowLimit::new(|| false, until, rows);
         let (viewer, scan_budget) = (Viewer::default(), ScanBudget::USUAL);
         let scope = Scope::All;
-        let Count { count, approximate } = super::count::run(
+        let Count { count, approximate, .. } = super::count::run(
             &connection,
             &store.memory,
             &filters,
@@ -297,7 +297,7 @@ fn a_count_that_reaches_a_limit_is_marked_as_approximate() {
             &stop,
         )
         .unwrap();
-        (count, approximate, client_message::count("c", count, approximate))
+        (count, approximate, client_message::count("c", count, approximate, None))
     };
     let exact = |count| (count, false, format!(r#"["COUNT","c",{{"count":{count}}}]"#));
     let about =

@@ -267,7 +267,7 @@ impl App {
             access: Access::new(&config.access, moderation.clone()),
             rates: RateLimits::new(config.rates),
             connections: ClientConnections::default(),
-            management: Management::new(&config.relay.admins, writer),
+            management: Management::new(&config.relay.admins, writer, store.clone()),
             moderation,
             search: config.storage.search,
             syncs: relay::ReconciliationLimits::new(config.relay.max_negentropy_events),

@@ -143,5 +143,33 @@ async fn begins(language: &str, example: &Path) {
     assert!(built.contains("few-mentions.wasm: "), "{built}");
     let tested = does(&["plugin", "test", path]).await;
     assert!(tested.contains("\nmatches "), "{tested}");
+
+    // Make it print, and then fail in the same line.
+    let (source, before, fault, message) = match language {
+        "javascript" => (
+            "few-mentions.js",
+            "const mentioned",
+            "console.log('kind', event.kind); missing();",
+            "ReferenceError: missing is not defined",
+        ),
+        _ => (
+            "few_mentions.py",
+            "mentioned =",
+            "print('kind', event.kind); missing();",
+            "NameError: name 'missing' is not defined",
+        ),
+    };
+    let text = fs::read_to_string(folder.join(source)).unwrap();
+    let line = text.lines().position(|line| line.contains(before)).unwrap() + 1;
+    fs::write(folder.join(source), text.replace(before, &format!("{fault} {before}"))).unwrap();
+    does(&["plugin", "build", path]).await;
+    let mut failing = builder.spawn_command(&["plugin", "test", path]);
+    assert_eq!(failing.exit(COMPILED).await.code(), Some(1));
+    let (results, log) = (failing.stdout().join("\n"), failing.stderr().join("\n"));
+    assert!(
+        results.contains(message) && results.contains(&format!("{source}:{line}")),
+        "{results}"
+    );
+    assert!(log.contains("kind 1"), "{log}");
     println!("{language}: a new plugin was created, built and tested");
 }

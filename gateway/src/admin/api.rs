@@ -110,6 +110,13 @@ pub enum Command {
         #[serde(default)]
         topic: Option<TopicName>,
     },
+    /// Returns the events that plugins hold for review.
+    ReviewList,
+    /// Approves or rejects one of them.
+    ReviewDecide {
+        id: String,
+        approve: bool,
+    },
     /// Synchronizes this gateway with a relay, once.
     Sync {
         /// `ws://` or `wss://`.

@@ -150,6 +150,8 @@ impl Commands {
             | Command::Export { .. }
             | Command::Scan { .. }
             | Command::Delete { .. }
+            | Command::ReviewList
+            | Command::ReviewDecide { .. }
             | Command::Backup { .. } => return self.tools.execute(command).await,
             Command::Sync { .. } => return self.sync_with_relay(command).await,
             Command::Restore { file, force } => {

@@ -16,6 +16,7 @@ mod owner;
 mod peers;
 pub mod plugin;
 pub mod restore;
+mod review;
 pub mod run;
 mod status;
 pub mod sync;
@@ -96,6 +97,11 @@ pub enum Command {
     ///
     /// If a gateway is running in the data directory, changes take effect at once.
     Plugin(plugin::PluginArgs),
+    /// Approve or reject events that plugins hold for review
+    ///
+    /// With or without a running gateway.
+    #[command(subcommand)]
+    Review(review::ReviewCommand),
     /// Import events from a file as if a client had published them
     ///
     /// Deletions, bans and plugins apply; duplicates are skipped. With or without a running gateway. Exit
@@ -294,6 +300,7 @@ pub fn main() -> ExitCode {
         Command::Lists(args) => owner::lists::run(args, places),
         Command::Upstream(args) => upstream::run(args, places),
         Command::Plugin(args) => plugin::run(args, places),
+        Command::Review(command) => review::run(command, &places),
         Command::Import(args) => import::import(args, &places),
         Command::Export(args) => events::export(args, &places),
         Command::Scan(args) => events::scan(args, &places),

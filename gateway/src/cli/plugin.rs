@@ -62,10 +62,13 @@ pub enum PluginCommand {
         /// Allow these capabilities, e.g. kv,lookup
         #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = capability)]
         grant: Vec<Capability>,
-        /// Replace the installed plugin with this id and its configuration. The old version is kept as
+        /// Replace the installed plugin with this id, and keep its [config]. The old version is kept as
         /// .ID.previous in the plugins folder
         #[arg(long)]
         replace: bool,
+        /// With --replace, use the [config] of the new version
+        #[arg(long, requires = "replace")]
+        reset_config: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -93,7 +96,7 @@ pub enum PluginCommand {
     Check {
         /// The plugin's folder, or a component (.wasm) that contains its manifest or has it in the same
         /// folder
-        #[arg(value_name = "PATH")]
+        #[arg(value_name = "PATH", default_value = ".")]
         path: PathBuf,
         #[command(flatten)]
         output: Output,
@@ -148,8 +151,8 @@ pub(super) fn run(args: PluginArgs, places: GlobalArgs) -> ExitCode {
     match args.command {
         PluginCommand::List(output) => told(place.list(), output),
         PluginCommand::Show(Plugin { id, output }) => told(place.show(&id), output),
-        PluginCommand::Add { path, grant, replace, output } => {
-            told(place.add(&path, &grant, replace), output)
+        PluginCommand::Add { path, grant, replace, reset_config, output } => {
+            told(place.add(&path, &grant, replace, reset_config), output)
         }
         PluginCommand::Remove { plugin: Plugin { id, output }, keep_data } => {
             told(place.remove(&id, keep_data), output)
@@ -280,8 +283,9 @@ impl PluginDirs {
         path: &Path,
         grant: &[Capability],
         replace: bool,
+        reset_config: bool,
     ) -> Result<CommandOutput, CommandFailure> {
-        let package = Package::read(path)?;
+        let mut package = Package::read(path)?;
         let id = package.manifest.id.clone();
         let mut granted = self.granted()?;
         granted.allow(&id, grant);
@@ -297,11 +301,30 @@ impl PluginDirs {
                 "{asks}\nnot installed: {why}, add it with --grant {missing}"
             )));
         }
-        package.check()?;
+        let unfit = |error: &dyn std::error::Error| {
+            CommandFailure(format!(
+                "with the installed [config], {error}\nedit it, or use --reset-config"
+            ))
+        };
+        let is_kept = replace
+            && !reset_config
+            && package.keep_config(&self.dir).map_err(|error| unfit(&error))?;
+        package.check().map_err(|error| if is_kept { unfit(&error) } else { error.into() })?;
+        let kept = if is_kept {
+            "kept the installed [config]; --reset-config uses the new one\n"
+        } else {
+            ""
+        };
+        let was_dry_run = self.show(&id).is_ok_and(|installed| installed.json["dry_run"] == true);
+        let ended = if was_dry_run && !package.manifest.dry_run {
+            "the dry run has ended: verdicts take effect\n"
+        } else {
+            ""
+        };
         let folder = package.install(&self.dir, replace)?;
         granted.enable(&id, true);
         self.write(&granted)?;
-        let said = format!("{asks}\ninstalled in {}\n", folder.display());
+        let said = format!("{asks}\ninstalled in {}\n{kept}{ended}", folder.display());
         self.after(&id, Some(&folder), said)
     }
 
@@ -446,6 +469,9 @@ fn asks(plugin: &Value) -> String {
         ("limits", limit),
         ("when it fails", on_failure(plugin).to_owned()),
     ];
+    if plugin["dry_run"] == true {
+        rows.push(("dry run", "verdicts are only logged and counted".to_owned()));
+    }
     if is_program(plugin) {
         // Escaped, so that it cannot contain control sequences for the terminal.
         let word = |word: &Value| format!("\"{}\"", text(word).escape_debug());
@@ -522,6 +548,7 @@ fn state(plugin: &Value) -> String {
         None => "-".to_owned(),
     };
     let state = if is_program(plugin) { format!("{state} (not sandboxed)") } else { state };
+    let state = if plugin["dry_run"] == true { format!("{state} (dry run)") } else { state };
     match plugin["update"].as_str() {
         Some(why) => format!("{state}; the new version in its folder does not start: {why}"),
         None => state,

@@ -14,6 +14,11 @@ pub enum Decision {
     ShadowReject,
     /// Accept, and use these topics instead of those chosen by routing.
     Route(Vec<TopicName>),
+    /// Keep it for the operator to review, with the route that applies if it is approved.
+    Hold {
+        reason: String,
+        route: Option<Vec<TopicName>>,
+    },
 }
 
 /// The result of processing an event.

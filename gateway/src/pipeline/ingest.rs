@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    EphemeralEvent, EventWriter, LocalReason, Moderation, Outcome, Policy, Routing,
+    EphemeralEvent, EventWriter, LocalReason, Moderation, Outcome, PendingReview, Policy,
+    ReviewQueue, Routing, StoreError,
     in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT},
     origin::Origin,
     recent_ephemeral::RecentEphemeral,
@@ -22,7 +23,7 @@ use super::{
 use crate::{
     clock::unix_now,
     metrics::{EventLabels, Metrics},
-    protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits},
+    protocol::{Event, EventId, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits},
     tasks,
 };
 
@@ -45,6 +46,8 @@ pub enum Target {
     Local(LocalReason),
     /// A held event enters the topics that the policy chose when it was stored.
     Released(Vec<TopicName>),
+    /// The same for an event that the operator approved; see [`Ingest::approve`].
+    Approved(Vec<TopicName>, Option<LocalReason>),
 }
 
 /// Limit for the JSON text of all events in flight, in KiB. The parsed events take about as much again.
@@ -52,6 +55,8 @@ const MAX_KIB_IN_FLIGHT: u32 = 64 * 1024;
 
 /// Ephemeral events that are buffered for a slow consumer before it loses the oldest.
 const EPHEMERAL_QUEUE: usize = 1_024;
+/// Age limit of a request to vanish that names a URL that is not configured.
+const MAX_VANISH_AGE_S: u64 = 600;
 
 /// Configuration and services of the pipeline.
 pub struct StartIngest {
@@ -185,6 +190,33 @@ impl Ingest {
         outcome
     }
 
+    /// Stores an event of the review queue without asking the plugins again; `None` if it is not in the queue.
+    pub async fn approve(
+        &self,
+        queue: &dyn ReviewQueue,
+        id: EventId,
+    ) -> Result<Option<Outcome>, StoreError> {
+        let Some(PendingReview { event, origin, topics, private, .. }) =
+            queue.pending(Some(id)).await?.pop()
+        else {
+            return Ok(None);
+        };
+        if private && !self.routing.private.are_all_private(&topics) {
+            return Ok(Some(Outcome::Refused(Reason::error("its private topic no longer exists"))));
+        }
+        let target = Target::Approved(topics, LocalReason::of_log_name(&origin));
+        let mut origin = Origin::of_log_name(&origin);
+        // The operator gets the true outcome, also for private events.
+        if let Origin::Client { viewer, .. } = &mut origin {
+            *viewer = Arc::new(super::Viewer::operator());
+        }
+        let outcome = self.submit(Candidate { event, origin, target }).await;
+        if outcome.is_settled() {
+            queue.dismiss(id).await?;
+        }
+        Ok(Some(outcome))
+    }
+
     async fn process(&self, candidate: Candidate) -> Outcome {
         let Candidate { event, origin, target } = candidate;
         let now = unix_now();
@@ -198,10 +230,15 @@ impl Ingest {
         {
             return Outcome::Refused(reason);
         }
-        if is_client && let Some(reason) = self.limits.refusal_of_work(&event) {
+        // The sender of an approved event was checked when it was held.
+        let is_approved = matches!(target, Target::Approved(..));
+        if is_client
+            && !is_approved
+            && let Some(reason) = self.limits.refusal_of_work(&event)
+        {
             return Outcome::Refused(reason);
         }
-        if let Some(reason) = protection(&event, &origin) {
+        if !is_approved && let Some(reason) = protection(&event, &origin) {
             return Outcome::Refused(reason);
         }
         let mut vanish = event.kind == kinds::VANISH;
@@ -219,15 +256,16 @@ impl Ingest {
                 Some(LocalReason::Personal)
             }
             Target::Local(reason) => Some(reason),
+            Target::Approved(_, local) => local,
             _ => None,
         };
-        let is_released = matches!(target, Target::Released(_));
+        let is_released = matches!(target, Target::Released(_) | Target::Approved(..));
         let is_routed = matches!(target, Target::Routed | Target::Local(_));
         let for_topics = !is_routed && is_client;
         let topics = match target {
             Target::Local(LocalReason::Fetched) => Vec::new(),
             Target::Routed | Target::Local(_) => self.routing.route(&event, now),
-            Target::Released(topics) => self.routing.ours(&topics),
+            Target::Released(topics) | Target::Approved(topics, _) => self.routing.ours(&topics),
             Target::Topics(topics) => {
                 // A reconciliation may outlive its topic.
                 if let Some(own) = origin.topic()
@@ -325,6 +363,8 @@ impl Ingest {
                 "a request to vanish from one relay stays there (NIP-62)",
             ));
         };
+        // Other relays have the same private URLs, so an old request may be a replay.
+        let is_fresh = event.created_at.abs_diff(unix_now()) <= MAX_VANISH_AGE_S;
         // From another machine, a loopback URL may mean any gateway.
         let own = if address.is_loopback() {
             |own: &OwnUrls, url: &str| own.contains(url)
@@ -333,7 +373,7 @@ impl Ingest {
         };
         if event
             .tag_values("relay")
-            .any(|url| own(&self.own_urls, url) || viewer.urls().contains(url))
+            .any(|url| own(&self.own_urls, url) || is_fresh && viewer.urls().contains(url))
         {
             return None;
         }

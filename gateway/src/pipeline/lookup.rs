@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::StoreError;
-use crate::protocol::PublicKey;
+use crate::protocol::{Event, EventId, PublicKey};
 
 /// The budget of a plugin's queries: rows and time.
 #[derive(Debug)]
@@ -69,6 +69,22 @@ pub struct AuthorStats {
 /// Queries that run on the calling thread, a pipeline worker. They never wait for the writer. They cover all
 /// stored events, whoever may read them.
 pub trait Lookup: Send + Sync + 'static {
+    /// When the first event of an author was stored, in Unix seconds; 0 if that was before database format 15.
+    fn first_seen(
+        &self,
+        author: &PublicKey,
+        cost: &mut LookupBudget,
+    ) -> Result<Option<u64>, LookupError> {
+        let _ = (author, cost);
+        Ok(None)
+    }
+
+    /// A public event. For others, a verdict would tell the sender that they are stored.
+    fn event(&self, id: &EventId, cost: &mut LookupBudget) -> Result<Option<Event>, LookupError> {
+        let _ = (id, cost);
+        Ok(None)
+    }
+
     /// Summarizes what is stored of an author; counting stops at `max` events.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ pub mod owners;
 pub mod peer_store;
 pub mod policy;
 mod recent_ephemeral;
+pub mod review;
 pub mod routing;
 pub mod scan;
 pub mod scopes;
@@ -48,6 +49,7 @@ pub use policy::{
     RotationAnswer, RotationMember, RotationPolicy, RotationQuestion, VisitPolicy, Withheld,
     wait_for_decision,
 };
+pub use review::{PendingReview, ReviewQueue};
 pub use routing::{Routes, Routing};
 pub use scan::{QueryClient, Scan, ScanItem, ScanSender};
 pub use scopes::StreamScopes;

@@ -5,7 +5,11 @@ use std::{collections::HashMap, sync::Arc};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use super::{Audience, LocalWrite, Origin, Viewer, scan::Scan};
+use super::{
+    Audience, LocalWrite, Origin, Viewer,
+    review::{PendingReview, Queued},
+    scan::Scan,
+};
 use crate::protocol::{
     Event, EventId, Filter, PublicKey, TopicName, VerifiedEvent, hyperloglog::HyperLogLog,
     kinds::TopicPart,
@@ -149,6 +153,12 @@ pub trait EventWriter: Send + Sync + 'static {
 
     /// Queues an event for the next group commit; blocks while the queue is full.
     fn write(&self, write: Write) -> Result<(), StoreError>;
+
+    /// Adds an event to the review queue with the next group commit.
+    fn hold_for_review(&self, review: PendingReview, done: Queued) {
+        drop(review);
+        done(Ok(false));
+    }
 
     /// Removes events. Returns their number after the commit.
     fn remove(&self, removal: Removal) -> Result<u64, StoreError>;

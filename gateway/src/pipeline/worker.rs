@@ -17,8 +17,8 @@ use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
     Affected, Context, Decision, Direction, DiscardReason, EphemeralEvent, EventWriter,
-    ExternalAnswer, LocalReason, LocalWrite, Moderation, Origin, Outcome, Policy, PolicyStep,
-    PolicyWorker, Presence, Routing, Viewer, Withheld, Write, WriteOutcome,
+    ExternalAnswer, LocalReason, LocalWrite, Moderation, Origin, Outcome, PendingReview, Policy,
+    PolicyStep, PolicyWorker, Presence, Routing, Viewer, Withheld, Write, WriteOutcome,
     in_flight::{IngestPermits, MAX_IN_FLIGHT},
     recent_ephemeral::RecentEphemeral,
 };
@@ -127,6 +127,8 @@ pub(super) struct PendingDecision {
     for_all: bool,
     /// It was stored or delivered before.
     is_repeated: bool,
+    /// The same, in all of its topics.
+    is_duplicate: bool,
     is_released: bool,
     local: Option<LocalReason>,
     affected: Affected,
@@ -268,6 +270,7 @@ fn evaluate(
         topics,
         for_topics,
         for_all,
+        is_duplicate: presence == Presence::Known,
         is_repeated: matches!(presence, Presence::Known | Presence::KnownElsewhere),
         is_released,
         local,
@@ -351,8 +354,17 @@ fn conclude(
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
 ) {
+    // Requests to delete and to vanish must not wait.
+    let review = match &decision {
+        Decision::Hold { reason, .. }
+            if !matches!(deciding.event.kind, kinds::DELETION | kinds::VANISH) =>
+        {
+            Some(reason.clone())
+        }
+        _ => None,
+    };
     match decision {
-        Decision::Accept => {}
+        Decision::Accept | Decision::Hold { route: None, .. } => {}
         Decision::Reject(reason) => {
             let refused = Outcome::Refused(reason);
             if refused.is_settled() {
@@ -364,7 +376,7 @@ fn conclude(
             record_refusal(&deciding.event, &deciding.origin, shared);
             return deciding.answer(Outcome::Shadowed);
         }
-        Decision::Route(chosen) => {
+        Decision::Route(chosen) | Decision::Hold { route: Some(chosen), .. } => {
             let mut topics = shared.routing.ours(&chosen);
             deciding.for_all = false;
             if kinds::barred_from_public_topics(&deciding.event, deciding.received_at).is_some() {
@@ -401,6 +413,11 @@ fn conclude(
         }
     }
     let private = is_private(&deciding.topics);
+    if let Some(reason) = review
+        && (deciding.is_hidden || !deciding.is_duplicate)
+    {
+        return hold_for_review(deciding, reason, private, shared);
+    }
     let is_copy = deciding.is_repeated
         && matches!(deciding.local, Some(LocalReason::Localhost | LocalReason::CachingClient));
     if is_copy && deciding.is_ephemeral() {
@@ -475,6 +492,39 @@ fn conclude(
         tracing::error!(%error, "the store no longer accepts events");
         shared.metrics.store_failures.inc();
     }
+}
+
+/// Puts an event into the review queue instead of the store.
+fn hold_for_review(deciding: PendingDecision, reason: String, private: bool, shared: &Shared) {
+    let refused = |text: &'static str| Outcome::Refused(Reason::blocked(text));
+    if deciding.is_ephemeral() {
+        return deciding.answer(refused("rejected by the policy of this relay"));
+    }
+    let PendingDecision { event, origin, topics, local, received_at, reply, held, .. } = deciding;
+    let (writer, from) = (shared.writer.clone(), origin.topic().cloned());
+    // The approval replaces the wait of a new author's first events.
+    let local = local.filter(|reason| !matches!(reason, LocalReason::Held { .. }));
+    let origin = local.map_or_else(|| origin.log_name(), LocalReason::log_name);
+    let review =
+        PendingReview { event: Event::clone(&event), reason, origin, topics, private, received_at };
+    let done = move |queued| {
+        let outcome = match queued {
+            Ok(true) => {
+                if let Some(topic) = from {
+                    writer.record_discarded(&event, &[topic], DiscardReason::Refused);
+                }
+                refused("held for review; it is published if the operator approves it")
+            }
+            Ok(false) => Outcome::Refused(Reason::new(
+                Prefix::RateLimited,
+                "too many events are waiting for review",
+            )),
+            Err(error) => not_stored(&error),
+        };
+        answer(reply, outcome);
+        drop(held);
+    };
+    shared.writer.hold_for_review(review, Box::new(done));
 }
 
 /// Takes an event out of its topics. Requests to delete and to vanish stay in those of their targets.

@@ -17,6 +17,7 @@ mod open;
 pub mod owners;
 mod query;
 mod read;
+mod review_queue;
 mod search;
 pub mod sqlite;
 mod tables;
@@ -55,6 +56,7 @@ use crate::{
         Affected, Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, MAX_IN_FLIGHT,
         Presence, PrivateTopics, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds, Viewer,
         Write,
+        review::{PendingReview, Queued},
     },
     protocol::{Event, EventId, Filter, TopicName, VerifiedEvent, kinds::TopicPart},
     tasks,
@@ -373,6 +375,10 @@ impl EventWriter for Store {
     fn write(&self, write: Write) -> Result<(), StoreError> {
         self.writes.backpressure.admit();
         self.writes.send(WriteCommand::Write(Box::new(write)))
+    }
+
+    fn hold_for_review(&self, review: PendingReview, done: Queued) {
+        self.queue_review(review, done);
     }
 
     fn remove(&self, removal: Removal) -> Result<u64, StoreError> {

@@ -73,6 +73,12 @@ impl EventFilter for Ask {
                 let tags = lookup::list_tags(key, kind.parse().unwrap_or(0), most);
                 format!("{:?}", tags.map_err(lookup_error))
             }
+            ["seen", key] => format!("{:?}", lookup::first_seen(key).map_err(lookup_error)),
+            ["event", id] => {
+                let found = lookup::event(id).map_err(lookup_error);
+                format!("{:?}", found.map(|found| found.map(|event| (event.content, event.tags))))
+            }
+            ["hold", why] => return Verdict::Hold((*why).to_owned()),
             ["asks", key, times] => asks(key, number(times)),
             ["asks", key] => asks(key, i64::MAX),
             _ => return Verdict::Accept,

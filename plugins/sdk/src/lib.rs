@@ -45,7 +45,7 @@ pub mod topics;
 #[doc(hidden)]
 pub mod bindings {
     wit_bindgen::generate!({
-        path: "../../wit",
+        path: "../../wit/0.2.0",
         world: "event-filter",
         additional_derives: [Clone, PartialEq],
         pub_export_macro: true,

@@ -1,7 +1,7 @@
 //! Questions to the gateway's store. Need the capability `lookup`. What they may cost is limited:
 //! keep what was learned for a while.
 
-use crate::host::lookup;
+use crate::{Event, host::lookup};
 
 #[doc(inline)]
 pub use crate::bindings::nostr_gateway::plugin::lookup::{Author, Error, Query};
@@ -45,4 +45,21 @@ pub fn list_follows(pubkey: &str, most: u32) -> Result<Vec<String>, Error> {
 /// When the key is none, the kind is another, or the limit of cost is reached.
 pub fn list_tags(pubkey: &str, kind: u16, most: u32) -> Result<Vec<Vec<String>>, Error> {
     lookup::list_tags(pubkey, kind, most)
+}
+
+/// When the gateway first stored an event of an author, in Unix seconds by its own clock. `None` for an
+/// unknown author; 0 if that was before the gateway recorded such times.
+///
+/// # Errors
+/// When the key is invalid, or the limit of cost is reached.
+pub fn first_seen(pubkey: &str) -> Result<Option<u64>, Error> {
+    lookup::first_seen(pubkey)
+}
+
+/// The stored event with this id.
+///
+/// # Errors
+/// When the id is invalid, or the limit of cost is reached.
+pub fn event(id: &str) -> Result<Option<Event>, Error> {
+    lookup::get_event(id)
 }

@@ -110,7 +110,8 @@ impl Gateway {
     /// Puts an event into the store, for `lookup`. Of kinds 0, 3 and 10000 to 19999 the newest of an
     /// author stays.
     pub fn hold(&self, event: &Event) {
-        self.0.borrow_mut().store.hold(event);
+        let now = self.now();
+        self.0.borrow_mut().store.hold(event, now);
     }
 
     /// Sets the clock, in seconds since the Unix epoch. It stands at 1700000000 at first.

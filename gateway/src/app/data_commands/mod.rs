@@ -6,6 +6,7 @@ mod delete;
 mod export;
 mod import;
 mod matches;
+mod review;
 mod sync;
 mod wait_for_index;
 
@@ -105,6 +106,11 @@ impl DataCommands {
                 let wanted = SyncRequest { url, down, up, filter, topic, dry_run, local };
                 let key = if auth { Some(ingest_access.key().await?) } else { None };
                 sync::sync(ingest_access, key, self.store.clone(), wanted).map(Reply::Lines)
+            }
+            Command::ReviewList => review::list(&self.store).await,
+            Command::ReviewDecide { id, approve } => {
+                let ingest = &self.ingest_access.as_ref().ok_or_else(only_running)?.ingest;
+                review::decide(&self.store, ingest, &id, approve).await
             }
             Command::Backup { file, with_key } => Ok(Reply::Lines(self.backup(file, with_key))),
             _ => Err(only_running()),

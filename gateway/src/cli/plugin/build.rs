@@ -199,9 +199,12 @@ fn npm(dir: &Path, out: &Path) -> Result<(), CommandFailure> {
 }
 
 /// Builds a Python plugin with componentize-py in a virtual environment. The module has the name of the
-/// component, with underscores.
+/// component, with underscores, unless there is an `_entry.py`.
 fn python(dir: &Path, file: &str) -> Result<(), CommandFailure> {
-    let module = file.strip_suffix(".wasm").unwrap_or(file).replace('-', "_");
+    let module = match dir.join("_entry.py").is_file() {
+        true => "_entry".to_owned(),
+        false => file.strip_suffix(".wasm").unwrap_or(file).replace('-', "_"),
+    };
     let tool = PathBuf::from(if cfg!(windows) { "venv/Scripts" } else { "venv/bin" });
     if !dir.join(&tool).join("componentize-py").is_file() {
         step(dir, "python3", &["-m", "venv", "venv"], "install Python 3 with venv")?;

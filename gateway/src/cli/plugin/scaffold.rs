@@ -87,12 +87,14 @@ macro_rules! example {
 }
 
 const JAVASCRIPT: &[(&str, &str)] = example!(
-    "javascript", "mentions.js": ".npmrc", "package.json", "package-lock.json", "plugin.toml",
+    "javascript", "mentions.js": "_console.js", "_entry.js",
+    ".npmrc", "package.json", "package-lock.json", "plugin.toml",
     "wit/world.wit",
 );
 
-const PYTHON: &[(&str, &str)] =
-    example!("python", "mentions.py": "requirements.txt", "plugin.toml", "wit/world.wit");
+const PYTHON: &[(&str, &str)] = example!(
+    "python", "mentions.py": "_entry.py", "requirements.txt", "plugin.toml", "wit/world.wit",
+);
 
 /// Test events and expected output for these examples.
 const EXPECTED: &[(&str, &str)] = &[
@@ -245,7 +247,7 @@ mod tests {
         }
         let package = of_example("a-b", JAVASCRIPT, "a-b.js");
         let package = &package.iter().find(|(path, _)| path == "package.json").unwrap().1;
-        assert!(package.contains("--js a-b.js --output a-b.wasm"), "{package}");
+        assert!(package.contains("--js _entry.js --output a-b.wasm"), "{package}");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! this gateway's interface, works without a network and stays with the project.
 
 /// The path of the interface in this repository, and in a plugin project.
-const WIT_HERE: &str = "\"../../wit\"";
+const WIT_HERE: &str = "\"../../wit/0.2.0\"";
 const WIT_THERE: &str = "\"wit\"";
 
 macro_rules! files {
@@ -38,7 +38,7 @@ const SOURCES: &[(&str, &str)] = files!(
 );
 
 const INTERFACE: &[(&str, &str)] = files!(
-    "wit":
+    "wit/0.2.0":
     "event-filter.wit",
     "host.wit",
     "secret-rotation.wit",
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn all_files_of_the_sdk_are_embedded() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for (place, listed) in [("plugins/sdk", SOURCES), ("wit", INTERFACE)] {
+        for (place, listed) in [("plugins/sdk", SOURCES), ("wit/0.2.0", INTERFACE)] {
             let place = root.join(place);
             let there: BTreeSet<_> = below(&place)
                 .iter()

@@ -18,7 +18,10 @@ use tempfile::TempDir;
 use super::{CommandFailure, Output, in_folder};
 use crate::{
     cli::{
-        event_file::{decode::decode, scanner::Scanner},
+        event_file::{
+            decode::decode,
+            scanner::{OTHER_TEXT, Scanner},
+        },
         logging, print,
         table::table,
     },
@@ -94,12 +97,13 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
     if asked.is_empty() {
         return Err(CommandFailure(format!("{} is empty", events.display())));
     }
-    clock::freeze_at(asked[0].now);
     let held = args.store.as_deref().map(read).transpose()?.unwrap_or_default();
     let place = TestEnvironment::open(&package)?;
     for asked in &held {
+        clock::freeze_at(asked.now);
         place.hold(&asked.question)?;
     }
+    clock::freeze_at(asked[0].now);
     let mut trial = package.trial(place.services.clone())?;
     let answers = ask(&mut trial, &asked, &place)?;
     let lines: Vec<String> = asked
@@ -167,6 +171,8 @@ fn read_cases(file: &Path, world: World) -> Result<Vec<TestCase>, CommandFailure
     let mut scanner = Scanner::new(decoded.map_err(|error| in_file(file, &error))?.text, 0, 0);
     scanner.keeps_test_cases = true;
     let (mut cases, mut has_more) = (Vec::new(), true);
+    // Lines of other text are errors in handwritten cases, but usual in captures.
+    let (mut first_skipped, mut has_events) = (None, false);
     while has_more {
         has_more = scanner.step();
         if let Some(error) = scanner.take_error() {
@@ -174,6 +180,11 @@ fn read_cases(file: &Path, world: World) -> Result<Vec<TestCase>, CommandFailure
         }
         while let Some(record) = scanner.records.pop_front() {
             let line = usize::try_from(record.line)?;
+            has_events |= record.is_event;
+            if record.json == Err(OTHER_TEXT) {
+                first_skipped.get_or_insert(line);
+                continue;
+            }
             let json = record
                 .json
                 .map_err(|why| CommandFailure(format!("{}:{line}: {why}", file.display())))?;
@@ -181,6 +192,13 @@ fn read_cases(file: &Path, world: World) -> Result<Vec<TestCase>, CommandFailure
             cases
                 .push(case.map_err(|error| CommandFailure(format!("{}:{error}", file.display())))?);
         }
+    }
+    if let Some(line) = first_skipped {
+        let problem = format!("{}:{line}: {OTHER_TEXT}", file.display());
+        if !has_events {
+            return Err(CommandFailure(problem));
+        }
+        eprintln!("{problem}; such lines are skipped");
     }
     Ok(cases)
 }
@@ -191,7 +209,9 @@ fn refusals(answers: &[Answer]) -> Vec<(String, usize)> {
     for answer in answers {
         let reason = match &answer.told {
             TestAnswer::Reject(Some(reason)) => reason.to_string(),
-            other @ (TestAnswer::Reject(None) | TestAnswer::ShadowReject) => other.to_string(),
+            other @ (TestAnswer::Reject(None) | TestAnswer::ShadowReject | TestAnswer::Hold(_)) => {
+                other.to_string()
+            }
             _ => continue,
         };
         *counts.entry(reason).or_default() += 1;
@@ -279,14 +299,21 @@ enum Golden {
 impl Golden {
     fn of(args: &TestArgs, folder: &Path) -> Result<Self, CommandFailure> {
         let file = args.golden.clone().unwrap_or_else(|| in_folder(folder, GOLDEN));
-        if args.update {
-            return Ok(Self::Written(file));
-        }
         let usual = in_folder(folder, EVENTS);
         let is_other =
             |events: &PathBuf| usual.exists() && files::identity(events) != files::identity(&usual);
         if args.golden.is_none() && args.events.as_ref().is_some_and(is_other) {
-            return Ok(Self::None);
+            if !args.update {
+                return Ok(Self::None);
+            }
+            if file.exists() {
+                return Err(CommandFailure(format!(
+                    "{GOLDEN} belongs to {EVENTS}; name the file to write with --golden"
+                )));
+            }
+        }
+        if args.update {
+            return Ok(Self::Written(file));
         }
         let not_text = || io::Error::other("not UTF-8 text");
         match fs::read(&file).and_then(|bytes| text_encoding::decode(&bytes).ok_or_else(not_text)) {
@@ -404,6 +431,7 @@ impl std::fmt::Display for Times {
 mod tests {
     use super::*;
     use crate::plugins::package::manifest::World;
+    use crate::plugins::test_run::parse;
 
     #[test]
     fn a_difference_names_the_line_of_the_event() {

@@ -11,6 +11,7 @@ pub struct Calls {
     pub reject: Counter,
     pub shadow_reject: Counter,
     pub route: Counter,
+    pub hold: Counter,
     pub failed: Counter,
     pub traps: Counter,
     pub seconds: Histogram,
@@ -28,6 +29,7 @@ impl Calls {
             reject: counter("reject"),
             shadow_reject: counter("shadow-reject"),
             route: counter("route"),
+            hold: counter("hold"),
             failed: counter("failed"),
             traps: metrics.plugin_traps.get_or_create_owned(&own),
             seconds: metrics.plugin_seconds.get_or_create_owned(&own),
@@ -41,6 +43,7 @@ impl Calls {
             Verdict::Reject(_) => &self.reject,
             Verdict::ShadowReject => &self.shadow_reject,
             Verdict::Route(_) => &self.route,
+            Verdict::Hold(_) => &self.hold,
         }
         .inc();
     }

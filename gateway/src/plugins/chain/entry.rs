@@ -11,15 +11,16 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{circuit_breaker::Quarantine, health::PluginHealth};
+use super::{circuit_breaker::Quarantine, health::PluginHealth, verdict::Verdict};
 use crate::plugins::{
     package::{
         grants::Grants,
         manifest::{self, AppliesTo, Manifest, OnFailure, World},
     },
     program::Program,
-    wasm::{instance::Instance, plugin::Plugin},
+    wasm::{bindings::nostr_gateway::plugin::log::Level, instance::Instance, plugin::Plugin},
 };
+use crate::protocol::Event;
 
 /// One plugin in the chain. A new version gets a new entry.
 pub struct ChainEntry {
@@ -220,6 +221,31 @@ impl ChainEntry {
         }
     }
 
+    pub fn is_dry_run(&self) -> bool {
+        self.manifest().is_some_and(|manifest| manifest.dry_run)
+    }
+
+    /// The verdict that takes effect. In a dry run, it is only logged.
+    pub fn enforced(&self, verdict: Option<Verdict>, event: &Event) -> Option<Verdict> {
+        if !self.is_dry_run() {
+            return verdict;
+        }
+        let id = event.id;
+        let action = match verdict? {
+            Verdict::Accept => return Some(Verdict::Accept),
+            Verdict::Reject(reason) => format!("reject {id}: {reason}"),
+            Verdict::ShadowReject => format!("shadow-reject {id}"),
+            Verdict::Hold(reason) => format!("hold {id}: {reason}"),
+            Verdict::Route(topics) => format!("route {id} to {}", json!(topics)),
+        };
+        let log = self
+            .plugin()
+            .map(|plugin| &plugin.log)
+            .or(self.program().map(|program| &program.log))?;
+        log.write(Level::Info, &format!("dry run: would {action}"));
+        Some(Verdict::Accept)
+    }
+
     /// Returns whether it is enabled.
     pub fn is_on(&self) -> bool {
         !matches!(self.loaded, Loaded::Disabled)
@@ -239,6 +265,7 @@ pub fn described(manifest: &Manifest, granted: &Grants) -> Value {
         "applies_to": manifest.applies_to,
         "limits": manifest.limits,
         "on_failure": manifest.on_failure,
+        "dry_run": manifest.dry_run,
         "config_keys": manifest.config.keys().collect::<Vec<_>>(),
     });
     if manifest.is_program() {

@@ -296,8 +296,10 @@ impl PluginChain {
         };
         let verdicts = match entry.world {
             World::SecretRotation => ["keep", "rotate", "failed"].as_slice(),
-            _ if entry.is_program => &["accept", "reject", "shadow-reject", "busy", "failed"],
-            _ => &["accept", "reject", "shadow-reject", "route", "failed"],
+            _ if entry.is_program => {
+                &["accept", "reject", "shadow-reject", "hold", "busy", "failed"]
+            }
+            _ => &["accept", "reject", "shadow-reject", "hold", "route", "failed"],
         };
         let calls: Map<_, _> =
             verdicts.iter().map(|verdict| ((*verdict).to_owned(), calls(verdict).into())).collect();

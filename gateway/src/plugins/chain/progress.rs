@@ -20,6 +20,8 @@ pub struct ChainProgress {
     pub next: usize,
     /// The topics that a plugin chose.
     pub routed: Option<Vec<TopicName>>,
+    /// Why a plugin holds the event for review.
+    held: Option<String>,
     /// What is left of the time limit for all plugins together. Time in programs does not count.
     pub left: Duration,
     /// The author is an owner. Failures still count, because the plugin may have routed to a private topic.
@@ -28,7 +30,15 @@ pub struct ChainProgress {
 
 impl ChainProgress {
     pub const fn begin(budget: Duration, is_owner: bool) -> Self {
-        Self { former: None, next: 0, routed: None, left: budget, is_owner }
+        Self { former: None, next: 0, routed: None, held: None, left: budget, is_owner }
+    }
+
+    /// The decision after the last plugin.
+    pub fn finish(self) -> Decision {
+        match self.held {
+            Some(reason) => Decision::Hold { reason, route: self.routed },
+            None => self.routed.map_or(Decision::Accept, Decision::Route),
+        }
     }
 
     /// Applies a plugin's verdict; `None` if it failed. Returns the
@@ -52,7 +62,15 @@ impl ChainProgress {
                 self.routed = Some(topics);
                 None
             }
-            Some(Verdict::Reject(_) | Verdict::ShadowReject) if self.is_owner => None,
+            Some(Verdict::Reject(_) | Verdict::ShadowReject | Verdict::Hold(_))
+                if self.is_owner =>
+            {
+                None
+            }
+            Some(Verdict::Hold(reason)) => {
+                self.held.get_or_insert_with(|| format!("{}: {reason}", entry.id));
+                None
+            }
             Some(Verdict::Reject(reason)) => Some(Decision::Reject(reason)),
             Some(Verdict::ShadowReject) => Some(Decision::ShadowReject),
             None if entry.on_failure == OnFailure::Pass => None,

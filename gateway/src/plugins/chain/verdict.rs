@@ -18,6 +18,8 @@ pub enum Verdict {
     Reject(Reason),
     ShadowReject,
     Route(Vec<TopicName>),
+    /// With the reason for the operator.
+    Hold(String),
 }
 
 impl Verdict {
@@ -29,6 +31,7 @@ impl Verdict {
             types::Verdict::Accept => Self::Accept,
             types::Verdict::ShadowReject => Self::ShadowReject,
             types::Verdict::Reject(text) => Self::Reject(reason(&text)),
+            types::Verdict::Hold(text) => Self::Hold(one_line(&text, REASON_BYTES)),
             types::Verdict::Route(names) => Self::Route(topics(&names)?),
         })
     }

@@ -98,9 +98,7 @@ impl ChainWorker {
                 }),
             };
             let Some(slot) = slot else {
-                break PolicyStep::Decided(
-                    progress.routed.map_or(Decision::Accept, Decision::Route),
-                );
+                break PolicyStep::Decided(progress.finish());
             };
             let topics = progress.routed.as_deref().unwrap_or(context.topics);
             if !slot.is_among(only.as_deref()) || !slot.covers(event, context, topics) {
@@ -121,7 +119,9 @@ impl ChainWorker {
                     lowered.get_or_insert_with(|| LoweredEvent::new(event, context.origin));
                 slot.ask(lowered, context, topics, &mut budget)
             };
-            if let Some(decision) = progress.take(&slot.entry, verdict, context) {
+            if let Some(decision) =
+                progress.take(&slot.entry, slot.entry.enforced(verdict, event), context)
+            {
                 break PolicyStep::Decided(decision);
             }
         };
@@ -169,6 +169,7 @@ impl PolicyWorker for ChainWorker {
         let verdict = match told {
             ProgramAnswer::Verdict(verdict) => Some(verdict),
             ProgramAnswer::Failed => None,
+            ProgramAnswer::Busy if entry.is_dry_run() => None,
             // Rejected whatever the manifest says, because filling the
             // queue must not be a way around the plugin.
             ProgramAnswer::Busy => {
@@ -180,7 +181,7 @@ impl PolicyWorker for ChainWorker {
                 return PolicyStep::Decided(Decision::Reject(reason));
             }
         };
-        match progress.take(&entry, verdict, context) {
+        match progress.take(&entry, entry.enforced(verdict, event), context) {
             Some(decision) => PolicyStep::Decided(decision),
             None => self.run_next_plugins(event, context, progress),
         }
@@ -221,7 +222,7 @@ impl PolicyWorker for ChainWorker {
             let asked: Vec<_> = left.iter().filter(in_scope).cloned().collect();
             let lowered = lowered.get_or_insert_with(|| LoweredEvent::new(event, context.origin));
             let verdict = slot.ask(lowered, context, &asked, &mut budget);
-            let stays = match verdict {
+            let stays = match slot.entry.enforced(verdict, event) {
                 Some(Verdict::Accept) => continue,
                 Some(Verdict::Route(to)) if to_topics => {
                     left.retain(|topic| !asked.contains(topic) || to.contains(topic));
@@ -234,6 +235,9 @@ impl PolicyWorker for ChainWorker {
                 // Other relays have no topics to choose.
                 Some(Verdict::Route(_)) => continue,
                 Some(Verdict::Reject(reason)) => Withheld::Because(reason),
+                Some(Verdict::Hold(_)) => {
+                    Withheld::Because(Reason::blocked("withheld by a plugin"))
+                }
                 Some(Verdict::ShadowReject) => Withheld::Silently,
                 None if slot.entry.on_failure == OnFailure::Pass => continue,
                 None => Withheld::Because(progress::failed(&slot.entry)),

@@ -1,26 +1,22 @@
 //! Hashes the plugin folders, so that the store can forget earlier refusals when plugins change.
 
 use std::{
-    collections::BTreeMap,
     fs,
     hash::{DefaultHasher, Hash, Hasher},
     path::Path,
 };
 
-use super::folders::folders;
+use super::folders::{folders, watched};
 
-/// Hashes the names and contents of all files in the plugin folders. Unreadable files count
+/// Hashes the names and contents of the watched files in the plugin folders. Unreadable files count
 /// as empty. Other folders are not read: one may be the data directory, and opening its
 /// databases here would drop SQLite's locks.
 pub fn fingerprint(dir: &Path) -> u64 {
-    let entries = |dir: &Path| -> BTreeMap<_, _> {
-        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        entries.map(|entry| (entry.file_name(), entry.path())).collect()
-    };
     let mut hash = DefaultHasher::new();
     for path in folders(dir, |_, _| {}).unwrap_or_default() {
         let folder = path.file_name().unwrap_or_default();
-        for (name, file) in entries(&path) {
+        for name in watched(&path) {
+            let file = path.join(&name);
             (folder, name, fs::read(file).unwrap_or_default()).hash(&mut hash);
         }
     }

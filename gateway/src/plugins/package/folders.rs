@@ -16,6 +16,11 @@ pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// Maximum number of files watched in one folder.
 const MAX_FILES: usize = 256;
+/// Extensions of source code and settings. Programs write other files themselves, such as logs and state.
+const SOURCE_EXTENSIONS: [&str; 18] = [
+    "awk", "bash", "cjs", "conf", "ini", "jar", "jq", "js", "lua", "mjs", "php", "pl", "pm", "py",
+    "rb", "sh", "toml", "ts",
+];
 
 /// Returns the folders that contain a plugin. An unreadable folder counts too, so that its plugin is not
 /// skipped silently. `misplaced` is called for everything else that is not hidden, to report plugins in the
@@ -77,8 +82,20 @@ pub fn watched(folder: &Path) -> Vec<OsString> {
     let mut names: Vec<_> = entries.map(|entry| entry.file_name()).collect();
     names.retain(|name| !is_hidden(name));
     names.sort();
+    // Saves parsing the manifest of a component, which can be large.
+    let is_usual = |name: &OsString| {
+        [manifest::FILE_NAME, ".wasm", ".schema.json"]
+            .iter()
+            .any(|end| name.as_encoded_bytes().ends_with(end.as_bytes()))
+    };
+    if names.len() <= MAX_FILES && names.iter().all(is_usual) {
+        return names;
+    }
+    let manifest = Manifest::read(&folder.join(manifest::FILE_NAME)).ok();
+    if let Some(program) = manifest.as_ref().filter(|manifest| manifest.is_program()) {
+        names.retain(|name| restarts_program(program, name));
+    }
     if names.len() > MAX_FILES {
-        let manifest = Manifest::read(&folder.join(manifest::FILE_NAME)).ok();
         let is_named = |name: &OsString| {
             name == manifest::FILE_NAME
                 || manifest.as_ref().is_some_and(|manifest| manifest.names(name))
@@ -87,6 +104,20 @@ pub fn watched(folder: &Path) -> Vec<OsString> {
         names.truncate(MAX_FILES);
     }
     names
+}
+
+/// Whether a change of this file is a new version of the program.
+fn restarts_program(manifest: &Manifest, name: &OsStr) -> bool {
+    let is_command = |word: &str| name == word.trim_start_matches("./");
+    // Later words may be output files.
+    let mut words = manifest.program.iter().flat_map(|word| word.split_whitespace());
+    let command = words
+        .find(|word| is_command(word) || !word.starts_with('/') && word.contains(['.', '/', '>']));
+    manifest.watch.iter().any(|watched| name == watched.as_str())
+        || command.is_some_and(is_command)
+        || Path::new(name)
+            .extension()
+            .is_some_and(|extension| SOURCE_EXTENSIONS.iter().any(|source| extension == *source))
 }
 
 fn is_hidden(name: &OsStr) -> bool {

@@ -144,6 +144,22 @@ impl Package {
         Ok(Self { manifest, text, content: Content::Component(component), schema })
     }
 
+    /// Takes over the `[config]` of the installed version. Returns whether that differs from its own.
+    ///
+    /// # Errors
+    /// When the new manifest does not allow it.
+    pub fn keep_config(&mut self, dir: &Path) -> Result<bool, ManifestError> {
+        let Ok(Some(folder)) = find(dir, &self.manifest.id) else { return Ok(false) };
+        let installed = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
+        let Some(text) = manifest::with_config_of(&installed, &self.text) else { return Ok(false) };
+        let manifest = Manifest::parse(&text)?;
+        let differs = manifest.config != self.manifest.config;
+        if differs {
+            (self.manifest, self.text) = (manifest, text);
+        }
+        Ok(differs)
+    }
+
     /// Compiles the plugin and checks that it starts, with all capabilities granted. Blocks while compiling,
     /// and runs guest code. A program is started without a sandbox.
     ///

@@ -25,7 +25,6 @@ use crate::{
         chain::{
             entry::{ChainEntry, Loaded},
             health::PluginHealth,
-            rotation_policy::RotationInstance,
         },
         host_services::HostServices,
         program::{self, Program, Programs},
@@ -36,7 +35,7 @@ use crate::{
             compile_cache::{self, CompileCache},
             engine::{self, EngineError},
             instance::Instance,
-            plugin::{self, LinkedComponent, Plugin, PluginError},
+            plugin::{self, Plugin, PluginError},
         },
     },
 };
@@ -239,15 +238,7 @@ pub enum LoadedPlugin {
 impl LoadedPlugin {
     /// Checks that a component starts, by creating an instance and calling its `init`. Runs guest code.
     fn start(plugin: Arc<Plugin>) -> Result<Self, CallError> {
-        let first = match plugin.component {
-            LinkedComponent::Filter(_) | LinkedComponent::Topics(_) => {
-                Some(Instance::new(&plugin)?)
-            }
-            LinkedComponent::Rotation(_) => {
-                RotationInstance::new(&plugin)?;
-                None
-            }
-        };
+        let first = Some(Instance::new(&plugin)?).filter(|_| plugin.manifest.world.judges_events());
         Ok(Self::Component(plugin, first))
     }
 

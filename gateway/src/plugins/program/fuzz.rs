@@ -27,7 +27,10 @@ pub fn program(input: &[u8]) {
         let said = match protocol::verdict(&line, &EventId([0x11; 32])) {
             Ok(Verdict::Reject(reason)) => reason.to_string(),
             Ok(verdict) => {
-                assert!(matches!(verdict, Verdict::Accept | Verdict::ShadowReject));
+                assert!(matches!(
+                    verdict,
+                    Verdict::Accept | Verdict::ShadowReject | Verdict::Hold(_)
+                ));
                 continue;
             }
             Err(failure) => failure.to_string(),

@@ -2,7 +2,8 @@
 
 use std::{
     ffi::OsString,
-    fs, io,
+    fs,
+    io::{self, Read},
     path::{Path, PathBuf},
     process::Stdio,
 };
@@ -41,11 +42,25 @@ impl Launch {
         let (name, arguments) = words.split_first().ok_or_else(|| "no program".to_owned())?;
         let program = if name.contains('/') {
             let path = folder.join(name);
-            is_executable(&path).map_err(|error| format!("{name}: {error}"))?;
+            is_executable(&path)
+                .and_then(|()| check_interpreter(&path, &folder))
+                .map_err(|error| format!("{name}: {error}"))?;
             path.into_os_string()
         } else {
+            require_in_path(name, &folder)?;
             name.into()
         };
+        if let [shell, flag, line] = words
+            && shell == "sh"
+            && flag == "-c"
+            && let Some(script) = line
+                .split_whitespace()
+                .find(|word| !word.contains('='))
+                .filter(|word| word.contains('/'))
+        {
+            check_interpreter(&folder.join(script), &folder)
+                .map_err(|error| format!("{script}: {error}"))?;
+        }
         let (arguments, launcher) = (arguments.to_vec(), launcher.map(Path::to_owned));
         Ok(Self { program, arguments, folder, launcher })
     }
@@ -81,6 +96,48 @@ impl Launch {
         command.process_group(0);
         command.spawn()
     }
+}
+
+/// Checks the `#!` line of a script. The system would only say that the script itself does not exist.
+fn check_interpreter(script: &Path, folder: &Path) -> Result<(), String> {
+    let mut head = Vec::new();
+    let _ = fs::File::open(script).and_then(|file| file.take(256).read_to_end(&mut head));
+    let head = String::from_utf8_lossy(&head);
+    if head.starts_with("\u{feff}#!") {
+        return Err("a byte order mark hides its #! line; save it as UTF-8 without one".to_owned());
+    }
+    let Some((line, _)) = head.strip_prefix("#!").and_then(|rest| rest.split_once('\n')) else {
+        return Ok(());
+    };
+    let mut words = line.split([' ', '\t']).filter(|word| !word.is_empty());
+    let interpreter = words.next().unwrap_or_default();
+    let found = match words.next() {
+        _ if !folder.join(interpreter).exists() => Err(format!("{interpreter:?} does not exist")),
+        Some(name) if interpreter.ends_with("/env") && !name.starts_with('-') => {
+            require_in_path(name, folder)
+        }
+        _ => Ok(()),
+    };
+    found.map_err(|why| match line.ends_with('\r') {
+        true => format!("its interpreter {why}; save it with Unix line ends (LF) instead of CRLF"),
+        false => format!("its interpreter {why}; install it, or change the #! line"),
+    })
+}
+
+fn require_in_path(name: &str, folder: &Path) -> Result<(), String> {
+    // Other systems add extensions to the name.
+    let Some(path) = std::env::var_os("PATH").filter(|_| cfg!(unix) && !name.contains('/')) else {
+        return Ok(());
+    };
+    if std::env::split_paths(&path).any(|dir| folder.join(dir).join(name).is_file()) {
+        return Ok(());
+    }
+    let hint = if folder.join(name).is_file() {
+        " (begin it with ./ for the file in this folder)"
+    } else {
+        ""
+    };
+    Err(format!("{name:?} is not found in PATH{hint}"))
 }
 
 fn is_executable(path: &Path) -> Result<(), String> {

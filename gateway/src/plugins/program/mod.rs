@@ -52,6 +52,7 @@ use runner::{Runner, ShutdownTokens};
 /// A program. If its process has ended, the next event starts it again. Stopped when dropped.
 pub struct Program {
     pub manifest: Manifest,
+    pub log: Arc<PluginLog>,
     queue: mpsc::Sender<ProgramRequest>,
     imports: mpsc::Sender<ProgramRequest>,
     room: Arc<QueueLimits>,
@@ -193,7 +194,7 @@ impl Programs {
             launch,
             time_ms: manifest.limits.time_ms,
             max_answer: usize::try_from(manifest.limits.output_bytes).unwrap_or(usize::MAX),
-            log,
+            log: log.clone(),
             calls: Calls::new(&manifest.id, metrics),
             room: Arc::clone(&room),
             ends: self.ends.clone(),
@@ -214,7 +215,7 @@ impl Programs {
             plugin = %manifest.id,
             "the plugin is a program and not sandboxed: it has all permissions of the gateway"
         );
-        Ok(Arc::new(Program { manifest, queue, imports, room, busy, memory }))
+        Ok(Arc::new(Program { manifest, log, queue, imports, room, busy, memory }))
     }
 
     /// Announces the shutdown: programs have a moment left for the events in their queues.

@@ -78,7 +78,7 @@ impl ProgramProcess {
     /// Sends a request about one event and reads the answer. After a failure the process must be killed.
     ///
     /// # Errors
-    /// When the process exceeds the time limit, ends, or writes anything but an answer to this request.
+    /// When the process exceeds the time limit, ends, or gives a wrong answer.
     pub async fn ask(
         &mut self,
         request: &[u8],
@@ -89,7 +89,7 @@ impl ProgramProcess {
             let (stdin, stdout) = (&mut self.stdin, &mut self.stdout);
             let exchange = async {
                 stdin.write_all(request).await?;
-                stdout.next().await
+                next_answer(stdout, &self.log).await
             };
             let mut exchange = pin!(timeout(Duration::from_millis(time_ms), exchange));
             loop {
@@ -115,7 +115,7 @@ impl ProgramProcess {
     /// Reads the output of the idle process until `other` is ready.
     ///
     /// # Errors
-    /// When it ends or writes anything. It must be killed then.
+    /// When it ends or answers without a request. It must be killed then.
     pub async fn listen_while<T>(
         &mut self,
         other: impl Future<Output = T>,
@@ -125,7 +125,7 @@ impl ProgramProcess {
             tokio::select! {
                 // Notices the end of the process before it gets a request.
                 biased;
-                line = self.stdout.next() => return Err(match line {
+                line = next_answer(&mut self.stdout, &self.log) => return Err(match line {
                     Ok(Line::Whole(line) | Line::Cut(line)) => CallError::Program(format!(
                         "unexpected output: {}",
                         one_line(&String::from_utf8_lossy(&line), LAST_WORDS_BYTES)
@@ -191,6 +191,28 @@ impl ProgramProcess {
 
     fn signal_all(&self, kill: bool) {
         signal(&self.child, kill);
+    }
+}
+
+/// Reads on to the next answer, and logs the other lines. Cancel safe.
+async fn next_answer(stdout: &mut Lines<ChildStdout>, log: &PluginLog) -> io::Result<Line> {
+    loop {
+        let other = match stdout.next().await? {
+            Line::Whole(line) if !protocol::is_answer(&line) => line,
+            Line::Cut(line)
+                if !line.starts_with(b"{")
+                    || memchr::memmem::find(&line, b"\"action\"").is_none() =>
+            {
+                line
+            }
+            answer => return Ok(answer),
+        };
+        log.write(
+            Level::Info,
+            &format!("skipped output that is no answer: {}", String::from_utf8_lossy(&other)),
+        );
+        // Endless output must not block requests and timeouts.
+        tokio::task::yield_now().await;
     }
 }
 

@@ -66,6 +66,12 @@ struct Answer {
     msg: Option<String>,
 }
 
+/// Whether a line is meant as an answer. Scripts also print banners and debug output.
+pub fn is_answer(line: &[u8]) -> bool {
+    serde_json::from_slice::<serde_json::Value>(line)
+        .is_ok_and(|json| json.get("id").and(json.get("action")).is_some())
+}
+
 /// Parses a program's answer to the request about this event.
 ///
 /// # Errors
@@ -83,6 +89,7 @@ pub fn verdict(line: &[u8], id: &EventId) -> Result<Verdict, CallError> {
         "accept" => types::Verdict::Accept,
         "reject" => types::Verdict::Reject(answer.msg.unwrap_or_default()),
         "shadowReject" => types::Verdict::ShadowReject,
+        "hold" => types::Verdict::Hold(answer.msg.unwrap_or_default()),
         _ => return Err(wrong("it answered with an unknown action")),
     };
     Verdict::check(verdict).map_err(CallError::Verdict)

@@ -9,15 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+#[cfg(test)]
+pub use input::parse;
 pub use input::{Arrival, LineError, TestCase, TestQuestion};
 
 use super::{
-    chain::{
-        rotation_policy::{self, RotationInstance},
-        time_budget::Budget,
-        verdict::Verdict,
-        worker,
-    },
+    chain::{rotation_policy, time_budget::Budget, verdict::Verdict, worker},
     package::{loader::Loader, manifest::Manifest},
     wasm::{
         bindings::rotation::exports::nostr_gateway::plugin::rotation::Decision,
@@ -54,6 +51,7 @@ pub enum TestAnswer {
     Reject(Option<Reason>),
     ShadowReject,
     Route(Vec<TopicName>),
+    Hold(String),
     Keep,
     Rotate {
         grace: u32,
@@ -71,6 +69,7 @@ impl TestAnswer {
             Self::Reject(_) => "reject",
             Self::ShadowReject => "shadow-reject",
             Self::Route(_) => "route",
+            Self::Hold(_) => "hold",
             Self::Keep => "keep",
             Self::Rotate { .. } => "rotate",
             Self::Failed(_) => "failed",
@@ -89,6 +88,7 @@ impl TestAnswer {
             Self::Rotate { grace, exclude } => {
                 format!("grace {grace} s, without {}", exclude.join(", "))
             }
+            Self::Hold(reason) => reason.clone(),
             Self::Failed(failure) => failure.to_string(),
         }
     }
@@ -159,6 +159,7 @@ impl TestRun {
             Ok(Verdict::Accept) => TestAnswer::Accept,
             Ok(Verdict::Reject(reason)) => TestAnswer::Reject(Some(reason)),
             Ok(Verdict::ShadowReject) => TestAnswer::ShadowReject,
+            Ok(Verdict::Hold(reason)) => TestAnswer::Hold(reason),
             Ok(Verdict::Route(topics)) => TestAnswer::Route(topics),
             Err(failure) => TestAnswer::Failed(failure),
         };
@@ -189,8 +190,7 @@ impl TestRun {
         }
         let topic = rotation_policy::lowered(question);
         let started_at = Instant::now();
-        let decided =
-            RotationInstance::new(&self.plugin).and_then(|mut policy| policy.decide(&topic));
+        let decided = Instance::new(&self.plugin).and_then(|mut policy| policy.decide(&topic));
         let took = Some(started_at.elapsed());
         let told = match decided {
             Ok(Decision::Keep) => TestAnswer::Keep,
@@ -233,7 +233,7 @@ mod tests {
     }
 
     fn told(trial: &mut TestRun, text: &str) -> Vec<String> {
-        let asked = input::parse(text, trial.manifest().world).unwrap();
+        let asked = parse(text, trial.manifest().world).unwrap();
         asked.iter().map(|asked| trial.ask(&asked.question).told.to_string()).collect()
     }
 

@@ -57,9 +57,9 @@ impl<'a> LoweredEvent<'a> {
         self.address.as_deref()
     }
 
-    pub fn record<'b>(&'b self, tags: &'b [&'b [&'b str]]) -> types::Event<'b> {
+    pub fn record<'b>(&'b self, tags: &'b [&'b [&'b str]]) -> types::EventParam<'b> {
         let [id, pubkey, sig] = self.event.digits();
-        types::Event {
+        types::EventParam {
             id,
             pubkey,
             created_at: self.event.created_at,

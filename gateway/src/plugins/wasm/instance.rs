@@ -5,12 +5,16 @@ use std::{sync::Arc, time::Duration};
 use wasmtime::{Engine, Store, StoreLimits, StoreLimitsBuilder, Trap};
 
 use super::{
-    bindings::{EventFilter, nostr_gateway::plugin::types, topics::TopicPolicy},
+    bindings::{
+        nostr_gateway::plugin::types,
+        rotation::exports::nostr_gateway::plugin::rotation::{Decision, Topic},
+    },
     call_error::CallError,
     capabilities::{Host, LookupQuota, Lookups},
     deadline::Deadline,
+    exports::Exports,
     memory::InstanceMemory,
-    plugin::{LinkedComponent, Plugin},
+    plugin::Plugin,
 };
 use crate::plugins::{chain::verdict::Verdict, package::manifest::LimitsOfCall};
 
@@ -34,37 +38,17 @@ pub struct Instance {
     alive: bool,
 }
 
-/// The exports of an instance, by its world.
-enum Exports {
-    Filter(EventFilter),
-    Topics(TopicPolicy),
-}
-
 impl Instance {
     /// Creates an instance and calls its `init`. Runs guest code: never call it on an async worker.
     ///
     /// # Errors
     /// When it exceeds a limit, traps, or its `init` returns an error.
     pub fn new(plugin: &Arc<Plugin>) -> Result<Self, CallError> {
-        let failed = |error: wasmtime::Error| plugin.failure(&error, INIT_MS);
-        let (store, exports, begun) = match &plugin.component {
-            LinkedComponent::Filter(component) => {
-                let mut store = store(plugin, component.engine());
-                let exports = component.instantiate(&mut store).map_err(failed)?;
-                let begun = exports.nostr_gateway_plugin_filter().call_init(&mut store);
-                (store, Exports::Filter(exports), begun)
-            }
-            LinkedComponent::Topics(component) => {
-                let mut store = store(plugin, component.engine());
-                let exports = component.instantiate(&mut store).map_err(failed)?;
-                let begun = exports.nostr_gateway_plugin_routing().call_init(&mut store);
-                (store, Exports::Topics(exports), begun)
-            }
-            LinkedComponent::Rotation(_) => {
-                return Err(CallError::Trap("it does not evaluate events".to_owned()));
-            }
-        };
-        match begun.map_err(failed)? {
+        let mut store = store(plugin, plugin.component.engine());
+        let started = plugin.component.start(&mut store);
+        let (exports, result) =
+            started.map_err(|error| plugin.failure(&error, store.data(), INIT_MS))?;
+        match result {
             Ok(()) => Ok(Self { store, exports, plugin: Arc::clone(plugin), alive: true }),
             Err(text) => Err(CallError::init(&text)),
         }
@@ -82,7 +66,7 @@ impl Instance {
     /// When it exceeds a limit, traps, or returns an invalid verdict. The instance cannot be used afterwards.
     pub fn evaluate(
         &mut self,
-        event: types::Event<'_>,
+        event: types::EventParam<'_>,
         context: types::Context<'_>,
         left: Duration,
         whole_ms: u64,
@@ -94,22 +78,23 @@ impl Instance {
         begin(&mut self.store, time_ms);
         let store = &mut self.store;
         let verdict = match &self.exports {
-            Exports::Filter(filter) => {
-                filter.nostr_gateway_plugin_filter().call_evaluate(store, event, context)
+            Exports::Filter(evaluate) => {
+                evaluate.call(store, (event, context)).map(|(verdict,)| verdict)
             }
-            Exports::Topics(policy) => {
-                let topics =
-                    policy.nostr_gateway_plugin_routing().call_topics(store, event, context);
-                topics.map(|topics| match topics {
-                    Some(topics) => types::Verdict::Route(topics),
-                    None => types::Verdict::Accept,
-                })
+            Exports::FirstFilter(evaluate) => {
+                evaluate.call(store, (event, context)).map(|(verdict,)| verdict.into())
             }
+            Exports::Topics { topics, .. } => topics
+                .call(store, (event, context))
+                .map(|(topics,)| topics.map_or(types::Verdict::Accept, types::Verdict::Route)),
+            Exports::Rotation(_) => return Err(CallError::trap("it does not evaluate events")),
         };
-        let verdict = verdict.map_err(|error| match self.plugin.failure(&error, time_ms) {
-            // Other plugins used up the time if they left this one less than half of its own.
-            CallError::Time(_) if time_ms < own_ms / 2 => CallError::Budget(whole_ms),
-            failure => failure,
+        let verdict = verdict.map_err(|error| {
+            match self.plugin.failure(&error, self.store.data(), time_ms) {
+                // Other plugins used up the time if they left this one less than half of its own.
+                CallError::Time(_) if time_ms < own_ms / 2 => CallError::Budget(whole_ms),
+                failure => failure,
+            }
         })?;
         let verdict = Verdict::check(verdict).map_err(CallError::Verdict)?;
         self.alive = true;
@@ -122,19 +107,30 @@ impl Instance {
     /// # Errors
     /// When it exceeds a limit or traps. The instance must not be used again.
     pub fn may_visit(&mut self, topic: &str) -> Result<bool, CallError> {
-        let Exports::Topics(policy) = &self.exports else {
+        let Exports::Topics { may_visit, .. } = &self.exports else {
             return Err(CallError::Trap("it is not a topic policy".to_owned()));
         };
         let time_ms = self.plugin.manifest.limits.time_ms;
         begin(&mut self.store, time_ms);
-        let answer = policy.nostr_gateway_plugin_routing().call_may_visit(&mut self.store, topic);
-        answer.map_err(|error| self.plugin.failure(&error, time_ms))
+        let answer = may_visit.call(&mut self.store, (topic,)).map(|(answer,)| answer);
+        answer.map_err(|error| self.plugin.failure(&error, self.store.data(), time_ms))
+    }
+
+    /// Like [`Self::may_visit`], asks a rotation policy whether to rotate the secret of a topic.
+    pub fn decide(&mut self, topic: &Topic) -> Result<Decision, CallError> {
+        let Exports::Rotation(decide) = &self.exports else {
+            return Err(CallError::trap("it is not a rotation policy"));
+        };
+        let time_ms = self.plugin.manifest.limits.time_ms;
+        begin(&mut self.store, time_ms);
+        let decision = decide.call(&mut self.store, (topic,)).map(|(decision,)| decision);
+        decision.map_err(|error| self.plugin.failure(&error, self.store.data(), time_ms))
     }
 }
 
 /// Creates the wasmtime store of one instance, with all limits of the manifest. The time limit of `init`
 /// starts here, because creating the instance runs guest code too.
-pub fn store(plugin: &Plugin, engine: &Engine) -> Store<Host> {
+fn store(plugin: &Plugin, engine: &Engine) -> Store<Host> {
     let limits = &plugin.manifest.limits;
     let host = Host {
         limits: InstanceMemory::new(limits_of(limits), plugin.memory.clone()),
@@ -143,6 +139,7 @@ pub fn store(plugin: &Plugin, engine: &Engine) -> Store<Host> {
         config: Arc::clone(&plugin.config),
         kv: Arc::clone(&plugin.kv),
         lookups: Lookups::new(plugin.lookup.clone()),
+        uncaught: None,
     };
     let mut store = Store::new(engine, host);
     store.limiter(|host| &mut host.limits);
@@ -168,16 +165,17 @@ fn bytes(value: u64) -> usize {
 }
 
 /// Starts the limits of a call.
-pub fn begin(store: &mut Store<Host>, time_ms: u64) {
+fn begin(store: &mut Store<Host>, time_ms: u64) {
     let deadline = Deadline::new(time_ms);
     store.set_epoch_deadline(deadline.first_epochs());
     let host = store.data_mut();
     host.deadline = deadline;
+    host.uncaught = None;
     host.lookups.begin(LookupQuota::CALL);
 }
 
 impl Plugin {
-    pub fn failure(&self, error: &wasmtime::Error, time_ms: u64) -> CallError {
+    fn failure(&self, error: &wasmtime::Error, host: &Host, time_ms: u64) -> CallError {
         let limits = &self.manifest.limits;
         match error.downcast_ref::<Trap>() {
             Some(Trap::Interrupt) => return CallError::Time(time_ms),
@@ -192,6 +190,6 @@ impl Plugin {
         if root.contains("too much data") {
             return CallError::Output(limits.output_bytes);
         }
-        CallError::trap(&root)
+        host.uncaught.clone().unwrap_or_else(|| CallError::trap(&root))
     }
 }

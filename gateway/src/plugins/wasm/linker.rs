@@ -35,23 +35,23 @@ pub fn linker(
         check(name, matches!(item.ty, ComponentItem::ComponentInstance(_)), granted)?;
     }
     let mut linker = Linker::new(engine);
-    // A manifest may list a capability twice.
-    linker.allow_shadowing(true);
-    for capability in granted {
-        match capability {
-            Capability::Log => plugin::log::add_to_linker::<_, HasSelf<_>>(&mut linker, |h| h),
-            Capability::Config => {
-                plugin::config::add_to_linker::<_, HasSelf<_>>(&mut linker, |h| h)
-            }
-            Capability::Clock => plugin::clock::add_to_linker::<_, HasSelf<_>>(&mut linker, |h| h),
-            Capability::Kv => plugin::kv::add_to_linker::<_, HasSelf<_>>(&mut linker, |h| h),
-            Capability::Lookup => {
-                plugin::lookup::add_to_linker::<_, HasSelf<_>>(&mut linker, |h| h)
-            }
+    for capability in Capability::ALL.iter().filter(|capability| granted.contains(capability)) {
+        let add = match capability {
+            Capability::Log => plugin::log::add_to_linker_instance::<_, HasSelf<Host>>,
+            Capability::Config => plugin::config::add_to_linker_instance::<_, HasSelf<Host>>,
+            Capability::Clock => plugin::clock::add_to_linker_instance::<_, HasSelf<Host>>,
+            Capability::Kv => plugin::kv::add_to_linker_instance::<_, HasSelf<Host>>,
+            Capability::Lookup => plugin::lookup::add_to_linker_instance::<_, HasSelf<Host>>,
             // Only programs have it.
             Capability::Program => continue,
+        };
+        for version in bindings::VERSIONS {
+            let name = format!("{}/{}@{version}", bindings::PACKAGE, capability.name());
+            linker
+                .instance(&name)
+                .and_then(|mut interface| add(&mut interface, |host| host))
+                .map_err(LinkerError::Link)?;
         }
-        .map_err(LinkerError::Link)?;
     }
     Ok(linker)
 }

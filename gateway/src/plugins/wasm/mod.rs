@@ -8,6 +8,7 @@ pub(super) mod convert;
 pub(super) mod custom_section;
 pub(super) mod deadline;
 pub(super) mod engine;
+pub mod exports;
 pub(super) mod instance;
 pub(super) mod linker;
 pub(super) mod memory;

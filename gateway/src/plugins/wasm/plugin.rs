@@ -6,9 +6,9 @@ use prometheus_client::metrics::gauge::Gauge;
 use wasmtime::component::Component;
 
 use super::{
-    bindings::{EventFilterPre, rotation::SecretRotationPre, topics::TopicPolicyPre},
     call_error::CallError,
-    capabilities::{Host, PluginLog},
+    capabilities::PluginLog,
+    exports::LinkedComponent,
     linker::{self, LinkerError},
     version_check::{self, WrongVersion},
 };
@@ -21,7 +21,7 @@ use crate::{
         kv::{KvTable, Quota},
         package::{
             grants::listed,
-            manifest::{self, Capability, Manifest, World},
+            manifest::{self, Capability, Manifest},
         },
         sanitize::one_line,
     },
@@ -82,13 +82,6 @@ pub fn read(file: &Path) -> Result<Vec<u8>, PluginError> {
     manifest::read_bounded(file, MAX_COMPONENT_BYTES)?.ok_or(PluginError::TooLarge)
 }
 
-/// A component linked for its world.
-pub enum LinkedComponent {
-    Filter(EventFilterPre<Host>),
-    Topics(TopicPolicyPre<Host>),
-    Rotation(SecretRotationPre<Host>),
-}
-
 /// A plugin that can be instantiated.
 pub struct Plugin {
     pub manifest: Manifest,
@@ -121,13 +114,7 @@ impl Plugin {
         let linker = linker::linker(component.engine(), component, &manifest.linked())?;
         let component = linker
             .instantiate_pre(component)
-            .and_then(|component| match manifest.world {
-                World::EventFilter => EventFilterPre::new(component).map(LinkedComponent::Filter),
-                World::TopicPolicy => TopicPolicyPre::new(component).map(LinkedComponent::Topics),
-                World::SecretRotation => {
-                    SecretRotationPre::new(component).map(LinkedComponent::Rotation)
-                }
-            })
+            .and_then(|component| LinkedComponent::new(component, manifest.world))
             .map_err(|error| PluginError::World(manifest.world.name(), brief(&error)))?;
         let kv = if manifest.linked().contains(&Capability::Kv) && !denied.contains(&Capability::Kv)
         {

@@ -3,12 +3,12 @@
 use semver::Version;
 use wasmtime::{Engine, component::Component};
 
-use super::bindings::{self, VERSION};
+use super::bindings::{self, VERSIONS};
 use crate::plugins::sanitize::one_line;
 
 /// The component was built for an incompatible version of the interface.
 #[derive(Debug, thiserror::Error)]
-#[error("it was built for version {found} of the plugin interface; this gateway has {VERSION}")]
+#[error("it was built for version {found} of the plugin interface; this gateway has {}", VERSIONS.join(" and "))]
 pub struct WrongVersion {
     found: String,
 }
@@ -31,16 +31,11 @@ fn check_name(name: &str) -> Result<(), WrongVersion> {
     let Some(interface) = own else { return Ok(()) };
     let version = interface.split_once('@').map_or("", |(_, version)| version);
     match Version::parse(version) {
-        Ok(found) if is_ours(&found) => Ok(()),
+        Ok(_) if VERSIONS.contains(&version) => Ok(()),
         // The name is untrusted: the component can contain anything.
         Ok(_) => Err(WrongVersion { found: one_line(version, 40) }),
         Err(_) => Err(WrongVersion { found: format!("{:?}", one_line(version, 40)) }),
     }
-}
-
-/// Before 1.0, versions are compatible if their minor number is the same and they are not newer.
-fn is_ours(found: &Version) -> bool {
-    (found.major, found.minor) == (VERSION.major, VERSION.minor) && *found <= VERSION
 }
 
 #[cfg(test)]
@@ -53,7 +48,7 @@ mod tests {
             assert!(check_name(fits).is_ok(), "{fits}");
         }
         for (name, version) in [
-            ("nostr-gateway:plugin/log@0.2.0", "0.2.0"),
+            ("nostr-gateway:plugin/log@0.3.0", "0.3.0"),
             ("nostr-gateway:plugin/filter@1.0.0-rc.1", "1.0.0-rc.1"),
             ("nostr-gateway:plugin/filter@0.1.1", "0.1.1"),
             ("nostr-gateway:plugin/filter", "\"\""),
@@ -63,7 +58,7 @@ mod tests {
                 check_name(name).unwrap_err().to_string(),
                 format!(
                     "it was built for version {version} of the plugin interface; this gateway has \
-                     0.1.0"
+                     0.1.0 and 0.2.0"
                 )
             );
         }

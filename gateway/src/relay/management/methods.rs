@@ -97,8 +97,14 @@ impl AdminRequest<'_> {
             "listblockedips" => Ok(listed("ip", &rules.blocked_ips)),
             "listallowedkinds" => Ok(rules.allowed_kinds.keys().copied().collect()),
             "listdisallowedkinds" => Ok(rules.disallowed_kinds.keys().copied().collect()),
-            // This relay has no moderation queue.
-            "listeventsneedingmoderation" => Ok(json!([])),
+            "listeventsneedingmoderation" => {
+                let pending =
+                    self.management.reviews.pending(None).await.map_err(|error| error.0)?;
+                Ok(pending
+                    .iter()
+                    .map(|held| json!({ "id": held.event.id.to_string(), "reason": held.reason }))
+                    .collect())
+            }
             "banpubkey" => self.ban_pubkey(&params).await,
             "unbanpubkey" => self.take(RuleList::BannedPubkeys, params.pubkey()?).await,
             "allowpubkey" => {
@@ -121,7 +127,19 @@ impl AdminRequest<'_> {
             "allowevent" => {
                 let id = params.event()?;
                 self.put(RuleList::AllowedEvents, id, params.reason()?, &[RuleList::BannedEvents])
+                    .await?;
+                let approved = self
+                    .relay
+                    .ingest
+                    .approve(&*self.management.reviews, id)
                     .await
+                    .map_err(|error| error.0)?;
+                match approved.as_ref().and_then(|outcome| outcome.refusal()) {
+                    Some(reason) => {
+                        Err(format!("allowed, but the held event was not stored: {reason}"))
+                    }
+                    None => Ok(json!(true)),
+                }
             }
             "unallowevent" => self.take(RuleList::AllowedEvents, params.event()?).await,
             "changerelayname" => self.rename("name", params.short_text(MAX_NAME)?).await,

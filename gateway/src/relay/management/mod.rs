@@ -21,7 +21,7 @@ use url::Url;
 use super::{Relay, forwarded::Client};
 use crate::{
     clock::unix_now,
-    pipeline::EventWriter,
+    pipeline::{EventWriter, ReviewQueue},
     protocol::{PublicKey, VerifiedEvent},
     tasks::{self, Tasks},
 };
@@ -38,6 +38,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Management {
     admins: BTreeSet<PublicKey>,
     writer: Arc<dyn EventWriter>,
+    reviews: Arc<dyn ReviewQueue>,
     replays: Replays,
     /// Unix seconds. Older signatures are refused, because they may have been used before the restart.
     started: u64,
@@ -45,10 +46,20 @@ pub struct Management {
 
 impl Management {
     /// `None` if there are no admins.
-    pub fn new(admins: &[PublicKey], writer: Arc<dyn EventWriter>) -> Option<Self> {
+    pub fn new(
+        admins: &[PublicKey],
+        writer: Arc<dyn EventWriter>,
+        reviews: Arc<dyn ReviewQueue>,
+    ) -> Option<Self> {
         let admins: BTreeSet<_> = admins.iter().copied().collect();
         let started = unix_now();
-        (!admins.is_empty()).then(|| Self { admins, writer, replays: Replays::default(), started })
+        (!admins.is_empty()).then(|| Self {
+            admins,
+            writer,
+            reviews,
+            replays: Replays::default(),
+            started,
+        })
     }
 }
 

@@ -51,7 +51,7 @@ impl Store {
     }
 
     /// Commits a change, and returns its number of rows.
-    async fn change(
+    pub(super) async fn change(
         &self,
         change: impl Fn(&Connection) -> rusqlite::Result<usize> + Send + 'static,
     ) -> Result<u64, StoreError> {
@@ -67,7 +67,7 @@ impl Store {
         committed.await.map_err(|error| StoreError(error.to_string()))?
     }
 
-    async fn select<T: Send + 'static>(
+    pub(super) async fn select<T: Send + 'static>(
         &self,
         sql: &'static str,
         values: impl rusqlite::Params + Send + 'static,

@@ -1,13 +1,14 @@
-//! Store queries of plugins about authors: limited index scans on the connection of the calling thread.
+//! Store queries of plugins: limited index scans on the connection of the calling thread.
 
 use std::collections::HashSet;
 
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
 use crate::{
+    clock::unix_now,
     pipeline::{AuthorStats, Lookup, LookupBudget, LookupError},
-    protocol::{Event, PublicKey},
-    store::Store,
+    protocol::{Event, EventId, PublicKey, kinds},
+    store::{Store, event_rows, visibility},
 };
 
 /// NIP-01 and NIP-02.
@@ -25,6 +26,9 @@ pub(in crate::store) const OF_KIND: &str = "SELECT created_at FROM events INDEXE
      WHERE kind = ?1 AND created_at >= ?2";
 pub(in crate::store) const SINCE: &str =
     "SELECT created_at FROM events INDEXED BY events_by_time WHERE created_at >= ?1";
+pub(in crate::store) const FIRST_SEEN: &str = "SELECT first_seen FROM authors WHERE pubkey = ?1";
+pub(in crate::store) const PUBLIC_EVENT: &str =
+    "SELECT json FROM events WHERE row = ?1 AND private <> ?2";
 pub(in crate::store) const NEWEST: &str = "SELECT json FROM events INDEXED BY events_by_author \
      WHERE author = ?1 AND kind = ?2 ORDER BY created_at DESC LIMIT 1";
 
@@ -35,6 +39,36 @@ impl From<rusqlite::Error> for LookupError {
 }
 
 impl Lookup for Store {
+    fn first_seen(
+        &self,
+        author: &PublicKey,
+        cost: &mut LookupBudget,
+    ) -> Result<Option<u64>, LookupError> {
+        self.run_lookup(|connection| {
+            cost.spend(1)?;
+            let mut select = connection.prepare_cached(FIRST_SEEN)?;
+            Ok(select.query_row([author.0], |row| row.get(0)).optional()?.map(i64::cast_unsigned))
+        })
+    }
+
+    fn event(&self, id: &EventId, cost: &mut LookupBudget) -> Result<Option<Event>, LookupError> {
+        self.run_lookup(|connection| {
+            cost.spend(1)?;
+            let mut select = connection.prepare_cached(PUBLIC_EVENT)?;
+            let text: Option<String> = select
+                .query_row(
+                    (event_rows::row_of(connection, id)?, visibility::hidden(false)),
+                    |row| row.get(0),
+                )
+                .optional()?;
+            let Some(text) = text else { return Ok(None) };
+            cost.spend(text.len() as u64 / TEXT_OF_A_ROW)?;
+            Ok(Event::parse(&text).ok().filter(|event| {
+                !event.is_expired(unix_now()) && !kinds::is_for_parties_only(event.kind)
+            }))
+        })
+    }
+
     fn author(
         &self,
         author: &PublicKey,

@@ -290,8 +290,8 @@ impl Writer<'_> {
             Some(author) => author,
             None => {
                 connection
-                    .prepare_cached("INSERT INTO authors (pubkey) VALUES (?1)")?
-                    .execute([event.pubkey.0])?;
+                    .prepare_cached("INSERT INTO authors (pubkey, first_seen) VALUES (?1, ?2)")?
+                    .execute((event.pubkey.0, crate::clock::unix_now().cast_signed()))?;
                 u32::try_from(connection.last_insert_rowid())
                     .map_err(|_| rusqlite::Error::IntegralValueOutOfRange(0, i64::MAX))?
             }

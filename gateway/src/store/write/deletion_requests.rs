@@ -41,6 +41,9 @@ pub(in crate::store) fn delete(
                     }
                     remove::remove_row(connection, changed, row, DiscardReason::Deleted)?;
                 }
+                connection
+                    .prepare_cached("DELETE FROM review_queue WHERE id = ?1 AND pubkey = ?2")?
+                    .execute([id.0, by.0])?;
                 tombstones::delete_id(connection, &id, by, request.created_at)?;
                 gone(&id);
             }
@@ -68,6 +71,11 @@ pub(in crate::store) fn vanish(
     let (key, until) = (&request.pubkey, request.created_at);
     tombstones::vanish(connection, key, until)?;
     list_versions::vanish(connection, request)?;
+    connection
+        .prepare_cached(
+            "DELETE FROM review_queue WHERE pubkey = ?1 AND json ->> 'created_at' <= ?2",
+        )?
+        .execute((key.0, until.cast_signed()))?;
     remove::remove_author_events(connection, changed, author, key, until, &[request.id])
 }
 

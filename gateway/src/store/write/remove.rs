@@ -75,6 +75,15 @@ pub(in crate::store) fn remove_requested(
     removal: &Removal,
 ) -> rusqlite::Result<u64> {
     match removal {
+        Removal::Event(id) => {
+            connection.execute("DELETE FROM review_queue WHERE id = ?1", [id.0])?
+        }
+        Removal::Author { key, .. } => {
+            connection.execute("DELETE FROM review_queue WHERE pubkey = ?1", [key.0])?
+        }
+        Removal::Events(_) => 0,
+    };
+    match removal {
         Removal::Event(id) => match event_rows::row_of(connection, id)? {
             Some(found) => {
                 remove_row(connection, changed, found, DiscardReason::Banned).map(u64::from)

@@ -131,6 +131,14 @@ pub mod lookup {
         ask("lookup", |state| state.store.author(pubkey))
     }
 
+    pub fn first_seen(pubkey: &str) -> Result<Option<u64>, Error> {
+        ask("lookup", |state| state.store.first_seen(pubkey))
+    }
+
+    pub fn get_event(id: &str) -> Result<Option<crate::Event>, Error> {
+        ask("lookup", |state| state.store.event(id))
+    }
+
     pub fn count(query: &Query, most: u32) -> Result<u32, Error> {
         ask("lookup", |state| state.store.count(query, most))
     }

@@ -1,5 +1,7 @@
 //! `lookup` over the events that a test gives. Nothing is too expensive here.
 
+use std::collections::BTreeMap;
+
 use crate::{
     Event,
     lookup::{Author, Error, Query},
@@ -13,10 +15,12 @@ const FOLLOWS: u16 = 3;
 #[derive(Default)]
 pub struct Store {
     events: Vec<Event>,
+    first_seen: BTreeMap<String, u64>,
 }
 
 impl Store {
-    pub fn hold(&mut self, event: &Event) {
+    pub fn hold(&mut self, event: &Event, now: u64) {
+        self.first_seen.entry(event.pubkey.clone()).or_insert(now);
         if self.events.iter().any(|held| held.id == event.id) {
             return;
         }
@@ -38,6 +42,16 @@ impl Store {
         let events = u32::try_from(own.take(MOST_OF_AUTHOR).count()).unwrap_or(u32::MAX);
         let has = |kind| self.newest(pubkey, kind).is_some();
         Ok(Author { events, has_profile: has(PROFILE), has_follows: has(FOLLOWS) })
+    }
+
+    pub fn first_seen(&self, pubkey: &str) -> Result<Option<u64>, Error> {
+        require_key(pubkey)?;
+        Ok(self.first_seen.get(pubkey).copied())
+    }
+
+    pub fn event(&self, id: &str) -> Result<Option<Event>, Error> {
+        require_key(id)?;
+        Ok(self.events.iter().find(|event| event.id == id).cloned())
     }
 
     pub fn count(&self, query: &Query, most: u32) -> Result<u32, Error> {

@@ -29,6 +29,19 @@ impl Manifest {
                 "want at least one of \"in\", \"to-topics\", \"to-upstream\"",
             );
         }
+        if self.dry_run && self.world != World::EventFilter {
+            return wrong("dry_run", "only for event filters");
+        }
+        if self
+            .watch
+            .iter()
+            .any(|name| !self.is_program() || name.starts_with('.') || name.contains(['/', '\\']))
+        {
+            return wrong(
+                "watch",
+                "want names of files in the folder of a program, without a leading dot",
+            );
+        }
         if self.is_program() { self.check_program() } else { self.check_component() }
     }
 

@@ -1,6 +1,7 @@
 //! The manifest of a plugin, `plugin.toml`: identity, scope, capabilities, limits and settings.
 
 mod check;
+mod keep_config;
 mod limits;
 mod scope;
 #[cfg(test)]
@@ -14,6 +15,7 @@ use serde::Deserialize;
 use crate::permissions::Insecure;
 
 pub use check::is_id;
+pub use keep_config::with_config_of;
 pub use limits::LimitsOfCall;
 pub use scope::{AppliesTo, OnFailure, OriginKind, Way};
 pub use world::{Capability, World};
@@ -43,8 +45,14 @@ pub struct Manifest {
     pub file: String,
     /// A program that runs outside the sandbox instead of a component,
     /// and its arguments. Empty for a component.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "command")]
     pub program: Vec<String>,
+    /// Further files in the folder whose changes restart a program.
+    #[serde(default)]
+    pub watch: Vec<String>,
+    /// Log and count verdicts, but accept every event.
+    #[serde(default)]
+    pub dry_run: bool,
     /// Plugins with a lower order are called first; the id decides between equal ones.
     #[serde(default)]
     pub order: i32,
@@ -116,6 +124,9 @@ impl Manifest {
             toml_edit::de::from_str(text).map_err(|error| described(&error, text))?;
         manifest.limits.complete(manifest.is_program());
         manifest.check()?;
+        if manifest.dry_run {
+            manifest.on_failure = OnFailure::Pass;
+        }
         if manifest.is_program() {
             manifest.capabilities = vec![Capability::Program];
         }
@@ -164,6 +175,23 @@ impl Manifest {
         let values = self.config.iter();
         values.map(|(key, value)| (key.clone(), plain_dates(value.clone()))).collect()
     }
+}
+
+/// Reads a program with its arguments, or a command line for the shell.
+fn command<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "want a command line, or a list of a program and its arguments")]
+    enum Command {
+        Line(String),
+        Words(Vec<String>),
+    }
+    Ok(match Command::deserialize(deserializer)? {
+        Command::Words(words) => words,
+        Command::Line(line) if line.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) => {
+            vec![line]
+        }
+        Command::Line(line) => vec!["sh".to_owned(), "-c".to_owned(), line],
+    })
 }
 
 /// Reads a file, or returns `None` if it is larger than `max` bytes.

@@ -9,7 +9,10 @@ use super::Host;
 use crate::plugins::{
     log_target::LogTarget,
     sanitize::one_line,
-    wasm::bindings::nostr_gateway::plugin::log::{self, Level},
+    wasm::{
+        bindings::nostr_gateway::plugin::log::{self, Level},
+        call_error::CallError,
+    },
 };
 
 /// Maximum lines of one plugin in each [`WINDOW`], for all its instances together.
@@ -81,6 +84,9 @@ impl PluginLog {
 
 impl log::Host for Host {
     fn write(&mut self, level: Level, message: String) {
+        if level == Level::Error && message.starts_with("uncaught ") {
+            self.uncaught = Some(CallError::trap(&message));
+        }
         self.log.write(level, &message);
     }
 }

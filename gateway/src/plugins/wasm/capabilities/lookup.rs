@@ -10,9 +10,12 @@ use wasmtime::Trap;
 use super::Host;
 use crate::{
     pipeline::{Lookup, LookupBudget, LookupError},
-    plugins::wasm::bindings::nostr_gateway::plugin::lookup::{self, Author, Error, Query},
+    plugins::wasm::bindings::nostr_gateway::plugin::{
+        lookup::{self, Author, Error, Query},
+        types::EventResult,
+    },
     protocol::{
-        PublicKey,
+        EventId, PublicKey,
         kinds::{Class, class},
     },
 };
@@ -110,6 +113,28 @@ impl From<LookupError> for Error {
 }
 
 impl lookup::Host for Host {
+    fn first_seen(&mut self, pubkey: String) -> wasmtime::Result<Result<Option<u64>, Error>> {
+        self.look(|store, cost| Ok(store.first_seen(&key(&pubkey)?, cost)?))
+    }
+
+    fn get_event(&mut self, id: String) -> wasmtime::Result<Result<Option<EventResult>, Error>> {
+        self.look(|store, cost| {
+            let found = store.event(&EventId::parse(&id).ok_or(Error::Invalid)?, cost)?;
+            Ok(found.map(|event| {
+                let [id, pubkey, sig] = event.digits().map(str::to_owned);
+                EventResult {
+                    id,
+                    pubkey,
+                    sig,
+                    created_at: event.created_at,
+                    kind: event.kind,
+                    tags: event.tags,
+                    content: event.content,
+                }
+            }))
+        })
+    }
+
     fn get_author(&mut self, pubkey: String) -> wasmtime::Result<Result<Author, Error>> {
         self.look(|store, cost| {
             let held = store.author(&key(&pubkey)?, MOST_OF_AUTHOR, cost)?;

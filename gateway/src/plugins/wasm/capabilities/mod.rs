@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub use log::PluginLog;
 pub use lookup::{LookupQuota, Lookups};
 
-use super::{deadline::Deadline, memory::InstanceMemory};
+use super::{call_error::CallError, deadline::Deadline, memory::InstanceMemory};
 use crate::plugins::kv::KvTable;
 
 /// Host state of one instance.
@@ -26,4 +26,6 @@ pub struct Host {
     /// Shared by all instances of the plugin.
     pub kv: Arc<KvTable>,
     pub lookups: Lookups,
+    /// An exception that an interpreter has logged in this call. Its trap does not say what went wrong.
+    pub uncaught: Option<CallError>,
 }

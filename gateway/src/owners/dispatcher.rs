@@ -82,7 +82,7 @@ impl OwnerService {
                 let busy = in_flight.iter().filter(|other| other.channel == to.channel).count();
                 if busy < MAX_ATTEMPTS && in_flight.insert(to.clone()) {
                     let attempt = tasks::spawn_owned("delivery", self.clone().attempt(to.clone()));
-                    attempts.push(attempt.then(async |result| {
+                    attempts.push(attempt.then(move |result| async move {
                         if !matches!(result, Some(Ok(()))) {
                             sleep(STORE_RETRY_DELAY).await;
                         }

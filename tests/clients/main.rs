@@ -110,6 +110,18 @@ const LIBRARIES: &[Library] = &[
         configure: identity,
     },
     Library {
+        name: "old-javascript",
+        program: Program::Node("old.mjs"),
+        required: &[&["nostr-tools 1", "nostr-tools 1 auth", "ndk 1"]],
+        configure: identity,
+    },
+    Library {
+        name: "old-python",
+        program: Program::Python("old.py"),
+        required: &[&["nostr"]],
+        configure: identity,
+    },
+    Library {
         name: "nostr-sdk-rust",
         program: Program::Own(RUST_PROGRAM),
         required: &[CHECKS],

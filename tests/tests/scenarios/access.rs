@@ -338,7 +338,7 @@ async fn documented_limits_are_enforced_exactly() {
     let longest = "s".repeat(limit("max_subid_length") as usize);
     client.req(&longest, &[json!({"limit": 0})]).await;
     client.send(&json!(["REQ", format!("{longest}s"), {}])).await;
-    let refused = client.wait_for(|m| m[0] == "NOTICE", "NOTICE").await;
+    let refused = client.wait_for(|m| m[0] == "CLOSED", "CLOSED").await;
     assert!(refused.contains("invalid"), "{refused}");
     for n in 1..limit("max_subscriptions") {
         client.req(&format!("s{n}"), &[json!({"limit": 0})]).await;

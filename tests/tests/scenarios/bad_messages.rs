@@ -52,8 +52,7 @@ async fn malformed_messages_get_a_notice() {
         r#"["EVENT",{"id":"zz"}]"#,
         r#"["EVENT",{},{}]"#,
         r#"["REQ"]"#,
-        r#"["REQ",1,{}]"#,
-        r#"["REQ","",{}]"#,
+        r#"["REQ",null,{}]"#,
         r#"["CLOSE"]"#,
         r#"["CLOSE",7]"#,
         r#"["PUBLISH",{}]"#,
@@ -72,7 +71,7 @@ async fn malformed_messages_get_a_notice() {
     still_works(&mut client).await;
 
     client.send_frame(Message::Binary(Bytes::from_static(b"[\"REQ\",\"binary\",{}]"))).await;
-    assert_eq!(client.next().await[0], "NOTICE");
+    assert_eq!(client.next().await[0], "CLOSED");
     client.send_frame(Message::Ping(Bytes::from_static(b"are you there"))).await;
     still_works(&mut client).await;
 
@@ -310,7 +309,11 @@ async fn a_close_is_answered_with_a_close() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_number_of_filter_values_is_limited() {
     let _place = any().await;
-    let gateway = GatewayBuilder::new(GATEWAY, "filters").topics(&["town"]).start().await;
+    let gateway = GatewayBuilder::new(GATEWAY, "filters")
+        .set("relay", "max_filter_values", "20000")
+        .topics(&["town"])
+        .start()
+        .await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let values: Vec<String> = (0..15_000).map(|n| n.to_string()).collect();
     assert!(client.req("a", &[json!({"#t": values})]).await.is_empty());

@@ -66,7 +66,7 @@ async fn a_refused_count_does_not_affect_subscriptions() {
     assert!(client.req("same", &[json!({"kinds": [1]})]).await.is_empty());
     // NIP-45: a refusal is CLOSED. It does not affect the subscription with the same id.
     let many: Vec<Value> = vec![json!({}); 51];
-    let values: Vec<String> = (0..20_001).map(|n| n.to_string()).collect();
+    let values: Vec<String> = (0..100_001).map(|n| n.to_string()).collect();
     for (filters, prefix) in [
         (vec![], "invalid"),
         (vec![json!({"kinds": "1"})], "invalid"),
@@ -114,7 +114,7 @@ async fn eose_tells_whether_the_answer_is_complete() {
         client.send(&Value::Array(message)).await;
         let eose = client.wait_for(|m| m[0] == "EOSE", "EOSE").await;
         let eose: Value = serde_json::from_str(&eose).unwrap();
-        let hint = if finished { json!(["finish"]) } else { Value::Null };
+        let hint = if finished { json!(["finish"]) } else { json!(["more"]) };
         assert_eq!(eose.get(2).cloned().unwrap_or_default(), hint, "{filters:?}");
         client.clear_buffer();
     }

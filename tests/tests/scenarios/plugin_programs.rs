@@ -199,7 +199,7 @@ async fn a_misbehaving_program_is_restarted() {
     let mut before = pid(&mut client).await;
     for (content, why) in [
         ("hang", "it ran longer than 8000 ms"),
-        ("garbage", "invalid answer: I think so"),
+        ("garbage", "invalid answer"),
         ("other", "it answered about another event"),
         ("maybe", "it answered with an unknown action"),
         ("long", "it returned more than 262144 bytes"),

@@ -236,7 +236,7 @@ async fn subscriptions_are_replaced_closed_and_belong_to_a_connection() {
     let longest = "ü".repeat(64);
     assert_eq!(first.req(&longest, &[json!({"ids": [again.id.to_hex()]})]).await.len(), 1);
     first.send(&json!(["REQ", "x".repeat(65), {}])).await;
-    assert_eq!(first.next().await[0], "NOTICE");
+    assert_eq!(first.next().await[0], "CLOSED");
 }
 
 /// NIP-01, "From relay to client": EOSE is "the end of stored events and the beginning of events newly

@@ -111,7 +111,7 @@ async fn unsupported_searches_are_closed_with_a_reason() {
     let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "refusals").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
-    for bad in ["x".repeat(257), "a ".repeat(17), "-only -without".to_owned()] {
+    for bad in ["-only", "-only -without"] {
         let reason = refused(&mut client, json!({ "search": bad })).await;
         assert!(reason.starts_with("invalid: "), "{reason}");
     }

@@ -117,7 +117,8 @@ async fn import_does_not_restore_deleted_events() {
     let (_dir, path) = file(&all);
     let imported = gateway.command(&["import", &path]).await;
     assert_eq!(imported.code, Some(1), "{imported:?}");
-    assert!(imported.stdout.starts_with("1 new, 0 known, 9 refused\n"), "{imported:?}");
+    // The request to vanish is stored too.
+    assert!(imported.stdout.starts_with("2 new, 0 known, 8 refused\n"), "{imported:?}");
     assert!(imported.stdout.contains("events.jsonl:"), "{imported:?}");
     let stored = client.stored_ids(&[json!({"kinds": [1, 30_023]})]).await;
     assert_eq!(stored, [kept.id.to_hex()]);

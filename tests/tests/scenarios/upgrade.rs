@@ -13,13 +13,16 @@ struct Sample {
     ids: &'static str,
     endpoint: &'static str,
     owners: usize,
+    held: usize,
 }
 
-/// Each sample is the one before it after an upgrade. Format 14 adds an owner with a replaced follow list.
+/// Each sample is the one before it after an upgrade. Format 14 adds an owner with a replaced follow list,
+/// format 15 an event in the review queue.
 const SAMPLES: &[Sample] = &[
-    Sample { archive: "format-12.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 0 },
-    Sample { archive: "format-13.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 0 },
-    Sample { archive: "format-14.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 1 },
+    Sample { archive: "format-12.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 0, held: 0 },
+    Sample { archive: "format-13.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 0, held: 0 },
+    Sample { archive: "format-14.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 1, held: 0 },
+    Sample { archive: "format-15.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 1, held: 1 },
 ];
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
@@ -52,6 +55,8 @@ async fn data_of_earlier_releases_opens_completely() {
         assert!(["blocklist", "rate-limit"].iter().all(|id| plugins.contains(id)), "{plugins}");
         let owners = gateway.command(&["owner", "list", "--json"]).await.json()["owners"].take();
         assert_eq!(owners.as_array().unwrap().len(), sample.owners);
+        let review = gateway.command(&["review", "list", "--json"]).await.json();
+        assert_eq!(review["held"].as_array().unwrap().len(), sample.held);
         if sample.owners > 0 {
             let lists = gateway.command(&["lists", "--json"]).await.json();
             assert_eq!(lists["lists"][0]["versions"][0]["entries"], 40, "{lists}");

@@ -43,9 +43,9 @@ def verdict(request):
     elif word == "maybe":
         answer["action"] = "maybe"
     elif word == "garbage":
-        return "I think so"
+        answer["action"] = ["I think so"]
     elif word == "long":
-        return "x" * 1_000_000
+        answer["msg"] = "x" * 1_000_000
     elif word == "exit":
         print("I have had enough", file=sys.stderr, flush=True)
         sys.exit(3)

@@ -69,9 +69,18 @@ async fn record(random: &mut Random, inject: &str) -> Recording {
     let _ = timeout(Duration::from_secs(1), clients(&mut authors)).await;
     sleep(PAUSE).await;
     let log = data_dir.join("gateway.db-wal");
+    let has_enough = async {
+        log_begins_anew(&log).await;
+        // A slow machine needs longer for these.
+        let failed_flushes =
+            || std::fs::read_to_string(&record).unwrap().matches("(INJECTED)").count();
+        while accepted.ids().len() <= 200 || !inject.is_empty() && failed_flushes() <= 3 {
+            sleep(Duration::from_secs(2)).await;
+        }
+    };
     tokio::select! {
         () = clients(&mut authors) => panic!("the gateway has closed its connections"),
-        () = log_begins_anew(&log) => {}
+        _ = timeout(2 * SOON, has_enough) => {}
     }
     recorded.sigkill().await;
     let steps = poll_until("strace has written everything", SOON, async || {

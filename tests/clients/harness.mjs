@@ -56,7 +56,7 @@ export class Inbox {
 
     push = (item) => {
         this.received.push(item);
-        for (const look of [...this.#waiting]) look();
+        for (const look of this.#waiting.slice()) look();
     };
 
     /** Waits for something that satisfies `wanted`, also if it came before. */

@@ -13,7 +13,6 @@ from nostr_sdk import (
     Keys,
     Kind,
     NostrLmdb,
-    RelayMessageEnum,
     RelayOptions,
     RelayUrl,
     ReqTarget,

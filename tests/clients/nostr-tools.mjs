@@ -229,7 +229,7 @@ await check("count guarded", async () => {
     const count = (relay) => within(5_000, "COUNT", relay.count([wrapped], {}));
     // NIP-45: a refusal is CLOSED, and the library's promise is rejected by it.
     const asNobody = await count(relay).catch((error) => error.message);
-    assert.ok(asNobody === 0 || /^auth-required: /.test(asNobody), `${asNobody}`);
+    assert.ok(asNobody === 0 || String(asNobody).startsWith("auth-required: "), `${asNobody}`);
     relay.close();
     const asMe = await authenticated(me);
     assert.ok((await count(asMe)) >= 1);
@@ -304,7 +304,7 @@ await check("negentropy guarded", async () => {
         );
     const nobody = await Relay.connect(url);
     const asNobody = await ask(nobody);
-    assert.ok(Array.isArray(asNobody) || /^auth-required: /.test(asNobody), `${asNobody}`);
+    assert.ok(Array.isArray(asNobody) || String(asNobody).startsWith("auth-required: "), `${asNobody}`);
     assert.deepEqual(Array.isArray(asNobody) ? asNobody : [], []);
     // A filter without kinds reveals nothing either.
     const { need } = await sync(nobody, [], { "#p": [getPublicKey(me)] });

@@ -8,7 +8,7 @@ let most;
 export const filter = {
   // An exception is the error of `init`: its text is for the operator.
   init() {
-    const value = JSON.parse(config.get("most") ?? DEFAULT_MOST);
+    const value = JSON.parse(config.get("most") ?? String(DEFAULT_MOST));
     if (!Number.isInteger(value) || value < 1) throw "config.most: want a number from 1 on";
     most = value;
   },

@@ -4,6 +4,8 @@
 //! While the policy waits for something outside this process, the event keeps its permits but occupies no
 //! thread. Any worker can continue with it.
 
+mod conclusion;
+
 use std::{
     panic,
     sync::{
@@ -16,16 +18,15 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError};
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    Affected, Context, Decision, Direction, DiscardReason, EphemeralEvent, EventWriter,
-    ExternalAnswer, LocalReason, LocalWrite, Moderation, Origin, Outcome, PendingReview, Policy,
-    PolicyStep, PolicyWorker, Presence, Routing, Viewer, Withheld, Write, WriteOutcome,
-    in_flight::{IngestPermits, MAX_IN_FLIGHT},
-    recent_ephemeral::RecentEphemeral,
+    Affected, Context, Decision, Direction, EphemeralEvent, EventWriter, ExternalAnswer,
+    LocalReason, Moderation, Origin, Outcome, Policy, PolicyStep, PolicyWorker, Presence, Routing,
+    Viewer, in_flight::IngestPermits, recent_ephemeral::RecentEphemeral,
 };
 use crate::{
     metrics::Metrics,
     protocol::{Event, Prefix, Reason, TopicName, VerifiedEvent, Verifier, kinds},
 };
+use conclusion::conclude;
 
 /// State shared by all worker threads.
 pub(super) struct Shared {
@@ -345,246 +346,6 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
         return None;
     }
     Some(deciding)
-}
-
-/// Applies the policy's decision.
-fn conclude(
-    mut deciding: PendingDecision,
-    decision: Decision,
-    shared: &Shared,
-    policy: &mut dyn PolicyWorker,
-) {
-    // Requests to delete and to vanish must not wait.
-    let review = match &decision {
-        Decision::Hold { reason, .. }
-            if !matches!(deciding.event.kind, kinds::DELETION | kinds::VANISH) =>
-        {
-            Some(reason.clone())
-        }
-        _ => None,
-    };
-    match decision {
-        Decision::Accept | Decision::Hold { route: None, .. } => {}
-        Decision::Reject(reason) => {
-            let refused = Outcome::Refused(reason);
-            if refused.is_settled() {
-                record_refusal(&deciding.event, &deciding.origin, shared);
-            }
-            return deciding.answer(refused);
-        }
-        Decision::ShadowReject => {
-            record_refusal(&deciding.event, &deciding.origin, shared);
-            return deciding.answer(Outcome::Shadowed);
-        }
-        Decision::Route(chosen) | Decision::Hold { route: Some(chosen), .. } => {
-            let mut topics = shared.routing.ours(&chosen);
-            deciding.for_all = false;
-            if kinds::barred_from_public_topics(&deciding.event, deciding.received_at).is_some() {
-                topics.retain(|topic| shared.routing.private.contains(topic));
-            }
-            if deciding.confined {
-                topics.retain(|topic| deciding.affected.topics.contains(topic));
-            }
-            // An event from a swarm stays in the topic that delivered it.
-            if let Some(own) = own_topic(&deciding.event, &deciding.origin)
-                && !topics.contains(own)
-            {
-                topics.push(own.clone());
-            }
-            deciding.topics = topics;
-        }
-    }
-
-    // An event published for everyone does not become private by affecting events in a private topic.
-    let stays_public = deciding.for_all && deciding.affected.public;
-    let confined = deciding.confined;
-    let is_private = |topics: &[TopicName]| {
-        confined || shared.routing.private.are_all_private(topics) && !stays_public
-    };
-    let was_private = is_private(&deciding.topics);
-    if let Err(stays) = filter_outbound_topics(&mut deciding, policy) {
-        // Without its private topics the event would be public. A client that published it to topics did not
-        // want that either.
-        if was_private || deciding.for_topics {
-            return deciding.answer(match stays {
-                Withheld::Because(reason) => Outcome::Refused(reason),
-                Withheld::Silently => Outcome::Shadowed,
-            });
-        }
-    }
-    let private = is_private(&deciding.topics);
-    if let Some(reason) = review
-        && (deciding.is_hidden || !deciding.is_duplicate)
-    {
-        return hold_for_review(deciding, reason, private, shared);
-    }
-    let is_copy = deciding.is_repeated
-        && matches!(deciding.local, Some(LocalReason::Localhost | LocalReason::CachingClient));
-    if is_copy && deciding.is_ephemeral() {
-        return deciding.answer(Outcome::Shadowed);
-    }
-    // Without its private topics a new event would be public, so it keeps them.
-    let local = deciding
-        .local
-        .filter(|_| !private || is_copy)
-        .map(|reason| keep_local(&mut deciding, reason));
-    let is_ephemeral = deciding.is_ephemeral();
-    let hides_newer = client(&deciding.origin).is_some_and(|viewer| {
-        let Affected { topics, public, .. } = &deciding.affected;
-        !public && !topics.is_empty() && !topics.iter().any(|t| viewer.may_read_topic(t))
-    });
-    let PendingDecision {
-        event, origin, mut topics, is_hidden, obstacle, vanish, reply, held, ..
-    } = deciding;
-    match obstacle {
-        None => {}
-        Some(Obstacle::Banned) => return answer(reply, Outcome::Shadowed),
-        // The store refuses it, and must not record it as discarded in these topics.
-        Some(Obstacle::Deleted) => topics.clear(),
-    }
-    if is_ephemeral {
-        let Some((topics, audience)) = shared.recent.record(&event.id, topics, private) else {
-            let known = if is_hidden { Outcome::Shadowed } else { Outcome::Duplicate };
-            return answer(reply, known);
-        };
-        // Sending fails only when there are no subscribers.
-        let _ = shared.ephemerals.send(EphemeralEvent {
-            event,
-            topics: topics.into(),
-            is_local: local.is_some(),
-            audience,
-            origin,
-        });
-        return answer(reply, Outcome::Passed);
-    }
-
-    if event.kind == kinds::DELETION && origin.topic().is_some_and(|own| !topics.contains(own)) {
-        // The event is stored, but not in this topic, whose members would offer it again and again.
-        record_refusal(&event, &origin, shared);
-    }
-    let done = Box::new(move |result: Result<WriteOutcome, super::StoreError>| {
-        let outcome = match result {
-            Ok(WriteOutcome::New(seq)) => Outcome::Stored(seq),
-            Ok(WriteOutcome::Joined(seq)) if is_hidden => Outcome::Stored(seq),
-            Ok(WriteOutcome::Duplicate | WriteOutcome::Deleted) if is_hidden => Outcome::Shadowed,
-            Ok(WriteOutcome::Superseded) if hides_newer => Outcome::Shadowed,
-            Ok(WriteOutcome::Joined(seq)) => Outcome::Joined(seq),
-            Ok(WriteOutcome::Duplicate) => Outcome::Duplicate,
-            Ok(WriteOutcome::Superseded) => Outcome::Refused(Reason::new(
-                Prefix::Replaced,
-                "a newer version of this event is stored",
-            )),
-            Ok(WriteOutcome::Deleted) => Outcome::Refused(deleted()),
-            Ok(WriteOutcome::Vanished) => Outcome::Refused(vanished()),
-            Ok(WriteOutcome::Removed) => Outcome::Refused(removed()),
-            Err(error) => not_stored(&error),
-        };
-        answer(reply, outcome);
-        // Release the permits here: the submitter may be stalled while other copies wait.
-        drop(held);
-    });
-    // Events that wait for external answers will not reach the store soon.
-    let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
-        .saturating_sub(shared.aside.load(Ordering::Relaxed));
-    let write = Write { event, topics, private, local, vanish, in_flight, origin, done };
-    if let Err(error) = shared.writer.write(write) {
-        // The write took the reply with it, so the submitter sees a closed channel.
-        tracing::error!(%error, "the store no longer accepts events");
-        shared.metrics.store_failures.inc();
-    }
-}
-
-/// Puts an event into the review queue instead of the store.
-fn hold_for_review(deciding: PendingDecision, reason: String, private: bool, shared: &Shared) {
-    let refused = |text: &'static str| Outcome::Refused(Reason::blocked(text));
-    if deciding.is_ephemeral() {
-        return deciding.answer(refused("rejected by the policy of this relay"));
-    }
-    let PendingDecision { event, origin, topics, local, received_at, reply, held, .. } = deciding;
-    let (writer, from) = (shared.writer.clone(), origin.topic().cloned());
-    // The approval replaces the wait of a new author's first events.
-    let local = local.filter(|reason| !matches!(reason, LocalReason::Held { .. }));
-    let origin = local.map_or_else(|| origin.log_name(), LocalReason::log_name);
-    let review =
-        PendingReview { event: Event::clone(&event), reason, origin, topics, private, received_at };
-    let done = move |queued| {
-        let outcome = match queued {
-            Ok(true) => {
-                if let Some(topic) = from {
-                    writer.record_discarded(&event, &[topic], DiscardReason::Refused);
-                }
-                refused("held for review; it is published if the operator approves it")
-            }
-            Ok(false) => Outcome::Refused(Reason::new(
-                Prefix::RateLimited,
-                "too many events are waiting for review",
-            )),
-            Err(error) => not_stored(&error),
-        };
-        answer(reply, outcome);
-        drop(held);
-    };
-    shared.writer.hold_for_review(review, Box::new(done));
-}
-
-/// Takes an event out of its topics. Requests to delete and to vanish stay in those of their targets.
-fn keep_local(deciding: &mut PendingDecision, reason: LocalReason) -> LocalWrite {
-    let topics = deciding.topics.clone();
-    let is_request = matches!(deciding.event.kind, kinds::DELETION | kinds::VANISH);
-    deciding.topics.retain(|topic| is_request && deciding.affected.topics.contains(topic));
-    LocalWrite { reason, topics }
-}
-
-/// Asks the policy which topics the event may enter, and removes the others. This happens before the event is
-/// stored in them, because other members can fetch it from then on. The topic that delivered the event is not
-/// checked.
-///
-/// # Errors
-/// When no topic is left.
-fn filter_outbound_topics(
-    deciding: &mut PendingDecision,
-    policy: &mut dyn PolicyWorker,
-) -> Result<(), Withheld> {
-    if deciding.is_released
-        || deciding.topics.is_empty()
-        || !policy.has_plugins_for(Direction::ToTopics)
-    {
-        return Ok(());
-    }
-    let PendingDecision { event, origin, topics, received_at, .. } = deciding;
-    let own = origin.topic();
-    let out: Vec<_> = topics.iter().filter(|topic| Some(*topic) != own).cloned().collect();
-    if out.is_empty() {
-        return Ok(());
-    }
-    let received_at = *received_at;
-    let context = Context { direction: Direction::ToTopics, origin, topics: &out, received_at };
-    let left = policy.check_outbound(event, &context);
-    let may = left.as_deref().unwrap_or_default();
-    topics.retain(|topic| Some(topic) == own || may.contains(topic));
-    match left {
-        Err(stays) if topics.is_empty() => Err(stays),
-        _ => Ok(()),
-    }
-}
-
-/// Records an event that a topic delivered and the policy refused, so that it is not fetched from other
-/// members.
-fn record_refusal(event: &VerifiedEvent, origin: &Origin, shared: &Shared) {
-    if let Some(topic) = origin.topic()
-        && event.class() != kinds::Class::Ephemeral
-    {
-        shared.writer.record_discarded(event, std::slice::from_ref(topic), DiscardReason::Refused);
-    }
-}
-
-/// Logs only at debug level, because the store logs the cause once for all events.
-fn not_stored(error: &super::StoreError) -> Outcome {
-    tracing::debug!(%error, "an event was not stored");
-    let disk_full = super::StoreError::DISK_FULL;
-    let is_disk_full = error.0 == disk_full;
-    let why = if is_disk_full { disk_full } else { "the event could not be stored" };
-    Outcome::Refused(Reason::error(why))
 }
 
 fn store_failure(error: &super::StoreError) -> Outcome {

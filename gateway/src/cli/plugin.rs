@@ -452,3 +452,15 @@ fn check(path: &Path) -> Result<CommandOutput, CommandFailure> {
     let text = format!("{}\n{came_to}\n", asks(&described));
     Ok(CommandOutput { json: described, text })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_capabilities_are_refused() {
+        assert!(capability("log").is_ok());
+        let error = capability("net").unwrap_err();
+        assert!(error.contains("\"net\"") && error.contains("log, config, clock"), "{error}");
+    }
+}

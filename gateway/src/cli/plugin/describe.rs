@@ -151,11 +151,4 @@ mod tests {
             "kinds 1, 7; origins client"
         );
     }
-
-    #[test]
-    fn unknown_capabilities_are_refused() {
-        assert!(capability("log").is_ok());
-        let error = capability("net").unwrap_err();
-        assert!(error.contains("\"net\"") && error.contains("log, config, clock"), "{error}");
-    }
 }

@@ -80,7 +80,7 @@ impl LinkedComponent {
             Some((
                 component
                     .component()
-                    .get_export_index(None, &format!("{PACKAGE}/{name}@{version}"))?,
+                    .get_export_index(None, format!("{PACKAGE}/{name}@{version}"))?,
                 version,
             ))
         };

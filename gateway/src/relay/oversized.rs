@@ -3,10 +3,15 @@
 
 use std::io::Cursor;
 
+use memchr::memmem;
 use tokio_tungstenite::tungstenite::protocol::frame::{FrameHeader, coding::OpCode};
 
-/// Bytes that are kept of each end. The id of an event is before or after its tags and content.
+/// Bytes that are kept of each end.
 const KEPT: usize = 512;
+/// Begins the id of an event. With sorted keys, it lies between the content and the tags.
+const ID_KEY: &[u8] = b"\"id\":";
+/// That key, its value and some white space.
+const ID_FIELD: usize = 80;
 /// The longest frame header (RFC 6455 §5.2).
 const MAX_HEADER: usize = 14;
 
@@ -19,6 +24,8 @@ pub(super) struct OversizedExcerpt {
     /// Size of the current message, as far as its frames have announced it.
     size: u64,
     excerpt: Vec<u8>,
+    /// The first id field, if it begins before the kept end.
+    id_field: Vec<u8>,
     is_complete: bool,
 }
 
@@ -39,7 +46,7 @@ impl OversizedExcerpt {
     }
 
     pub fn text(&self) -> String {
-        String::from_utf8_lossy(&self.excerpt).into_owned()
+        String::from_utf8_lossy(&[&self.excerpt[..], &self.id_field[..]].concat()).into_owned()
     }
 
     /// Takes the next bytes of the stream.
@@ -62,7 +69,7 @@ impl OversizedExcerpt {
             if is_data && frame.header.is_final {
                 self.is_complete = self.size > self.max_message;
                 if !self.is_complete {
-                    (self.size, self.excerpt) = (0, Vec::new());
+                    (self.size, self.excerpt, self.id_field) = (0, Vec::new(), Vec::new());
                 }
             }
         }
@@ -93,7 +100,13 @@ impl OversizedExcerpt {
             .skip((frame.read % 4) as usize);
         self.excerpt.extend(payload.iter().zip(mask).map(|(byte, mask)| byte ^ mask));
         if self.excerpt.len() > 2 * KEPT {
-            self.excerpt.drain(KEPT..self.excerpt.len() - KEPT);
+            let end = self.excerpt.len() - KEPT;
+            if self.id_field.is_empty()
+                && let Some(at) = memmem::find(&self.excerpt, ID_KEY).filter(|at| *at < end)
+            {
+                self.id_field = self.excerpt[at..at + ID_FIELD].to_vec();
+            }
+            self.excerpt.drain(KEPT..end);
         }
     }
 }

@@ -33,6 +33,7 @@ async fn every_refusal_names_its_subscription_or_event() {
         (format!(r#"["NEG-OPEN","a",{{}},"{huge}"]"#), "NEG-ERR", "a"),
         (format!(r#"["EVENT",{{"id":"{id}","content":"{huge}"}}]"#), "OK", &id),
         (format!(r#"["EVENT",{{"content":"{huge}", "id": "{id}"}}]"#), "OK", &id),
+        (format!(r#"["EVENT",{{"content":"{huge}","id":"{id}","tags":[["{huge}"]]}}]"#), "OK", &id),
         (r#"["REQ",{}]"#.to_owned(), "NOTICE", "invalid: a subscription id must be a string"),
     ] {
         let mut client = RawClient::connect(&gateway.url()).await;

@@ -21,6 +21,11 @@ const SOURCE_EXTENSIONS: [&str; 18] = [
     "awk", "bash", "cjs", "conf", "ini", "jar", "jq", "js", "lua", "mjs", "php", "pl", "pm", "py",
     "rb", "sh", "toml", "ts",
 ];
+/// Extensions of files that are not the program, even if its command line names them first.
+const DATA_EXTENSIONS: [&str; 13] = [
+    "csv", "dat", "db", "err", "json", "jsonl", "log", "out", "pid", "sqlite", "sqlite3", "state",
+    "txt",
+];
 
 /// Returns the folders that contain a plugin. An unreadable folder counts too, so that its plugin is not
 /// skipped silently. `misplaced` is called for everything else that is not hidden, to report plugins in the
@@ -109,15 +114,19 @@ pub fn watched(folder: &Path) -> Vec<OsString> {
 /// Whether a change of this file is a new version of the program.
 fn restarts_program(manifest: &Manifest, name: &OsStr) -> bool {
     let is_command = |word: &str| name == word.trim_start_matches("./");
-    // Later words may be output files.
-    let mut words = manifest.program.iter().flat_map(|word| word.split_whitespace());
-    let command = words
+    let has_extension = |extensions: &[&str]| {
+        Path::new(name).extension().is_some_and(|own| extensions.iter().any(|other| own == *other))
+    };
+    // Later words may be output files. Those with `=` are variables or options.
+    let command = manifest
+        .program
+        .iter()
+        .flat_map(|word| word.split_whitespace())
+        .filter(|word| !word.contains('='))
         .find(|word| is_command(word) || !word.starts_with('/') && word.contains(['.', '/', '>']));
     manifest.watch.iter().any(|watched| name == watched.as_str())
-        || command.is_some_and(is_command)
-        || Path::new(name)
-            .extension()
-            .is_some_and(|extension| SOURCE_EXTENSIONS.iter().any(|source| extension == *source))
+        || command.is_some_and(is_command) && !has_extension(&DATA_EXTENSIONS)
+        || has_extension(&SOURCE_EXTENSIONS)
 }
 
 fn is_hidden(name: &OsStr) -> bool {
@@ -299,6 +308,22 @@ mod tests {
         let gone = Stamp::of_folder(dir.path());
         assert!(!settling.is_ready(&gone, false, now));
         assert!(settling.is_ready(&gone, false, now + SETTLE_TIME));
+    }
+
+    #[test]
+    fn a_program_is_watched_but_not_the_files_that_it_writes() {
+        for (program, name, restarts) in [
+            ("'/opt/policy.py state.db'", "state.db", false),
+            ("['/opt/policy', '--log', 'policy.log']", "policy.log", false),
+            ("'./policy state'", "state", false),
+            ("'LOG=policy.log ./policy'", "policy", true),
+            ("['/usr/bin/tclsh', 'policy.tcl']", "policy.tcl", true),
+        ] {
+            let text =
+                format!("id = 'a'\nversion = '1.0.0'\nworld = 'event-filter'\nprogram = {program}");
+            let manifest = Manifest::parse(&text).unwrap();
+            assert_eq!(restarts_program(&manifest, OsStr::new(name)), restarts, "{program}");
+        }
     }
 
     #[test]

@@ -154,6 +154,8 @@ async fn a_dry_run_only_logs_and_counts() {
             .log_line(SOON, |line| line.contains(&format!("dry run: would {action} {}", note.id)))
             .await;
     }
+    let listed = gateway.command(&["plugin", "list"]).await;
+    assert!(listed.stdout.contains("(dry run)"), "{listed:?}");
     // The plugin fails on it.
     client.publish_accepted(&events::note(&Keys::generate(), "flood")).await;
     assert_eq!(client.count(&[json!({})]).await, 3);

@@ -66,6 +66,9 @@ pub struct PluginSummary {
     pub version: String,
     /// Whether it is limited to what it was granted. Programs are not.
     pub sandboxed: bool,
+    /// Its verdicts are only logged and counted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
     pub state: PluginState,
     /// Why a newer version in the folder does not run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,6 +138,7 @@ impl ChainEntry {
             id: self.id.clone(),
             version: self.version.clone(),
             sandboxed: !self.is_program,
+            dry_run: self.is_dry_run(),
             state,
             update,
         }

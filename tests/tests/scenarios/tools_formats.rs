@@ -92,6 +92,15 @@ async fn the_commands_that_are_named_for_other_formats_work() {
 }
 
 #[tokio::test]
+async fn a_plugin_test_suggests_converting_an_archive() {
+    let _place = any().await;
+    GatewayBuilder::new(GATEWAY, "A")
+        .command(&["plugin", "test", BLOCKLIST, "--events", &format!("{SAMPLES}/haven.zip")])
+        .await
+        .assert_fails(1, &["a zip archive", "haven.zip' > converted.json"]);
+}
+
+#[tokio::test]
 async fn a_compressed_export_is_imported_elsewhere_without_refusals() {
     let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;

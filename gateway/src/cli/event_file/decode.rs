@@ -19,17 +19,21 @@ const HEAD_BYTES: u64 = 128 << 10;
 /// Browsers sometimes save a compressed file compressed again.
 const MAX_LAYERS: usize = 2;
 
+/// The end of a shell command that imports its output.
+pub const TO_IMPORT: &str = "| nostr-gateway import -";
+
 pub struct Decoded {
     pub text: Reader,
     /// The text is the input itself, so both have the same offsets.
     pub is_plain: bool,
 }
 
-/// Decompresses the input and converts UTF-16. `path` is for messages.
+/// Decompresses the input and converts UTF-16. `path` is for messages, and `sink` ends the shell command
+/// that they suggest.
 ///
 /// # Errors
 /// When it cannot be read, or has a format that needs another program.
-pub fn decode(mut input: Reader, path: &Path) -> io::Result<Decoded> {
+pub fn decode(mut input: Reader, path: &Path, sink: &str) -> io::Result<Decoded> {
     for layer in 0..=MAX_LAYERS {
         let mut head = Vec::new();
         input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
@@ -39,7 +43,7 @@ pub fn decode(mut input: Reader, path: &Path) -> io::Result<Decoded> {
         } else if let Some(encoding) = text_encoding::utf16(&head) {
             let text = DecodeReaderBytesBuilder::new().encoding(Some(encoding)).build(input);
             return Ok(Decoded { text: Box::new(text), is_plain: false });
-        } else if let Some(advice) = advice(&head, path, layer > 0) {
+        } else if let Some(advice) = advice(&head, path, sink, layer > 0) {
             return Err(io::Error::other(advice));
         } else {
             return Ok(Decoded { text: input, is_plain: layer == 0 });
@@ -49,7 +53,7 @@ pub fn decode(mut input: Reader, path: &Path) -> io::Result<Decoded> {
 }
 
 /// What to do with a format that cannot be read directly.
-fn advice(head: &[u8], path: &Path, is_compressed: bool) -> Option<String> {
+fn advice(head: &[u8], path: &Path, sink: &str, is_compressed: bool) -> Option<String> {
     let has = |at: usize, magic: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
     let contains = |text: &[u8]| memmem::find(head, text).is_some();
     let is_tar = has(257, b"ustar\0") || has(257, b"ustar  \0");
@@ -96,7 +100,7 @@ fn advice(head: &[u8], path: &Path, is_compressed: bool) -> Option<String> {
         return None;
     };
     let first = if needs_unpacking { "decompress it and " } else { "" };
-    Some(format!("it is {format}; {first}run: {command} | nostr-gateway import -"))
+    Some(format!("it is {format}; {first}run: {command} {sink}"))
 }
 
 /// Whether all backslashes are doubled, and an event has the right id only without that.

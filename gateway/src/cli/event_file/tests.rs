@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     compression::{Compression, Encoder},
-    decode::decode,
+    decode::{TO_IMPORT, decode},
     scanner::{Record, Scanner},
 };
 use crate::protocol::{Event, test_events::Author};
@@ -24,7 +24,7 @@ fn events() -> [String; 2] {
 }
 
 fn scan(bytes: impl Into<Vec<u8>>) -> io::Result<Vec<Record>> {
-    let text = decode(Box::new(Cursor::new(bytes.into())), Path::new("it's"))?.text;
+    let text = decode(Box::new(Cursor::new(bytes.into())), Path::new("it's"), TO_IMPORT)?.text;
     let mut scanner = Scanner::new(text, 0, 0);
     while scanner.step() {}
     scanner.take_error().map_or(Ok(scanner.records.into()), Err)

@@ -15,7 +15,7 @@ use crate::{
     admin::api::IMPORT_PART,
     cli::event_file::{
         compression::Reader,
-        decode::decode,
+        decode::{TO_IMPORT, decode},
         scanner::{Record, Scanner},
     },
 };
@@ -63,7 +63,7 @@ impl ChunkReader {
             None => Box::new(io::stdin()),
         };
         let bytes = Arc::<AtomicU64>::default();
-        let decoded = decode(Box::new(CountingReader(input, bytes.clone())), path)?;
+        let decoded = decode(Box::new(CountingReader(input, bytes.clone())), path, TO_IMPORT)?;
         let mut scanner = Scanner::new(decoded.text, 0, 0);
         while Some(scanner.offset()) < position.text_offset && scanner.step() {
             scanner.records.clear();

@@ -167,7 +167,8 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
 }
 
 fn read_cases(file: &Path, world: World) -> Result<Vec<TestCase>, CommandFailure> {
-    let decoded = fs::File::open(file).and_then(|opened| decode(Box::new(opened), file));
+    let decoded =
+        fs::File::open(file).and_then(|opened| decode(Box::new(opened), file, "> converted.json"));
     let mut scanner = Scanner::new(decoded.map_err(|error| in_file(file, &error))?.text, 0, 0);
     scanner.keeps_test_cases = true;
     let (mut cases, mut has_more) = (Vec::new(), true);

@@ -36,7 +36,16 @@ pub struct Decoded {
 pub fn decode(mut input: Reader, path: &Path, sink: &str) -> io::Result<Decoded> {
     for layer in 0..=MAX_LAYERS {
         let mut head = Vec::new();
-        input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+        if let Err(error) = input.by_ref().take(HEAD_BYTES).read_to_end(&mut head) {
+            // zstd has no other way to tell its errors apart.
+            if !error.to_string().contains("requires too much memory") {
+                return Err(error);
+            }
+            let file = shell_word(path);
+            return Err(io::Error::other(format!(
+                "it is compressed with zstd --long; run: zstd -dc --long=31 {file} {sink}"
+            )));
+        }
         input = Box::new(Cursor::new(head.clone()).chain(input));
         if let Some(compression) = Compression::of_content(&head) {
             input = compression.decoder(input)?;
@@ -52,16 +61,21 @@ pub fn decode(mut input: Reader, path: &Path, sink: &str) -> io::Result<Decoded>
     Err(io::Error::other("it is compressed more than twice; decompress it first"))
 }
 
+/// Quotes the path for a shell. Standard input gets a placeholder.
+fn shell_word(path: &Path) -> String {
+    match path == Path::new("-") {
+        true => "FILE".to_owned(),
+        false => format!("'{}'", path.to_string_lossy().replace('\'', r"'\''")),
+    }
+}
+
 /// What to do with a format that cannot be read directly.
 fn advice(head: &[u8], path: &Path, sink: &str, is_compressed: bool) -> Option<String> {
     let has = |at: usize, magic: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
     let contains = |text: &[u8]| memmem::find(head, text).is_some();
     let is_tar = has(257, b"ustar\0") || has(257, b"ustar  \0");
     let needs_unpacking = is_compressed && !is_tar;
-    let file = match needs_unpacking || path == Path::new("-") {
-        true => "FILE".to_owned(),
-        false => format!("'{}'", path.to_string_lossy().replace('\'', r"'\''")),
-    };
+    let file = if needs_unpacking { "FILE".to_owned() } else { shell_word(path) };
     let (format, command) = if is_tar {
         ("a tar archive", format!("tar -xOf {file}"))
     } else if has(0, b"PK\x03\x04") {

@@ -155,6 +155,8 @@ fn other_formats_are_named_with_a_command() {
         (tar, "a tar archive"),
         (b"SQLite format 3\0 event_hash".to_vec(), "nostr-rs-relay; run: sqlite3"),
         (b"SQLite format 3\0".to_vec(), "nostr-gateway restore"),
+        // A frame with a window of 1 GiB.
+        (b"\x28\xb5\x2f\xfd\x00\xa0\x09\x00\x00x".to_vec(), "run: zstd -dc --long=31 'it"),
         (b"BZh91AY&SY".to_vec(), "bzip2 -dc"),
         (b"PK\x03\x04 xl/worksheets/".to_vec(), "save it as CSV"),
         (b"\x89PNG\r\n\x1a\n\0\0".to_vec(), "not a text file"),

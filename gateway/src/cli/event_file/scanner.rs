@@ -37,6 +37,9 @@ const OTHER_MESSAGES: [&str; 12] = [
     "NEG-ERR",
     "NEG-CLOSE",
 ];
+/// How lines of JavaScript around the events begin, including those of block comments.
+const SCRIPT_LINES: [&str; 8] =
+    ["const ", "let ", "var ", "export ", "module.exports", "/*", "* ", "*/"];
 
 /// An object that should be an event, or text that is none.
 #[derive(Debug)]
@@ -86,6 +89,8 @@ enum LineContent {
     #[default]
     Nothing,
     Text,
+    /// JavaScript, which is no error.
+    Script,
     /// Text with an object that is not JSON.
     Object,
     Understood,
@@ -222,6 +227,9 @@ impl Scanner {
             (b'`', [b'`', b'`', ..]) => self.content = LineContent::Understood,
             // RFC 7464 begins each record with 0x1e, and DOS ends files with 0x1a.
             (b'[' | b']' | b',' | b';' | 0x1e | 0x1a, _) => {}
+            _ if SCRIPT_LINES.iter().any(|start| ahead.starts_with(start.as_bytes())) => {
+                self.content = LineContent::Script
+            }
             _ => self.content = LineContent::Text,
         }
         self.window.consume(1);

@@ -66,6 +66,8 @@ fn every_layout_gives_the_same_events() {
         format!("{array:#}").replace("]\n", "],\n").replace("\"\n", "\",\n"),
         format!("const data = [{a},{b}]"),
         format!("// My backup\nconst data = {array:#};\nexport default data;\n"),
+        format!("/**\n * Mine\n */\nconst data = [{a},{b}]\nmodule.exports = data\n"),
+        format!("/* Mine */ let data = [{a},{b}]\nexport default data"),
         format!("\x1e{a}\n\x1e{b}\n"),
         format!("[\"EVENT\",\"{{\",{a}]\n[\"EOSE\",\"x\"]\n[\"NOTICE\",\"{{}}\"]\n[\"EVENT\",{b}]"),
         format!("[\"REQ\",\"x\",{{\"kinds\":[1]}}]\n[\"AUTH\",{b}]\n{a}\n{b}"),

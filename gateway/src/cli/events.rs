@@ -18,6 +18,7 @@ use super::{
     event_file::output::EventOutput,
     print,
     progress::Progress,
+    run::INTERRUPTED,
     topic,
 };
 use crate::{
@@ -164,6 +165,10 @@ fn listed(
             if error.kind() == io::ErrorKind::BrokenPipe =>
         {
             ExitCode::SUCCESS
+        }
+        (Err(ControlError::Interrupted), Ok(())) if file.is_some() => {
+            eprintln!("interrupted; an incomplete export is not saved");
+            ExitCode::from(INTERRUPTED)
         }
         (Err(failure), Ok(())) => failure.report(),
         (_, Err(error)) => unwritable(error),

@@ -1,6 +1,6 @@
 //! Tests commands with files of other tools, and with keys and ids as people type them.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path, process::Command, time::Duration};
 
 use nostr_gateway_tests::{GatewayBuilder, RawClient, events, report};
 use nostr_sdk::{Keys, ToBech32};
@@ -11,6 +11,7 @@ use crate::{
     tools_export::{file, ids, lines},
 };
 
+const SOON: Duration = Duration::from_secs(60);
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/import");
 const BLOCKLIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../plugins/blocklist");
 
@@ -136,6 +137,24 @@ async fn a_compressed_export_is_imported_elsewhere_without_refusals() {
         Some(0)
     );
     assert_eq!((fs::read(&before).unwrap(), fs::read_dir(&dir).unwrap().count()), (kept, 5));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_export_says_that_it_is_not_saved() {
+    let _place = any().await;
+    let builder = GatewayBuilder::new(GATEWAY, "A");
+    let gateway = builder.clone().start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("a.gz").display().to_string();
+    gateway.signal("STOP");
+    let mut export = builder.spawn_command(&["export", "--output", &path]);
+    export.stderr_line(SOON, |line| line.contains("using the gateway running in")).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    export.signal("INT");
+    export.stderr_line(SOON, |line| line.contains("an incomplete export is not saved")).await;
+    assert_eq!(export.exit(SOON).await.code(), Some(130));
+    gateway.signal("CONT");
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ use crate::{
     admin::Admin,
     config::{Config, Sources},
     data_dir::DataDir,
-    gossip::{Gossip, StartGossip, VisitRules},
+    gossip::{self, Gossip, StartGossip, VisitRules},
     metrics::Metrics,
     owners::{OwnerService, OwnerSetup},
     pipeline::{EventReader, EventWriter, RotationPolicy, UpstreamStore, VisitHandler},
@@ -109,6 +109,7 @@ impl App {
             data_dir: data_dir.path(),
             joined: joined.clone(),
             private: private.clone(),
+            listed: &config.topics.listed,
             kept: Arc::new(JoinedTable::new(data_dir.path())),
             peers: Arc::new(PeerTable::new(data_dir.path())),
             visits: VisitRules {
@@ -207,6 +208,7 @@ impl App {
             endpoint: gossip.endpoint_id().to_string(),
             addresses: gossip.addresses(),
             topics: joined.all().iter().map(ToString::to_string).collect(),
+            announced: gossip::announced(&config.endpoint, &config.discovery),
             plugins: plugins.summary().iter().map(ToString::to_string).collect(),
             upstreams: config.upstream.iter().map(|stream| stream.name.clone()).collect(),
             events: store.stored_at_start(),
@@ -340,6 +342,7 @@ struct Banner {
     endpoint: String,
     addresses: Vec<SocketAddr>,
     topics: Vec<String>,
+    announced: String,
     plugins: Vec<String>,
     upstreams: Vec<String>,
     events: u64,
@@ -365,6 +368,13 @@ impl std::fmt::Display for Banner {
         writeln!(f, "  endpoint  {}", self.endpoint)?;
         writeln!(f, "  addresses {}", list(&addresses))?;
         writeln!(f, "  topics    {}", list(&self.topics))?;
+        if !self.topics.is_empty() {
+            writeln!(
+                f,
+                "            public: anyone can join them, and then sees this machine's addresses"
+            )?;
+        }
+        writeln!(f, "  announced {}", self.announced)?;
         writeln!(f, "  peers     none yet; see the log")?;
         writeln!(f, "  upstream  {}", list(&self.upstreams))?;
         writeln!(f, "  plugins   {}", list(&self.plugins))?;

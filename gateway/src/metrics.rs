@@ -131,6 +131,7 @@ pub struct Metrics {
     pub frames_received: Family<TopicLabels, Counter>,
     pub frames_dropped: Family<CauseLabels, Counter>,
     pub rebuilds: Family<CauseLabels, Counter>,
+    pub blocking_peers: Counter,
     pub records_published: Counter,
     pub records_dropped: Family<CauseLabels, Counter>,
     pub lookups: Counter,
@@ -249,6 +250,11 @@ impl Default for Metrics {
                 &mut registry,
                 "frames_dropped",
                 "Gossip frames dropped as malformed or unwanted",
+            ),
+            blocking_peers: register(
+                &mut registry,
+                "gossip_blocking_peers",
+                "Connections closed because gossip was blocked",
             ),
             rebuilds: register(
                 &mut registry,

@@ -122,6 +122,15 @@ pub fn barred_from_public_topics(event: &Event, now: u64) -> Option<&'static str
         .or_else(|| event.is_expired(now).then_some("the event has expired (NIP-40)"))
 }
 
+/// Whether an event of a topic is kept from its other gateways. Replicas of one relay get direct messages and
+/// protected events, too.
+pub fn is_withheld_from_peers(event: &Event, now: u64, are_replicas: bool) -> bool {
+    match are_replicas {
+        true => is_authentication(event.kind) || event.is_expired(now),
+        false => barred_from_public_topics(event, now).is_some(),
+    }
+}
+
 /// Like [`barred_from_public_topics`], without conditions that depend on the time: why an event can never
 /// have been in a public topic.
 pub fn barred_for_good(event: &Event) -> Option<&'static str> {

@@ -28,6 +28,7 @@ pub mod stream_filter;
 #[allow(clippy::unwrap_used, reason = "test code fails loudly")]
 pub mod test_events;
 pub mod topic;
+pub mod topic_link;
 
 // `just fuzz` instruments this package, so every test program with it needs the callbacks.
 #[cfg(feature = "test-utils")]

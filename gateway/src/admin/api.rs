@@ -44,6 +44,12 @@ pub enum Command {
         #[serde(default)]
         forget_admin_key: bool,
     },
+    /// Creates a link to this gateway in a public topic.
+    TopicLink {
+        name: TopicName,
+    },
+    /// Asks the neighbors which topics they list.
+    TopicDiscover,
     /// Creates an invite to a private topic.
     TopicInvite {
         name: TopicName,

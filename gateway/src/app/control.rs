@@ -106,17 +106,21 @@ impl Commands {
             }
             Command::TopicCreate { name, private: true } => {
                 membership.create_private(name.clone()).await.map_err(refusal)?;
-                json!({ "name": name, "already": false, "url": self.topic_url(&name) })
+                self.joined(&name, Joining::Joined)
             }
             Command::TopicCreate { name, private: false } => self.join(name).await?,
             // The text is not repeated in errors: it may be a mistyped invite, which is secret.
             Command::TopicJoin { topic: NameOrInvite(text) } => match Joinable::parse(&text) {
                 Ok(Joinable::Name(name)) => self.join(name).await?,
+                Ok(Joinable::Link(link)) => {
+                    let name = link.name.clone();
+                    let joining = membership.join_by_link(link).await.map_err(refusal)?;
+                    self.joined(&name, joining)
+                }
                 Ok(Joinable::Invite(invite)) => {
                     let name = invite.topic.name.clone();
                     let joining = membership.join_by_invite(invite).await.map_err(refusal)?;
-                    let already = joining == Joining::Already;
-                    json!({ "name": name, "already": already, "url": self.topic_url(&name) })
+                    self.joined(&name, joining)
                 }
                 Err(error) => return Err(CommandError::new(CommandErrorKind::Wrong, error)),
             },
@@ -124,6 +128,10 @@ impl Commands {
                 membership.leave(&name, forget_admin_key).await.map_err(refusal)?;
                 json!({ "name": name })
             }
+            Command::TopicLink { name } => {
+                json!({ "name": name, "link": membership.link(&name).map_err(refusal)?.encode() })
+            }
+            Command::TopicDiscover => json!(self.gossip.discover().await),
             Command::TopicInvite { name, once } => {
                 self.topic(&name)?;
                 let invite = membership.invite(&name, once).await.map_err(refusal)?;
@@ -244,8 +252,11 @@ impl Commands {
 
     async fn join(&self, name: TopicName) -> Result<Value, CommandError> {
         let joining = self.gossip.membership().join(name.clone(), JoinSource::Command).await;
-        let already = joining.map_err(refusal)? == Joining::Already;
-        Ok(json!({ "name": name, "already": already, "url": self.topic_url(&name) }))
+        Ok(self.joined(&name, joining.map_err(refusal)?))
+    }
+
+    fn joined(&self, name: &TopicName, joining: Joining) -> Value {
+        json!({ "name": name, "already": joining == Joining::Already, "url": self.topic_url(name) })
     }
 
     async fn status(&self) -> Result<Value, CommandError> {
@@ -405,13 +416,16 @@ fn stream_refusal(error: StreamError) -> CommandError {
 fn refusal(error: TopicError) -> CommandError {
     let cause = match &error {
         TopicError::NotJoined(_) => CommandErrorKind::Unknown,
-        TopicError::Invite | TopicError::Endpoint(_) => CommandErrorKind::Wrong,
+        TopicError::Invite | TopicError::BadLink | TopicError::Endpoint(_) => {
+            CommandErrorKind::Wrong
+        }
         TopicError::Store(_) | TopicError::Secrets(_) | TopicError::SecretStays(_) => {
             CommandErrorKind::Failed
         }
         TopicError::Configured(_)
         | TopicError::Private(_)
         | TopicError::NotPrivate(_)
+        | TopicError::NoLink(_)
         | TopicError::NameTaken(_)
         | TopicError::NameUsed(_)
         | TopicError::NotAdmitted

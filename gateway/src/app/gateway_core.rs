@@ -86,7 +86,8 @@ impl GatewayCore {
         let joined = JoinedTopics::new(config.topics.join.iter().cloned());
         let private = PrivateTopics::new(
             config.private_topic.iter().map(|topic| (topic.name.clone(), topic.readers.clone())),
-        );
+        )
+        .with_replicas(config.private_topic.iter().filter(|t| t.replicas).map(|t| t.name.clone()));
         store.set_private_topics(private.clone());
         let routing = Arc::new(Routing::new(routes(config), joined.clone(), private.clone()));
         let policy: Arc<dyn Policy> = plugins.clone();

@@ -24,6 +24,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub mod topic;
+mod topic_directory;
 pub mod upstream;
 
 use std::{io, path::PathBuf, process::ExitCode};

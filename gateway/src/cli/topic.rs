@@ -1,7 +1,7 @@
 //! `nostr-gateway topic`: manages the topics of the running gateway.
 
 use std::{
-    io::{self, Read},
+    io::{self, IsTerminal, Read},
     process::ExitCode,
 };
 
@@ -13,9 +13,11 @@ use super::{
     json_fields::{list, number, text},
     peers, print,
     table::table,
+    topic_directory,
 };
 use crate::{
     admin::api::{AdminKeyText, Command, NameOrInvite},
+    clock::unix_now,
     plural::pluralize,
     protocol::{
         TopicName,
@@ -51,8 +53,8 @@ pub enum TopicCommand {
     },
     /// Join a topic, now and after every restart
     Join {
-        /// Name of a public topic, or invite to a private one; - reads it from standard input, so that other
-        /// users of this machine cannot see it
+        /// Name of a public topic, link to one, or invite to a private one; - reads it from standard input, so
+        /// that other users of this machine cannot see it
         #[arg(value_name = "NAME-OR-INVITE")]
         topic: String,
         #[command(flatten)]
@@ -75,6 +77,20 @@ pub enum TopicCommand {
     Show(Topic),
     /// Show the neighbors in a topic
     Peers(Topic),
+    /// Print a link that leads others to this gateway in a public topic
+    ///
+    /// `topic join LINK` needs no DHT. The link contains this gateway's addresses.
+    Link {
+        #[command(flatten)]
+        topic: Topic,
+        /// Print its QR code even if the output is not a terminal
+        #[arg(long)]
+        qr: bool,
+    },
+    /// Show the public topics that neighbors list
+    ///
+    /// A gateway lists the topics in its setting topics.listed.
+    Discover(Output),
     /// Create an invite to a private topic
     Invite {
         #[command(flatten)]
@@ -121,12 +137,14 @@ pub struct Topic {
 
 pub(super) fn name(text: &str) -> Result<TopicName, String> {
     if is_meant_as_invite(text) {
-        return Err("this is an invite or an admin key, not the name of a topic".to_owned());
+        return Err("this is a link, an invite or an admin key, not the name of a topic".to_owned());
     }
     TopicName::new(text).map_err(|error| error.to_string())
 }
 
 pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
+    let with_qr =
+        matches!(args.command, TopicCommand::Link { qr, .. } if qr || io::stdout().is_terminal());
     let (command, output) = match args.command {
         TopicCommand::Create { topic: Topic { name, output }, private } => {
             if !private {
@@ -147,6 +165,10 @@ pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
         TopicCommand::List(output) => (Command::TopicList, output),
         TopicCommand::Show(Topic { name, output }) => (Command::TopicShow { name }, output),
         TopicCommand::Peers(Topic { name, output }) => (Command::TopicPeers { name }, output),
+        TopicCommand::Link { topic: Topic { name, output }, .. } => {
+            (Command::TopicLink { name }, output)
+        }
+        TopicCommand::Discover(output) => (Command::TopicDiscover, output),
         TopicCommand::Invite { topic: Topic { name, output }, once } => {
             (Command::TopicInvite { name, once }, output)
         }
@@ -178,7 +200,13 @@ pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
             if matches!(command, Command::TopicExportAdmin { .. }) {
                 eprintln!("{KEEP_SECRET}");
             }
-            let said = if output.json { format!("{answer}\n") } else { said(&command, &answer) };
+            let said = match output.json {
+                true => format!("{answer}\n"),
+                false if with_qr => {
+                    said(&command, &answer) + &topic_directory::qr_code(&text(&answer["link"]))
+                }
+                false => said(&command, &answer),
+            };
             let printed = print(&said);
             let is_sync = matches!(command, Command::TopicSync { .. });
             match is_sync && broken_off(&answer["result"]).is_some() {
@@ -219,7 +247,7 @@ fn name_or_invite(given: String) -> Result<String, String> {
         Err(JoinableError::Name(error)) => {
             Err(format!("{error}; if this is an invite, it is mistyped"))
         }
-        Err(JoinableError::Invite(error)) => Err(error.to_string()),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -261,6 +289,8 @@ fn said(command: &Command, answer: &Value) -> String {
             lines
         }
         Command::TopicLeave { .. } => format!("left {name}\n"),
+        Command::TopicLink { .. } => format!("{}\n", text(&answer["link"])),
+        Command::TopicDiscover => topic_directory::directory(answer),
         Command::TopicInvite { .. } => format!("{}\n", text(&answer["invite"])),
         Command::TopicRotate { .. } => format!("{name} has a new secret\n"),
         Command::TopicExportAdmin { .. } => format!("{}\n", text(&answer["admin_key"])),
@@ -385,9 +415,18 @@ fn private(private: &Value) -> String {
         Some(epoch) => epoch.to_string(),
         None => "none; waiting for a member to admit this gateway".to_owned(),
     };
+    let roster = match private["valid_until"].as_u64() {
+        _ if private["is_confirmed"] == false => {
+            "expired; no events are sent until the admin or two members confirm it"
+        }
+        Some(end) if end <= unix_now() => "expired, but confirmed by members",
+        _ if private["is_admitted"] == false => "none",
+        _ => "valid",
+    };
     let members: Vec<_> = list(&private["members"]).iter().collect();
     let rows = [
         ("epoch", epoch),
+        ("roster", roster.to_owned()),
         ("admin", if private["is_admin"] == true { "this gateway" } else { "another" }.to_owned()),
         ("invites", format!("{} outstanding", number(&private["invites"]))),
         ("members", members.len().to_string()),

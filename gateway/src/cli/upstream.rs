@@ -157,7 +157,7 @@ fn age(at: &Value) -> Option<String> {
 }
 
 /// Formats Unix seconds like `5 min ago`.
-fn ago(at: &Value) -> String {
+pub(super) fn ago(at: &Value) -> String {
     age(at).map_or_else(|| "-".to_owned(), |age| format!("{age} ago"))
 }
 

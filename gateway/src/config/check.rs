@@ -199,6 +199,7 @@ mod tests {
         let private = crate::pipeline::config::PrivateTopicConfig {
             name: crate::protocol::TopicName::new("x").unwrap(),
             readers: Vec::new(),
+            replicas: false,
         };
         tree.insert("private_topic".to_owned(), Value::serialize(private).unwrap());
         let retention = crate::store::config::RetentionConfig::default();

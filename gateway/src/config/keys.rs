@@ -121,6 +121,7 @@ pub(super) const SECTIONS: &[Section] = &[
             key("iroh_relays", Form::WordOrTexts(&["default", "disabled"], values::http_url)),
             key("pkarr_relay", Form::Text(values::http_url_or_empty)),
             key("ca_file", Form::Text(values::any)),
+            key("idle_timeout_s", Form::Number(5, 300)),
         ],
     },
     Section {
@@ -130,6 +131,7 @@ pub(super) const SECTIONS: &[Section] = &[
             key("dht", Form::Switch),
             key("dht_bootstrap", Form::Texts(values::host_and_port)),
             key("dht_private_addresses", Form::Switch),
+            key("publish_addresses", Form::Text(values::publish_addresses)),
             key("mdns", Form::Switch),
             key("mdns_service", Form::Text(values::mdns_service)),
             key("peers", Form::Texts(values::peer)),
@@ -146,6 +148,7 @@ pub(super) const SECTIONS: &[Section] = &[
         keys: &[
             key("interval_s", Form::Number(1, 86_400)),
             key("max_bytes_per_minute", Form::Number(1_048_576, MAX_BYTES)),
+            key("max_roster_age_s", Form::Number(0, CENTURY_S)),
         ],
     },
     Section {
@@ -169,6 +172,7 @@ pub(super) const SECTIONS: &[Section] = &[
             key("from", Form::Text(values::shared_authors)),
             key("join_on_visit", Form::Number(0, 100)),
             key("visit_idle_s", Form::Number(1, 2_592_000)),
+            key("listed", Form::Texts(values::topic)),
         ],
     },
     Section {
@@ -237,6 +241,7 @@ pub(super) const SECTIONS: &[Section] = &[
         keys: &[
             required("name", Form::Text(values::topic)),
             key("readers", Form::Texts(values::public_key)),
+            key("replicas", Form::Switch),
         ],
     },
     Section {

@@ -282,7 +282,7 @@ fn unknown_names_are_refused_with_the_allowed_ones() {
     );
     refused(
         "[topics]\nfavourites = []\n",
-        "config.toml:2: topics.favourites: unknown key; allowed: join, default, tagged_also_default, from, join_on_visit, visit_idle_s",
+        "config.toml:2: topics.favourites: unknown key; allowed: join, default, tagged_also_default, from, join_on_visit, visit_idle_s, listed",
     );
     refused("[relays]\n", "config.toml:1: relays: unknown section; did you mean relay?");
     refused(
@@ -618,7 +618,7 @@ fn tables_in_the_wrong_place_are_refused() {
     refused(
         "[topics]\ndefault = []\n[topics.sub]\nx = 1\n",
         "config.toml:3: topics.sub: unknown key; allowed: join, default, tagged_also_default, from, \
-         join_on_visit, visit_idle_s",
+         join_on_visit, visit_idle_s, listed",
     );
 }
 

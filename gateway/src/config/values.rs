@@ -199,6 +199,10 @@ pub(super) fn shared_authors(text: &str) -> Result<(), String> {
     word::<crate::pipeline::config::SharedAuthors>(text)
 }
 
+pub(super) fn publish_addresses(text: &str) -> Result<(), String> {
+    word::<crate::gossip::config::PublishAddresses>(text)
+}
+
 pub(super) fn durability(text: &str) -> Result<(), String> {
     word::<crate::store::config::Durability>(text)
 }

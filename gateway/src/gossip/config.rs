@@ -18,6 +18,8 @@ pub struct EndpointConfig {
     pub pkarr_relay: String,
     /// PEM file with additional CA certificates for your own iroh and pkarr relays; empty for none.
     pub ca_file: PathBuf,
+    /// Seconds without a packet after which a connection ends. The lower value of its two sides applies.
+    pub idle_timeout_s: u32,
 }
 
 /// `endpoint.iroh_relays`.
@@ -66,6 +68,7 @@ impl Default for EndpointConfig {
             iroh_relays: IrohRelays::Default,
             pkarr_relay: String::new(),
             ca_file: PathBuf::new(),
+            idle_timeout_s: 20,
         }
     }
 }
@@ -78,11 +81,13 @@ pub struct SyncConfig {
     pub interval_s: u64,
     /// Bytes of events per minute exchanged with one peer, for each direction.
     pub max_bytes_per_minute: u64,
+    /// Seconds after which the roster of a private topic needs confirmation; 0 for never.
+    pub max_roster_age_s: u64,
 }
 
 impl Default for SyncConfig {
     fn default() -> Self {
-        Self { interval_s: 60, max_bytes_per_minute: 268_435_456 }
+        Self { interval_s: 60, max_bytes_per_minute: 268_435_456, max_roster_age_s: 259_200 }
     }
 }
 
@@ -96,6 +101,7 @@ pub struct DiscoveryConfig {
     pub dht_bootstrap: Vec<String>,
     /// Publish private addresses in the DHT. Only for a DHT of your own.
     pub dht_private_addresses: bool,
+    pub publish_addresses: PublishAddresses,
     /// Find gateways on the local network.
     pub mdns: bool,
     /// mDNS service name. Only gateways with the same name find each other.
@@ -114,12 +120,25 @@ pub struct DiscoveryConfig {
     pub republish_s: u64,
 }
 
+/// `discovery.publish_addresses`: what the DHT and a pkarr relay learn about how to reach this gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PublishAddresses {
+    /// As `Relay`, unless other settings say that the gateway is reached by IP address.
+    Auto,
+    /// Only the URL of its iroh relay.
+    Relay,
+    /// Its IP addresses, too.
+    All,
+}
+
 impl Default for DiscoveryConfig {
     fn default() -> Self {
         Self {
             dht: true,
             dht_bootstrap: Vec::new(),
             dht_private_addresses: false,
+            publish_addresses: PublishAddresses::Auto,
             mdns: true,
             mdns_service: "nostr-gateway".to_owned(),
             peers: Vec::new(),

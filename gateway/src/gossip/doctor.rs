@@ -4,6 +4,7 @@
 //! key.
 
 use std::{
+    collections::BTreeSet,
     future::Future,
     io,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
@@ -101,7 +102,7 @@ pub async fn network(config: &EndpointConfig, discovery: &DiscoveryConfig) -> Ve
     };
     match opened {
         Ok(endpoint) => {
-            let checks = run_checks(&endpoint, config, discovery, client).await;
+            let checks = run_checks(&endpoint, config, discovery, client, None).await;
             endpoint.close().await;
             checks
         }
@@ -109,7 +110,7 @@ pub async fn network(config: &EndpointConfig, discovery: &DiscoveryConfig) -> Ve
             let advice = "stop the program that has this port, or choose another address in \
                           endpoint.bind";
             let udp = CheckResult::new(UDP, CheckStatus::Failed, error.to_string()).advise(advice);
-            let (dht, mdns) = tokio::join!(check_dht(client), check_mdns(discovery.mdns));
+            let (dht, mdns) = tokio::join!(check_dht(client), check_mdns(discovery.mdns, None));
             let unasked = |what| CheckResult::new(what, CheckStatus::NotChecked, "needs UDP");
             vec![udp, dht, mdns, unasked(RELAY), unasked(NAT), unasked(MAPPING)]
         }
@@ -124,7 +125,10 @@ impl Gossip {
         discovery: &DiscoveryConfig,
     ) -> Vec<CheckResult> {
         let client = self.dht.as_ref().map(|dht| dht.now());
-        run_checks(&self.net.endpoint(), config, discovery, std::future::ready(client)).await
+        let local = self.membership.shared.local.as_ref();
+        let mdns =
+            local.map(|local| local.borrow().as_ref().map(BTreeSet::len).map_err(String::clone));
+        run_checks(&self.net.endpoint(), config, discovery, std::future::ready(client), mdns).await
     }
 }
 
@@ -133,12 +137,13 @@ async fn run_checks(
     config: &EndpointConfig,
     discovery: &DiscoveryConfig,
     client: impl Future<Output = Option<Result<AsyncDht, String>>>,
+    mdns: Option<Result<usize, String>>,
 ) -> Vec<CheckResult> {
     let bound: Vec<_> = endpoint.bound_sockets().iter().map(ToString::to_string).collect();
     let udp = CheckResult::new(UDP, CheckStatus::Ok, format!("bound to {}", bound.join(" and ")));
     let (dht, mdns, [relay, nat], mapping) = tokio::join!(
         check_dht(client),
-        check_mdns(discovery.mdns),
+        check_mdns(discovery.mdns, mdns),
         check_from_outside(endpoint, config),
         check_mapping(config),
     );
@@ -166,14 +171,27 @@ async fn check_dht(client: impl Future<Output = Option<Result<AsyncDht, String>>
     CheckResult::new(DHT, CheckStatus::Ok, format!("{known} nodes answer{seen}"))
 }
 
-async fn check_mdns(on: bool) -> CheckResult {
+/// `running` is how many gateways the running one sees, or why its mDNS does not run.
+async fn check_mdns(on: bool, running: Option<Result<usize, String>>) -> CheckResult {
     const ADVICE: &str = "gateways on the local network are not found without multicast: allow UDP \
                           to 224.0.0.251, or name them in discovery.peers";
     if !on {
         return CheckResult::new(MDNS, CheckStatus::NotChecked, "switched off (discovery.mdns)");
     }
+    let seen = match running {
+        Some(Err(error)) => {
+            let found = format!("the gateway cannot start it: {error}");
+            return CheckResult::new(MDNS, CheckStatus::Warning, found).advise(ADVICE);
+        }
+        Some(Ok(count)) => format!("; other gateways seen: {count}"),
+        None => String::new(),
+    };
     match tasks::blocking(test_multicast_loopback).await.and_then(|heard| heard) {
-        Ok(()) => CheckResult::new(MDNS, CheckStatus::Ok, "multicast works on this machine"),
+        Ok(()) => CheckResult::new(
+            MDNS,
+            CheckStatus::Ok,
+            format!("multicast works on this machine{seen}"),
+        ),
         Err(error) => {
             let found = format!("no multicast: {error}");
             CheckResult::new(MDNS, CheckStatus::Warning, found).advise(ADVICE)

@@ -7,6 +7,7 @@
 
 mod broadcast;
 pub mod config;
+mod directory;
 mod discovery;
 pub mod doctor;
 mod error;
@@ -34,6 +35,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tracing::Instrument;
 use zeroize::Zeroizing;
 
+pub use directory::Directory;
 pub use discovery::method::{DiscoveryMethod, FoundBy, MethodStatus};
 pub use error::GossipError;
 pub use net::connection_tracker::Path as PeerPath;
@@ -59,6 +61,7 @@ use broadcast::{
     send_queue::Outgoing, sender::TopicSender,
 };
 use config::{DiscoveryConfig, EndpointConfig, SyncConfig};
+use directory::DirectoryServer;
 use discovery::{
     Discovery,
     dht_client::DhtHandle,
@@ -71,12 +74,17 @@ use discovery::{
 };
 use fetch::{AnnouncementFetcher, ConnectionPool, SyncServer, reputation::PeerReputation};
 use net::{
+    address_filter::Published,
     connection_tracker::ConnectionTracker,
     health::StackHealth,
+    monitor::NetworkMonitor,
     port_mapping::PortMapping,
     stack::{StackBuilder, StackHandle, StackSupervisor},
+    watchdog::GossipWatchdog,
 };
-use private::{PrivateTopic, PrivateTopicActor, PrivateTopicRegistry, SwarmContext, TopicOutput};
+use private::{
+    InviteRecords, PrivateTopic, PrivateTopicActor, PrivateTopicRegistry, SwarmContext, TopicOutput,
+};
 use sync::{SyncContext, SyncContextConfig, TopicSync};
 use topics::{
     actor::TopicActor,
@@ -116,6 +124,8 @@ pub struct StartGossip<'a> {
     /// The configured topics. Updated as topics are joined and left.
     pub joined: JoinedTopics,
     pub private: PrivateTopics,
+    /// The topics to show in the directory.
+    pub listed: &'a [TopicName],
     /// Stores which topics were joined by command or visit.
     pub kept: Arc<dyn TopicStore>,
     /// Stores the neighbors of earlier runs.
@@ -182,7 +192,7 @@ impl Gossip {
             remembered: hints.clone(),
             links: links.clone(),
         };
-        let net = StackHandle::new(plan.build().await?);
+        let net = StackHandle::new(plan.build().await?, links.clone());
         let id = net.endpoint().id();
         let tasks = start.tasks.child();
         let trust =
@@ -205,6 +215,7 @@ impl Gossip {
         });
         let server = SyncServer::new(
             start.joined.clone(),
+            start.private.clone(),
             private_registry.clone(),
             start.reader.clone(),
             sync_context.clone(),
@@ -218,15 +229,28 @@ impl Gossip {
         let supervisor = StackSupervisor::new(
             plan,
             net.clone(),
-            server,
+            (server, DirectoryServer::new(start.listed, swarms.clone(), start.reader.clone())),
             swarms.clone(),
             health.clone(),
             metrics,
         );
         tracing::info!(%id, addresses = ?net.endpoint().bound_sockets(), "endpoint open");
 
+        let token = || tasks.token().clone();
+        tasks.spawn("join requests", net.join_requests().clone().listen(links.clone(), token()));
+        let monitor = NetworkMonitor::new(net.clone(), swarms.clone());
+        tasks
+            .spawn("network monitor", monitor.run(start.endpoint.bind.ip().is_loopback(), token()));
+        let watchdog = GossipWatchdog {
+            net: net.clone(),
+            topics: swarms.clone(),
+            health: health.clone(),
+            metrics: start.metrics.clone(),
+        };
+        tasks.spawn("gossip watchdog", watchdog.run(token()));
+        let published = Published::of(start.endpoint, start.discovery);
         let dht = (start.discovery.dht)
-            .then(|| DhtHandle::start(start.discovery, net.clone(), links.clone(), &tasks));
+            .then(|| DhtHandle::start(start.discovery, net.clone(), published, &tasks));
         // Other machines cannot reach a loopback address, so it needs no port mapping.
         if !start.endpoint.bind.ip().is_loopback() {
             let configured = start.endpoint.external_addresses.clone();
@@ -251,6 +275,7 @@ impl Gossip {
             links: links.clone(),
             hints,
             max_event_bytes,
+            max_roster_age_s: start.sync.max_roster_age_s,
             ingest: start.ingest.clone(),
             reader: start.reader.clone(),
             metrics: start.metrics.clone(),
@@ -264,6 +289,7 @@ impl Gossip {
         let (publisher, lanes) = LogPublisher::new(
             start.reader,
             start.ingest.subscribe_ephemeral(),
+            start.private.clone(),
             start.metrics.clone(),
         );
         tasks.spawn("publisher", publisher.run(tasks.token().clone()));
@@ -366,6 +392,11 @@ impl Gossip {
         peers.into_iter().map(status).collect()
     }
 
+    /// Asks the neighbors which topics they list.
+    pub async fn discover(&self) -> Directory {
+        directory::discover(&self.net, &self.membership.swarms).await
+    }
+
     /// Updates the metrics that are not updated with each change.
     pub fn measure(&self) {
         // Under the lock of the list, because a topic that is left removes its metrics afterwards.
@@ -423,6 +454,7 @@ struct Shared {
     /// Addresses of saved peers, for iroh's address lookup.
     hints: MemoryLookup,
     max_event_bytes: usize,
+    max_roster_age_s: u64,
     ingest: Ingest,
     reader: Arc<dyn EventReader>,
     metrics: Arc<Metrics>,
@@ -573,6 +605,19 @@ impl Shared {
         let sync = TopicSync { sync_context: self.sync_context.clone(), topic_sync };
         let token = || tasks.token().clone();
         let span = tracing::info_span!("topic", name = %state.name());
+        if let Some(dht) = self.dht.clone() {
+            let records = InviteRecords {
+                dht,
+                private_topic: private_topic.clone(),
+                state: state.clone(),
+                id: self.id,
+                me: self.me.clone(),
+                config: self.config.clone(),
+                metrics: self.metrics.clone(),
+                meet: meet.clone(),
+            };
+            tasks.spawn("invite records", records.run(token()).instrument(span.clone()));
+        }
         tasks.spawn("private topic", actor.run(token()).instrument(span.clone()));
         tasks.spawn("fetch", fetcher.run(announcements, token()).instrument(span.clone()));
         tasks.spawn("sync", sync.run(calls, token()).instrument(span.clone()));
@@ -580,6 +625,20 @@ impl Shared {
         tasks.spawn("remembered", earlier.run(token()).instrument(span));
         let (how, joined_at) = (JoinSource::Command, private_topic.keep().joined_at());
         (TopicEntry { state, join: meet, how, joined_at, tasks }, queue)
+    }
+}
+
+/// Where this gateway makes itself known, for the operator.
+pub fn announced(endpoint: &EndpointConfig, discovery: &DiscoveryConfig) -> String {
+    let dht = match Published::of(endpoint, discovery) {
+        Published::None => "in the Mainline DHT, with its iroh relay",
+        _ => "in the Mainline DHT, with its IP addresses",
+    };
+    match (discovery.dht, discovery.mdns) {
+        (true, true) => format!("{dht}, and on the local network"),
+        (true, false) => dht.to_owned(),
+        (false, true) => "on the local network".to_owned(),
+        (false, false) => "neither in the DHT nor on the local network".to_owned(),
     }
 }
 

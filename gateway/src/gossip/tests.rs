@@ -427,6 +427,7 @@ impl Gateway {
             data_dir: data.path(),
             joined: joined.clone(),
             private: PrivateTopics::new([(name("hidden"), [])]),
+            listed: &[],
             kept: kept.clone(),
             peers: Arc::<MemoryPeers>::default(),
             visits: VisitRules { max: visits, idle: Duration::from_secs(1) },
@@ -629,7 +630,8 @@ async fn a_stuck_topic_does_not_delay_others_and_loses_no_events() {
     let (slow_queue, mut slow_end) = mpsc::channel(64);
     let (fast_queue, mut fast_end) = mpsc::channel(1_000);
     let (_passing, ephemerals) = tokio::sync::broadcast::channel(1);
-    let (publisher, lanes) = LogPublisher::new(log.clone(), ephemerals, Default::default());
+    let (publisher, lanes) =
+        LogPublisher::new(log.clone(), ephemerals, Default::default(), Default::default());
     let tasks = Tasks::new();
     tasks.spawn("publisher", publisher.run(tasks.token().clone()));
     let neighbors = watch::Sender::new(1);

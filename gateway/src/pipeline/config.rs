@@ -60,6 +60,8 @@ pub struct TopicsConfig {
     pub join_on_visit: usize,
     /// Seconds after which such a topic is left when no client is on its URL.
     pub visit_idle_s: u64,
+    /// Public topics that other gateways see with `topic discover`, while they are joined.
+    pub listed: Vec<TopicName>,
 }
 
 /// `topics.from`: whose events on `/` are shared.
@@ -82,6 +84,7 @@ impl Default for TopicsConfig {
             from: SharedAuthors::Clients,
             join_on_visit: 0,
             visit_idle_s: 3_600,
+            listed: Vec::new(),
         }
     }
 }
@@ -96,6 +99,9 @@ pub struct PrivateTopicConfig {
     /// are not foreign web pages.
     #[serde(default)]
     pub readers: Vec<PublicKey>,
+    /// Its members serve one relay: all their clients may use it, and they exchange direct messages, too.
+    #[serde(default)]
+    pub replicas: bool,
 }
 
 /// `[[route]]`: events published on `/` that match `filter` go to `topics`.

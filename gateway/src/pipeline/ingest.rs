@@ -353,9 +353,12 @@ impl Ingest {
     }
 
     /// Why a request to vanish does not apply here (NIP-62). A request that names this relay applies only
-    /// when a client publishes it here, because all gateways share the loopback URLs.
+    /// when a client publishes it here or at a replica, because all gateways share the loopback URLs.
     fn vanish_refusal(&self, event: &Event, origin: &Origin) -> Option<Reason> {
-        if event.asks_all_relays_to_vanish() {
+        let is_from_replica =
+            origin.topic().is_some_and(|t| self.routing.private.is_for_replicas(t))
+                && event.tag_values("relay").any(|url| self.own_urls.contains_from_elsewhere(url));
+        if event.asks_all_relays_to_vanish() || is_from_replica {
             return None;
         }
         let Origin::Client { address, viewer, .. } = origin else {

@@ -18,6 +18,8 @@ pub struct PrivateTopics(Arc<ArcSwap<List>>);
 #[derive(Clone, Default, Debug)]
 struct List {
     topics: BTreeMap<TopicName, BTreeSet<PublicKey>>,
+    /// Those whose members serve one relay. Every client may read them.
+    for_replicas: BTreeSet<TopicName>,
     /// Number of changes, to detect outdated viewers.
     version: u64,
 }
@@ -30,7 +32,7 @@ impl PrivateTopics {
             .into_iter()
             .map(|(name, readers)| (name, readers.into_iter().collect()))
             .collect();
-        Self(Arc::new(ArcSwap::from_pointee(List { topics, version: 0 })))
+        Self(Arc::new(ArcSwap::from_pointee(List { topics, ..List::default() })))
     }
 
     /// Makes a topic private. If it already is, its readers stay.
@@ -43,13 +45,27 @@ impl PrivateTopics {
         });
     }
 
+    /// Marks the topics whose members serve one relay.
+    pub fn with_replicas(self, names: impl IntoIterator<Item = TopicName>) -> Self {
+        let list =
+            List { for_replicas: names.into_iter().collect(), ..List::clone(&self.0.load()) };
+        Self(Arc::new(ArcSwap::from_pointee(list)))
+    }
+
+    /// Whether the members of this topic serve one relay, so that each needs all of its events.
+    pub fn is_for_replicas(&self, name: &TopicName) -> bool {
+        self.0.load().for_replicas.contains(name)
+    }
+
     pub fn contains(&self, name: &TopicName) -> bool {
         self.0.load().topics.contains_key(name)
     }
 
     /// Whether any key may read the topic, in addition to trusted local connections.
     pub fn has_readers(&self, name: &TopicName) -> bool {
-        self.0.load().topics.get(name).is_some_and(|readers| !readers.is_empty())
+        let list = self.0.load();
+        list.for_replicas.contains(name)
+            || list.topics.get(name).is_some_and(|readers| !readers.is_empty())
     }
 
     /// Whether an event in these topics is in private topics only.
@@ -62,7 +78,9 @@ impl List {
     /// The topics that these keys may read. A trusted connection may read all.
     fn readable_by(&self, keys: &BTreeSet<PublicKey>, trusted: bool) -> BTreeSet<TopicName> {
         let topics = self.topics.iter();
-        let readable = topics.filter(|(_, readers)| trusted || !readers.is_disjoint(keys));
+        let readable = topics.filter(|(name, readers)| {
+            trusted || self.for_replicas.contains(*name) || !readers.is_disjoint(keys)
+        });
         readable.map(|(name, _)| name.clone()).collect()
     }
 }

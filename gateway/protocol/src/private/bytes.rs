@@ -1,5 +1,7 @@
 //! Strict parser for binary messages: it checks every length, and rejects trailing bytes.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
 use crate::TopicName;
 
 /// A message does not match its specification in `docs/private-topics.md`.
@@ -80,4 +82,27 @@ pub fn write_name(name: &TopicName, out: &mut Vec<u8>) {
 pub fn write_count(count: usize, out: &mut Vec<u8>) {
     debug_assert!(count <= usize::from(u16::MAX));
     out.extend_from_slice(&(count as u16).to_be_bytes());
+}
+
+pub fn write_address(address: &SocketAddr, out: &mut Vec<u8>) {
+    match address.ip() {
+        IpAddr::V4(ip) => {
+            out.push(4);
+            out.extend_from_slice(&ip.octets());
+        }
+        IpAddr::V6(ip) => {
+            out.push(6);
+            out.extend_from_slice(&ip.octets());
+        }
+    }
+    out.extend_from_slice(&address.port().to_be_bytes());
+}
+
+pub fn read_address(reader: &mut Reader<'_>) -> Result<SocketAddr, Malformed> {
+    let ip = match reader.u8()? {
+        4 => IpAddr::V4(Ipv4Addr::from(reader.array::<4>()?)),
+        6 => IpAddr::V6(Ipv6Addr::from(reader.array::<16>()?)),
+        _ => return Err(Malformed),
+    };
+    Ok(SocketAddr::new(ip, reader.u16()?))
 }

@@ -98,10 +98,16 @@ pub fn tag_key(topic: &Topic, key: &TopicKey) -> Zeroizing<[u8; 32]> {
     Derivation::new(key.expose()).key("topic tag", topic, 0)
 }
 
+/// Derives the secret of the discovery records for one invite.
+pub fn invite_discovery(topic: &Topic, key: &TopicKey, invite: &[u8; 32]) -> Zeroizing<[u8; 32]> {
+    let secret = Zeroizing::new([&key.expose()[..], invite].concat());
+    Derivation::new(&secret).key("invite discovery", topic, 0)
+}
+
 struct Derivation(Hkdf<Sha256>);
 
 impl Derivation {
-    fn new(secret: &[u8; 32]) -> Self {
+    fn new(secret: &[u8]) -> Self {
         Self(Hkdf::new(Some(PROTOCOL), secret))
     }
 

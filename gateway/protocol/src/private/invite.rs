@@ -3,20 +3,20 @@
 //! The format is Bech32m with the prefix `ngw`. An invite is much longer than any topic name, and every text
 //! that begins like one is parsed as one. So a mistyped invite is an error, and never a new, empty topic.
 
-use std::{
-    fmt,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-};
+use std::{fmt, net::SocketAddr};
 
 use ed25519_dalek::SigningKey;
 use zeroize::{Zeroize, Zeroizing};
 
 use super::{
     Malformed, MemberId, Topic, admin_key, bech32m,
-    bytes::{Reader, write_name},
+    bytes::{Reader, read_address, write_address, write_name},
     derive::{EpochSecret, TopicKey},
 };
-use crate::{TopicName, TopicNameError};
+use crate::{
+    TopicName, TopicNameError,
+    topic_link::{self, LinkError, TopicLink},
+};
 
 /// The prefix of every invite.
 pub const PREFIX: &str = "ngw1";
@@ -92,10 +92,11 @@ impl From<Malformed> for InviteError {
     }
 }
 
-/// What a user can join: a topic by its name, or by an invite.
+/// What a user can join: a topic by its name, by a link or by an invite.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Joinable {
     Name(TopicName),
+    Link(TopicLink),
     Invite(Box<Invite>),
 }
 
@@ -104,6 +105,8 @@ pub enum Joinable {
 pub enum JoinableError {
     #[error(transparent)]
     Invite(#[from] InviteError),
+    #[error(transparent)]
+    Link(#[from] LinkError),
     #[error(transparent)]
     Name(#[from] TopicNameError),
 }
@@ -114,7 +117,9 @@ impl Joinable {
     /// # Errors
     /// If the name is invalid or the invite is mistyped.
     pub fn parse(text: &str) -> Result<Self, JoinableError> {
-        if is_meant_as_invite(text) {
+        if TopicLink::is_meant(text) {
+            Ok(Self::Link(TopicLink::parse(text)?))
+        } else if is_meant_as_invite(text) {
             Ok(Self::Invite(Box::new(Invite::parse(text)?)))
         } else {
             Ok(Self::Name(TopicName::new(text)?))
@@ -122,10 +127,12 @@ impl Joinable {
     }
 }
 
-/// Whether a text begins like an invite or an admin key, or would without one typo in its prefix.
+/// Whether a text begins like an invite or an admin key, or would without one typo in its prefix. A link with
+/// such a typo counts, too.
 pub fn is_meant_as_invite(text: &str) -> bool {
     bech32m::has_similar_prefix(PREFIX, text)
         || bech32m::has_similar_prefix(admin_key::PREFIX, text)
+        || bech32m::has_similar_prefix(topic_link::PREFIX, text)
 }
 
 impl Invite {
@@ -206,29 +213,6 @@ impl Invite {
         }
         Ok(Self { topic, topic_key, epoch, secret, key, peers })
     }
-}
-
-fn write_address(address: &SocketAddr, out: &mut Vec<u8>) {
-    match address.ip() {
-        IpAddr::V4(ip) => {
-            out.push(4);
-            out.extend_from_slice(&ip.octets());
-        }
-        IpAddr::V6(ip) => {
-            out.push(6);
-            out.extend_from_slice(&ip.octets());
-        }
-    }
-    out.extend_from_slice(&address.port().to_be_bytes());
-}
-
-fn read_address(reader: &mut Reader<'_>) -> Result<SocketAddr, Malformed> {
-    let ip = match reader.u8()? {
-        4 => IpAddr::V4(Ipv4Addr::from(reader.array::<4>()?)),
-        6 => IpAddr::V6(Ipv6Addr::from(reader.array::<16>()?)),
-        _ => return Err(Malformed),
-    };
-    Ok(SocketAddr::new(ip, reader.u16()?))
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@
 
 pub mod admin_key;
 pub mod admission;
-mod bech32m;
-mod bytes;
+pub(crate) mod bech32m;
+pub(crate) mod bytes;
 pub mod derive;
 pub mod epochs;
 #[cfg(any(test, feature = "test-utils"))]

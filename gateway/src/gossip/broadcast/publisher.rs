@@ -12,7 +12,7 @@ use super::send_queue::Outgoing;
 use crate::{
     clock::unix_now,
     metrics::{CauseLabels, Metrics},
-    pipeline::{EphemeralEvent, EventReader, LogEntry, Seq, origin::swarm_name},
+    pipeline::{EphemeralEvent, EventReader, LogEntry, PrivateTopics, Seq, origin::swarm_name},
     protocol::{Event, TopicName, frame::MAX_GOSSIP_BYTES, kinds},
 };
 
@@ -37,6 +37,7 @@ pub struct LogPublisher {
     changes: mpsc::Receiver<PublisherCommand>,
     lanes: BTreeMap<TopicName, TopicQueue>,
     cursor: Seq,
+    private: PrivateTopics,
     metrics: Arc<Metrics>,
 }
 
@@ -87,6 +88,7 @@ struct TopicQueue {
     topic: TopicName,
     /// The origin in the log of events that came from this topic.
     swarm: String,
+    is_for_replicas: bool,
     queue: mpsc::Sender<Outgoing>,
     neighbors: watch::Receiver<usize>,
     /// Since when there are no neighbors.
@@ -100,14 +102,23 @@ impl LogPublisher {
     pub fn new(
         reader: Arc<dyn EventReader>,
         ephemerals: broadcast::Receiver<EphemeralEvent>,
+        private: PrivateTopics,
         metrics: Arc<Metrics>,
     ) -> (Self, PublisherHandle) {
         let (lanes, changes) = mpsc::channel(COMMAND_QUEUE_LEN);
         // `run` waits on this same receiver, so that a commit in between wakes it.
         let mut head = reader.head();
         let cursor = *head.borrow_and_update();
-        let publisher =
-            Self { reader, head, ephemerals, changes, lanes: BTreeMap::new(), cursor, metrics };
+        let publisher = Self {
+            reader,
+            head,
+            ephemerals,
+            changes,
+            lanes: BTreeMap::new(),
+            cursor,
+            private,
+            metrics,
+        };
         (publisher, PublisherHandle(lanes))
     }
 
@@ -142,8 +153,16 @@ impl LogPublisher {
             Some((queue, neighbors)) => {
                 let swarm = swarm_name(&topic);
                 let name = topic.clone();
-                let lane =
-                    TopicQueue { topic, swarm, queue, neighbors, lonely: None, behind: None };
+                let is_for_replicas = self.private.is_for_replicas(&topic);
+                let lane = TopicQueue {
+                    topic,
+                    swarm,
+                    is_for_replicas,
+                    queue,
+                    neighbors,
+                    lonely: None,
+                    behind: None,
+                };
                 self.lanes.insert(name, lane);
             }
             None => drop(self.lanes.remove(&topic)),
@@ -219,12 +238,12 @@ impl LogPublisher {
         let now = unix_now();
         for topic in ephemerals.topics.iter() {
             let Some(lane) = self.lanes.get(topic) else { continue };
-            if ephemerals.origin.topic() == Some(topic) || is_barred(&ephemerals.event, now) {
+            if ephemerals.origin.topic() == Some(topic) || lane.withholds(&ephemerals.event, now) {
                 continue;
             }
             if ephemerals.event.json().len() > MAX_GOSSIP_BYTES {
                 self.dropped("ephemeral too long");
-            } else if lane.queue.try_send(outgoing(ephemerals.event.shared(), true)).is_err() {
+            } else if lane.queue.try_send(lane.outgoing(ephemerals.event.shared(), true)).is_err() {
                 self.dropped("ephemeral, queue full");
             }
         }
@@ -246,24 +265,25 @@ impl TopicQueue {
         self.lonely.get_or_insert_with(Instant::now).elapsed() >= ALONE
     }
 
+    fn withholds(&self, event: &Event, now: u64) -> bool {
+        kinds::is_withheld_from_peers(event, now, self.is_for_replicas)
+    }
+
+    fn outgoing(&self, event: &Arc<Event>, is_ephemeral: bool) -> Outgoing {
+        let (event, is_for_replicas) = (Arc::clone(event), self.is_for_replicas);
+        Outgoing { event, is_ephemeral, is_for_replicas, since: Instant::now() }
+    }
+
     /// Queues an entry if it is for this topic. False when the queue is full.
     fn offer(&self, entry: &LogEntry, now: u64) -> bool {
         if entry.topic.as_ref() != Some(&self.topic)
             || *entry.origin == *self.swarm
-            || is_barred(&entry.event, now)
+            || self.withholds(&entry.event, now)
         {
             return true;
         }
         // A closed queue means that the topic is being left, so nothing is kept for it.
-        let sent = self.queue.try_send(outgoing(&entry.event, false));
+        let sent = self.queue.try_send(self.outgoing(&entry.event, false));
         !matches!(sent, Err(mpsc::error::TrySendError::Full(_)))
     }
-}
-
-fn is_barred(event: &Event, now: u64) -> bool {
-    kinds::barred_from_public_topics(event, now).is_some()
-}
-
-fn outgoing(event: &Arc<Event>, is_ephemeral: bool) -> Outgoing {
-    Outgoing { event: Arc::clone(event), is_ephemeral, since: Instant::now() }
 }

@@ -78,7 +78,7 @@ impl Rebroadcaster {
 }
 
 fn told(event: Arc<Event>) -> Outgoing {
-    Outgoing { event, is_ephemeral: false, since: Instant::now() }
+    Outgoing { event, is_ephemeral: false, is_for_replicas: false, since: Instant::now() }
 }
 
 #[cfg(test)]

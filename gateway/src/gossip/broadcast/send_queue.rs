@@ -47,6 +47,7 @@ pub struct Outgoing {
     pub event: Arc<Event>,
     /// Not stored, so peers cannot fetch it: it is sent in full or not at all.
     pub is_ephemeral: bool,
+    pub is_for_replicas: bool,
     /// When it was queued.
     pub since: Instant,
 }
@@ -56,7 +57,7 @@ impl Outgoing {
     fn too_late(&self, now: Instant, unix: u64) -> Option<&'static str> {
         if self.is_ephemeral && now.saturating_duration_since(self.since) > EPHEMERAL {
             Some("ephemeral too old")
-        } else if kinds::barred_from_public_topics(&self.event, unix).is_some() {
+        } else if kinds::is_withheld_from_peers(&self.event, unix, self.is_for_replicas) {
             Some("expired")
         } else {
             None
@@ -312,7 +313,12 @@ pub mod tests {
         };
         let event = Event::parse(&json(length.saturating_sub(json(0).len()))).unwrap();
         let is_ephemeral = (20_000..30_000).contains(&kind);
-        Outgoing { event: event.into(), is_ephemeral, since: Instant::now() }
+        Outgoing {
+            event: event.into(),
+            is_ephemeral,
+            is_for_replicas: false,
+            since: Instant::now(),
+        }
     }
 
     pub(in crate::gossip::broadcast) fn announced(frame: &Frame) -> usize {

@@ -10,13 +10,17 @@ use std::{
 };
 
 use mainline::{DEFAULT_BOOTSTRAP_NODES, Dht, async_dht::AsyncDht};
-use tokio::sync::watch;
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     gossip::{
         config::DiscoveryConfig,
-        net::{connection_tracker::ConnectionTracker, endpoint, stack::StackHandle},
+        net::{address_filter::Published, endpoint, stack::StackHandle},
     },
     tasks::{self, Tasks},
 };
@@ -25,13 +29,20 @@ use crate::{
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
+/// Time between the starts of two operations. The answers to about 20 at once overflow the socket's buffer.
+const TURN: Duration = Duration::from_millis(10);
+
 /// The reason that is given until the first attempt has ended.
 const NOT_TRIED_YET: &str = "the names of its bootstrap nodes (discovery.dht_bootstrap) are not resolved yet; \
                        check that DNS works";
 
 /// The client, or the reason why it is not ready yet. Cheap to clone.
 #[derive(Clone)]
-pub struct DhtHandle(watch::Receiver<Result<AsyncDht, String>>);
+pub struct DhtHandle {
+    client: watch::Receiver<Result<AsyncDht, String>>,
+    /// When the next lookup may start.
+    next_turn: Arc<Mutex<Instant>>,
+}
 
 impl DhtHandle {
     /// Starts to build the client in the background, and returns at once: names are resolved synchronously,
@@ -42,34 +53,48 @@ impl DhtHandle {
     pub fn start(
         config: &DiscoveryConfig,
         net: Arc<StackHandle>,
-        links: ConnectionTracker,
+        published: Published,
         tasks: &Tasks,
     ) -> Self {
         let (ready, client) = watch::channel(Err(NOT_TRIED_YET.to_owned()));
         let names = names(config);
-        let private_too = config.dht_private_addresses;
         let token = tasks.token().clone();
         tasks.spawn("dht", async move {
-            let building = build(names, &net, &links, private_too, &ready);
+            let building = build(names, &net, published, &ready);
             token.run_until_cancelled(building).await;
         });
-        Self(client)
+        Self::new(client)
+    }
+
+    fn new(client: watch::Receiver<Result<AsyncDht, String>>) -> Self {
+        Self { client, next_turn: Arc::new(Mutex::new(Instant::now())) }
+    }
+
+    /// Waits until another lookup or put may start.
+    pub async fn wait_for_turn(&self) {
+        let turn = {
+            let mut next = self.next_turn.lock();
+            let turn = Instant::now().max(*next);
+            *next = turn + TURN;
+            turn
+        };
+        sleep_until(turn).await;
     }
 
     /// A handle whose client is never ready.
     #[cfg(test)]
     pub fn absent() -> Self {
-        Self(watch::channel(Err(NOT_TRIED_YET.to_owned())).1)
+        Self::new(watch::channel(Err(NOT_TRIED_YET.to_owned())).1)
     }
 
     /// The client, or why it is not ready yet.
     pub fn now(&self) -> Result<AsyncDht, String> {
-        self.0.borrow().clone()
+        self.client.borrow().clone()
     }
 
     /// Waits for the client. `None` at shutdown.
     pub async fn ready(&mut self, token: &CancellationToken) -> Option<AsyncDht> {
-        let waiting = self.0.wait_for(Result::is_ok);
+        let waiting = self.client.wait_for(Result::is_ok);
         token.run_until_cancelled(waiting).await?.ok().and_then(|found| found.clone().ok())
     }
 }
@@ -85,8 +110,7 @@ pub fn names(config: &DiscoveryConfig) -> Vec<String> {
 async fn build(
     names: Vec<String>,
     net: &StackHandle,
-    links: &ConnectionTracker,
-    private_too: bool,
+    published: Published,
     ready: &watch::Sender<Result<AsyncDht, String>>,
 ) {
     let mut pause = MIN_BACKOFF;
@@ -101,7 +125,7 @@ async fn build(
                     {
                         // Dropped before waiting, so that the old endpoint can close.
                         let endpoint = stacks.borrow_and_update().endpoint.clone();
-                        endpoint::add_dht(&endpoint, links, client.clone(), private_too);
+                        endpoint::add_dht(&endpoint, net.links(), client.clone(), published);
                     }
                     if stacks.changed().await.is_err() {
                         return;
@@ -132,7 +156,8 @@ pub async fn attempt(names: Vec<String>) -> Result<(AsyncDht, Vec<SocketAddr>), 
             return Err("none of the bootstrap nodes has an IPv4 address".to_owned());
         }
         let mut builder = Dht::builder();
-        builder.bootstrap(&bootstrap);
+        // The default is the port of BitTorrent clients.
+        builder.bootstrap(&bootstrap).port(0);
         let dht = builder.build().map_err(|error| error.to_string())?;
         Ok((dht.as_async(), bootstrap))
     });

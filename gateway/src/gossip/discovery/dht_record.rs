@@ -13,6 +13,7 @@ use mainline::MutableItem;
 use sha2::{Digest, Sha512};
 use zeroize::Zeroizing;
 
+use super::{advertisement::PeerAdvertisement, dht_slot::Slot};
 use crate::protocol::{TopicName, private::derive::EpochKeys};
 
 /// The secret of all public topics ("initial secret" in distributed-topic-tracker). It protects nothing, and
@@ -30,15 +31,6 @@ pub struct RecordKeys {
     secret_hash: Zeroizing<[u8; 32]>,
     rotation: RotationHandle,
     gossip: [u8; 32],
-}
-
-/// The content of a valid record.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerAdvertisement {
-    /// The author, proven by the signature.
-    pub publisher: EndpointId,
-    /// The neighbors that it names: at most five, not proven.
-    pub neighbors: Vec<EndpointId>,
 }
 
 /// Why a record was dropped.
@@ -77,6 +69,15 @@ impl RecordKeys {
         Self::new(topic, &*keys.discovery_secret, keys.gossip_topic)
     }
 
+    /// The keys of the records for the holders of one invite.
+    pub fn invite(secret: &[u8; 32]) -> Self {
+        Self::new(
+            TopicId::from_hash(&short_hash(&[secret])),
+            &[b"invite", &secret[..]].concat(),
+            [0; 32],
+        )
+    }
+
     fn new(topic: TopicId, secret: &[u8], gossip: [u8; 32]) -> Self {
         let mut hash = Zeroizing::new([0_u8; 64]);
         Sha512::new_with_prefix(secret).finalize_into((&mut hash[..]).into());
@@ -91,22 +92,34 @@ impl RecordKeys {
         iroh_gossip::TopicId::from_bytes(self.gossip)
     }
 
-    /// The address of a minute's records: public key and salt of the DHT item.
-    pub fn slot_address(&self, minute: u64) -> ([u8; 32], [u8; 32]) {
-        let key = signing_keypair(&self.topic, minute).verifying_key();
-        (key.to_bytes(), salt(&self.topic, minute))
+    /// The address of a slot: public key and salt of the DHT item.
+    pub fn slot_address(&self, slot: Slot) -> ([u8; 32], [u8; 32]) {
+        (signing_keypair(&self.topic, slot.minute()).verifying_key().to_bytes(), self.salt(slot))
     }
 
-    /// Creates our own record for a minute. It names the first five of `neighbors`.
+    fn salt(&self, slot: Slot) -> [u8; 32] {
+        let tracker = salt(&self.topic, slot.minute());
+        match slot {
+            Slot::Minute(_) => tracker,
+            Slot::Hour { level, index, .. } => {
+                short_hash(&[&tracker, &[level], &index.to_be_bytes()])
+            }
+        }
+    }
+
+    /// Creates our own record for a slot, at a time in Unix microseconds. It names the first five of
+    /// `neighbors`.
     ///
     /// # Errors
     /// When it cannot be encoded; no input causes that.
     pub fn seal<'a>(
         &self,
-        minute: u64,
+        slot: Slot,
+        now_us: i64,
         me: &SigningKey,
         neighbors: impl IntoIterator<Item = &'a EndpointId>,
     ) -> Result<MutableItem, RecordError> {
+        let minute = slot.minute();
         let mut content = GossipRecordContent {
             active_peers: [[0; 32]; MAX_RECORD_PEERS],
             last_message_hashes: [[0; 32]; MAX_MESSAGE_HASHES],
@@ -121,12 +134,11 @@ impl RecordKeys {
             .to_bytes()
             .map_err(|_| RecordError::Malformed)?;
         let key = signing_keypair(&self.topic, minute);
-        // All members share the slot. They all use the highest sequence number, so that the last writer wins
-        // and no member can lock the others out.
-        Ok(MutableItem::new(key, &bytes, i64::MAX, Some(&salt(&self.topic, minute))))
+        let seq = if matches!(slot, Slot::Minute(_)) { i64::MAX } else { now_us };
+        Ok(MutableItem::new(key, &bytes, seq, Some(&self.salt(slot))))
     }
 
-    /// Decrypts and verifies a record that was found at [`Self::slot_address`] of this minute.
+    /// Decrypts and verifies a record that was found in a slot of this minute.
     ///
     /// # Errors
     /// For everything that a member of this topic did not write for this minute.
@@ -158,11 +170,18 @@ impl RecordKeys {
     }
 }
 
+/// The first 32 bytes of SHA-512.
+fn short_hash(parts: &[&[u8]]) -> [u8; 32] {
+    let hash = parts.iter().fold(Sha512::new(), Digest::chain_update).finalize();
+    std::array::from_fn(|at| hash[at])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const MINUTE: u64 = 29_000_000;
+    const SLOT: Slot = Slot::Minute(MINUTE);
 
     fn keys(name: &str) -> RecordKeys {
         RecordKeys::public(&TopicName::new(name).unwrap())
@@ -192,9 +211,9 @@ mod tests {
 
     #[test]
     fn records_round_trip() {
-        let item = keys("global").seal(MINUTE, &me(), &peers(3)).unwrap();
+        let item = keys("global").seal(SLOT, 0, &me(), &peers(3)).unwrap();
         assert!(item.value().len() <= MAX_ITEM_BYTES, "{}", item.value().len());
-        let (key, salt) = keys("global").slot_address(MINUTE);
+        let (key, salt) = keys("global").slot_address(SLOT);
         assert_eq!((item.key(), item.salt()), (&key, Some(salt.as_slice())));
         let advertisement = keys("global").open(MINUTE, item.value()).unwrap();
         assert_eq!(advertisement, PeerAdvertisement { publisher: id(&me()), neighbors: peers(3) });
@@ -202,18 +221,21 @@ mod tests {
 
     #[test]
     fn at_most_five_neighbors_are_named() {
-        let item = keys("global").seal(MINUTE, &me(), &peers(9)).unwrap();
+        let item = keys("global").seal(SLOT, 0, &me(), &peers(9)).unwrap();
         assert_eq!(keys("global").open(MINUTE, item.value()).unwrap().neighbors, peers(5));
     }
 
     #[test]
     fn another_minute_topic_or_secret_is_refused() {
-        let value = keys("global").seal(MINUTE, &me(), []).unwrap().value().to_vec();
+        let value = keys("global").seal(SLOT, 0, &me(), []).unwrap().value().to_vec();
         assert_eq!(keys("global").open(MINUTE + 1, &value), Err(RecordError::Sealed));
         assert_eq!(keys("globe").open(MINUTE, &value), Err(RecordError::Sealed));
         let other = RecordKeys::new(TopicId::new("global"), b"another secret", [0; 32]);
         assert_eq!(other.open(MINUTE, &value), Err(RecordError::Sealed));
-        assert_ne!(keys("global").slot_address(MINUTE), keys("global").slot_address(MINUTE + 1));
+        assert_ne!(
+            keys("global").slot_address(SLOT),
+            keys("global").slot_address(Slot::Minute(MINUTE + 1))
+        );
     }
 
     #[test]
@@ -232,7 +254,7 @@ mod tests {
     #[test]
     fn garbage_is_an_error() {
         let keys = keys("global");
-        let good = keys.seal(MINUTE, &me(), []).unwrap().value().to_vec();
+        let good = keys.seal(SLOT, 0, &me(), []).unwrap().value().to_vec();
         for length in 0..good.len() {
             assert!(keys.open(MINUTE, &good[..length]).is_err());
         }

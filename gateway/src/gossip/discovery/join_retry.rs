@@ -6,8 +6,8 @@
 //!
 //! - The peer still holds us as a neighbor from before our restart. It ignores our joins until its connection
 //!   to us ends, and a gateway that was killed and restarts with the same key opens a new connection before
-//!   that. A connection that opens and closes at once helps: the peer takes the newest connection for the
-//!   current one, sees it close, and forgets us.
+//!   that. A join request helps (`net/join_requests.rs`). With peers that ignore it, a connection that opens
+//!   and closes at once does: the peer takes the newest for the current one, sees it close, and forgets us.
 //! - iroh-gossip does not dial a peer again after a failed dial, and loses what it sends over a connection
 //!   that has ended. Two gateways that know each other's addresses, and were separated for longer than a dial
 //!   takes, would wait for each other. So we dial, and hand the connection to gossip: then both sides send
@@ -25,18 +25,21 @@ use iroh::{
     EndpointId,
     endpoint::{Connection, WeakConnectionHandle},
 };
-use iroh_gossip::api::GossipSender;
+use iroh_gossip::{TopicId, api::GossipSender};
 use rand::Rng;
 use tokio::{
     sync::mpsc,
-    time::{Instant, interval, sleep, timeout},
+    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::rounds::LOW_NEIGHBORS;
 use crate::{
     gossip::{
-        net::stack::StackHandle,
+        net::{
+            join_requests::{self, JoinRequest},
+            stack::StackHandle,
+        },
         topics::{registry::TopicRegistry, state::TopicState},
     },
     protocol::TopicName,
@@ -68,7 +71,7 @@ const MAX_TRACKED_PEERS: usize = 1_024;
 pub const QUEUE: usize = 32;
 
 /// Interval between checks for overdue joins.
-pub const CHECK: Duration = Duration::from_secs(1);
+pub const CHECK: Duration = Duration::from_millis(500);
 
 /// Unanswered joins of one topic. Only decides; the caller provides the time and the neighbors.
 pub struct PendingJoins {
@@ -147,37 +150,72 @@ impl RetryBackoff {
     }
 }
 
-/// Joins the peers that discovery finds. Never returns, even after discovery: other gateways can still join
-/// us.
-///
-/// `me` is our own endpoint id.
-pub async fn join(
-    me: EndpointId,
-    found: &mut mpsc::Receiver<Vec<EndpointId>>,
-    sender: &GossipSender,
-    state: &TopicState,
-    join_retries: &mpsc::Sender<Unanswered>,
-) -> Infallible {
-    let mut asked = PendingJoins::new(me);
-    let mut check = interval(CHECK);
-    loop {
-        tokio::select! {
-            Some(peers) = found.recv() => {
-                asked.ask(&peers, Instant::now());
-                // A failed call is only logged, because discovery finds the peers again.
-                if !matches!(timeout(GOSSIP_CALL_TIMEOUT, sender.join_peers(peers)).await, Ok(Ok(()))) {
-                    tracing::debug!("gossip did not accept the peers to join");
+/// Sends the joins of one subscription.
+pub struct Joiner<'a> {
+    /// Our own endpoint id.
+    pub me: EndpointId,
+    pub topic: TopicId,
+    pub net: &'a StackHandle,
+    pub sender: &'a GossipSender,
+    pub state: &'a TopicState,
+    pub retries: &'a mpsc::Sender<Unanswered>,
+}
+
+impl Joiner<'_> {
+    /// Joins the peers that discovery finds, and neighbors that ask for it. Never returns.
+    pub async fn run(&self, found: &mut mpsc::Receiver<Vec<EndpointId>>) -> Infallible {
+        let mut asked = PendingJoins::new(self.me);
+        let mut requests = self.net.join_requests().subscribe();
+        let mut check = interval(CHECK);
+        check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut connected = Vec::new();
+        loop {
+            tokio::select! {
+                Some(peers) = found.recv() => {
+                    asked.ask(&peers, Instant::now());
+                    self.join(peers).await;
+                }
+                request = requests.recv() => {
+                    if let Ok(JoinRequest { peer, topic }) = request
+                        && topic.is_none_or(|topic| topic == self.topic)
+                        && self.state.neighbors().contains(&peer)
+                    {
+                        tracing::debug!(peer = %peer.fmt_short(), "joining a neighbor again");
+                        self.join(vec![peer]).await;
+                    }
+                }
+                _ = check.tick(), if !asked.is_empty() => {
+                    let neighbors = self.state.neighbors();
+                    for peer in asked.overdue(&neighbors, Instant::now()) {
+                        let (topic, needed) = (self.state.name().clone(), neighbors.is_empty());
+                        let _ = self.retries.try_send(Unanswered { topic, peer, needed });
+                    }
+                    connected = self.request_joins(&asked, &connected);
                 }
             }
-            _ = check.tick(), if !asked.is_empty() => {
-                let neighbors = state.neighbors();
-                for peer in asked.overdue(&neighbors, Instant::now()) {
-                    let (topic, needed) = (state.name().clone(), neighbors.is_empty());
-                    let _ = join_retries.try_send(Unanswered { topic, peer, needed });
+        }
+    }
+
+    /// Sends join requests to the peers that have not answered, although they were `connected` at the last
+    /// check. Returns those that are connected now.
+    fn request_joins(&self, asked: &PendingJoins, connected: &[EndpointId]) -> Vec<EndpointId> {
+        let mut now = Vec::new();
+        for peer in asked.since.keys() {
+            if let Some(connection) = self.net.links().gossip_connection(peer) {
+                if connected.contains(peer) {
+                    join_requests::send(&connection, self.topic);
                 }
+                now.push(*peer);
             }
-            // Discovery has ended and no join is pending. Without this branch, select! panics.
-            else => std::future::pending().await,
+        }
+        now
+    }
+
+    /// A failed call is only logged, because discovery finds the peers again.
+    async fn join(&self, peers: Vec<EndpointId>) {
+        let joined = timeout(GOSSIP_CALL_TIMEOUT, self.sender.join_peers(peers)).await;
+        if !matches!(joined, Ok(Ok(()))) {
+            tracing::debug!("gossip did not accept the peers to join");
         }
     }
 }

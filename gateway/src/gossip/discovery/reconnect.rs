@@ -29,8 +29,8 @@ use crate::gossip::{
 };
 
 /// Interval between two rounds.
-pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
-/// Dial timeout. A dial has ended when the next round starts.
+pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// Dial timeout. A peer is dialed in every second round.
 const DIAL: Duration = Duration::from_millis(1_800);
 /// Concurrent dials, over all topics.
 const MAX_CONCURRENT_DIALS: usize = 32;

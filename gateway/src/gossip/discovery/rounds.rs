@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use iroh::EndpointId;
 use rand::Rng;
 
-use super::dht_record::PeerAdvertisement;
+use super::advertisement::PeerAdvertisement;
 
 /// With fewer neighbors than this, a topic searches for more and publishes a record every minute.
 pub const LOW_NEIGHBORS: usize = 4;
@@ -23,6 +23,10 @@ const DELAY_ENOUGH: Duration = Duration::from_secs(30);
 const JUST: Duration = Duration::from_secs(4);
 /// Rounds become rarer after this time without neighbors, because most empty topics stay empty.
 const LONG: Duration = Duration::from_secs(300);
+/// Methods that use the DHT back off after this time without neighbors, up to [`MAX_DELAY`]. Newcomers still
+/// find the record in the slot of the hour.
+const BACKOFF_AFTER: Duration = Duration::from_secs(120);
+pub const MAX_DELAY: Duration = Duration::from_secs(600);
 
 /// Publishers of records that one round joins while there are no neighbors.
 const PUBLISHERS: usize = 2;
@@ -30,8 +34,8 @@ const PUBLISHERS: usize = 2;
 const MAX_REFERRED: usize = 2;
 /// Configured or local peers that one round joins while there are no neighbors.
 const KNOWN: usize = 4;
-/// With enough neighbors, one round in this many joins a peer. This merges separate swarms, and hardly
-/// disturbs a complete one.
+/// With enough neighbors, one round in this many reads the DHT and joins a peer. This merges separate swarms,
+/// and hardly disturbs a complete one.
 const EXPLORE_ONE_IN: u32 = 8;
 
 /// The delay until the next round, without jitter; shorter with fewer neighbors.
@@ -45,18 +49,38 @@ pub fn next_round_delay(neighbors: usize, alone_for: Duration) -> Duration {
     }
 }
 
+/// Like [`next_round_delay`], but grows with the time in which nothing has changed.
+pub fn backed_off_delay(neighbors: usize, unchanged_for: Duration) -> Duration {
+    match unchanged_for.checked_sub(BACKOFF_AFTER) {
+        Some(beyond) if neighbors == 0 => (ALONE + beyond / 4).min(MAX_DELAY),
+        _ => next_round_delay(neighbors, unchanged_for),
+    }
+}
+
+/// Whether rounds are too rare for the slots of single minutes.
+pub fn is_idle(neighbors: usize, unchanged_for: Duration) -> bool {
+    neighbors == 0 && unchanged_for > LONG
+}
+
+/// Whether this round reads the DHT. A topic that keeps its few neighbors probably has no more members.
+pub fn should_look(neighbors: usize, unchanged_for: Duration, random: &mut impl Rng) -> bool {
+    let needs_more = neighbors == 0 || (neighbors < LOW_NEIGHBORS && unchanged_for < LONG);
+    needs_more || random.random_ratio(1, EXPLORE_ONE_IN)
+}
+
 /// Selects the peers that one round joins. Only a few: iroh-gossip accepts every join, and a peer with enough
 /// neighbors drops another one for us. Joining all peers would break up a large swarm.
 #[derive(Default)]
 pub struct RoundSelection {
-    publishers: usize,
+    publishers: Vec<EndpointId>,
 }
 
 impl RoundSelection {
     /// Whether to join the publisher of a record that just arrived, and not only at the end of the round.
-    pub const fn should_join_publisher(&mut self, neighbors: usize) -> bool {
-        let follows = neighbors == 0 && self.publishers < PUBLISHERS;
-        self.publishers += follows as usize;
+    pub fn should_join_publisher(&mut self, publisher: EndpointId, neighbors: usize) -> bool {
+        let is_new = !self.publishers.contains(&publisher);
+        let follows = neighbors == 0 && is_new && self.publishers.len() < PUBLISHERS;
+        self.publishers.extend(follows.then_some(publisher));
         follows
     }
 
@@ -69,15 +93,12 @@ impl RoundSelection {
         sightings: impl Iterator<Item = &'a PeerAdvertisement>,
         random: &mut impl Rng,
     ) -> Vec<EndpointId> {
-        let max = match neighbors.len() {
-            0 => MAX_REFERRED,
-            1..LOW_NEIGHBORS => 1,
-            _ => usize::from(random.random_ratio(1, EXPLORE_ONE_IN)),
-        };
+        let max = if neighbors.is_empty() { MAX_REFERRED } else { 1 };
         let all = sightings.flat_map(|advertisement| {
             advertisement.neighbors.iter().chain([&advertisement.publisher])
         });
-        some(max, unconnected(me, neighbors, all.copied()), random)
+        // Several slots may hold the same peer.
+        some(max, unconnected(me, neighbors, all.copied().collect::<BTreeSet<_>>()), random)
     }
 }
 
@@ -123,5 +144,21 @@ mod tests {
         assert!(pauses.is_sorted() && pauses[0] < Duration::from_secs(1), "{pauses:?}");
         let alone = [just, JUST, LONG * 2].map(|alone_for| next_round_delay(0, alone_for));
         assert!(alone.is_sorted() && alone[0] < alone[2], "{alone:?}");
+    }
+
+    #[test]
+    fn settled_topics_rarely_read_the_dht() {
+        let random = &mut <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(1);
+        let mut lookups_in_the_second_hour = |neighbors| {
+            let (mut time, mut lookups) = (Duration::from_secs(3_600), 0);
+            while time < Duration::from_secs(7_200) {
+                lookups += u32::from(should_look(neighbors, time, random));
+                time += backed_off_delay(neighbors, time);
+            }
+            lookups
+        };
+        assert_eq!(lookups_in_the_second_hour(0), 6);
+        assert!((15..45).contains(&lookups_in_the_second_hour(1)));
+        assert!((5..25).contains(&lookups_in_the_second_hour(LOW_NEIGHBORS)));
     }
 }

@@ -50,9 +50,13 @@ impl SavedPeerMethod {
         let mut asked = DialHistory::default();
         let limit = Duration::from_millis(self.config.timeout_ms);
         let mut asking = JoinAttempts::new(DiscoveryMethod::Remembered, limit);
+        let mut restarts = state.search.restarts();
         loop {
+            if std::mem::replace(&mut restarts, state.search.restarts()) != restarts {
+                asked.end_backoff();
+            }
             let neighbors = state.neighbors();
-            if neighbors.len() < rounds::LOW_NEIGHBORS {
+            if state.live_neighbors().len() < rounds::LOW_NEIGHBORS {
                 let due = asked.due(remembered.candidates(), &neighbors);
                 // Later, an empty list only means that all were asked a short while ago.
                 if (!due.is_empty() || !has_told)
@@ -65,7 +69,8 @@ impl SavedPeerMethod {
                 }
                 remembered.record_failures(asked.take_failed()).await;
             }
-            asking.wait_recording(state, wait_for_next_round(state, self.config.jitter_ms)).await;
+            let next = wait_for_next_round(state, rounds::backed_off_delay, self.config.jitter_ms);
+            asking.wait_recording(state, next).await;
         }
     }
 }

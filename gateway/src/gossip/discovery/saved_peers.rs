@@ -221,6 +221,11 @@ impl DialHistory {
         }
     }
 
+    /// Treats all peers as if they had just gone away.
+    pub fn end_backoff(&mut self) {
+        self.0.values_mut().for_each(|absent| absent.since = Instant::now());
+    }
+
     /// Returns the peers that have failed since the last call.
     pub fn take_failed(&mut self) -> Vec<EndpointId> {
         let missed = self.0.iter_mut().filter(|(_, absent)| !absent.counted);

@@ -4,10 +4,10 @@ use std::net::UdpSocket;
 
 use mainline::{Dht, Testnet};
 
-use super::*;
+use super::{dht_search::RETRY_PAUSE, dht_slot::Slot, *};
 use crate::{gossip::TopicPhase, protocol::TopicName};
 
-const MINUTE: u64 = 29_000_000;
+const SLOT: Slot = Slot::Minute(29_000_000);
 
 /// The discovery of one gateway, which also publishes records.
 fn discovery(seed: u8, config: DiscoveryConfig) -> Discovery {
@@ -77,16 +77,17 @@ async fn dht_operations_use_the_configured_timeout_and_retries() {
         let config = DiscoveryConfig { retries, timeout_ms, ..DiscoveryConfig::default() };
         let discovery = discovery(1, config);
         let dht = client(&address);
+        let search = DhtSearch::new(&discovery, &dht);
         let limit = Duration::from_millis(timeout_ms);
         let started_at = tokio::time::Instant::now();
-        assert!(discovery.read_slot(&dht, MINUTE, &Mutex::default()).await.is_none());
+        assert!(search.items.read(SLOT, |_| {}).await.is_none());
         // Tokio's clock has a resolution of one millisecond.
         let tick = Duration::from_millis(2);
         let took = started_at.elapsed();
         assert!(took >= limit && took <= limit + tick, "{took:?}");
 
         let started_at = tokio::time::Instant::now();
-        assert!(!discovery.publish(&dht, MINUTE).await);
+        assert!(!search.publish(SLOT).await);
         let took = started_at.elapsed();
         let pauses = RETRY_PAUSE * retries;
         assert!(took >= pauses, "{retries} retries: {took:?}");
@@ -109,7 +110,7 @@ async fn records_per_minute_limits_the_peers_of_one_slot() {
         let writer = discovery(seed, DiscoveryConfig::default());
         let dht = client(&net.bootstrap);
         assert!(dht.bootstrapped().await);
-        assert!(writer.publish(&dht, MINUTE).await);
+        assert!(DhtSearch::new(&writer, &dht).publish(SLOT).await);
         writers.push(writer.id);
     }
     let both = client(&[nets[0].bootstrap.clone(), nets[1].bootstrap.clone()].concat());
@@ -117,7 +118,7 @@ async fn records_per_minute_limits_the_peers_of_one_slot() {
     for (records_per_minute, expected) in [(10, 2), (1, 1)] {
         let config = DiscoveryConfig { records_per_minute, ..DiscoveryConfig::default() };
         let reader = discovery(1, config);
-        let found = reader.read_slot(&both, MINUTE, &Mutex::default()).await.unwrap().others;
+        let found = DhtSearch::new(&reader, &both).items.read(SLOT, |_| {}).await.unwrap().others;
         assert_eq!(found.len(), expected, "{found:?}");
         assert!(found.iter().all(|advertisement| writers.contains(&advertisement.publisher)));
     }
@@ -133,15 +134,9 @@ async fn a_gateway_without_neighbors_republishes_an_overwritten_record() {
     for client in &clients {
         assert!(client.bootstrapped().await);
     }
-    let (looked, ours) = (Notify::new(), Mutex::default());
-    let goes_on = async {
-        tokio::join!(
-            first.lookup_loop(&clients[0], &looked, &ours),
-            first.publish_loop(&clients[0], &looked, &ours)
-        );
-    };
+    let (first, last) = (DhtSearch::new(&first, &clients[0]), DhtSearch::new(&last, &clients[1]));
     let sees = async || {
-        let slot = last.read_slot(&clients[1], unix_minute(), &Mutex::default()).await;
+        let slot = last.items.read(Slot::hour(unix_minute()), |_| {}).await;
         slot.is_some_and(|slot| !slot.others.is_empty())
     };
     let is_seen = async || {
@@ -153,7 +148,7 @@ async fn a_gateway_without_neighbors_republishes_an_overwritten_record() {
         // On a slow machine the first gateway may have published again before this lookup.
         loop {
             is_seen().await;
-            assert!(last.publish(&clients[1], unix_minute()).await);
+            last.publish(Slot::hour(unix_minute())).await;
             if !sees().await {
                 break;
             }
@@ -161,7 +156,7 @@ async fn a_gateway_without_neighbors_republishes_an_overwritten_record() {
         is_seen().await;
     };
     tokio::select! {
-        () = goes_on => {}
+        () = first.run() => {}
         seen = tokio::time::timeout(Duration::from_secs(60), overwrites) => seen.unwrap(),
     }
 }

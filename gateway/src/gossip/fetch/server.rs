@@ -28,7 +28,7 @@ use crate::{
         sync::SyncContext,
     },
     metrics::{CauseLabels, Metrics},
-    pipeline::{EventReader, JoinedTopics, Seq},
+    pipeline::{EventReader, JoinedTopics, PrivateTopics, Seq},
     protocol::{EventId, TopicName, kinds},
     tasks::Tasks,
 };
@@ -78,6 +78,7 @@ pub struct SyncServer(Arc<Shared>);
 
 struct Shared {
     joined: JoinedTopics,
+    private: PrivateTopics,
     private_registry: PrivateTopicRegistry,
     reader: Arc<dyn EventReader>,
     sync_context: Arc<SyncContext>,
@@ -109,6 +110,7 @@ impl Default for RequestSlots {
 impl SyncServer {
     pub fn new(
         joined: JoinedTopics,
+        private: PrivateTopics,
         private_registry: PrivateTopicRegistry,
         reader: Arc<dyn EventReader>,
         sync_context: Arc<SyncContext>,
@@ -117,6 +119,7 @@ impl SyncServer {
     ) -> Self {
         Self(Arc::new(Shared {
             joined,
+            private,
             private_registry,
             reader,
             sync_context,
@@ -298,6 +301,9 @@ impl Shared {
         if kind == wire::PRIVATE || topic != *name {
             return Err(WireError::Malformed("the topic is not that of the stream"));
         }
+        if !private_topic.is_confirmed() {
+            return Ok(Served::Unknown);
+        }
         self.request((peer, turns), kind, name, true, send, receive).await?;
         Ok(Served::Yes)
     }
@@ -420,7 +426,11 @@ impl Shared {
             for event in found {
                 let json = event.json();
                 if json.len() > answer.longest
-                    || kinds::barred_from_public_topics(&event, now).is_some()
+                    || kinds::is_withheld_from_peers(
+                        &event,
+                        now,
+                        self.private.is_for_replicas(topic),
+                    )
                 {
                     answer.too_long.push((event.created_at, event.id));
                 } else {
@@ -474,7 +484,7 @@ impl Shared {
                 if !missing.contains(&event.id) {
                     continue;
                 }
-                if kinds::barred_from_public_topics(event, now).is_some() {
+                if kinds::is_withheld_from_peers(event, now, self.private.is_for_replicas(topic)) {
                     answer.too_long.push((event.created_at, event.id));
                 } else {
                     let _permit = self.requests.acquire().await;

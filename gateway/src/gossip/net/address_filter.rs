@@ -4,27 +4,41 @@ use std::borrow::Cow;
 
 use iroh::{TransportAddr, address_lookup::AddrFilter};
 
-use crate::protocol::is_global;
+use crate::{
+    gossip::config::{DiscoveryConfig, EndpointConfig, IrohRelays, PublishAddresses},
+    protocol::is_global,
+};
 
-/// Filter for addresses in public directories: the Mainline DHT and a pkarr relay.
-///
-/// URLs of iroh relays pass always, IP addresses only if they are globally reachable. Private addresses are
-/// useless to others and reveal the structure of a network. `private_too` (`discovery.dht_private_addresses`)
-/// lets them pass, for a DHT of your own.
-pub fn filter(private_too: bool) -> AddrFilter {
-    if private_too {
-        return AddrFilter::unfiltered();
-    }
-    AddrFilter::new(|addresses| {
-        Cow::Owned(addresses.iter().filter(|address| may_be_public(address)).cloned().collect())
-    })
+/// The IP addresses that go to public directories: the Mainline DHT and a pkarr relay. The URL of the iroh
+/// relay always does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Published {
+    None,
+    /// Private addresses are useless to others, and reveal the structure of a network.
+    Global,
+    /// For a DHT of your own.
+    All,
 }
 
-fn may_be_public(address: &TransportAddr) -> bool {
-    match address {
-        TransportAddr::Relay(_) => true,
-        TransportAddr::Ip(address) => is_global(address.ip()),
-        _ => false,
+impl Published {
+    pub fn of(endpoint: &EndpointConfig, discovery: &DiscoveryConfig) -> Self {
+        let needs_none =
+            endpoint.iroh_relays != IrohRelays::Disabled && endpoint.external_addresses.is_empty();
+        match discovery.publish_addresses {
+            PublishAddresses::Relay => Self::None,
+            _ if discovery.dht_private_addresses => Self::All,
+            PublishAddresses::Auto if needs_none => Self::None,
+            _ => Self::Global,
+        }
+    }
+
+    pub fn filter(self) -> AddrFilter {
+        let passes = move |address: &&TransportAddr| match address {
+            TransportAddr::Relay(_) => true,
+            TransportAddr::Ip(address) if self == Self::Global => is_global(address.ip()),
+            _ => self == Self::All,
+        };
+        AddrFilter::new(move |all| Cow::Owned(all.iter().filter(passes).cloned().collect()))
     }
 }
 
@@ -32,7 +46,7 @@ fn may_be_public(address: &TransportAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn kept(private_too: bool, addresses: &[&str]) -> Vec<String> {
+    fn kept(published: Published, addresses: &[&str]) -> Vec<String> {
         let all: Vec<_> = addresses
             .iter()
             .map(|text| match text.parse() {
@@ -40,7 +54,7 @@ mod tests {
                 Err(_) => TransportAddr::Relay(text.parse().unwrap()),
             })
             .collect();
-        let kept = filter(private_too).apply(&all).into_owned();
+        let kept = published.filter().apply(&all).into_owned();
         addresses
             .iter()
             .zip(&all)
@@ -82,13 +96,26 @@ mod tests {
 
     #[test]
     fn private_addresses_are_not_published() {
-        assert_eq!(kept(false, PRIVATE), Vec::<String>::new());
-        assert_eq!(kept(false, PUBLIC), PUBLIC);
+        assert_eq!(kept(Published::Global, PRIVATE), Vec::<String>::new());
+        assert_eq!(kept(Published::Global, PUBLIC), PUBLIC);
+    }
+
+    #[test]
+    fn by_default_only_the_iroh_relay_is_published() {
+        let (mut endpoint, mut discovery) = (EndpointConfig::default(), DiscoveryConfig::default());
+        assert_eq!(kept(Published::of(&endpoint, &discovery), PUBLIC), ["https://relay.example/"]);
+        endpoint.external_addresses.push("1.1.1.1:1".parse().unwrap());
+        assert_eq!(Published::of(&endpoint, &discovery), Published::Global);
+        endpoint = EndpointConfig { iroh_relays: IrohRelays::Disabled, ..Default::default() };
+        assert_eq!(Published::of(&endpoint, &discovery), Published::Global);
+        discovery.publish_addresses = PublishAddresses::Relay;
+        discovery.dht_private_addresses = true;
+        assert_eq!(Published::of(&endpoint, &discovery), Published::None);
     }
 
     #[test]
     fn a_private_dht_gets_all_addresses() {
-        assert_eq!(kept(true, PRIVATE), PRIVATE);
-        assert_eq!(kept(true, PUBLIC), PUBLIC);
+        assert_eq!(kept(Published::All, PRIVATE), PRIVATE);
+        assert_eq!(kept(Published::All, PUBLIC), PUBLIC);
     }
 }

@@ -167,7 +167,7 @@ impl GossipAcceptor {
 
 impl fmt::Debug for GossipAcceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("GossipDoor")
+        f.write_str("GossipAcceptor")
     }
 }
 

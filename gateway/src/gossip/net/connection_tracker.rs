@@ -1,6 +1,10 @@
 //! Tracks all open connections by peer, because iroh-gossip does not expose its own.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use iroh::{
@@ -11,6 +15,7 @@ use iroh::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
+use tokio::sync::Notify;
 
 /// Limits on tracked peers, and on tracked connections of each. Newer ones beyond that are not shown.
 const MAX_PEERS: usize = 1_024;
@@ -29,13 +34,18 @@ pub struct Path {
 
 /// The open connections, recorded after their handshake. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct ConnectionTracker(Arc<Mutex<TrackedConnections>>);
+pub struct ConnectionTracker {
+    tracked: Arc<Mutex<TrackedConnections>>,
+    opened: Arc<Notify>,
+}
 
 #[derive(Debug, Default)]
 struct TrackedConnections {
     peers: HashMap<EndpointId, Peer>,
     /// Resolve when a connection ends, and tell whether it was lost.
     ends: FuturesUnordered<BoxFuture<'static, (EndpointId, Option<bool>)>>,
+    /// Until when gossip connections with these peers are refused.
+    banned: HashMap<EndpointId, Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +67,36 @@ impl ConnectionTracker {
     #[cfg(test)]
     pub fn mark_lost(&self, peer: EndpointId) {
         self.lock().peers.entry(peer).or_default().went_silent = true;
+    }
+
+    /// Closes a connection that does not work. The peer is dialed again, like one that timed out.
+    pub fn close_as_lost(&self, connection: &Connection) {
+        connection.close(0_u32.into(), b"not responding");
+        if let Some(peer) = self.lock().peers.get_mut(&connection.remote_id()) {
+            peer.went_silent = true;
+        }
+    }
+
+    /// Refuses gossip connections with this peer for a time.
+    pub fn ban_from_gossip(&self, peer: EndpointId, time: Duration) {
+        let (banned, now) = (&mut self.lock().banned, Instant::now());
+        banned.retain(|_, until| now < *until);
+        banned.insert(peer, now + time);
+    }
+
+    /// All open connections.
+    pub fn connections(&self) -> Vec<Connection> {
+        self.lock().peers.values().flat_map(|peer| &peer.links).filter_map(open).collect()
+    }
+
+    /// The newest gossip connection with a peer.
+    pub fn gossip_connection(&self, peer: &EndpointId) -> Option<Connection> {
+        self.of(peer).iter().filter_map(open).rfind(|open| open.alpn() == iroh_gossip::ALPN)
+    }
+
+    /// Waits until a connection was opened since the last call. For a single caller; cancel safe.
+    pub async fn opened(&self) {
+        self.opened.notified().await;
     }
 
     /// The path of the newest open connection; `None` if there is none.
@@ -94,7 +134,7 @@ impl ConnectionTracker {
     fn track(&self, connection: &Connection) {
         let mut noted = self.lock();
         noted.prune_closed();
-        let TrackedConnections { peers, ends } = &mut *noted;
+        let TrackedConnections { peers, ends, .. } = &mut *noted;
         if peers.len() >= MAX_PEERS {
             peers.retain(|_, peer| peer.is_connected());
         }
@@ -110,6 +150,7 @@ impl ConnectionTracker {
             let end = link.closed().map(move |end| (id, end.and_then(|end| was_lost(&end.reason))));
             ends.push(end.boxed());
             peer.links.push(link);
+            self.opened.notify_one();
         }
     }
 
@@ -118,7 +159,7 @@ impl ConnectionTracker {
     }
 
     fn lock(&self) -> MutexGuard<'_, TrackedConnections> {
-        self.0.lock()
+        self.tracked.lock()
     }
 }
 
@@ -155,6 +196,11 @@ fn open(link: &WeakConnectionHandle) -> Option<Connection> {
 
 impl EndpointHooks for ConnectionTracker {
     async fn after_handshake<'a>(&'a self, connection: &'a Connection) -> AfterHandshakeOutcome {
+        let ban = self.lock().banned.get(&connection.remote_id()).copied();
+        if connection.alpn() == iroh_gossip::ALPN && ban.is_some_and(|end| Instant::now() < end) {
+            let (error_code, reason) = (1_u32.into(), b"banned".to_vec());
+            return AfterHandshakeOutcome::Reject { error_code, reason };
+        }
         self.track(connection);
         AfterHandshakeOutcome::Accept
     }

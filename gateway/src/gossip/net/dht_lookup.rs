@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use futures_util::{
-    StreamExt,
-    stream::{self, BoxStream},
-};
+use futures_util::{StreamExt, future::ready, stream::BoxStream};
 use iroh::{
     EndpointId, SecretKey,
     address_lookup::{AddrFilter, AddressLookup, EndpointData, Error, Item},
@@ -18,10 +15,15 @@ use iroh_dns::pkarr::{SignedPacket, Timestamp};
 use mainline::{MutableItem, async_dht::AsyncDht};
 use tokio::{sync::watch, time::timeout};
 
-use crate::tasks::{self, OwnedTask};
+use crate::{
+    clock::unix_now,
+    tasks::{self, OwnedTask},
+};
 
-const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay after a failed put. It doubles up to the interval.
+/// As BEP 44 suggests, by the wall clock: DHT nodes also forget a record while this machine sleeps.
+const REPUBLISH_INTERVAL_S: u64 = 3_600;
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The delay after a failed put. It doubles up to [`CHECK_INTERVAL`].
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// How long resolvers may cache a record.
 const TTL_S: u32 = 30;
@@ -51,30 +53,39 @@ impl AddressLookup for DhtLookup {
     }
 
     fn resolve(&self, peer: EndpointId) -> Option<BoxStream<'static, Result<Item, Error>>> {
-        let dht = self.dht.clone();
-        let newest = async move { dht.get_mutable_most_recent(peer.as_bytes(), None).await };
-        Some(stream::once(newest).filter_map(async |record| decode(&record?).map(Ok)).boxed())
+        // Each newer record is used at once. The whole lookup takes seconds, because it waits for dead nodes.
+        let mut newest = None;
+        let newer = move |record: MutableItem| {
+            let is_newer = newest < Some(record.seq());
+            newest = newest.max(Some(record.seq()));
+            ready(is_newer.then(|| decode(&record)).flatten().map(Ok))
+        };
+        Some(self.dht.get_mutable(peer.as_bytes(), None, None).filter_map(newer).boxed())
     }
 }
 
 /// Puts one record at a time, because the client refuses concurrent puts for one key.
 async fn publish_loop(dht: AsyncDht, mut changes: watch::Receiver<Option<MutableItem>>) {
-    let mut backoff = MIN_BACKOFF;
+    let (mut backoff, mut published_at) = (MIN_BACKOFF, 0);
     loop {
         let record = changes.borrow_and_update().clone();
-        let mut delay = REPUBLISH_INTERVAL;
-        if let Some(record) = record {
+        let mut delay = CHECK_INTERVAL;
+        if let Some(record) = record
+            && unix_now().abs_diff(published_at) >= REPUBLISH_INTERVAL_S
+        {
             match dht.put_mutable(record, None).await {
-                Ok(_) => backoff = MIN_BACKOFF,
+                Ok(_) => (backoff, published_at) = (MIN_BACKOFF, unix_now()),
                 Err(error) => {
                     tracing::debug!(%error, "cannot publish our addresses in the DHT");
                     delay = backoff;
-                    backoff = (backoff * 2).min(REPUBLISH_INTERVAL);
+                    backoff = (backoff * 2).min(CHECK_INTERVAL);
                 }
             }
         }
-        if let Ok(Err(_)) = timeout(delay, changes.changed()).await {
-            return;
+        match timeout(delay, changes.changed()).await {
+            Ok(Ok(())) => published_at = 0,
+            Ok(Err(_)) => return,
+            Err(_) => {}
         }
     }
 }

@@ -11,12 +11,11 @@ use iroh::{
     endpoint::{BindError, BindOpts, PortmapperConfig, QuicTransportConfig, VarInt, presets},
     tls::CaTlsConfig,
 };
-use iroh_mdns_address_lookup::MdnsAddressLookup;
 use mainline::async_dht::AsyncDht;
 use url::Url;
 
 use super::{
-    address_filter, connection_tracker::ConnectionTracker, dht_lookup::DhtLookup,
+    address_filter::Published, connection_tracker::ConnectionTracker, dht_lookup::DhtLookup,
     throttled_lookup::ThrottledLookup,
 };
 use crate::{
@@ -27,8 +26,6 @@ use crate::{
     },
 };
 
-/// Short, because a frozen neighbor blocks all messages to the others until its connection times out.
-const IDLE_TIMEOUT_MS: u32 = 6_000;
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Limits on unread data, in bytes: per connection, and per stream. The library's default is unlimited.
@@ -38,6 +35,8 @@ const STREAM_WINDOW: u32 = 1 << 20;
 /// unidirectional one for each of at most 100 topics, and a closed one counts until all of it has arrived.
 const BIDI_STREAMS: u32 = 64;
 const UNI_STREAMS: u32 = 128;
+/// Limit on unread datagrams, in bytes: a join request for each topic.
+const DATAGRAM_BUFFER: usize = 16 << 10;
 
 /// Opens the endpoint's sockets. Needs no network: nothing is resolved or contacted before it returns.
 ///
@@ -51,12 +50,13 @@ pub async fn bind(
     links: ConnectionTracker,
 ) -> Result<Endpoint, GossipError> {
     let transport = QuicTransportConfig::builder()
-        .max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT_MS).into()))
+        .max_idle_timeout(Some(VarInt::from_u32(config.idle_timeout_s * 1_000).into()))
         .keep_alive_interval(KEEP_ALIVE)
         .receive_window(VarInt::from_u32(RECEIVE_WINDOW))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .max_concurrent_bidi_streams(VarInt::from_u32(BIDI_STREAMS))
         .max_concurrent_uni_streams(VarInt::from_u32(UNI_STREAMS))
+        .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER))
         .build();
     let mut builder = Endpoint::builder(presets::Minimal)
         .secret_key(key)
@@ -90,27 +90,12 @@ pub async fn bind(
     let lookups = endpoint.address_lookup().map_err(|_| GossipError::Closed)?;
     lookups.add(configured);
     if let Some(url) = pkarr_relay {
-        let filter = address_filter::filter(discovery.dht_private_addresses);
+        let filter = Published::of(config, discovery).filter();
         let publisher = PkarrPublisher::builder(url.clone()).addr_filter(filter);
         add(&endpoint, &links, "pkarr relay", publisher);
         add(&endpoint, &links, "pkarr relay", PkarrResolver::builder(url));
     }
     Ok(endpoint)
-}
-
-/// Interval of mDNS queries, over all gateways of the local network together. A new gateway is found within
-/// this time, so that it has neighbors within a second.
-const MDNS_CADENCE: Duration = Duration::from_millis(500);
-
-/// Adds the mDNS address lookup.
-///
-/// # Errors
-/// When this machine has no usable interface, or the endpoint is closed.
-pub fn add_mdns(endpoint: &Endpoint, service: &str) -> Result<MdnsAddressLookup, String> {
-    let lookup = MdnsAddressLookup::builder().service_name(service).discovery_cadence(MDNS_CADENCE);
-    let mdns = lookup.build(endpoint.id()).map_err(|error| error.to_string())?;
-    endpoint.address_lookup().map_err(|error| error.to_string())?.add(mdns.clone());
-    Ok(mdns)
 }
 
 /// Adds addresses that may be outdated. They may change at any time.
@@ -121,13 +106,17 @@ pub fn add_hints(endpoint: &Endpoint, hints: MemoryLookup) {
 }
 
 /// Adds the address lookup in the Mainline DHT. `links` are those of the endpoint.
-pub fn add_dht(endpoint: &Endpoint, links: &ConnectionTracker, dht: AsyncDht, private_too: bool) {
-    let filter = address_filter::filter(private_too);
+pub fn add_dht(
+    endpoint: &Endpoint,
+    links: &ConnectionTracker,
+    dht: AsyncDht,
+    published: Published,
+) {
     add(
         endpoint,
         links,
         "Mainline DHT",
-        DhtLookup::new(dht, endpoint.secret_key().clone(), filter),
+        DhtLookup::new(dht, endpoint.secret_key().clone(), published.filter()),
     );
 }
 

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// from memory, so a single failure is already unusual.
 const FAILURES: u64 = 5;
 /// Send timeouts within [`SEND_TIMEOUT_WINDOW`] after which gossip counts as stuck. A single one may be
-/// caused by a frozen neighbor, until its connection times out.
+/// caused by a frozen neighbor, until the watchdog disconnects it.
 const MAX_SEND_TIMEOUTS: usize = 3;
 const SEND_TIMEOUT_WINDOW: Duration = Duration::from_secs(60);
 
@@ -29,6 +29,7 @@ pub struct StackHealth {
     /// Failed subscriptions since the last successful one.
     failures: AtomicU64,
     router_ended: AtomicBool,
+    is_blocked: AtomicBool,
     /// When sending a message timed out.
     wedges: Mutex<VecDeque<Instant>>,
 }
@@ -49,6 +50,11 @@ impl StackHealth {
         wedges.push_front(Instant::now());
     }
 
+    /// Records that the gossip actor does not run, although connections were closed.
+    pub fn blocked(&self) {
+        self.is_blocked.store(true, Ordering::Relaxed);
+    }
+
     pub fn router_ended(&self) {
         self.router_ended.store(true, Ordering::Relaxed);
     }
@@ -57,6 +63,7 @@ impl StackHealth {
     pub fn rebuilt(&self) {
         self.failures.store(0, Ordering::Relaxed);
         self.router_ended.store(false, Ordering::Relaxed);
+        self.is_blocked.store(false, Ordering::Relaxed);
         self.wedges.lock().clear();
     }
 
@@ -66,7 +73,7 @@ impl StackHealth {
             Some(ROUTER)
         } else if self.failures.load(Ordering::Relaxed) >= FAILURES {
             Some(GOSSIP)
-        } else if self.is_stuck() {
+        } else if self.is_blocked.load(Ordering::Relaxed) || self.is_stuck() {
             Some(WEDGED)
         } else {
             None

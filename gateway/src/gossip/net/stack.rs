@@ -14,12 +14,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     connection_limits::GossipAcceptor, connection_tracker::ConnectionTracker, endpoint,
-    health::StackHealth,
+    health::StackHealth, join_requests::JoinRequests,
 };
 use crate::{
     gossip::{
         GOSSIP_MESSAGE, GossipError,
         config::{DiscoveryConfig, EndpointConfig},
+        directory::{DIRECTORY_ALPN, DirectoryServer},
         fetch::SyncServer,
         topics::{overlay, registry::TopicRegistry},
     },
@@ -49,24 +50,47 @@ pub struct IrohStack {
 }
 
 /// The current stack, for all tasks that open connections or join topics.
-pub struct StackHandle(watch::Sender<IrohStack>);
+pub struct StackHandle {
+    stack: watch::Sender<IrohStack>,
+    links: ConnectionTracker,
+    join_requests: JoinRequests,
+    network_changes: watch::Sender<()>,
+}
 
 impl StackHandle {
-    pub fn new(stack: IrohStack) -> Arc<Self> {
-        Arc::new(Self(watch::Sender::new(stack)))
+    pub fn new(stack: IrohStack, links: ConnectionTracker) -> Arc<Self> {
+        let (join_requests, network_changes) = Default::default();
+        Arc::new(Self { stack: watch::Sender::new(stack), links, join_requests, network_changes })
+    }
+
+    pub const fn links(&self) -> &ConnectionTracker {
+        &self.links
+    }
+
+    pub const fn join_requests(&self) -> &JoinRequests {
+        &self.join_requests
+    }
+
+    pub fn network_changed(&self) {
+        self.network_changes.send_replace(());
+    }
+
+    /// Notifies when the machine has changed its network, or has slept.
+    pub fn network_changes(&self) -> watch::Receiver<()> {
+        self.network_changes.subscribe()
     }
 
     pub fn endpoint(&self) -> Endpoint {
-        self.0.borrow().endpoint.clone()
+        self.stack.borrow().endpoint.clone()
     }
 
     pub fn gossip(&self) -> Gossip {
-        self.0.borrow().gossip.clone()
+        self.stack.borrow().gossip.clone()
     }
 
     /// Notifies when the stack is replaced.
     pub fn subscribe(&self) -> watch::Receiver<IrohStack> {
-        self.0.subscribe()
+        self.stack.subscribe()
     }
 }
 
@@ -129,7 +153,7 @@ impl StackBuilder {
 pub struct StackSupervisor {
     pub plan: StackBuilder,
     pub net: Arc<StackHandle>,
-    pub server: SyncServer,
+    pub servers: (SyncServer, DirectoryServer),
     /// Tells which peers are neighbors, because their connections are kept.
     pub swarms: Arc<TopicRegistry>,
     pub health: Arc<StackHealth>,
@@ -142,14 +166,14 @@ impl StackSupervisor {
     pub fn new(
         plan: StackBuilder,
         net: Arc<StackHandle>,
-        server: SyncServer,
+        servers: (SyncServer, DirectoryServer),
         swarms: Arc<TopicRegistry>,
         health: Arc<StackHealth>,
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
-        let stack = net.0.borrow().clone();
-        let router = Mutex::new(route(&stack, &server, &swarms));
-        Arc::new(Self { plan, net, server, swarms, health, metrics, router })
+        let stack = net.stack.borrow().clone();
+        let router = Mutex::new(route(&stack, &servers, &swarms));
+        Arc::new(Self { plan, net, servers, swarms, health, metrics, router })
     }
 
     /// The current router.
@@ -196,12 +220,12 @@ impl StackSupervisor {
     /// the port may still have been in use when the stack was replaced.
     fn displaced(&self) -> Option<&'static str> {
         let wanted = self.plan.endpoint.bind.port();
-        let at = self.net.0.borrow().at.map(|at| at.port());
+        let at = self.net.stack.borrow().at.map(|at| at.port());
         (wanted != 0 && at.is_some_and(|at| at != wanted)).then_some(WRONG_PORT)
     }
 
     async fn rebuild(&self) -> Result<(), GossipError> {
-        let old = self.net.0.borrow().clone();
+        let old = self.net.stack.borrow().clone();
         // Closes the endpoint directly, because the router would first ask gossip to stop, which may not
         // respond. Without the endpoint, the router stops by itself.
         let _ = timeout(STOP_TIMEOUT, old.endpoint.close()).await;
@@ -209,9 +233,9 @@ impl StackSupervisor {
         let at = fixed.or(old.at);
         drop(old);
         let stack = self.plan.build_again(at).await?;
-        *self.lock() = route(&stack, &self.server, &self.swarms);
+        *self.lock() = route(&stack, &self.servers, &self.swarms);
         self.health.rebuilt();
-        self.net.0.send_replace(stack);
+        self.net.stack.send_replace(stack);
         Ok(())
     }
 
@@ -220,9 +244,14 @@ impl StackSupervisor {
     }
 }
 
-fn route(stack: &IrohStack, server: &SyncServer, swarms: &Arc<TopicRegistry>) -> Router {
+fn route(
+    stack: &IrohStack,
+    (sync, directory): &(SyncServer, DirectoryServer),
+    swarms: &Arc<TopicRegistry>,
+) -> Router {
     Router::builder(stack.endpoint.clone())
         .accept(iroh_gossip::ALPN, GossipAcceptor::new(stack.gossip.clone(), swarms.clone()))
-        .accept(SYNC_ALPN, server.clone())
+        .accept(SYNC_ALPN, sync.clone())
+        .accept(DIRECTORY_ALPN, directory.clone())
         .spawn()
 }

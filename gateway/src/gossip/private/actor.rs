@@ -27,11 +27,15 @@ use crate::{
         discovery::{
             join_attempts::JoinAttempts,
             method::{DiscoveryMethod, FoundBy},
+            rounds,
         },
         fetch::ConnectionPool,
         topics::state::{Activity, ActivityGuard},
     },
-    protocol::private::{MemberId, epochs::Input},
+    protocol::private::{
+        MemberId,
+        epochs::{Command, Input},
+    },
 };
 
 /// With fewer neighbors than this in the newest swarm, the actor looks for members.
@@ -69,16 +73,19 @@ struct Swarms {
     /// How many swarms were joined so far.
     entered: u64,
     places: watch::Sender<Option<PublishTarget>>,
+    /// Whether the roster has expired, and whether the epoch is confirmed, as last checked.
+    validity: (bool, bool),
 }
 
 impl PrivateTopicActor {
     /// Runs until the topic is left or the gateway stops.
     pub async fn run(mut self, token: CancellationToken) {
         let (places, heard) = watch::channel(None);
-        let mut swarms = Swarms { epoch_swarms: Vec::new(), entered: 0, places };
+        let mut swarms =
+            Swarms { epoch_swarms: Vec::new(), entered: 0, places, validity: (false, true) };
         let speaking = epoch_sender::run(self.outbound, heard, token.clone());
         let span = tracing::Span::current();
-        self.parts.tasks.spawn("voice", speaking.instrument(span));
+        self.parts.tasks.spawn("sender", speaking.instrument(span));
         let (private_topic, parts) = (&self.private_topic, &self.parts);
         let connections = &self.connections;
         let mut inbound = HandshakeQueue::new(parts.id);
@@ -92,7 +99,11 @@ impl PrivateTopicActor {
         // Handle the epochs that ended while the gateway was not running.
         let mut no_tick_before = tick(private_topic).await;
         follow(private_topic, parts, &mut swarms).await;
+        let mut restarts = parts.state.search.restarts();
         loop {
+            if swarms.validity != validity(private_topic) {
+                follow(private_topic, parts, &mut swarms).await;
+            }
             while meetings.len() < MAX_CONCURRENT_HANDSHAKES
                 && let Some(peer) = inbound.next()
             {
@@ -106,7 +117,9 @@ impl PrivateTopicActor {
             {
                 rotating = None;
             }
-            let ends = private_topic.next_tick().map(until);
+            let expires = private_topic.valid_until().filter(|end| unix_now() < *end);
+            let ends = [private_topic.next_tick(), private_topic.renew_at(), expires];
+            let ends = ends.into_iter().flatten().min().map(until);
             let ends = ends.unwrap_or_else(|| Instant::now() + WITH_ENOUGH).max(no_tick_before);
             tokio::select! {
                 () = token.cancelled() => break,
@@ -118,6 +131,10 @@ impl PrivateTopicActor {
                     }
                     looks = 0;
                     look_at = Instant::now();
+                }
+                () = parts.state.search.restarted(restarts) => {
+                    restarts = parts.state.search.restarts();
+                    (looks, look_at) = (0, Instant::now());
                 }
                 () = private_topic.near.notified() => inbound.push_update(parts.state.neighbors()),
                 () = private_topic.far.notified() => {
@@ -147,7 +164,7 @@ impl PrivateTopicActor {
                     let neighbors = newest_neighbors(&swarms);
                     let pause = match neighbors.len() {
                         _ if looks < INITIAL_ROUNDS => AT_FIRST * (looks + 1),
-                        0 => ALONE,
+                        0 => rounds::backed_off_delay(0, parts.state.search.unchanged_for()).max(ALONE),
                         few if few < LOW_NEIGHBORS => WITH_FEW,
                         _ => WITH_ENOUGH,
                     };
@@ -199,6 +216,22 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
     let order =
         |epoch_swarm: &EpochSwarm| reads.iter().position(|epoch| *epoch == epoch_swarm.epoch);
     swarms.epoch_swarms.sort_by_key(|epoch_swarm| order(epoch_swarm).unwrap_or(0));
+    let before = std::mem::replace(&mut swarms.validity, validity(private_topic));
+    match swarms.validity {
+        now if now == before => {}
+        (_, false) => tracing::warn!(
+            "the roster has expired; sending no events until the admin or two members confirm it"
+        ),
+        (true, true) => {
+            tracing::warn!("the roster has expired; the admin's gateway should renew it")
+        }
+        (false, true) => tracing::info!("the roster was renewed"),
+    }
+    if !before.1 && swarms.validity.1 {
+        // Reconcile what was not exchanged.
+        parts.state.lagged();
+    }
+    let publishes = publishes.filter(|_| swarms.validity.1);
     let place = swarms
         .epoch_swarms
         .iter()
@@ -225,13 +258,20 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
     is_new
 }
 
-/// Handles epochs that have ended. Returns the earliest time for the next call.
+fn validity(private_topic: &PrivateTopic) -> (bool, bool) {
+    let has_expired = private_topic.valid_until().is_some_and(|end| end <= unix_now());
+    (has_expired, private_topic.is_confirmed())
+}
+
+/// Handles epochs that have ended, and renews the roster. Returns the earliest time for the next call.
 async fn tick(private_topic: &Arc<PrivateTopic>) -> Instant {
-    match private_topic.step(Input::Tick).await {
+    let is_due = private_topic.renew_at().is_some_and(|at| at <= unix_now());
+    let input = if is_due { Input::Command(Command::Renew) } else { Input::Tick };
+    match private_topic.step(input).await {
         Ok(_) => return Instant::now(),
         // The task is about to be cancelled.
         Err(PrivateTopicError::Left) => {}
-        Err(error) => tracing::warn!(%error, "cannot save that an epoch has ended"),
+        Err(error) => tracing::warn!(%error, "cannot save the state of a private topic"),
     }
     Instant::now() + SAVE_RETRY_DELAY
 }

@@ -327,7 +327,8 @@ impl Membership {
     }
 
     fn circle_of(&self, epochs: Epochs, keep: TopicPersistence) -> Arc<PrivateTopic> {
-        PrivateTopic::new(self.me(), epochs, keep, self.shared.tasks.clone())
+        let (max_age, tasks) = (self.shared.max_roster_age_s, self.shared.tasks.clone());
+        PrivateTopic::new(self.me(), epochs, keep, max_age, tasks)
     }
 
     /// Checks whether a private topic of this name may be joined. `admin` is the admin's public key.

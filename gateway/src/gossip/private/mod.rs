@@ -6,6 +6,7 @@
 //! - `handshake.rs` is the handshake at the beginning of every direct stream.
 //! - `actor.rs` runs one topic: the swarms of its epochs, and handshakes with members (queued by
 //!   `handshake_queue.rs`).
+//! - `invite_records.rs` keeps invites usable after a rotation.
 //! - `rotation.rs` asks plugins when to rotate a secret.
 //! - `epoch_swarm.rs` is the swarm of one epoch, and `epoch_sender.rs` sends events to the newest one.
 
@@ -15,6 +16,7 @@ mod epoch_swarm;
 mod error;
 mod handshake;
 mod handshake_queue;
+mod invite_records;
 mod lifecycle;
 mod persistence;
 mod rotation;
@@ -27,5 +29,6 @@ pub use epoch_sender::TopicOutput;
 pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
 pub use handshake::{HandshakeError, initiate, respond};
+pub use invite_records::InviteRecords;
 pub use rotation::run;
 pub use state::{PrivateStatus, PrivateTopic, PrivateTopicRegistry};

@@ -9,6 +9,7 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use super::{error::PrivateTopicError, persistence::TopicPersistence};
 use crate::{
     clock::unix_now,
+    gossip::discovery::dht_record::RecordKeys,
     pipeline::{RotationMember, RotationQuestion},
     protocol::{
         TopicName, hex,
@@ -16,14 +17,21 @@ use crate::{
             MemberId, Topic,
             admin_key::AdminKey,
             admission::Admission,
-            derive::{EpochKeys, TopicKey},
+            derive::{self, EpochKeys, TopicKey},
             epochs::{EpochId, Epochs, Input, Output, StepContext},
             message::Position,
             proof::{Binding, Role, Tag},
+            roster::Uses,
         },
     },
     tasks::Tasks,
 };
+
+/// Other members that must have the same roster for it to count after it has expired. One is not enough,
+/// because it may be the one that was excluded since.
+const CONFIRMATIONS: usize = 2;
+/// The admin renews a roster after this time at the latest, whatever its own setting is.
+const RENEW_AFTER_S: u64 = 12 * 3_600;
 
 /// One private topic: its secrets, and its members as far as this gateway knows them.
 pub struct PrivateTopic {
@@ -35,6 +43,8 @@ pub struct PrivateTopic {
     /// Locked while the state changes. True after the topic was left.
     turn: Mutex<bool>,
     keep: TopicPersistence,
+    /// `sync.max_roster_age_s`.
+    max_roster_age_s: u64,
     tasks: Tasks,
     /// The swarms to be in may have changed.
     pub changed: Notify,
@@ -61,6 +71,10 @@ pub struct PrivateStatus {
     pub members: Vec<Member>,
     /// Open invites.
     pub invites: usize,
+    /// When the roster expires, in Unix seconds.
+    pub valid_until: Option<u64>,
+    /// Whether events are exchanged: the roster is valid, or members have confirmed it.
+    pub is_confirmed: bool,
 }
 
 #[derive(Debug, Clone, Serialize)]
@@ -73,7 +87,13 @@ pub struct Member {
 
 impl PrivateTopic {
     /// `tasks` complete each change, even if its caller is cancelled.
-    pub fn new(me: MemberId, epochs: Epochs, keep: TopicPersistence, tasks: Tasks) -> Arc<Self> {
+    pub fn new(
+        me: MemberId,
+        epochs: Epochs,
+        keep: TopicPersistence,
+        max_roster_age_s: u64,
+        tasks: Tasks,
+    ) -> Arc<Self> {
         let (topic, key) = (epochs.topic().clone(), epochs.topic_key().clone());
         Arc::new(Self {
             me,
@@ -82,6 +102,7 @@ impl PrivateTopic {
             epochs: ArcSwap::from_pointee(epochs),
             turn: Mutex::new(false),
             keep,
+            max_roster_age_s,
             tasks,
             changed: Notify::new(),
             near: Notify::new(),
@@ -151,6 +172,49 @@ impl PrivateTopic {
 
     pub fn publishes_in(&self) -> Option<EpochId> {
         self.epochs.load().publishes_in()
+    }
+
+    /// When the roster expires, in Unix seconds. `None` if there is none, or no limit.
+    pub fn valid_until(&self) -> Option<u64> {
+        let issued_at = self.epochs.load().roster()?.header().issued_at;
+        (self.max_roster_age_s > 0).then(|| issued_at.saturating_add(self.max_roster_age_s))
+    }
+
+    /// Whether the epoch is known to be the newest, so that events may be sent in it. A gateway that was away
+    /// must not send them to a member that has been excluded since.
+    pub fn is_confirmed(&self) -> bool {
+        let now = unix_now();
+        if self.is_admin() || self.valid_until().is_none_or(|end| now < end) {
+            return true;
+        }
+        let others = self.others();
+        let seen = self.keep.seen();
+        let is_recent = |at: &&u64| now < at.saturating_add(self.max_roster_age_s);
+        let recent = others.iter().filter_map(|member| seen.get(member)).filter(is_recent);
+        recent.count() >= others.len().min(CONFIRMATIONS)
+    }
+
+    /// When this gateway, as an admin, should sign the roster again, in Unix seconds.
+    pub fn renew_at(&self) -> Option<u64> {
+        let epochs = self.epochs.load();
+        let issued_at = epochs.roster().filter(|_| epochs.is_admin())?.header().issued_at;
+        let after = match self.max_roster_age_s {
+            0 => RENEW_AFTER_S,
+            max => max.div_ceil(4).min(RENEW_AFTER_S),
+        };
+        Some(issued_at.saturating_add(after))
+    }
+
+    /// The public keys of the open invites, those for many gateways first.
+    pub fn open_invites(&self) -> Vec<[u8; 32]> {
+        let epochs = self.epochs.load();
+        let mut invites: Vec<_> = epochs.roster().iter().flat_map(|r| &r.body().invites).collect();
+        invites.sort_by_key(|(_, uses)| **uses == Uses::Once);
+        invites.into_iter().map(|(key, _)| *key).collect()
+    }
+
+    pub fn invite_keys(&self, invite: &[u8; 32]) -> RecordKeys {
+        RecordKeys::invite(&derive::invite_discovery(&self.topic, &self.key, invite))
     }
 
     pub fn next_tick(&self) -> Option<u64> {
@@ -255,6 +319,7 @@ impl PrivateTopic {
 
     /// Records that these members were seen now. Ignores other endpoints.
     pub fn mark_seen(&self, peers: impl IntoIterator<Item = MemberId>) {
+        let was_confirmed = self.is_confirmed();
         let epochs = self.epochs.load();
         let mut seen = self.keep.seen();
         seen.retain(|member, _| epochs.is_member(*member));
@@ -262,6 +327,10 @@ impl PrivateTopic {
             if epochs.is_member(peer) {
                 seen.insert(peer, unix_now());
             }
+        }
+        drop(seen);
+        if !was_confirmed && self.is_confirmed() {
+            self.changed.notify_one();
         }
     }
 
@@ -302,6 +371,8 @@ impl PrivateTopic {
             reads: epochs.reads().iter().map(|epoch| epoch.number).collect(),
             members: members.collect(),
             invites: roster.map_or(0, |roster| roster.body().invites.len()),
+            valid_until: self.valid_until(),
+            is_confirmed: self.is_confirmed(),
         }
     }
 }
@@ -371,7 +442,7 @@ mod tests {
         let (epochs, _) = with_moment(|moment| Epochs::create(me, name, moment));
         let (secrets, store) = (Arc::<MemorySecrets>::default(), Arc::<MemoryTopics>::default());
         let keep = TopicPersistence::new(secrets, store, epochs.topic().clone(), 7, Vec::new());
-        PrivateTopic::new(me, epochs, keep, Tasks::new())
+        PrivateTopic::new(me, epochs, keep, 0, Tasks::new())
     }
 
     fn rotate() -> Input {

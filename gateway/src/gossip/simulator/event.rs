@@ -5,7 +5,10 @@ use std::time::Duration;
 use iroh::EndpointId;
 use iroh_gossip::proto::{Message, Timer};
 
-use crate::{gossip::fetch::schedule::FetchRequest, protocol::EventId};
+use crate::{
+    gossip::{discovery::dht_slot::Slot, fetch::schedule::FetchRequest},
+    protocol::EventId,
+};
 
 /// An event at one node.
 pub enum SimEvent {
@@ -33,7 +36,7 @@ pub enum SimEvent {
         message: Message<EndpointId>,
     },
     Timer(Timer<EndpointId>),
-    /// Once a second: checks for overdue joins, and whether a discovery record is due.
+    /// Checks for overdue joins.
     Tick,
     Configured {
         number: u64,
@@ -46,7 +49,7 @@ pub enum SimEvent {
         minute: u64,
     },
     Publish {
-        minute: u64,
+        slot: Slot,
     },
     /// Reconnects to lost neighbors.
     Seek,

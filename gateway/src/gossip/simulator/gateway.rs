@@ -14,7 +14,7 @@ use super::{
 use crate::{
     gossip::{
         broadcast::send_queue::{self, Outgoing},
-        discovery::{join_retry, reconnect, rounds},
+        discovery::{dht_slot::Slot, join_retry, reconnect, rounds},
         fetch::schedule::FetchRequest,
     },
     pipeline::Outcome,
@@ -35,6 +35,7 @@ impl World {
         let here = &mut self.nodes[node];
         if here.neighbors.insert(peer) {
             here.plans.arrived(peer, now);
+            here.changed_at = self.now;
         }
         self.plan(node, Duration::ZERO, SimEvent::Compare);
         self.plan(node, Duration::ZERO, SimEvent::Send);
@@ -48,8 +49,8 @@ impl World {
             return;
         }
         here.lost.add(peer, now);
+        here.changed_at = self.now;
         if here.neighbors.is_empty() {
-            here.alone_since = self.now;
             // Without neighbors, search at once.
             self.look_after(node, Duration::ZERO);
             self.ask_configured_after(node, Duration::ZERO);
@@ -76,19 +77,32 @@ impl World {
                 );
             }
         }
-        let minute = self.unix() / 60;
+    }
+
+    /// Publishes the records that are due, and schedules the next round.
+    fn end_round(&mut self, node: usize, number: u64) {
+        let (minute, now, is_idle) = (self.unix() / 60, self.instant(), self.is_idle(node));
         let republish = Duration::from_secs(self.discovery.republish_s);
-        let here = &mut self.nodes[node];
-        if here.looked && here.record.is_due(here.neighbors.len(), minute, republish, now) {
-            here.record.published(minute, now, &mut self.random);
+        let here = &self.nodes[node];
+        for slot in here.record.due((here.neighbors.len(), is_idle), minute, republish, now) {
+            self.nodes[node].record.published(slot, now, &mut self.random);
             let after = self.dht_time();
-            self.plan(node, after, SimEvent::Publish { minute });
+            self.plan(node, after, SimEvent::Publish { slot });
+        }
+        if number == self.nodes[node].look {
+            let pause = self.pause(node, rounds::backed_off_delay);
+            self.look_after(node, pause);
         }
     }
 
-    pub fn put_record(&mut self, node: usize, minute: u64) {
+    fn is_idle(&self, node: usize) -> bool {
+        let here = &self.nodes[node];
+        rounds::is_idle(here.neighbors.len(), self.now - here.changed_at)
+    }
+
+    pub fn put_record(&mut self, node: usize, slot: Slot) {
         let record = self.record(node);
-        self.dht.put(self.links.side(node), minute, &record, &mut self.random);
+        self.dht.put(self.links.side(node), slot, &record, &mut self.random);
     }
 
     /// Schedules a lookup in place of the planned one.
@@ -101,41 +115,40 @@ impl World {
     }
 
     pub fn look(&mut self, node: usize, number: u64) {
-        if number == self.nodes[node].look {
+        let here = &self.nodes[node];
+        if number != here.look {
+            return;
+        }
+        if rounds::should_look(here.neighbors.len(), self.now - here.changed_at, &mut self.random) {
             let (after, minute) = (self.dht_time(), self.unix() / 60);
             self.plan(node, after, SimEvent::Looked { number, minute });
+        } else {
+            self.end_round(node, number);
         }
     }
 
     pub fn looked(&mut self, node: usize, number: u64, minute: u64) {
         let (side, me) = (self.links.side(node), self.nodes[node].id);
         let mut seen = Vec::new();
-        for slot in [minute, minute - 1] {
+        for slot in Slot::to_read(minute, self.is_idle(node)) {
             let mut records = self.dht.get(side, slot);
             let all = records.len();
             records.retain(|record| record.publisher != me);
-            if slot == minute {
-                let others_alone = !records.is_empty() && records.len() == all;
-                let now = self.instant();
-                self.nodes[node].record.observed(minute, now, others_alone);
-            }
+            let now = self.instant();
+            self.nodes[node].record.observed(slot, now, records.len() == all);
             records.truncate(self.discovery.records_per_minute);
             seen.extend(records);
         }
         let mut choice = rounds::RoundSelection::default();
         for record in &seen {
-            if choice.should_join_publisher(self.nodes[node].neighbors.len()) {
+            if choice.should_join_publisher(record.publisher, self.nodes[node].neighbors.len()) {
                 self.join_new(node, [record.publisher]);
             }
         }
         let neighbors: Vec<_> = self.nodes[node].neighbors.iter().copied().collect();
         let chosen = choice.finish(me, &neighbors, seen.iter(), &mut self.random);
         self.join_new(node, chosen);
-        self.nodes[node].looked = true;
-        if number == self.nodes[node].look {
-            let pause = self.pause(node);
-            self.look_after(node, pause);
-        }
+        self.end_round(node, number);
     }
 
     pub fn ask_configured_after(&mut self, node: usize, after: Duration) {
@@ -153,7 +166,7 @@ impl World {
             let configured = here.configured.clone();
             let chosen = rounds::known(here.id, &neighbors, configured, &mut self.random);
             self.join_new(node, chosen);
-            let pause = self.pause(node);
+            let pause = self.pause(node, rounds::next_round_delay);
             self.ask_configured_after(node, pause);
         }
     }
@@ -176,12 +189,10 @@ impl World {
         }
     }
 
-    fn pause(&mut self, node: usize) -> Duration {
+    fn pause(&mut self, node: usize, delay: fn(usize, Duration) -> Duration) -> Duration {
         let here = &self.nodes[node];
-        let alone_for =
-            if here.neighbors.is_empty() { self.now - here.alone_since } else { Duration::ZERO };
         let jitter = Duration::from_millis(self.random.random_range(0..=self.discovery.jitter_ms));
-        rounds::next_round_delay(here.neighbors.len(), alone_for) + jitter
+        delay(here.neighbors.len(), self.now - here.changed_at) + jitter
     }
 
     fn dht_time(&mut self) -> Duration {
@@ -253,7 +264,7 @@ impl World {
         let since = self.instant();
         let here = &mut self.nodes[node];
         here.events.insert(event.id, (*event).clone());
-        here.waiting.push(Outgoing { event, is_ephemeral: false, since });
+        here.waiting.push(Outgoing { event, is_ephemeral: false, is_for_replicas: false, since });
         self.plan(node, Duration::ZERO, SimEvent::Send);
     }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use rand::{Rng, rngs::StdRng};
 
-use crate::gossip::discovery::dht_record::PeerAdvertisement;
+use crate::gossip::discovery::{advertisement::PeerAdvertisement, dht_slot::Slot};
 
 /// Limits of the one-way latency between two nodes.
 const NEAR_US: u64 = 5_000;
@@ -57,31 +57,31 @@ pub const fn mix(number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
-/// DHT nodes that store the slot of a minute. All of them are queried, and concurrent writers may leave their
+/// DHT nodes that store one slot. All of them are queried, and concurrent writers may leave their
 /// records on different ones.
 const HOLDERS: usize = 8;
 
 /// The slots of one topic, on each side of a partition.
 #[derive(Default)]
 pub struct Dht {
-    slots: BTreeMap<(u8, u64), [Option<PeerAdvertisement>; HOLDERS]>,
+    slots: BTreeMap<(u8, Slot), [Option<PeerAdvertisement>; HOLDERS]>,
 }
 
 impl Dht {
-    /// Writes a record. The last writer wins, on the holders that it reaches.
-    pub fn put(&mut self, side: u8, minute: u64, record: &PeerAdvertisement, random: &mut StdRng) {
-        let holders = self.slots.entry((side, minute)).or_default();
+    /// Writes a record. As in libtorrent, the first one stays if the sequence numbers are equal.
+    pub fn put(&mut self, side: u8, slot: Slot, record: &PeerAdvertisement, random: &mut StdRng) {
+        let holders = self.slots.entry((side, slot)).or_default();
         for holder in holders {
-            if random.random_bool(0.8) {
+            if random.random_bool(0.8) && (holder.is_none() || matches!(slot, Slot::Hour { .. })) {
                 *holder = Some(record.clone());
             }
         }
     }
 
-    /// Returns the distinct records of a minute.
-    pub fn get(&self, side: u8, minute: u64) -> Vec<PeerAdvertisement> {
+    /// Returns the distinct records of a slot.
+    pub fn get(&self, side: u8, slot: Slot) -> Vec<PeerAdvertisement> {
         let mut found: Vec<PeerAdvertisement> = Vec::new();
-        for record in self.slots.get(&(side, minute)).into_iter().flatten().flatten() {
+        for record in self.slots.get(&(side, slot)).into_iter().flatten().flatten() {
             if !found.contains(record) {
                 found.push(record.clone());
             }

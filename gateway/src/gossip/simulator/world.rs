@@ -26,8 +26,8 @@ use crate::{
         broadcast::send_queue::{Outgoing, SendQueue},
         config::{DiscoveryConfig, SyncConfig},
         discovery::{
-            dht_record::PeerAdvertisement,
-            dht_slot::PublishedRecord,
+            advertisement::PeerAdvertisement,
+            dht_slot::PublishedRecords,
             join_retry::{PendingJoins, RetryBackoff},
             reconnect,
         },
@@ -42,7 +42,7 @@ use crate::{
 pub const TOPIC: TopicId = TopicId::from_bytes([7; 32]);
 /// Unix time at the start.
 const UNIX: u64 = 1_800_000_000;
-/// The same as in `net/endpoint.rs`.
+/// The idle timeout with a peer of the first release. Like that one, simulated nodes ignore join requests.
 pub const IDLE: Duration = Duration::from_secs(6);
 
 /// Rules that a test can switch off to show their effect.
@@ -77,7 +77,7 @@ pub struct Node {
     /// The connections that our limits accepted.
     pub inside: BTreeMap<u64, usize>,
     pub neighbors: BTreeSet<EndpointId>,
-    pub alone_since: Duration,
+    pub changed_at: Duration,
     pub asked: PendingJoins,
     pub retry_backoff: RetryBackoff,
     pub lost: LostNeighbors,
@@ -89,10 +89,9 @@ pub struct Node {
     pub configured: Vec<EndpointId>,
     /// The number of the current lookup. Earlier ones are ignored.
     pub look: u64,
-    pub looked: bool,
     /// The same for joins of the configured peers.
     pub ask: u64,
-    pub record: PublishedRecord,
+    pub record: PublishedRecords,
     pub waiting: Vec<Outgoing>,
     pub send_queue: SendQueue,
     pub sending: bool,
@@ -214,7 +213,7 @@ impl World {
             inbound: InboundConnections::default(),
             inside: BTreeMap::new(),
             neighbors: BTreeSet::new(),
-            alone_since: self.now,
+            changed_at: self.now,
             asked: PendingJoins::new(id),
             retry_backoff: RetryBackoff::default(),
             lost: LostNeighbors::default(),
@@ -222,9 +221,8 @@ impl World {
             handed: BTreeMap::new(),
             configured,
             look: 0,
-            looked: false,
             ask: 0,
-            record: PublishedRecord::default(),
+            record: PublishedRecords::default(),
             waiting: Vec::new(),
             send_queue: SendQueue::new(self.instant()),
             sending: false,
@@ -361,7 +359,7 @@ impl World {
             SimEvent::Configured { number } => self.ask_configured(node, number),
             SimEvent::Look { number } => self.look(node, number),
             SimEvent::Looked { number, minute } => self.looked(node, number, minute),
-            SimEvent::Publish { minute } => self.put_record(node, minute),
+            SimEvent::Publish { slot } => self.put_record(node, slot),
             SimEvent::Seek => self.seek(node),
             SimEvent::RetryJoin { peer, forget, since } => {
                 self.join_retries(node, peer, forget, since)

@@ -22,7 +22,7 @@ use crate::{
             receive_limits::{ReceiveLimiter, ResyncThrottle},
             sender::SendError,
         },
-        discovery::join_retry::{Unanswered, join},
+        discovery::join_retry::{Joiner, Unanswered},
         fetch::Announcement,
         net::{health::StackHealth, stack::StackHandle},
         peer_id,
@@ -95,6 +95,14 @@ impl TopicActor {
                         budgets: &self.budgets,
                         metrics: &self.metrics,
                     };
+                    let joiner = Joiner {
+                        me: self.me,
+                        topic: self.id,
+                        net: &net,
+                        sender: &sender,
+                        state: &self.state,
+                        retries: &self.join_retries,
+                    };
                     tokio::select! {
                         () = token.cancelled() => return,
                         () = reader.read(receiver) => {
@@ -104,9 +112,7 @@ impl TopicActor {
                             self.health.send_timed_out();
                         },
                         _ = stacks.changed() => {}
-                        never = join(self.me, &mut self.join, &sender, &self.state, &self.join_retries) => {
-                            match never {}
-                        }
+                        never = joiner.run(&mut self.join) => match never {},
                     }
                     self.topic_output.detach();
                     self.state.subscribed(false);

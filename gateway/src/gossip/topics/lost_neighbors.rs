@@ -42,8 +42,7 @@ impl LostNeighbors {
         self.0.retain(|peer, _| belongs(peer));
     }
 
-    /// Selects lost neighbors to dial now, as many as the topic has free places for neighbors. Selects none
-    /// if there are no neighbors at all, because discovery then searches all the time.
+    /// Selects lost neighbors to dial now, as many as the topic has free places for neighbors.
     pub fn due(
         &mut self,
         neighbors: &BTreeSet<EndpointId>,
@@ -58,7 +57,7 @@ impl LostNeighbors {
             ago < remembered && !neighbors.contains(peer)
         });
         let room = ACTIVE_VIEW_CAPACITY.saturating_sub(neighbors.len());
-        if room == 0 || neighbors.is_empty() {
+        if room == 0 {
             return Vec::new();
         }
         let lost = self.0.iter().filter(|(_, gone)| gone.is_lost);
@@ -94,10 +93,7 @@ mod tests {
             due.into_iter().collect::<BTreeSet<_>>()
         };
         assert_eq!(due(&neighbors, RECONNECT_INTERVAL), BTreeSet::from([a, b, c]));
-        assert!(
-            due(&BTreeSet::new(), RECONNECT_INTERVAL).is_empty(),
-            "discovery searches all the time"
-        );
+        assert_eq!(due(&BTreeSet::new(), RECONNECT_INTERVAL), BTreeSet::from([a, b, c]));
         assert_eq!(due(&neighbors, GIVE_UP_AFTER / 2), BTreeSet::from([a, b, c]));
         // One is back, and two new neighbors have connected.
         let [.., f, g, h] = peers::<8>();

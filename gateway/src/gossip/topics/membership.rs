@@ -4,6 +4,7 @@
 //! again, in spite of the command that left it.
 
 mod configured;
+mod links;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -55,6 +56,10 @@ pub enum TopicError {
     Configured(TopicName),
     #[error("{:?} is the name of a private topic here ([[private_topic]])", .0.as_str())]
     Private(TopicName),
+    #[error("{:?} is private; `nostr-gateway topic invite` lets others join it", .0.as_str())]
+    NoLink(TopicName),
+    #[error("this link has an invalid endpoint id")]
+    BadLink,
     #[error("this is an invite, not the name of a topic")]
     Invite,
     #[error(

@@ -8,4 +8,5 @@ pub(super) mod membership;
 pub(super) mod overlay;
 pub(super) mod phase;
 pub(super) mod registry;
+pub(super) mod search;
 pub(super) mod state;

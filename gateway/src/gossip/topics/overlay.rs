@@ -15,6 +15,8 @@
 //! Each announcement costs a packet and a wake-up at both ends, so four hops are not worth four times as
 //! many. With a single publisher, the tree forms around it, and the median is 3 hops.
 
+use std::time::Duration;
+
 use iroh_gossip::proto::{HyparviewConfig, PlumtreeConfig};
 
 /// Neighbors that gossip keeps in one topic, if there are enough peers.
@@ -23,15 +25,29 @@ pub const ACTIVE_VIEW_CAPACITY: usize = 6;
 /// How many hops shorter another path must be before the tree switches to it.
 const OPTIMIZATION_THRESHOLD: u16 = 2;
 
+/// The round-trip time of a link with 150 ms of latency, with some jitter.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(350);
+
 /// HyParView: which peers are neighbors.
 pub fn membership() -> HyparviewConfig {
-    HyparviewConfig { active_view_capacity: ACTIVE_VIEW_CAPACITY, ..HyparviewConfig::default() }
+    HyparviewConfig {
+        active_view_capacity: ACTIVE_VIEW_CAPACITY,
+        // Shuffles and their replies carry all addresses of each peer, and a message over the limit breaks its
+        // connection. With the sender, these are four peers: about 50 IPv6 addresses each fit.
+        shuffle_active_view_count: 1,
+        shuffle_passive_view_count: 2,
+        // Dialing and the request itself.
+        neighbor_request_timeout: 4 * SLOW_ROUND_TRIP,
+        ..HyparviewConfig::default()
+    }
 }
 
 /// Plumtree: which connections carry events, and which only announce them.
 pub fn broadcast() -> PlumtreeConfig {
     PlumtreeConfig {
         optimization_threshold: OPTIMIZATION_THRESHOLD.into(),
+        // Otherwise a missing event is requested from all neighbors before the first can answer.
+        graft_timeout_2: SLOW_ROUND_TRIP,
         ..PlumtreeConfig::default()
     }
 }

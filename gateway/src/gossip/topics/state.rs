@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::sync::{Notify, watch};
 
-use super::{lost_neighbors::LostNeighbors, phase::TopicPhase};
+use super::{lost_neighbors::LostNeighbors, phase::TopicPhase, search::Search};
 use crate::{
     clock::unix_now,
     gossip::{
@@ -96,6 +96,7 @@ pub struct TopicState {
     stirred: Notify,
     /// The events that any task of the topic is fetching.
     pub claims: Claims,
+    pub search: Search,
     metrics: Arc<Metrics>,
 }
 
@@ -140,6 +141,7 @@ impl TopicState {
             count: watch::Sender::new(0),
             stirred: Notify::new(),
             claims: Claims::default(),
+            search: Search::default(),
             metrics,
         }
     }
@@ -166,9 +168,10 @@ impl TopicState {
     pub async fn open(&self, connection: &Connection) -> Result<(SendStream, RecvStream), String> {
         match &self.private_topic {
             None => connection.open_bi().await.map_err(|error| error.to_string()),
-            Some(private_topic) => private::initiate(private_topic, connection)
-                .await
-                .map_err(|error| error.to_string()),
+            Some(private_topic) => match private::initiate(private_topic, connection).await {
+                Ok(_) if !private_topic.is_confirmed() => Err("the roster is too old".to_owned()),
+                result => result.map_err(|error| error.to_string()),
+            },
         }
     }
 
@@ -252,13 +255,9 @@ impl TopicState {
         self.known().sources.get(peer).copied()
     }
 
-    /// How long there has been no neighbor; zero while there is one.
-    pub fn alone_for(&self) -> Duration {
-        let known = self.known();
-        match known.neighbors.is_empty() {
-            true => known.left_alone.unwrap_or(self.joining_since).elapsed(),
-            false => Duration::ZERO,
-        }
+    /// The neighbors that count for discovery: none while all are silent.
+    pub fn live_neighbors(&self) -> Vec<EndpointId> {
+        if self.search.are_all_silent() { Vec::new() } else { self.neighbors() }
     }
 
     /// Records how a peer was found. The first method counts.
@@ -470,7 +469,9 @@ impl TopicState {
             self.stirred.notify_one();
         }
         let count = known.neighbors.len();
-        self.count.send_if_modified(|old| std::mem::replace(old, count) != count);
+        if self.count.send_if_modified(|old| std::mem::replace(old, count) != count) {
+            self.search.neighbors_changed();
+        }
         if known.is_over {
             return;
         }

@@ -32,6 +32,8 @@ pub enum Command {
     Invite { uses: Uses, peers: Vec<Peer> },
     /// Starts a new epoch without these members. Grace period in seconds, at most [`MAX_GRACE`].
     Rotate { exclude: BTreeSet<MemberId>, grace: u32 },
+    /// Signs the same members again, so that they know that the epoch is still the newest.
+    Renew,
     /// Gives this gateway the admin's key.
     Administer(Box<SigningKey>),
 }
@@ -95,6 +97,9 @@ impl Epochs {
         let done = match command {
             Command::Invite { uses, peers } => self.invite(uses, peers, moment, out),
             Command::Rotate { exclude, grace } => self.rotate(exclude, grace, moment, out),
+            Command::Renew => {
+                self.folded(moment.now).and_then(|body| self.revise(body, moment, out)).map(drop)
+            }
             Command::Administer(key) => self.administer(*key),
         };
         if let Err(refusal) = done {

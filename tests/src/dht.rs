@@ -4,7 +4,8 @@ use std::{path::Path, process::Command, time::Duration};
 
 use crate::{Child, Namespace, REPLY_TIMEOUT};
 
-/// A running `dht-testnet`.
+/// A running DHT: `dht-testnet`, whose nodes replace items of equal sequence numbers, or one of libtorrent
+/// nodes, which keep the first.
 pub struct Testnet {
     /// `IP:PORT` of every node.
     pub bootstrap: Vec<String>,
@@ -24,6 +25,21 @@ impl Testnet {
         let mut command = namespace.command(Path::new(binary));
         command.args(["--bind", &namespace.address().to_string()]);
         Self::start(command).await
+    }
+
+    /// Starts libtorrent nodes in a namespace. If the library is missing, reports that `scenario` was skipped.
+    pub async fn libtorrent(namespace: &Namespace, scenario: &str) -> Option<Self> {
+        let has_library = |python: &&str| {
+            let output = Command::new(python).args(["-c", "import libtorrent"]).output();
+            output.is_ok_and(|output| output.status.success())
+        };
+        let Some(python) = ["/usr/bin/python3", "python3"].into_iter().find(has_library) else {
+            crate::report(&format!("{scenario} did not run: libtorrent for Python is missing"));
+            return None;
+        };
+        let mut command = namespace.command(Path::new(python));
+        command.args(["-c", include_str!("libtorrent_dht.py"), &namespace.address().to_string()]);
+        Some(Self::start(command).await)
     }
 
     async fn start(command: Command) -> Self {

@@ -57,6 +57,8 @@ impl GatewayBuilder {
             .set("admin", "listen", r#""127.0.0.1:0""#)
             .set("endpoint", "bind", r#""127.0.0.1:0""#)
             .set("endpoint", "iroh_relays", r#""disabled""#)
+            // Scenarios wait less long for lost neighbors. Those in `trials/` use the default.
+            .set("endpoint", "idle_timeout_s", "6")
             .set("discovery", "dht", "false")
             .set("discovery", "mdns", "false")
             // Never use the developer's keyring.

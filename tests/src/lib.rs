@@ -23,6 +23,7 @@ mod reference_relay;
 pub mod report;
 pub mod scripted;
 mod tls_proxy;
+pub mod trials;
 
 pub use child::Child;
 pub use client::{

@@ -213,6 +213,8 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
+        // The kernel would remove it later, while a new host may need its name on the switch.
+        let _ = Command::new("ip").args(["-n", &self.name, "link", "del", "eth0"]).output();
         remove_namespace(&self.name);
         let _ = fs::remove_dir_all(self.etc());
     }

@@ -6,6 +6,7 @@
     reason = "a failure ends only its own measurement"
 )]
 
+mod internet;
 mod rows;
 mod swarm;
 

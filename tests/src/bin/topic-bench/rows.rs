@@ -12,13 +12,16 @@ use nostr_gateway_tests::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::swarm::{Setup, TOPIC, all_have, settle, stored};
+use crate::{
+    internet,
+    swarm::{Setup, TOPIC, all_have, settle, stored},
+};
 
 /// Interval for polling the number of stored events.
 const LOOK: Duration = Duration::from_millis(100);
 /// Events that take longer than this after the last one was sent count as lost.
 const ARRIVE: Duration = Duration::from_secs(3);
-/// Time after which gateways have dropped the connection to a frozen peer.
+/// Time after a freeze in which the other gateways may be slower.
 const GIVEN_UP: Duration = Duration::from_secs(6);
 
 /// Measurements that can be selected on the command line.
@@ -31,6 +34,13 @@ pub enum Name {
     Partition,
     Frozen,
     Memory,
+    Meetings,
+    Blocked,
+    Restarts,
+    Outages,
+    Unread,
+    Crowd,
+    Idle,
 }
 
 impl Name {
@@ -43,6 +53,13 @@ impl Name {
             Self::Partition => "partition, 3 | 3",
             Self::Frozen => "frozen member",
             Self::Memory => "50 topics, idle",
+            Self::Meetings => "meetings in libtorrent's DHT",
+            Self::Blocked => "meetings with blocked slots",
+            Self::Restarts => "restarts",
+            Self::Outages => "outages of the network",
+            Self::Unread => "a neighbor reads nothing",
+            Self::Crowd => "150 gateways",
+            Self::Idle => "alone for an hour",
         }
     }
 }
@@ -67,6 +84,13 @@ pub async fn run(name: Name, setup: &Setup) -> Vec<Row> {
         Name::Partition => vec![partition(setup).await],
         Name::Frozen => vec![frozen(setup).await],
         Name::Memory => vec![memory(setup).await],
+        Name::Meetings => vec![internet::meetings(setup, None).await],
+        Name::Blocked => vec![internet::meetings(setup, Some(2)).await],
+        Name::Restarts => internet::restarts(setup).await,
+        Name::Outages => internet::outages(setup).await,
+        Name::Unread => vec![internet::unread(setup).await],
+        Name::Crowd => internet::crowd(setup).await,
+        Name::Idle => vec![internet::idle(setup).await],
     }
 }
 
@@ -238,7 +262,7 @@ async fn memory(setup: &Setup) -> Row {
 }
 
 /// Starts counting a host's UDP traffic, IP headers included. Requests for metrics use TCP.
-fn count_udp(host: &Namespace) {
+pub fn count_udp(host: &Namespace) {
     let chain = |hook: &str| {
         format!(
             "chain {hook} {{ type filter hook {hook} priority 0; meta l4proto udp counter name wire; }}"
@@ -252,7 +276,7 @@ fn count_udp(host: &Namespace) {
 }
 
 /// Bytes counted since [`count_udp`].
-fn udp_bytes(host: &Namespace) -> u64 {
+pub fn udp_bytes(host: &Namespace) -> u64 {
     let output = host.command(Path::new("nft")).args(["list", "counters"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let (_, bytes) = text.split_once(" bytes ").unwrap_or_else(|| panic!("no counter: {text}"));

@@ -34,8 +34,13 @@ impl Setup {
         if self.quick { quick } else { full }
     }
 
+    pub fn binary(&self) -> &str {
+        self.gateway.to_str().unwrap()
+    }
+
     pub fn builder(&self, name: &str) -> GatewayBuilder {
-        let builder = GatewayBuilder::new(self.gateway.to_str().unwrap(), name)
+        let builder = GatewayBuilder::new(self.binary(), name)
+            .unset("endpoint", "idle_timeout_s")
             .topics(&[TOPIC])
             .env("RUST_LOG", "warn");
         // With network namespaces, clients are not local and would be limited.

@@ -1,0 +1,172 @@
+//! The measurements with a DHT of libtorrent nodes, unreliable hosts, and many gateways.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use nostr_gateway_tests::{
+    Namespace, Network, Testnet,
+    load::{self, Latencies, Listener, Notes},
+    proc::{cpu_seconds, private_bytes},
+    report::Row,
+    trials::{self, Meetings, Outage},
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    rows::{count_udp, udp_bytes},
+    swarm::{Setup, TOPIC, settle},
+};
+
+const FIVE_SECONDS: Duration = Duration::from_secs(5);
+
+fn network() -> Network {
+    Network::available("topic-bench").expect("network namespaces (root)")
+}
+
+async fn libtorrent(network: &Network) -> (Testnet, Namespace) {
+    let host = network.add("dht", 1, 1);
+    (Testnet::libtorrent(&host, "topic-bench").await.expect("libtorrent for Python"), host)
+}
+
+/// The p50, p99 and maximum of sorted times, in seconds.
+fn percentiles(times: &[Duration]) -> [f64; 3] {
+    [50, 99, 100].map(|percent| times[(times.len() * percent).div_ceil(100) - 1].as_secs_f64())
+}
+
+fn with_times(row: Row, times: &[Duration]) -> Row {
+    let [p50, p99, max] = percentiles(times);
+    row.figure("p50 s", p50).figure("p99 s", p99).figure("max s", max)
+}
+
+pub async fn meetings(setup: &Setup, blocked_levels: Option<u8>) -> Row {
+    let network = network();
+    let (dht, _host) = libtorrent(&network).await;
+    let max_delay = Duration::from_secs(setup.or(30, 2));
+    let meetings = Meetings { count: setup.or(100, 2), concurrent: 8, max_delay, blocked_levels };
+    let times = meetings.run(setup.binary(), &network, &dht).await;
+    let [p50, p99, max] = percentiles(&times);
+    let row = match blocked_levels {
+        None => Row::new("meetings in libtorrent's DHT", "p50 ≤ 1 s, p99 ≤ 5 s, max ≤ 10 s")
+            .met(p50 <= 1.0 && p99 <= 5.0 && max <= 10.0),
+        Some(levels) => {
+            Row::new(format!("meetings, {levels} levels blocked"), "p99 ≤ 15 s").met(p99 <= 15.0)
+        }
+    };
+    with_times(row, &times)
+}
+
+pub async fn restarts(setup: &Setup) -> Vec<Row> {
+    let (internet, lan) = (network(), network());
+    let (dht, _host) = libtorrent(&internet).await;
+    let count = setup.or(300, 3);
+    let (by_dht, by_mdns) = tokio::join!(
+        trials::restarts(setup.binary(), &internet, Some(&dht), count),
+        trials::restarts(setup.binary(), &lan, None, count),
+    );
+    let row = |(method, times): (&str, Vec<Duration>)| {
+        let row = Row::new(format!("{count} restarts, {method}"), "connected ≤ 5 s after each");
+        with_times(row, &times).met(times.iter().all(|time| *time <= FIVE_SECONDS))
+    };
+    [("DHT", by_dht), ("mDNS", by_mdns)].map(row).into()
+}
+
+pub async fn outages(setup: &Setup) -> Vec<Row> {
+    let all = [Outage::NewAddress, Outage::LateNetwork, Outage::Sleep, Outage::Handover];
+    join_all(all.map(async |outage| {
+        let mut times = Vec::new();
+        for _ in 0..setup.or(10, 1) {
+            times.push(trials::outage(setup.binary(), &network(), outage).await);
+        }
+        times.sort();
+        let row = Row::new(format!("outage: {outage:?}"), "complete ≤ 5 s after");
+        with_times(row, &times).met(times.iter().all(|time| *time <= FIVE_SECONDS))
+    }))
+    .await
+}
+
+pub async fn unread(setup: &Setup) -> Row {
+    let stall = trials::unread_peer(setup.binary(), setup.or(1 << 20, 1 << 14)).await;
+    Row::new("a neighbor reads nothing", "others delayed ≤ 10 s")
+        .figure("delayed s", stall.delayed_s as f64)
+        .figure("missing", stall.missing as f64)
+        .met(stall.delayed_s <= 10 && stall.missing == 0)
+}
+
+pub async fn crowd(setup: &Setup) -> Vec<Row> {
+    const PUBLISHERS: usize = 5;
+    const RATE: usize = 5;
+    let network = network();
+    let dht_host = network.add("dht", 1, 1);
+    let dht = Testnet::in_namespace(setup.dht_testnet.to_str().unwrap(), &dht_host).await;
+    let mut gateways = Vec::new();
+    for number in 2..setup.or(152_u8, 11) {
+        let host = Arc::new(network.add(&format!("h{number}"), number, 1));
+        gateways.push(setup.on_host(&host, &dht).await);
+    }
+    settle(&gateways).await;
+    sleep(Duration::from_secs(setup.or(30, 0))).await;
+    let mut rows = Vec::new();
+    for (is_killing, seconds) in [(false, setup.or(60, 3)), (true, setup.or(20, 3))] {
+        let notes = Notes::sign(PUBLISHERS * RATE * seconds);
+        let all = gateways.len();
+        if is_killing {
+            // Dropping a gateway kills it.
+            let mut survives = [true, true, false].into_iter().cycle();
+            gateways.retain(|_| survives.next().unwrap());
+        }
+        let urls: Vec<_> = gateways.iter().map(|gateway| gateway.topic_url(TOPIC)).collect();
+        let listeners = join_all(urls.iter().map(|url| Listener::start(url, &notes))).await;
+        let (cpu, from) = (gateways.iter().map(cpu_seconds).sum::<f64>(), Instant::now());
+        let write = |n: usize| {
+            load::write(
+                urls[n * urls.len() / PUBLISHERS].clone(),
+                notes.clone(),
+                n,
+                PUBLISHERS,
+                Some(RATE as f64),
+            )
+        };
+        join_all((0..PUBLISHERS).map(write)).await;
+        let cpu = gateways.iter().map(cpu_seconds).sum::<f64>() - cpu;
+        let cpu = 100.0 * cpu / from.elapsed().as_secs_f64() / gateways.len() as f64;
+        load::wait_for_delivery(&listeners.iter().collect::<Vec<_>>(), Duration::from_secs(90))
+            .await;
+        let seen = Latencies::of(&listeners, from, Instant::now());
+        let (p99, max) = (seen.percentile(0.99), seen.percentile(1.0));
+        let memory =
+            gateways.iter().map(|gateway| private_bytes(gateway.pid())).max().unwrap() as f64 / 1e6;
+        let row = match is_killing {
+            false => {
+                Row::new(format!("{all} gateways, 25 events/s"), "p99 ≤ 1 s, ≤ 40 MB, ≤ 0.5 % each")
+                    .figure("most private MB", memory)
+                    .figure("mean CPU %", cpu)
+                    .met(seen.missing == 0 && p99 <= 1_000.0 && memory <= 40.0 && cpu <= 0.5)
+            }
+            true => Row::new("a third of them killed", "complete ≤ 10 s")
+                .met(seen.missing == 0 && max <= 10_000.0),
+        };
+        rows.push(
+            row.figure("p99 ms", p99).figure("max ms", max).figure("missing", seen.missing as f64),
+        );
+    }
+    rows
+}
+
+pub async fn idle(setup: &Setup) -> Row {
+    let network = network();
+    let (dht, _host) = libtorrent(&network).await;
+    let host = Arc::new(network.add("idle", 2, 1));
+    let builder = setup.builder("idle").namespace(host.clone()).topics(&["a", "b"]).dht(&dht);
+    let gateway = builder.unset("endpoint", "bind").set("discovery", "mdns", "true").start().await;
+    // The backoff reaches its maximum after 42 minutes.
+    sleep(Duration::from_secs(setup.or(42 * 60, 1))).await;
+    count_udp(&host);
+    let (cpu, seconds) = (cpu_seconds(&gateway), setup.or(20 * 60, 2));
+    sleep(Duration::from_secs(seconds)).await;
+    let cpu = 100.0 * (cpu_seconds(&gateway) - cpu) / seconds as f64;
+    let megabytes = udp_bytes(&host) as f64 / 1e6 * 86_400.0 / seconds as f64;
+    Row::new("alone in two topics", "≤ 20 MB a day, ≤ 0.1 % of a core")
+        .figure("MB a day", megabytes)
+        .figure("CPU %", cpu)
+        .met(megabytes <= 20.0 && cpu <= 0.1)
+}

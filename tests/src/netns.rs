@@ -187,6 +187,15 @@ impl Namespace {
         self.filter("cut-out", "output", rule);
     }
 
+    /// Lets this host only answer another one over UDP, as if that one were behind a firewall.
+    pub fn never_dials(&self, other: Ipv4Addr) {
+        self.filter(
+            "dials",
+            "output",
+            &format!("ip daddr {other} meta l4proto udp ct state new drop"),
+        );
+    }
+
     /// Creates a packet filter table with one rule, replacing an earlier table of this name.
     pub fn filter(&self, table: &str, hook: &str, rule: &str) {
         let rules = format!(

@@ -238,7 +238,10 @@ impl Ingest {
         {
             return Outcome::Refused(reason);
         }
-        if !is_approved && let Some(reason) = protection(&event, &origin) {
+        if !is_approved
+            && !self.is_from_replica(&origin)
+            && let Some(reason) = protection(&event, &origin)
+        {
             return Outcome::Refused(reason);
         }
         let mut vanish = event.kind == kinds::VANISH;
@@ -352,13 +355,18 @@ impl Ingest {
         Some(IngestPermits { _permits: [memory, permit], _imported: imported, _turn: turn })
     }
 
+    /// Whether another gateway of this relay has accepted the event from its client.
+    fn is_from_replica(&self, origin: &Origin) -> bool {
+        origin.topic().is_some_and(|topic| self.routing.private.is_for_replicas(topic))
+    }
+
     /// Why a request to vanish does not apply here (NIP-62). A request that names this relay applies only
     /// when a client publishes it here or at a replica, because all gateways share the loopback URLs.
     fn vanish_refusal(&self, event: &Event, origin: &Origin) -> Option<Reason> {
-        let is_from_replica =
-            origin.topic().is_some_and(|t| self.routing.private.is_for_replicas(t))
-                && event.tag_values("relay").any(|url| self.own_urls.contains_from_elsewhere(url));
-        if event.asks_all_relays_to_vanish() || is_from_replica {
+        let names_us = |url| self.own_urls.contains_from_elsewhere(url);
+        if event.asks_all_relays_to_vanish()
+            || self.is_from_replica(origin) && event.tag_values("relay").any(names_us)
+        {
             return None;
         }
         let Origin::Client { address, viewer, .. } = origin else {

@@ -40,12 +40,15 @@ impl Meetings {
                 block(client, &topic, levels).await;
             }
             let builder = |host| on_host(binary, host).topics(&[&topic]).dht(dht);
-            let _first = builder(&hosts[0]).start().await;
+            let first = builder(&hosts[0]).start().await;
             let shortest = Duration::from_millis(500);
             let share = (number * 37 % self.count) as f64 / self.count as f64;
             tokio::time::sleep(shortest + (self.max_delay - shortest).mul_f64(share)).await;
             let second = builder(&hosts[1]).start().await;
             second.wait_for_neighbors(&topic, 1, GIVE_UP).await;
+            if self.blocked_levels.is_some_and(|levels| levels > 0) {
+                first.log_line(GIVE_UP, |line| line.contains("the usual slot is blocked")).await;
+            }
             let status = second.topic_status(&topic).await;
             Duration::from_millis(status["first_neighbor_ms"].as_u64().unwrap())
         };

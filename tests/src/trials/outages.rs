@@ -75,8 +75,8 @@ pub async fn outage(binary: &str, network: &Network, outage: Outage) -> Duration
         }
         Outage::Sleep => {
             a.sigkill().await;
-            // It does not search for the sleeper any more.
-            a = a.restart_with(|a| a.set("discovery", "jitter_ms", "60000")).await;
+            hosts[0].never_dials(hosts[1].address());
+            a = a.restart().await;
             sleep(Duration::from_secs(1)).await;
             fs::write(&clock, "+0").unwrap();
             hosts[1].block_udp(false);

@@ -37,8 +37,12 @@ pub async fn unread_peer(binary: &str, window: u32) -> Stall {
         let builder = GatewayBuilder::new(binary, name).topics(&[TOPIC]).env("RUST_LOG", "info");
         builder.unset("endpoint", "idle_timeout_s")
     };
-    let a = builder("A").start().await;
+    let a = builder("A").topics(&[TOPIC, "quiet"]).start().await;
     let peer = a.as_peer().await;
+    let peers = format!("[{peer:?}]");
+    // It gets no data either, but is not the cause.
+    let _quiet = builder("C").topics(&["quiet"]).set("discovery", "peers", &peers).start().await;
+    a.wait_for_neighbors("quiet", 1, GIVE_UP).await;
     let transport = QuicTransportConfig::builder().stream_receive_window(window.into()).build();
     let endpoint = Endpoint::builder(presets::Minimal)
         .relay_mode(RelayMode::Disabled)
@@ -55,10 +59,10 @@ pub async fn unread_peer(binary: &str, window: u32) -> Stall {
     let join = [&[0, 0, 0, 32][..], &TopicId::new(TOPIC).hash(), &[0, 0, 0, 3, 0, 0, 0]].concat();
     stream.write_all(&join).await.unwrap();
     a.wait_for_neighbors(TOPIC, 1, GIVE_UP).await;
-    let b = builder("B").set("discovery", "peers", &format!("[{peer:?}]")).start().await;
+    let b = builder("B").set("discovery", "peers", &peers).start().await;
     a.wait_for_neighbors(TOPIC, 2, GIVE_UP).await;
 
-    let seconds = window as usize / EVENT_BYTES / RATE + 13;
+    let seconds = window as usize / EVENT_BYTES / RATE + 12;
     let notes = Notes::sign(RATE * seconds);
     let listener = Listener::start(&b.topic_url(TOPIC), &notes).await;
     let from = Instant::now();

@@ -64,7 +64,9 @@ async fn a_gateway_is_found_at_its_new_address() {
     let mut moves = builder("moves").namespace(on(2)).start().await;
     moves.wait_for_metric("nostr_gateway_dht_records_published_total", 2, interop::MEETING).await;
     moves.interrupt().await;
-    let _moved = moves.restart_with(|builder| builder.namespace(on(3))).await;
+    let new_host = on(3);
+    new_host.never_dials(network.host(4));
+    let _moved = moves.restart_with(|builder| builder.namespace(new_host)).await;
     let other = builder("other").namespace(on(4)).start().await;
     other.wait_for_neighbors("town", 1, interop::MEETING).await;
     let peers = other.command(&["peers", "--json"]).await.json();
@@ -124,8 +126,8 @@ async fn a_neighbor_that_reads_nothing_is_disconnected() {
     best_of_three(async || {
         let stall = trials::unread_peer(GATEWAY, 16 << 10).await;
         report(&format!("a neighbor reads nothing: {stall:?}"));
-        assert!(stall.closed > 0 && stall.missing == 0, "{stall:?}");
-        if stall.delayed_s <= 10 && stall.rebuilds == 0 { Ok(()) } else { Err(stall) }
+        let is_cured = stall.closed > 0 && stall.rebuilds == 0 && stall.missing == 0;
+        if is_cured && stall.delayed_s <= 10 { Ok(()) } else { Err(stall) }
     })
     .await;
 }

@@ -15,7 +15,16 @@ use crate::{
 const SOON: Duration = Duration::from_secs(60);
 
 async fn start(name: &str, dht: &Testnet, max_roster_age_s: &str) -> Gateway {
-    builder(name, Some(dht)).set("sync", "max_roster_age_s", max_roster_age_s).start().await
+    let builder = builder(name, Some(dht)).set("sync", "interval_s", "1");
+    builder.set("sync", "max_roster_age_s", max_roster_age_s).start().await
+}
+
+async fn all_are_listed(gateway: &Gateway, count: usize) {
+    poll_until("a renewed roster lists all members", SOON, async || {
+        let members = show(gateway).await["private"]["members"].clone();
+        (0..count).all(|at| members[at]["since"].is_u64()).then_some(())
+    })
+    .await;
 }
 
 async fn confirmed(gateway: &Gateway, wanted: bool) {
@@ -41,11 +50,7 @@ async fn a_returning_member_sends_nothing_to_one_that_was_excluded() {
     publish(&excluded, &events).await;
     becomes(&away, &events).await;
     away.wait_for_neighbors("den", 2, SOON).await;
-    poll_until("a renewed roster lists all three", SOON, async || {
-        let members = show(&away).await["private"]["members"].clone();
-        (0..3).all(|at| members[at]["since"].is_u64()).then_some(())
-    })
-    .await;
+    all_are_listed(&away, 3).await;
 
     away.interrupt().await;
     let exclude = ["topic", "rotate", "den", "--exclude", &excluded.endpoint, "--grace", "0s"];
@@ -54,7 +59,10 @@ async fn a_returning_member_sends_nothing_to_one_that_was_excluded() {
     let away = away.restart().await;
     away.log_line(SOON, |line| line.contains("WARN") && line.contains("sending no events")).await;
     confirmed(&away, false).await;
-    away.wait_for_neighbors("den", 1, SOON).await;
+    // The old roster still has the invite.
+    let alias = start("alias", &dht, "0").await;
+    alias.command(&["topic", "join", &text]).await.assert_success();
+    away.wait_for_neighbors("den", 2, SOON).await;
     events.extend(notes(1, "secret"));
     publish(&away, &events[1..]).await;
     for gateway in [&away, &excluded] {
@@ -81,7 +89,9 @@ async fn three_members_go_on_without_the_admin() {
     for member in [&a, &b, &c] {
         member.command(&["topic", "join", &text]).await.assert_success();
     }
-    a.wait_for_neighbors("den", 3, SOON).await;
+    for member in [&a, &b, &c] {
+        all_are_listed(member, 4).await;
+    }
     admin.interrupt().await;
     for member in [&a, &b, &c] {
         poll_until("the roster has expired", SOON, async || {

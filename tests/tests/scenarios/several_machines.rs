@@ -59,11 +59,13 @@ async fn three_gateways_give_the_same_answers() {
         delays.push(sent.elapsed());
         all.push(note);
     }
+    writer.authenticate(&keys, &a.url()).await;
     let deleted = all.remove(0).id.to_hex();
     for event in [
         events::event(&keys, 5, "", &[&["e", &deleted]], events::now()),
         events::event(&keys, 0, "{}", &[], events::now() - 1_000_000),
         events::wrap_for(&keys),
+        events::event(&keys, 1, "protected", &[&["-"]], events::now()),
     ] {
         writer.publish_accepted(&event).await;
         all.push(event);

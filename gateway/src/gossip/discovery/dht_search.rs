@@ -25,7 +25,7 @@ pub struct DhtSearch<'a> {
     pub items: DhtItems<'a>,
     published: Mutex<PublishedRecords>,
     spare_writes: Mutex<SpareWrites>,
-    /// The spare slots to write, which the last lookup found free.
+    /// The spare slots to write, which lookups found free.
     free_spares: Mutex<Vec<Slot>>,
     round_ended: Notify,
 }
@@ -118,7 +118,7 @@ impl<'a> DhtSearch<'a> {
                 break;
             }
         }
-        *self.free_spares.lock() = to_write;
+        self.free_spares.lock().append(&mut to_write);
         found
     }
 
@@ -140,11 +140,16 @@ impl<'a> DhtSearch<'a> {
             let now = Instant::now().into();
             let due = self.published.lock().due(situation, unix_minute(), republish, now);
             let spares = std::mem::take(&mut *self.free_spares.lock());
-            let peers = self.discovery.state.neighbors();
             tokio::join!(
                 join_all(due.into_iter().map(|slot| self.publish(slot))),
-                join_all(spares.into_iter().map(|slot| self.items.write(slot, &peers))),
+                join_all(spares.into_iter().map(|slot| self.publish_spare(slot))),
             );
+        }
+    }
+
+    async fn publish_spare(&self, slot: Slot) {
+        if self.items.write(slot, &self.discovery.state.neighbors()).await.is_err() {
+            self.spare_writes.lock().refund(slot);
         }
     }
 

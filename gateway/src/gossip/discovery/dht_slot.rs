@@ -90,6 +90,16 @@ impl SpareWrites {
         *written += count;
         count
     }
+
+    /// Returns the share of a write that has failed.
+    pub fn refund(&mut self, slot: Slot) {
+        if let Slot::Hour { hour, level, .. } = slot
+            && hour == self.hour
+        {
+            let written = &mut self.written[usize::from(level)];
+            *written = written.saturating_sub(1);
+        }
+    }
 }
 
 /// What we know about our last records.

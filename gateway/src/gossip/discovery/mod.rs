@@ -86,7 +86,13 @@ impl Discovery {
             {
                 asking.record_join(&self.state, "", &asked);
             }
-            asking.wait_recording(&self.state, self.wait_for_next_round()).await;
+            // The gateway of a link may be gone for good.
+            let delay = match self.configured.is_empty() {
+                true => rounds::backed_off_delay,
+                false => rounds::next_round_delay,
+            };
+            let next = wait_for_next_round(&self.state, delay, self.config.jitter_ms);
+            asking.wait_recording(&self.state, next).await;
         }
     }
 

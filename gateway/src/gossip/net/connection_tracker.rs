@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::sync::Notify;
 
-/// Limits on tracked peers, and on tracked connections of each. Newer ones beyond that are not shown.
+/// Limits on tracked peers, beyond which newer ones are not shown, and on the connections of each.
 const MAX_PEERS: usize = 1_024;
 const CONNECTIONS: usize = 8;
 
@@ -77,11 +77,14 @@ impl ConnectionTracker {
         }
     }
 
-    /// Refuses gossip connections with this peer for a time.
+    /// Closes the gossip connections with this peer, and refuses new ones for a time.
     pub fn ban_from_gossip(&self, peer: EndpointId, time: Duration) {
-        let (banned, now) = (&mut self.lock().banned, Instant::now());
-        banned.retain(|_, until| now < *until);
-        banned.insert(peer, now + time);
+        let now = Instant::now();
+        self.lock().banned.retain(|_, until| now < *until);
+        self.lock().banned.insert(peer, now + time);
+        while let Some(connection) = self.gossip_connection(&peer) {
+            connection.close(1_u32.into(), b"banned");
+        }
     }
 
     /// All open connections.
@@ -145,13 +148,16 @@ impl ConnectionTracker {
         let peer = peers.entry(id).or_default();
         peer.went_silent = false;
         peer.links.retain(|link| open(link).is_some());
-        if peer.links.len() < CONNECTIONS {
-            let link = connection.weak_handle();
-            let end = link.closed().map(move |end| (id, end.and_then(|end| was_lost(&end.reason))));
-            ends.push(end.boxed());
-            peer.links.push(link);
-            self.opened.notify_one();
+        if peer.links.len() >= CONNECTIONS {
+            // An untracked connection could block gossip unnoticed.
+            open(&peer.links.remove(0)).inspect(|oldest| oldest.close(0_u32.into(), b"not used"));
         }
+        let link = connection.weak_handle();
+        ends.push(
+            link.closed().map(move |end| (id, end.and_then(|end| was_lost(&end.reason)))).boxed(),
+        );
+        peer.links.push(link);
+        self.opened.notify_one();
     }
 
     fn of(&self, peer: &EndpointId) -> Vec<WeakConnectionHandle> {

@@ -3,7 +3,7 @@
 //! iroh-gossip does not answer a peer that it still lists as a neighbor, for example after that peer's restart.
 //! The request is a QUIC datagram on the gossip connection, which iroh-gossip itself ignores.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -18,6 +18,8 @@ use super::connection_tracker::ConnectionTracker;
 const JOIN_REQUEST: u8 = 0x01;
 /// Enough for one peer in all topics. Older requests are dropped; peers repeat them.
 const QUEUE: usize = 256;
+/// Time between two requests of one connection, because each wakes all topics.
+const MIN_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A neighbor to join again.
 #[derive(Clone, Copy)]
@@ -71,6 +73,7 @@ impl JoinRequests {
                 let topic = Some(TopicId::from_bytes(id));
                 self.deliver(JoinRequest { peer: connection.remote_id(), topic });
             }
+            tokio::time::sleep(MIN_INTERVAL).await;
         }
         connection.stable_id()
     }

@@ -76,7 +76,7 @@ impl Flow {
 impl GossipWatchdog {
     /// Runs until shutdown.
     pub async fn run(self, token: CancellationToken) {
-        let (mut flows, mut offenders) = (HashMap::<usize, Flow>::new(), HashMap::new());
+        let (mut flows, mut suspects) = (HashMap::<usize, Flow>::new(), Suspects::default());
         let (mut ticks, mut stalled, mut closed) = (0, 0, Vec::new());
         while token.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
             let mut connections = self.net.links().connections();
@@ -88,30 +88,27 @@ impl GossipWatchdog {
             .collect();
             let gossip = self.net.gossip();
             let now = gossip.metrics().actor_tick_main.get();
-            if std::mem::replace(&mut ticks, now) != now || (flows.is_empty() && stalled == 0) {
-                // Closing this one connection has helped.
-                if let [peer] = std::mem::take(&mut closed)[..] {
-                    self.blame(peer, &mut offenders);
-                }
-                stalled = 0;
-                continue;
+            let has_run = std::mem::replace(&mut ticks, now) != now;
+            if let Some(peer) = suspects.record(&std::mem::take(&mut closed), has_run) {
+                tracing::warn!(peer = %peer.fmt_short(), "peer blocked gossip again; banned for 10 minutes");
+                self.net.links().ban_from_gossip(peer, BAN);
             }
-            stalled += 1;
+            stalled = if has_run || (flows.is_empty() && stalled == 0) { 0 } else { stalled + 1 };
             if stalled == 1 {
                 drop(timeout(CHECK_INTERVAL, gossip.subscribe(PROBE, Vec::new())).await);
             } else if stalled >= STUCK_AFTER {
                 self.health.blocked();
-                (stalled, closed) = (0, Vec::new());
+                stalled = 0;
             } else if stalled >= BLOCKED_AFTER {
                 let topics = self.topics.handles();
                 let neighbors: HashSet<_> =
                     topics.iter().flat_map(|(topic, _)| topic.neighbors()).collect();
                 // The most likely cause has much unread data. With a small window, it is the neighbor that
-                // stopped taking data first.
+                // stopped taking data first, unless that one is only quiet.
                 connections.sort_by_key(|connection| {
-                    let flow = flows[&connection.stable_id()];
-                    let is_neighbor = neighbors.contains(&connection.remote_id());
-                    (flow.unread_bytes < UNREAD_BYTES, !is_neighbor, flow.sent_at)
+                    let (flow, peer) = (flows[&connection.stable_id()], connection.remote_id());
+                    let is_read = flow.unread_bytes < UNREAD_BYTES;
+                    (is_read, -suspects.score(&peer), !neighbors.contains(&peer), flow.sent_at)
                 });
                 connections.truncate(1 << (stalled - BLOCKED_AFTER));
                 closed = connections.iter().map(|connection| self.close(connection)).collect();
@@ -126,12 +123,43 @@ impl GossipWatchdog {
         self.net.links().close_as_lost(connection);
         peer
     }
+}
 
-    fn blame(&self, peer: EndpointId, offenders: &mut HashMap<EndpointId, Instant>) {
-        offenders.retain(|_, at| at.elapsed() < BAN);
-        if offenders.insert(peer, Instant::now()).is_some() {
-            tracing::warn!(peer = %peer.fmt_short(), "peer blocked gossip again; banned for 10 minutes");
-            self.net.links().ban_from_gossip(peer, BAN);
+/// For each peer, how often disconnecting it has recently helped, minus how often it has not.
+#[derive(Default)]
+struct Suspects(HashMap<EndpointId, (i32, Instant)>);
+
+impl Suspects {
+    fn score(&self, peer: &EndpointId) -> i32 {
+        self.0.get(peer).map_or(0, |(score, _)| *score)
+    }
+
+    /// Records the effect of disconnecting these peers together. Returns the one to ban.
+    fn record(&mut self, closed: &[EndpointId], has_helped: bool) -> Option<EndpointId> {
+        self.0.retain(|_, (_, at)| at.elapsed() < BAN);
+        for peer in closed {
+            let score = self.score(peer) + if has_helped { 1 } else { -1 };
+            self.0.insert(*peer, (score, Instant::now()));
         }
+        let [peer] = closed else { return None };
+        (has_helped && self.score(peer) >= 2).then_some(*peer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_peer_that_is_the_sole_cause_again_is_banned() {
+        let [quiet, other, cause] =
+            [1, 2, 3].map(|n| iroh::SecretKey::from_bytes(&[n; 32]).public());
+        let mut suspects = Suspects::default();
+        assert_eq!(suspects.record(&[quiet], false), None);
+        assert_eq!(suspects.record(&[other, cause], true), None);
+        assert_eq!(suspects.record(&[other], false), None);
+        assert_eq!(suspects.record(&[quiet, cause], true), None);
+        assert_eq!([quiet, other, cause].map(|peer| suspects.score(&peer)), [0, 0, 2]);
+        assert_eq!(suspects.record(&[cause], true), Some(cause));
     }
 }

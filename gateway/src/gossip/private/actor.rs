@@ -56,6 +56,12 @@ const ROTATING: Duration = Duration::from_secs(15);
 /// The delay after the end of an epoch could not be saved.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// After a start or a change of the network, an admin first tries to get a newer roster from members, instead
+/// of renewing an outdated one.
+const RENEW_DELAY: Duration = Duration::from_secs(5);
+/// How often the handshakes that confirm an expired roster are saved.
+const SAVE_INTERVAL: Duration = Duration::from_secs(3_600);
+
 /// Runs one private topic.
 pub struct PrivateTopicActor {
     pub private_topic: Arc<PrivateTopic>,
@@ -97,12 +103,18 @@ impl PrivateTopicActor {
         let mut looks = 0;
         let mut look_at = Instant::now();
         // Handle the epochs that ended while the gateway was not running.
-        let mut no_tick_before = tick(private_topic).await;
+        let mut no_tick_before = tick(private_topic, false).await;
+        let (mut no_renewal_before, mut save_at) = (Instant::now() + RENEW_DELAY, Instant::now());
         follow(private_topic, parts, &mut swarms).await;
         let mut restarts = parts.state.search.restarts();
         loop {
             if swarms.validity != validity(private_topic) {
                 follow(private_topic, parts, &mut swarms).await;
+            }
+            if swarms.validity == (true, true) && Instant::now() >= save_at {
+                // If this fails, a restart only needs new confirmations.
+                drop(private_topic.save().await);
+                save_at = Instant::now() + SAVE_INTERVAL;
             }
             while meetings.len() < MAX_CONCURRENT_HANDSHAKES
                 && let Some(peer) = inbound.next()
@@ -118,8 +130,9 @@ impl PrivateTopicActor {
                 rotating = None;
             }
             let expires = private_topic.valid_until().filter(|end| unix_now() < *end);
-            let ends = [private_topic.next_tick(), private_topic.renew_at(), expires];
-            let ends = ends.into_iter().flatten().min().map(until);
+            let renews = private_topic.renew_at().map(|at| until(at).max(no_renewal_before));
+            let ends = [private_topic.next_tick().map(until), expires.map(until), renews];
+            let ends = ends.into_iter().flatten().min();
             let ends = ends.unwrap_or_else(|| Instant::now() + WITH_ENOUGH).max(no_tick_before);
             tokio::select! {
                 () = token.cancelled() => break,
@@ -135,6 +148,7 @@ impl PrivateTopicActor {
                 () = parts.state.search.restarted(restarts) => {
                     restarts = parts.state.search.restarts();
                     (looks, look_at) = (0, Instant::now());
+                    no_renewal_before = Instant::now() + RENEW_DELAY;
                 }
                 () = private_topic.near.notified() => inbound.push_update(parts.state.neighbors()),
                 () = private_topic.far.notified() => {
@@ -159,7 +173,9 @@ impl PrivateTopicActor {
                 }
                 () = inviting.finished(&parts.state) => {}
                 () = asking.finished(&parts.state) => {}
-                () = sleep_until(ends) => no_tick_before = tick(private_topic).await,
+                () = sleep_until(ends) => {
+                    no_tick_before = tick(private_topic, Instant::now() >= no_renewal_before).await;
+                }
                 () = sleep_until(look_at) => {
                     let neighbors = newest_neighbors(&swarms);
                     let pause = match neighbors.len() {
@@ -219,6 +235,8 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
     let before = std::mem::replace(&mut swarms.validity, validity(private_topic));
     match swarms.validity {
         now if now == before => {}
+        // It is about to renew it.
+        _ if private_topic.is_admin() => {}
         (_, false) => tracing::warn!(
             "the roster has expired; sending no events until the admin or two members confirm it"
         ),
@@ -264,8 +282,8 @@ fn validity(private_topic: &PrivateTopic) -> (bool, bool) {
 }
 
 /// Handles epochs that have ended, and renews the roster. Returns the earliest time for the next call.
-async fn tick(private_topic: &Arc<PrivateTopic>) -> Instant {
-    let is_due = private_topic.renew_at().is_some_and(|at| at <= unix_now());
+async fn tick(private_topic: &Arc<PrivateTopic>, may_renew: bool) -> Instant {
+    let is_due = may_renew && private_topic.renew_at().is_some_and(|at| at <= unix_now());
     let input = if is_due { Input::Command(Command::Renew) } else { Input::Tick };
     match private_topic.step(input).await {
         Ok(_) => return Instant::now(),

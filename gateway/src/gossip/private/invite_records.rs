@@ -17,9 +17,13 @@ use crate::{
     gossip::{
         config::DiscoveryConfig,
         discovery::{
-            advertisement::PeerAdvertisement, dht_client::DhtHandle, dht_items::DhtItems,
-            dht_record::RecordKeys, dht_slot::Slot, method::FoundBy, request_join, rounds,
-            unix_minute, wait_for_next_round,
+            advertisement::PeerAdvertisement,
+            dht_client::DhtHandle,
+            dht_items::{DhtItems, WriteError},
+            dht_record::RecordKeys,
+            dht_slot::Slot,
+            method::FoundBy,
+            request_join, rounds, unix_minute, wait_for_next_round,
         },
         topics::state::TopicState,
     },
@@ -29,6 +33,7 @@ use crate::{
 /// Invites that get a record. The others work only while a gateway that they name is reachable.
 const MAX_INVITES: usize = 16;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Records are published again after so many minutes, and after each rotation.
 const REPUBLISH_MINUTES: u64 = rounds::MAX_DELAY.as_secs() / 60;
 
@@ -84,8 +89,9 @@ impl InviteRecords {
                     self.items(dht, &keys).write(Slot::hour(minute), &neighbors).await
                 });
                 let results = join_all(writes.collect::<Vec<_>>()).await;
-                if results.is_empty() || results.iter().any(Result::is_ok) {
-                    published = now;
+                match results.iter().any(|result| matches!(result, Err(WriteError::Failed(_)))) {
+                    true => sleep(RETRY_DELAY).await,
+                    false => published = now,
                 }
             }
             sleep(CHECK_INTERVAL).await;

@@ -187,7 +187,10 @@ impl PrivateTopic {
         if self.is_admin() || self.valid_until().is_none_or(|end| now < end) {
             return true;
         }
-        let others = self.others();
+        // Not those admitted since, because an excluded member can admit endpoints with an old invite.
+        let epochs = self.epochs.load();
+        let listed = epochs.roster().into_iter().flat_map(|roster| roster.body().members.keys());
+        let others: Vec<_> = listed.filter(|member| **member != self.me).copied().collect();
         let seen = self.keep.seen();
         let is_recent = |at: &&u64| now < at.saturating_add(self.max_roster_age_s);
         let recent = others.iter().filter_map(|member| seen.get(member)).filter(is_recent);

@@ -16,10 +16,10 @@ pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// Maximum number of files watched in one folder.
 const MAX_FILES: usize = 256;
-/// Extensions of source code and settings. Programs write other files themselves, such as logs and state.
-const SOURCE_EXTENSIONS: [&str; 18] = [
-    "awk", "bash", "cjs", "conf", "ini", "jar", "jq", "js", "lua", "mjs", "php", "pl", "pm", "py",
-    "rb", "sh", "toml", "ts",
+/// Extensions of source code. Programs write other files themselves, such as logs and state.
+const SOURCE_EXTENSIONS: [&str; 15] = [
+    "awk", "bash", "cjs", "jar", "jq", "js", "lua", "mjs", "php", "pl", "pm", "py", "rb", "sh",
+    "ts",
 ];
 /// Extensions of files that are not the program, even if its command line names them first.
 const DATA_EXTENSIONS: [&str; 13] = [
@@ -124,7 +124,8 @@ fn restarts_program(manifest: &Manifest, name: &OsStr) -> bool {
         .flat_map(|word| word.split_whitespace())
         .filter(|word| !word.contains('='))
         .find(|word| is_command(word) || !word.starts_with('/') && word.contains(['.', '/', '>']));
-    manifest.watch.iter().any(|watched| name == watched.as_str())
+    name == manifest::FILE_NAME
+        || manifest.watch.iter().any(|watched| name == watched.as_str())
         || command.is_some_and(is_command) && !has_extension(&DATA_EXTENSIONS)
         || has_extension(&SOURCE_EXTENSIONS)
 }
@@ -316,6 +317,8 @@ mod tests {
             ("'/opt/policy.py state.db'", "state.db", false),
             ("['/opt/policy', '--log', 'policy.log']", "policy.log", false),
             ("'./policy state'", "state", false),
+            ("'./policy'", "state.toml", false),
+            ("'./policy'", "plugin.toml", true),
             ("'LOG=policy.log ./policy'", "policy", true),
             ("['/usr/bin/tclsh', 'policy.tcl']", "policy.tcl", true),
         ] {

@@ -5,6 +5,7 @@ use std::{net::Ipv4Addr, process::Command};
 use crate::{
     Child, REPLY_TIMEOUT,
     netns::{Namespace, Network, ip},
+    uplink::Uplink,
 };
 
 /// How the router maps its hosts' ports to the outside (RFC 4787).
@@ -72,8 +73,7 @@ impl Lan {
              }}\n",
             scenario = network.host(254),
         ));
-        let via = router.address().to_string();
-        ip(&["route", "replace", &format!("{lan}.0/24"), "via", &via]);
+        Uplink::get().route(&format!("{lan}.0/24"), router.address());
         let prefix = format!("{}l{number}", network.prefix);
         Self { router, prefix, subnet, dht: network.host(dht) }
     }

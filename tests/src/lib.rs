@@ -24,6 +24,7 @@ pub mod report;
 pub mod scripted;
 mod tls_proxy;
 pub mod trials;
+mod uplink;
 
 pub use child::Child;
 pub use client::{

@@ -1,25 +1,21 @@
 //! Test networks made of Linux network namespaces: a switch with hosts, isolated from everything else.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::Write as _,
     net::Ipv4Addr,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{
-        OnceLock,
-        atomic::{AtomicU8, Ordering},
-    },
+    sync::atomic::{AtomicU8, Ordering},
 };
+
+use crate::uplink::Uplink;
 
 /// Host names of the bootstrap nodes that are built into DHT clients.
 pub const PUBLIC_BOOTSTRAP: [&str; 4] =
     ["router.bittorrent.com", "dht.transmissionbt.com", "dht.libtorrent.org", "relay.pkarr.org"];
 
 static NETWORKS: AtomicU8 = AtomicU8::new(0);
-
-/// Maximum number of test processes with networks. [`crate::Lan`] uses as many further subnets.
-const PROCESSES: u8 = 64;
 
 /// A switch with this process as a host on it (address `.254`). Dropping it removes everything.
 pub struct Network {
@@ -59,7 +55,7 @@ impl Network {
         let process = std::process::id();
         // Interface names have at most 15 characters.
         let prefix = format!("ng{:x}n{count}", process & 0xf_ffff);
-        let subnet = [10, 64 + own_number(), count];
+        let subnet = [10, Uplink::get().second_byte, count];
         let network = Self { switch: format!("{prefix}-sw"), prefix, subnet };
         ip(&["netns", "add", &network.switch]);
         ip(&["-n", &network.switch, "link", "add", "br0", "type", "bridge"]);
@@ -67,12 +63,7 @@ impl Network {
         ip(&["-n", &network.switch, "link", "set", "br0", "type", "bridge", "mcast_snooping", "0"]);
         ip(&["-n", &network.switch, "link", "set", "br0", "up"]);
         // This process is a host, too, so that its clients can reach the gateways.
-        let (own, port) = (format!("{}h", network.prefix), format!("{}hp", network.prefix));
-        ip(&["link", "add", &own, "type", "veth", "peer", "name", &port, "netns", &network.switch]);
-        ip(&["-n", &network.switch, "link", "set", &port, "master", "br0", "up"]);
-        let address = format!("{}/24", network.host(254));
-        ip(&["addr", "add", &address, "dev", &own]);
-        ip(&["link", "set", &own, "up"]);
+        Uplink::get().connect(&network.switch, &network.prefix, network.host(254));
         network
     }
 
@@ -227,23 +218,6 @@ impl Drop for Namespace {
         remove_namespace(&self.name);
         let _ = fs::remove_dir_all(self.etc());
     }
-}
-
-/// A number that is unique among running test processes; its file lock ends with the process.
-fn own_number() -> u8 {
-    static OWN: OnceLock<(u8, File)> = OnceLock::new();
-    let take = |number: u8| {
-        let path = std::env::temp_dir().join(format!("nostr-gateway-test-network-{number}"));
-        let file = File::create(path).ok()?;
-        file.try_lock().ok()?;
-        Some((number, file))
-    };
-    let (number, _) = OWN.get_or_init(|| {
-        let first = std::process::id();
-        let mut numbers = (0..u32::from(PROCESSES)).map(|n| (first + n) % u32::from(PROCESSES));
-        numbers.find_map(|number| take(number as u8)).expect("all networks are taken")
-    });
-    *number
 }
 
 fn remove_namespace(name: &str) {

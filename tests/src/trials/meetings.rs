@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use distributed_topic_tracker::{TopicId, salt, signing_keypair};
 use futures_util::{StreamExt, stream};
-use mainline::{Dht, MutableItem, async_dht::AsyncDht};
+use mainline::{Dht, MutableItem};
 use sha2::{Digest, Sha512};
 
 use super::{GIVE_UP, on_host};
@@ -25,19 +25,10 @@ impl Meetings {
     pub async fn run(&self, binary: &str, network: &Network, dht: &Testnet) -> Vec<Duration> {
         let hosts = [2, 3].map(|number| Arc::new(network.add(&format!("m{number}"), number, 1)));
         let run = nostr_sdk::Keys::generate().public_key().to_hex();
-        let third_party = self.blocked_levels.map(|_| {
-            Dht::builder()
-                .bootstrap(&dht.bootstrap)
-                .server_mode()
-                .port(0)
-                .build()
-                .unwrap()
-                .as_async()
-        });
         let meet = async |number: usize| {
             let topic = format!("{run}-{number}");
-            if let (Some(client), Some(levels)) = (&third_party, self.blocked_levels) {
-                block(client, &topic, levels).await;
+            if let Some(levels) = self.blocked_levels {
+                block(dht, &topic, levels).await;
             }
             let builder = |host| on_host(binary, host).topics(&[&topic]).dht(dht);
             let first = builder(&hosts[0]).start().await;
@@ -61,7 +52,8 @@ impl Meetings {
 
 /// Writes garbage with the highest sequence number into all slots that the meeting can use. It follows
 /// `docs/protocol.md`, not the gateway's code.
-async fn block(client: &AsyncDht, topic: &str, levels: u8) {
+async fn block(dht: &Testnet, topic: &str, levels: u8) {
+    let client = Dht::builder().bootstrap(&dht.bootstrap).port(0).build().unwrap().as_async();
     let (topic, now) = (TopicId::new(topic), events::now() / 60);
     let mut slots: Vec<_> =
         (now - 1..now + 4).map(|minute| (minute, salt(&topic, minute).to_vec())).collect();
@@ -78,7 +70,7 @@ async fn block(client: &AsyncDht, topic: &str, levels: u8) {
     let put = async |(minute, salt): (u64, Vec<u8>)| {
         let item =
             MutableItem::new(signing_keypair(&topic, minute), b"taken", i64::MAX, Some(&salt));
-        for _ in 0..5 {
+        for _ in 0..10 {
             if client.put_mutable(item.clone(), None).await.is_ok() {
                 return;
             }

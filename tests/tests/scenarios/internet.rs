@@ -88,7 +88,6 @@ async fn all_topics_have_their_neighbor_again_after_each_restart() {
 }
 
 async fn survives(outage: Outage) {
-    let _place = among_few().await;
     best_of_three(async || {
         let Some(network) = Network::available(&format!("{outage:?}")) else { return Ok(()) };
         let took = trials::outage(GATEWAY, &network, outage).await;
@@ -99,16 +98,19 @@ async fn survives(outage: Outage) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_flow_again_after_an_address_change() {
+    let _place = among_few().await;
     survives(Outage::NewAddress).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mdns_works_when_the_network_comes_after_the_start() {
+    let _place = among_few().await;
     survives(Outage::LateNetwork).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_survive_a_wifi_handover() {
+    let _place = among_few().await;
     survives(Outage::Handover).await;
 }
 
@@ -117,6 +119,7 @@ async fn events_flow_again_after_an_hour_of_sleep() {
     if Command::new("faketime").arg("--version").output().is_err() {
         return report("events_flow_again_after_an_hour_of_sleep did not run: faketime is missing");
     }
+    let _place = among_few().await;
     survives(Outage::Sleep).await;
 }
 

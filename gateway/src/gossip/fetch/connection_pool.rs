@@ -26,13 +26,15 @@ const MAX_TRACKED_INBOUND: usize = 512;
 /// Outbound connections waiting for the server. Beyond that, the peer's requests on them are not served.
 const SERVE_QUEUE_LEN: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A peer that connects this long after we did has lost our connection, and did not just dial at the same time.
+const REPLACED_AFTER: Duration = Duration::from_secs(3);
 
 /// Connections to peers, shared by all topics.
 pub struct ConnectionPool {
     net: Arc<StackHandle>,
     kept: Mutex<HashMap<EndpointId, PoolState>>,
-    /// The newest connection that each peer opened.
-    came: Mutex<HashMap<EndpointId, WeakConnectionHandle>>,
+    /// The newest connection that each peer opened, and when.
+    came: Mutex<HashMap<EndpointId, (WeakConnectionHandle, Instant)>>,
     opened: mpsc::Sender<OutboundConnection>,
 }
 
@@ -46,6 +48,7 @@ pub struct OutboundConnection {
 #[derive(Clone)]
 struct Held {
     connection: Connection,
+    since: Instant,
     _over: Option<Arc<DropGuard>>,
 }
 
@@ -80,9 +83,9 @@ impl ConnectionPool {
     pub fn add_inbound(&self, connection: &Connection) {
         let mut came = self.came.lock();
         if came.len() >= MAX_TRACKED_INBOUND {
-            came.retain(|_, connection| open(connection).is_some());
+            came.retain(|_, (connection, _)| open(connection).is_some());
         }
-        came.insert(connection.remote_id(), connection.weak_handle());
+        came.insert(connection.remote_id(), (connection.weak_handle(), Instant::now()));
     }
 
     /// Returns an open connection to a peer, or connects.
@@ -92,8 +95,8 @@ impl ConnectionPool {
     pub async fn connect(&self, peer: EndpointId) -> Result<Connection, String> {
         let line = self.line(peer);
         let dial = async {
-            if let Some(connection) = self.find_inbound(&peer) {
-                return Ok(Held { connection, _over: None });
+            if let Some((connection, since)) = self.find_inbound(&peer) {
+                return Ok(Held { connection, since, _over: None });
             }
             match timeout(CONNECT_TIMEOUT, self.net.endpoint().connect(peer, SYNC_ALPN)).await {
                 Ok(Ok(connection)) => Ok(self.listen(connection)),
@@ -101,20 +104,27 @@ impl ConnectionPool {
                 Err(_) => Err("timed out".to_owned()),
             }
         };
-        let is_open = |held: &Held| held.connection.close_reason().is_none();
+        let is_open = |held: &Held| {
+            held.connection.close_reason().is_none()
+                && self.find_inbound(&peer).is_none_or(|(_, at)| at < held.since + REPLACED_AFTER)
+        };
         connect_shared(&line, is_open, dial).await.map(|held| held.connection)
     }
 
     /// Returns the newest connection that the peer opened, if it is still open.
-    fn find_inbound(&self, peer: &EndpointId) -> Option<Connection> {
-        self.came.lock().get(peer).and_then(open)
+    fn find_inbound(&self, peer: &EndpointId) -> Option<(Connection, Instant)> {
+        self.came.lock().get(peer).and_then(|(connection, at)| Some((open(connection)?, *at)))
     }
 
     fn listen(&self, connection: Connection) -> Held {
         let over = CancellationToken::new();
         let opened = OutboundConnection { connection: connection.clone(), over: over.clone() };
         let listened = self.opened.try_send(opened).is_ok();
-        Held { connection, _over: listened.then(|| Arc::new(over.drop_guard())) }
+        Held {
+            connection,
+            since: Instant::now(),
+            _over: listened.then(|| Arc::new(over.drop_guard())),
+        }
     }
 
     fn line(&self, peer: EndpointId) -> Line<Held> {

@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use iroh::{EndpointId, Watcher as _, endpoint::Connection};
 use netwatch::netmon;
@@ -22,8 +23,8 @@ use crate::{clock::unix_now, gossip::topics::registry::TopicRegistry};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Twice the keep-alive interval.
 const SILENT_AFTER: Duration = Duration::from_secs(4);
-/// After a change of the network, a connection has this long to receive a packet.
-const MIGRATION_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// After a change of the network, a connection has until the second check to receive a packet.
+const MIGRATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// If the clock advances by more than this between two checks, the machine has slept. The monotonic clock
 /// does not count that time.
 const SLEEP_S: u64 = 15;
@@ -75,6 +76,7 @@ impl NetworkMonitor {
                 Some(state) = states.next() => {
                     if known.replace(state) != known {
                         self.changed("the network changed");
+                        check.reset();
                     }
                 }
                 _ = check.tick() => {
@@ -89,7 +91,12 @@ impl NetworkMonitor {
 
     fn changed(&mut self, what: &str) {
         tracing::info!("{what}; searching for peers");
-        self.changed_at = Some(self.sample(&self.net.links().connections()));
+        let connections = self.net.links().connections();
+        self.changed_at = Some(self.sample(&connections));
+        for connection in connections {
+            // Peers acknowledge this, and ignore its content.
+            let _ = connection.send_datagram(Bytes::from_static(&[0]));
+        }
         self.net.network_changed();
         self.topics.each(|topic| topic.state.search.restart());
     }
@@ -116,6 +123,16 @@ impl NetworkMonitor {
         let connections = links.connections();
         let now = self.sample(&connections);
         let changed_at = self.changed_at.take_if(|at| now - *at >= MIGRATION_TIMEOUT);
+        let is_cut_off = |connection: &Connection| {
+            changed_at.is_some_and(|at| self.activity[&connection.stable_id()].heard_at <= at)
+        };
+        // Two peers that dialed each other have two gossip connections, and only the one that this side dialed
+        // follows a new address. If that one stayed open, only the peer would notice the loss, and it cannot dial.
+        let lost: HashSet<EndpointId> = connections
+            .iter()
+            .filter(|connection| connection.alpn() == iroh_gossip::ALPN && is_cut_off(connection))
+            .map(|connection| connection.remote_id())
+            .collect();
         let (mut connected, mut heard) = (HashSet::new(), HashSet::new());
         for connection in &connections {
             let own = self.activity[&connection.stable_id()];
@@ -127,7 +144,7 @@ impl NetworkMonitor {
                         && other.opened_at > own.heard_at
                         && other.heard_at == now
                 });
-            if is_replaced || changed_at.is_some_and(|at| own.heard_at <= at) {
+            if is_replaced || is_cut_off(connection) || lost.contains(&own.peer) {
                 links.close_as_lost(connection);
             } else if connection.alpn() == iroh_gossip::ALPN {
                 connected.insert(own.peer);

@@ -282,6 +282,8 @@ impl TopicState {
             tracing::info!(peer = %peer.fmt_short(), ?found_by, took_ms, "first neighbor");
         } else if known.neighbors.len() == 1 {
             tracing::info!(peer = %peer.fmt_short(), ?found_by, "connected to a neighbor again");
+            // The peer may not have noticed the loss, and would not reconcile.
+            known.lagged = true;
         } else {
             tracing::debug!(peer = %peer.fmt_short(), ?found_by, "neighbor up");
         }

@@ -40,7 +40,9 @@ async fn gateways_meet_in_libtorrents_dht_even_if_slots_are_blocked() {
     let host = network.add("dht", 1, 1);
     let Some(dht) = Testnet::libtorrent(&host, scenario).await else { return };
     meet(&network, &dht, None, 10).await;
-    meet(&network, &dht, Some(2), 15).await;
+    meet(&network, &dht, Some(0), 15).await;
+    // Both start together, so both still have to find out, level by level, which slots are blocked.
+    meet(&network, &dht, Some(2), 45).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

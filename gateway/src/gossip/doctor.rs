@@ -125,7 +125,7 @@ impl Gossip {
         discovery: &DiscoveryConfig,
     ) -> Vec<CheckResult> {
         let client = self.dht.as_ref().map(|dht| dht.now());
-        let local = self.membership.shared.local.as_ref();
+        let local = self.membership.launcher.local.as_ref();
         let mdns =
             local.map(|local| local.borrow().as_ref().map(BTreeSet::len).map_err(String::clone));
         run_checks(&self.net.endpoint(), config, discovery, std::future::ready(client), mdns).await

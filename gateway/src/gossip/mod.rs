@@ -32,7 +32,6 @@ use futures_util::future::join_all;
 use iroh::{EndpointId, SecretKey, Watcher as _, address_lookup::memory::MemoryLookup};
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
-use tracing::Instrument;
 use zeroize::Zeroizing;
 
 pub use directory::Directory;
@@ -50,29 +49,17 @@ pub use topics::{
 use crate::{
     metrics::{Metrics, PhaseLabels},
     pipeline::{
-        EventReader, EventWriter, Ingest, JoinSource, JoinedTopics, PeerId, PeerStore,
-        PrivateTopics, RotationPolicy, SecretStore, TopicStore, VisitPolicy,
+        EventReader, EventWriter, Ingest, JoinedTopics, PeerId, PeerStore, PrivateTopics,
+        RotationPolicy, SecretStore, TopicStore, VisitPolicy,
     },
     protocol::{TopicName, limits::Limits, private::MemberId},
     tasks::Tasks,
 };
-use broadcast::{
-    publisher::LogPublisher, rebroadcast::Rebroadcaster, receive_limits::ReceiveLimiter,
-    send_queue::Outgoing, sender::TopicSender,
-};
+use broadcast::publisher::LogPublisher;
 use config::{DiscoveryConfig, EndpointConfig, SyncConfig};
 use directory::DirectoryServer;
-use discovery::{
-    Discovery,
-    dht_client::DhtHandle,
-    dht_record::RecordKeys,
-    join_retry::{JoinRetrier, Unanswered},
-    mdns::LocalPeers,
-    reconnect::Reconnector,
-    saved_peer_method::SavedPeerMethod,
-    saved_peers::SavedPeers,
-};
-use fetch::{AnnouncementFetcher, ConnectionPool, SyncServer, reputation::PeerReputation};
+use discovery::{dht_client::DhtHandle, join_retry::JoinRetrier, reconnect::Reconnector};
+use fetch::{ConnectionPool, SyncServer, reputation::PeerReputation};
 use net::{
     address_filter::Published,
     connection_tracker::ConnectionTracker,
@@ -82,26 +69,18 @@ use net::{
     stack::{StackBuilder, StackHandle, StackSupervisor},
     watchdog::GossipWatchdog,
 };
-use private::{
-    InviteRecords, PrivateTopic, PrivateTopicActor, PrivateTopicRegistry, SwarmContext, TopicOutput,
-};
-use sync::{SyncContext, SyncContextConfig, TopicSync};
+use private::PrivateTopicRegistry;
+use sync::{SyncContext, SyncContextConfig};
 use topics::{
-    actor::TopicActor,
     failed::FailedTopics,
+    launcher::TopicLauncher,
     left::LeftTopics,
     registry::{TopicEntry, TopicRegistry},
-    state::TopicState,
 };
 
 /// The largest gossip message in bytes, header included. All members must use the same limit, because a
 /// larger message breaks the neighbor that receives it.
 const GOSSIP_MESSAGE: usize = 4_096;
-
-/// Queue lengths within a topic. What does not fit is dropped: discovery finds peers again, and dropped
-/// announcements are counted.
-const JOIN_QUEUE: usize = 16;
-const ANNOUNCED_QUEUE: usize = 256;
 
 /// How much longer a fetched event may be than `limits.max_event_bytes`: a peer's JSON may have fields that
 /// our canonical form drops.
@@ -260,7 +239,7 @@ impl Gossip {
         let local = (start.discovery.mdns)
             .then(|| discovery::mdns::start(net.clone(), &start.discovery.mdns_service, &tasks));
         let (join_retries, retry_requests) = mpsc::channel(discovery::join_retry::QUEUE);
-        let shared = Shared {
+        let launcher = TopicLauncher {
             net: net.clone(),
             connections,
             trust,
@@ -284,7 +263,7 @@ impl Gossip {
             health,
             tasks: tasks.clone(),
         };
-        let health = shared.health.clone();
+        let health = launcher.health.clone();
         tasks.spawn("watch", supervisor.clone().run(tasks.token().clone()));
         let (publisher, lanes) = LogPublisher::new(
             start.reader,
@@ -299,11 +278,11 @@ impl Gossip {
             net: net.clone(),
             swarms: swarms.clone(),
             links: links.clone(),
-            join_retries: shared.join_retries.clone(),
+            join_retries: launcher.join_retries.clone(),
         };
         tasks.spawn("lost neighbors", reconnector.run(tasks.token().clone()));
         let membership = Arc::new(Membership {
-            shared,
+            launcher,
             private_registry,
             known,
             net: net.clone(),
@@ -434,197 +413,6 @@ impl Gossip {
         if timeout(CLOSE, self.supervisor.router().shutdown()).await.is_err() {
             tracing::warn!("the endpoint did not close in time");
         }
-    }
-}
-
-/// Shared by all topics.
-struct Shared {
-    net: Arc<StackHandle>,
-    connections: Arc<ConnectionPool>,
-    trust: Arc<PeerReputation>,
-    sync_context: Arc<SyncContext>,
-    me: SigningKey,
-    id: EndpointId,
-    config: Arc<DiscoveryConfig>,
-    configured: Arc<[EndpointId]>,
-    dht: Option<DhtHandle>,
-    local: Option<LocalPeers>,
-    peers: Arc<dyn PeerStore>,
-    links: ConnectionTracker,
-    /// Addresses of saved peers, for iroh's address lookup.
-    hints: MemoryLookup,
-    max_event_bytes: usize,
-    max_roster_age_s: u64,
-    ingest: Ingest,
-    reader: Arc<dyn EventReader>,
-    metrics: Arc<Metrics>,
-    join_retries: mpsc::Sender<Unanswered>,
-    budgets: Arc<ReceiveLimiter>,
-    health: Arc<StackHealth>,
-    tasks: Tasks,
-}
-
-impl Shared {
-    /// Starts the tasks of a public topic. Also returns the queue of events to send.
-    fn join(
-        &self,
-        name: &TopicName,
-        how: JoinSource,
-        joined_at: u64,
-    ) -> (TopicEntry, mpsc::Sender<Outgoing>) {
-        let keys = RecordKeys::public(name);
-        let state = Arc::new(TopicState::new(name.clone(), self.metrics.clone()));
-        let (queue, outgoing) = mpsc::channel(broadcast::send_queue::QUEUE);
-        let (join, found) = mpsc::channel(JOIN_QUEUE);
-        let (announced, announcements) = mpsc::channel(ANNOUNCED_QUEUE);
-        let (rebroadcaster, rebroadcasts) = Rebroadcaster::new(state.clone());
-        let topic = TopicActor {
-            me: self.id,
-            id: keys.gossip_id(),
-            net: self.net.clone(),
-            state: state.clone(),
-            ingest: self.ingest.clone(),
-            topic_output: TopicOutput::Own(Box::new(TopicSender::new(
-                outgoing,
-                rebroadcasts,
-                state.clone(),
-                self.metrics.clone(),
-            ))),
-            seal: None,
-            join: found,
-            join_retries: self.join_retries.clone(),
-            announced,
-            budgets: self.budgets.clone(),
-            health: self.health.clone(),
-            metrics: self.metrics.clone(),
-        };
-        let fetcher = AnnouncementFetcher {
-            state: state.clone(),
-            reader: self.reader.clone(),
-            ingest: self.ingest.clone(),
-            connections: self.connections.clone(),
-            trust: self.trust.clone(),
-            rebroadcaster: rebroadcaster.clone(),
-            max_event_bytes: self.max_event_bytes,
-            metrics: self.metrics.clone(),
-        };
-        let discovery = Discovery {
-            keys,
-            me: self.me.clone(),
-            id: self.id,
-            config: self.config.clone(),
-            dht: self.dht.clone(),
-            configured: self.configured.clone(),
-            local: self.local.clone(),
-            state: state.clone(),
-            join: join.clone(),
-            metrics: self.metrics.clone(),
-        };
-        let earlier = self.saved_peer_method(&state, &join);
-        let (topic_sync, calls) = self.sync_context.open(state.clone(), rebroadcaster);
-        let sync = TopicSync { sync_context: self.sync_context.clone(), topic_sync };
-        let tasks = self.tasks.child();
-        let token = || tasks.token().clone();
-        let span = tracing::info_span!("topic", %name);
-        tasks.spawn("topic", topic.run(token()).instrument(span.clone()));
-        tasks.spawn("fetch", fetcher.run(announcements, token()).instrument(span.clone()));
-        tasks.spawn("sync", sync.run(calls, token()).instrument(span.clone()));
-        tasks.spawn("discovery", discovery.run(token()).instrument(span.clone()));
-        tasks.spawn("remembered", earlier.run(token()).instrument(span));
-        (TopicEntry { state, join, how, joined_at, tasks }, queue)
-    }
-
-    /// Creates the task that joins neighbors of earlier runs and saves the present ones.
-    fn saved_peer_method(
-        &self,
-        state: &Arc<TopicState>,
-        join: &mpsc::Sender<Vec<EndpointId>>,
-    ) -> SavedPeerMethod {
-        let (peers, links, hints) = (self.peers.clone(), self.links.clone(), self.hints.clone());
-        SavedPeerMethod {
-            id: self.id,
-            config: self.config.clone(),
-            remembered: SavedPeers::new(peers, state.clone(), links, hints),
-            state: state.clone(),
-            join: join.clone(),
-        }
-    }
-
-    /// Starts the tasks of a private topic. `first` are the peers named in the invite, if it was just joined.
-    fn join_private(
-        &self,
-        private_topic: &Arc<PrivateTopic>,
-        first: Vec<EndpointId>,
-    ) -> (TopicEntry, mpsc::Sender<Outgoing>) {
-        let state = Arc::new(TopicState::private(private_topic.clone(), self.metrics.clone()));
-        let (queue, outgoing) = mpsc::channel(broadcast::send_queue::QUEUE);
-        let (meet, found) = mpsc::channel(JOIN_QUEUE);
-        let (announced, announcements) = mpsc::channel(ANNOUNCED_QUEUE);
-        let rebroadcaster = Rebroadcaster::off(state.clone());
-        let tasks = self.tasks.child();
-        let fetcher = AnnouncementFetcher {
-            state: state.clone(),
-            reader: self.reader.clone(),
-            ingest: self.ingest.clone(),
-            connections: self.connections.clone(),
-            trust: self.trust.clone(),
-            rebroadcaster: rebroadcaster.clone(),
-            max_event_bytes: self.max_event_bytes,
-            metrics: self.metrics.clone(),
-        };
-        let parts = SwarmContext {
-            me: self.me.clone(),
-            id: self.id,
-            net: self.net.clone(),
-            config: self.config.clone(),
-            dht: self.dht.clone(),
-            ingest: self.ingest.clone(),
-            join_retries: self.join_retries.clone(),
-            announced,
-            budgets: self.budgets.clone(),
-            health: self.health.clone(),
-            metrics: self.metrics.clone(),
-            state: state.clone(),
-            meet: meet.clone(),
-            tasks: tasks.clone(),
-        };
-        let actor = PrivateTopicActor {
-            private_topic: private_topic.clone(),
-            parts,
-            connections: self.connections.clone(),
-            outbound: TopicSender::new(
-                outgoing,
-                mpsc::channel(1).1,
-                state.clone(),
-                self.metrics.clone(),
-            ),
-            found,
-            first,
-        };
-        let (topic_sync, calls) = self.sync_context.open(state.clone(), rebroadcaster);
-        let sync = TopicSync { sync_context: self.sync_context.clone(), topic_sync };
-        let token = || tasks.token().clone();
-        let span = tracing::info_span!("topic", name = %state.name());
-        if let Some(dht) = self.dht.clone() {
-            let records = InviteRecords {
-                dht,
-                private_topic: private_topic.clone(),
-                state: state.clone(),
-                id: self.id,
-                me: self.me.clone(),
-                config: self.config.clone(),
-                metrics: self.metrics.clone(),
-                meet: meet.clone(),
-            };
-            tasks.spawn("invite records", records.run(token()).instrument(span.clone()));
-        }
-        tasks.spawn("private topic", actor.run(token()).instrument(span.clone()));
-        tasks.spawn("fetch", fetcher.run(announcements, token()).instrument(span.clone()));
-        tasks.spawn("sync", sync.run(calls, token()).instrument(span.clone()));
-        let earlier = self.saved_peer_method(&state, &meet);
-        tasks.spawn("remembered", earlier.run(token()).instrument(span));
-        let (how, joined_at) = (JoinSource::Command, private_topic.keep().joined_at());
-        (TopicEntry { state, join: meet, how, joined_at, tasks }, queue)
     }
 }
 

@@ -32,12 +32,12 @@ impl Gossip {
     }
 
     async fn probe(&self, topic: &TopicState, peer: EndpointId, id: EventId) -> Option<bool> {
-        let shared = &self.membership.shared;
-        let connection = shared.connections.connect(peer).await.ok()?;
+        let launcher = &self.membership.launcher;
+        let connection = launcher.connections.connect(peer).await.ok()?;
         let fetch = wire::Request { topic: topic.name().clone(), ids: vec![id] };
-        let fetch = wire::encode_request(&fetch, Some(shared.max_event_bytes));
+        let fetch = wire::encode_request(&fetch, Some(launcher.max_event_bytes));
         let response = request::send_request(topic, &connection, &fetch).await.ok()?;
-        let mut items = pin!(request::pieces(response, [id].into(), shared.max_event_bytes));
+        let mut items = pin!(request::pieces(response, [id].into(), launcher.max_event_bytes));
         match items.next().await?.ok()? {
             ResponseItem::End(end) => (!end.cut).then_some(false),
             ResponseItem::Event(_) | ResponseItem::Skipped(_) => Some(true),

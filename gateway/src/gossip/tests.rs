@@ -16,14 +16,20 @@ use tokio::sync::watch;
 
 use iroh::EndpointAddr;
 
-use super::{config::IrohRelays, *};
+use super::{
+    broadcast::{rebroadcast::Rebroadcaster, send_queue::Outgoing},
+    config::IrohRelays,
+    discovery::dht_record::RecordKeys,
+    topics::state::TopicState,
+    *,
+};
 use crate::{
     pipeline::{
         Affected, Audience, Candidate, Context, Count, Decision, Direction, DiscardReason,
-        EventWriter, IdSet, LogEntry, MemorySecrets, Origin, Outcome, Policy, PolicyWorker,
-        Presence, Removal, Routes, Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope,
-        Seq, Span, StartIngest, StoreError, Target, TopicIds, Viewer, Visit, VisitHandler,
-        VisitPolicy, Withheld, Write, WriteOutcome,
+        EventWriter, IdSet, JoinSource, LogEntry, MemorySecrets, Origin, Outcome, Policy,
+        PolicyWorker, Presence, Removal, Routes, Routing, SavedPeer, SavedPrivateTopic, SavedTopic,
+        Scan, Scope, Seq, Span, StartIngest, StoreError, Target, TopicIds, Viewer, Visit,
+        VisitHandler, VisitPolicy, Withheld, Write, WriteOutcome,
     },
     protocol::{
         Event, EventId, Filter, VerifiedEvent,

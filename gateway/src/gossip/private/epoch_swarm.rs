@@ -11,13 +11,12 @@ use tracing::Instrument;
 use super::epoch_sender::{EpochChannel, PublishTarget, TopicOutput};
 use crate::{
     gossip::{
-        JOIN_QUEUE,
         broadcast::receive_limits::ReceiveLimiter,
         config::DiscoveryConfig,
         discovery::{Discovery, dht_client::DhtHandle, dht_record::RecordKeys},
         fetch::Announcement,
         net::{health::StackHealth, stack::StackHandle},
-        topics::{actor::TopicActor, state::TopicState},
+        topics::{actor::TopicActor, launcher::JOIN_QUEUE, state::TopicState},
     },
     metrics::Metrics,
     pipeline::Ingest,

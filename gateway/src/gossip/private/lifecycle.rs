@@ -107,7 +107,7 @@ impl Membership {
     /// The caller holds the lock.
     async fn try_again(&self, name: &TopicName) -> Result<(), TopicError> {
         // The topic may have been left or rejoined meanwhile.
-        if self.shared.tasks.token().is_cancelled() || !self.failed.retryable().contains(name) {
+        if self.launcher.tasks.token().is_cancelled() || !self.failed.retryable().contains(name) {
             return Ok(());
         }
         let kept = self.store.private().await?.into_iter().find(|kept| kept.name == *name);
@@ -327,7 +327,7 @@ impl Membership {
     }
 
     fn circle_of(&self, epochs: Epochs, keep: TopicPersistence) -> Arc<PrivateTopic> {
-        let (max_age, tasks) = (self.shared.max_roster_age_s, self.shared.tasks.clone());
+        let (max_age, tasks) = (self.launcher.max_roster_age_s, self.launcher.tasks.clone());
         PrivateTopic::new(self.me(), epochs, keep, max_age, tasks)
     }
 
@@ -340,7 +340,7 @@ impl Membership {
         if is_meant_as_invite(name.as_str()) {
             return Err(TopicError::Invite);
         }
-        if self.shared.tasks.token().is_cancelled() {
+        if self.launcher.tasks.token().is_cancelled() {
             return Err(TopicError::Stopping);
         }
         if self.swarms.get(name).is_some() || self.joined.contains(name.as_str()) {
@@ -373,7 +373,7 @@ impl Membership {
                 self.known.add_endpoint_info(peer);
             }
         }
-        let (swarm, queue) = self.shared.join_private(&private_topic, first);
+        let (swarm, queue) = self.launcher.join_private(&private_topic, first);
         // Do this before anything can be committed for the topic, because the log is read from here on.
         self.lanes.open(name, queue, swarm.state.count()).await;
         self.private_registry.insert(&private_topic);

@@ -178,7 +178,7 @@ async fn a_topic_that_is_not_synchronized_has_its_own_error() {
     membership.sync(&name("test")).unwrap();
     let error = membership.sync(&name("nowhere")).unwrap_err();
     assert!(matches!(error, TopicError::NotJoined(_)), "{error}");
-    let sync_context = &membership.shared.sync_context;
+    let sync_context = &membership.launcher.sync_context;
     sync_context.close(&sync_context.topic(&name("test")).unwrap());
     let error = membership.sync(&name("test")).unwrap_err();
     assert!(matches!(error, TopicError::CannotSync(SyncUnavailable::NoSyncState)), "{error}");

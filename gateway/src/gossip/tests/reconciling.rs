@@ -144,14 +144,18 @@ async fn a_large_topic_is_reconciled_in_ranges() {
     let state = Arc::new(TopicState::new(topic.clone(), leader.metrics.clone()));
     // Joined only for the pipeline: nothing else reconciles.
     leader.joined.insert(topic.clone());
-    let (topic_sync, _calls) =
-        leader.gossip.membership.shared.sync_context.open(state.clone(), Rebroadcaster::off(state));
+    let (topic_sync, _calls) = leader
+        .gossip
+        .membership
+        .launcher
+        .sync_context
+        .open(state.clone(), Rebroadcaster::off(state));
     let peer = follower.gossip.id;
     let lead = async |deep| {
         leader
             .gossip
             .membership
-            .shared
+            .launcher
             .sync_context
             .initiate(&topic_sync, peer, deep)
             .await
@@ -180,15 +184,15 @@ async fn a_peer_may_refuse_events_that_we_forgot_to_have_discarded() {
     let honest = Gateway::start(alone(), std::slice::from_ref(&topic)).await;
     let peers = vec![honest.address()];
     let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
-    let there = honest.gossip.membership.shared.sync_context.topic(&topic).unwrap();
+    let there = honest.gossip.membership.launcher.sync_context.topic(&topic).unwrap();
     let forgotten: Vec<_> = (0..20).map(|n| (1_700_000_000, EventId([n; 32]))).collect();
     there.add_peer_discards(a.gossip.id, TopicPart::Rest, &forgotten);
     let state = Arc::new(TopicState::new(topic.clone(), a.metrics.clone()));
     let (topic_sync, _calls) =
-        a.gossip.membership.shared.sync_context.open(state.clone(), Rebroadcaster::off(state));
+        a.gossip.membership.launcher.sync_context.open(state.clone(), Rebroadcaster::off(state));
     let peer = honest.gossip.id;
     let lead = async || {
-        a.gossip.membership.shared.sync_context.initiate(&topic_sync, peer, true).await.unwrap()
+        a.gossip.membership.launcher.sync_context.initiate(&topic_sync, peer, true).await.unwrap()
     };
     let report = lead().await;
     assert_eq!((report.pulled.gone, report.pulled.lost), (20, 0));
@@ -211,7 +215,7 @@ async fn a_reconciliation_ends_when_the_topic_is_left() {
     let (mut send, mut receive) = begin(&connection, &topic).await;
     wire::write(&mut send, &greeting()).await.unwrap();
     assert!(matches!(wire::read(&mut receive).await, Ok(Some(Frame::Hello { .. }))));
-    let sync_context = a.gossip.membership.shared.sync_context.clone();
+    let sync_context = a.gossip.membership.launcher.sync_context.clone();
     let topic_sync = sync_context.topic(&topic).unwrap();
     // A client watches a neighbor with which no reconciliation will start.
     let progress = topic_sync.watch(vec![endpoint.id()]).unwrap();
@@ -239,7 +243,7 @@ async fn peers_that_are_not_neighbors_have_a_lower_limit() {
         assert_eq!(heard == Frame::NotNow, n >= 4, "{n}: {heard:?}");
         open.push((endpoint, connection, send, receive));
     }
-    assert!(a.gossip.membership.shared.sync_context.following.available_permits() >= 12);
+    assert!(a.gossip.membership.launcher.sync_context.following.available_permits() >= 12);
     for (endpoint, ..) in open {
         endpoint.close().await;
     }
@@ -250,7 +254,7 @@ async fn peers_that_are_not_neighbors_have_a_lower_limit() {
 async fn a_refused_initiator_holds_no_permits() {
     let topic = name("test");
     let a = Gateway::start(alone(), std::slice::from_ref(&topic)).await;
-    let sync_context = &a.gossip.membership.shared.sync_context;
+    let sync_context = &a.gossip.membership.launcher.sync_context;
     let topic_sync = sync_context.topic(&topic).unwrap();
     let peer = iroh::SecretKey::generate().public();
     let free = sync_context.following.available_permits();
@@ -455,9 +459,14 @@ async fn a_misbehaving_responder_costs_little() {
         let peers = vec![address_of(&bad)];
         let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
         let state = Arc::new(TopicState::new(topic.clone(), a.metrics.clone()));
-        let (topic_sync, _calls) =
-            a.gossip.membership.shared.sync_context.open(state.clone(), Rebroadcaster::off(state));
-        let leading = a.gossip.membership.shared.sync_context.initiate(&topic_sync, bad.id(), true);
+        let (topic_sync, _calls) = a
+            .gossip
+            .membership
+            .launcher
+            .sync_context
+            .open(state.clone(), Rebroadcaster::off(state));
+        let leading =
+            a.gossip.membership.launcher.sync_context.initiate(&topic_sync, bad.id(), true);
         let following = follow(bad.clone(), how);
         let initiated = tokio::select! {
             initiated = timeout(Duration::from_secs(20), leading) => initiated.expect("it ends"),
@@ -489,7 +498,7 @@ async fn events_received_before_a_request_is_cancelled_count() {
     let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
     a.joined.insert(topic.clone());
     let state = Arc::new(TopicState::new(topic.clone(), a.metrics.clone()));
-    let sync_context = &a.gossip.membership.shared.sync_context;
+    let sync_context = &a.gossip.membership.launcher.sync_context;
     let (topic_sync, _calls) = sync_context.open(state.clone(), Rebroadcaster::off(state));
     let events: Vec<_> = (0..3).map(|n| event(1, &format!("{n}"))).collect();
     let ids: Vec<_> = events.iter().map(|event| event.id).collect();
@@ -538,14 +547,14 @@ async fn a_gossip_only_peer_is_recognized() {
     let a = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
     let state = Arc::new(TopicState::new(name("test"), a.metrics.clone()));
     let (topic_sync, _calls) =
-        a.gossip.membership.shared.sync_context.open(state.clone(), Rebroadcaster::off(state));
+        a.gossip.membership.launcher.sync_context.open(state.clone(), Rebroadcaster::off(state));
     let accepting = async {
         while let Some(incoming) = gossip_only.accept().await {
             let _ = incoming.await;
         }
     };
     let initiated = tokio::select! {
-        initiated = a.gossip.membership.shared.sync_context.initiate(&topic_sync, gossip_only.id(), true) => initiated,
+        initiated = a.gossip.membership.launcher.sync_context.initiate(&topic_sync, gossip_only.id(), true) => initiated,
         () = accepting => panic!("the endpoint is open"),
     };
     assert!(matches!(initiated, Err(SyncError::GossipOnly)), "{initiated:?}");

@@ -2,7 +2,10 @@
 
 use iroh::endpoint::Connection;
 
-use super::{fetch::Announcement, *};
+use super::{
+    fetch::{Announcement, AnnouncementFetcher},
+    *,
+};
 
 async fn stranger() -> Endpoint {
     Endpoint::builder(iroh::endpoint::presets::Minimal)

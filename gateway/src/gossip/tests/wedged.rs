@@ -5,8 +5,9 @@ use iroh_gossip::api::ApiError;
 
 use super::*;
 use crate::gossip::{
-    broadcast::{send_queue::Outgoing, sender::FrameSink},
-    private::EpochChannel,
+    broadcast::sender::{FrameSink, TopicSender},
+    private::{EpochChannel, TopicOutput},
+    topics::actor::TopicActor,
 };
 
 /// Accepts no messages.

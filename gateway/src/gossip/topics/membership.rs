@@ -18,13 +18,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     failed::FailedTopics,
+    launcher::TopicLauncher,
     left::LeftTopics,
     registry::{TopicEntry, TopicRegistry},
 };
 use crate::{
     clock::unix_now,
     gossip::{
-        Shared,
         broadcast::publisher::PublisherHandle,
         net::{connection_tracker::ConnectionTracker, stack::StackHandle},
         private::{PrivateTopicError, PrivateTopicRegistry},
@@ -164,7 +164,7 @@ pub struct VisitRules {
 
 /// Joins and leaves topics, with everything that this involves.
 pub struct Membership {
-    pub(in crate::gossip) shared: Shared,
+    pub(in crate::gossip) launcher: TopicLauncher,
     pub(in crate::gossip) private_registry: PrivateTopicRegistry,
     /// Known addresses of peers, in addition to the address lookups.
     pub(in crate::gossip) known: MemoryLookup,
@@ -304,7 +304,7 @@ impl Membership {
         // Queues for the lock now, and not when the new task first runs, because a later task may run sooner.
         let mut turn = Box::pin(unconstrained(self.changing.clone().lock_owned()));
         let at_once = (&mut turn).now_or_never();
-        self.shared.tasks.spawn("membership", async move {
+        self.launcher.tasks.spawn("membership", async move {
             let _changing = match at_once {
                 Some(changing) => changing,
                 None => turn.await,
@@ -329,7 +329,7 @@ impl Membership {
             }
             return Ok(Joining::Already);
         }
-        if self.shared.tasks.token().is_cancelled() {
+        if self.launcher.tasks.token().is_cancelled() {
             return Err(TopicError::Stopping);
         }
         if how == JoinSource::Visit && self.visited() >= self.visits.max {
@@ -354,7 +354,7 @@ impl Membership {
         if self.swarms.get(name).is_none() {
             return Err(TopicError::NotJoined(name.clone()));
         }
-        Ok(self.shared.sync_context.sync_now(name)?)
+        Ok(self.launcher.sync_context.sync_now(name)?)
     }
 
     /// Leaves a topic if `holds` is still true. The caller holds the lock for changes.
@@ -405,7 +405,7 @@ impl Membership {
     }
 
     async fn enter(&self, name: TopicName, how: JoinSource, joined_at: u64) {
-        let (swarm, queue) = self.shared.join(&name, how, joined_at);
+        let (swarm, queue) = self.launcher.join(&name, how, joined_at);
         // Before any event of the topic can be committed, because the publisher follows the log from here on.
         self.lanes.open(name.clone(), queue, swarm.state.count()).await;
         self.failed.remove(swarm.state.name());

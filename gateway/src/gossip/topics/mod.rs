@@ -2,6 +2,7 @@
 
 pub(super) mod actor;
 pub(super) mod failed;
+pub(super) mod launcher;
 pub(super) mod left;
 pub(super) mod lost_neighbors;
 pub(super) mod membership;

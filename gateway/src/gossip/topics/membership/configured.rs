@@ -44,7 +44,7 @@ impl Membership {
                 self.swarms.rejoined(&name, how);
                 continue;
             }
-            if self.shared.tasks.token().is_cancelled() {
+            if self.launcher.tasks.token().is_cancelled() {
                 return Err(TopicError::Stopping);
             }
             if self.swarms.len() >= MAX_TOPICS {

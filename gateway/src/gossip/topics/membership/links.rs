@@ -23,7 +23,7 @@ impl Membership {
         }
         let own = self.net.endpoint().addr();
         let mut addresses: Vec<_> = own.ip_addrs().copied().collect();
-        addresses.retain(|_| self.shared.config.publish_addresses != PublishAddresses::Relay);
+        addresses.retain(|_| self.launcher.config.publish_addresses != PublishAddresses::Relay);
         // Only the first ones fit.
         addresses.sort_by_key(|address| (address.is_ipv6(), !is_global(address.ip())));
         let iroh_relay = own.relay_urls().next().map(ToString::to_string).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Reacts to changes of the network and to silent peers, long before their connections time out.
 //!
 //! The idle timeout is long, so that connections survive a Wi-Fi handover. A silent connection is closed early
-//! only if there is a reason to think that it is dead.
+//! only if there is a reason to think that it is dead, or if nothing uses it.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -25,6 +25,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SILENT_AFTER: Duration = Duration::from_secs(4);
 /// After a change of the network, a connection has until the second check to receive a packet.
 const MIGRATION_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// iroh-gossip never closes the connections with former neighbors, and each costs keep-alives and memory.
+const UNUSED_AFTER: Duration = Duration::from_secs(15);
 /// If the clock advances by more than this between two checks, the machine has slept. The monotonic clock
 /// does not count that time.
 const SLEEP_S: u64 = 15;
@@ -46,6 +48,8 @@ struct Activity {
     peer: EndpointId,
     opened_at: Instant,
     heard_at: Instant,
+    /// When the peer was last a neighbor, or the connection was opened.
+    used_at: Instant,
     received: u64,
 }
 
@@ -111,7 +115,7 @@ impl NetworkMonitor {
             let activity = match old.filter(|old| old.peer == peer && old.received <= received) {
                 Some(old) if old.received == received => *old,
                 Some(old) => Activity { heard_at: now, received, ..*old },
-                None => Activity { peer, opened_at: now, heard_at: now, received },
+                None => Activity { peer, opened_at: now, heard_at: now, used_at: now, received },
             };
             self.activity.insert(connection.stable_id(), activity);
         }
@@ -122,6 +126,12 @@ impl NetworkMonitor {
         let links = self.net.links().clone();
         let connections = links.connections();
         let now = self.sample(&connections);
+        let topics = self.topics.handles();
+        let neighbors: HashSet<_> =
+            topics.iter().flat_map(|(topic, _)| topic.neighbors()).collect();
+        for activity in self.activity.values_mut().filter(|own| neighbors.contains(&own.peer)) {
+            activity.used_at = now;
+        }
         let changed_at = self.changed_at.take_if(|at| now - *at >= MIGRATION_TIMEOUT);
         let is_cut_off = |connection: &Connection| {
             changed_at.is_some_and(|at| self.activity[&connection.stable_id()].heard_at <= at)
@@ -147,12 +157,15 @@ impl NetworkMonitor {
             if is_replaced || is_cut_off(connection) || lost.contains(&own.peer) {
                 links.close_as_lost(connection);
             } else if connection.alpn() == iroh_gossip::ALPN {
+                if now - own.used_at >= UNUSED_AFTER {
+                    connection.close(0_u32.into(), b"not used");
+                }
                 connected.insert(own.peer);
                 heard.extend((!is_silent).then_some(own.peer));
             }
         }
         let before = std::mem::take(&mut self.unconnected);
-        for (topic, _) in self.topics.handles() {
+        for (topic, _) in topics {
             let neighbors = topic.neighbors();
             for peer in neighbors.iter().filter(|peer| !connected.contains(*peer)) {
                 self.unconnected.insert(*peer, before.get(peer).map_or(1, |checks| checks + 1));

@@ -131,6 +131,25 @@ async fn the_gossip_connections_of_one_peer_are_limited() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_neighbors_keep_their_gossip_connections() {
+    let topic = name("test");
+    let a = Gateway::start(alone(), std::slice::from_ref(&topic)).await;
+    let knowing = DiscoveryConfig { peers: vec![a.address()], ..alone() };
+    let b = Gateway::start(knowing, std::slice::from_ref(&topic)).await;
+    a.waits_for_neighbors().await;
+    let used = a.gossip.links.gossip_connection(&b.gossip.id).unwrap();
+    let endpoint = stranger().await;
+    let address = discovery::configured_peers::parse(&a.address()).unwrap();
+    let unused = endpoint.connect(address, iroh_gossip::ALPN).await.unwrap();
+    let reason = timeout(Duration::from_secs(40), unused.closed()).await.unwrap();
+    assert!(reason.to_string().contains("not used"), "{reason}");
+    assert_eq!(used.close_reason(), None);
+    endpoint.close().await;
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_or_stuck_gossip_instance_or_endpoint_is_replaced() {
     let topics = [name("one"), name("two")];
     let a = Gateway::start(alone(), &topics).await;

@@ -104,7 +104,8 @@ pub async fn crowd(setup: &Setup) -> Vec<Row> {
         gateways.push(setup.on_host(&host, &dht).await);
     }
     settle(&gateways).await;
-    sleep(Duration::from_secs(setup.or(30, 0))).await;
+    // Until the connections from the time of joining have expired.
+    sleep(Duration::from_secs(setup.or(75, 0))).await;
     let mut rows = Vec::new();
     for (is_killing, seconds) in [(false, setup.or(60, 3)), (true, setup.or(20, 3))] {
         let notes = Notes::sign(PUBLISHERS * RATE * seconds);

@@ -26,6 +26,8 @@ const MAX_TRACKED_INBOUND: usize = 512;
 /// Outbound connections waiting for the server. Beyond that, the peer's requests on them are not served.
 const SERVE_QUEUE_LEN: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// While dialing, the time between two checks for a connection from the peer.
+const INBOUND_CHECK: Duration = Duration::from_millis(500);
 /// A peer that connects this long after we did has lost our connection, and did not just dial at the same time.
 const REPLACED_AFTER: Duration = Duration::from_secs(3);
 
@@ -95,13 +97,16 @@ impl ConnectionPool {
     pub async fn connect(&self, peer: EndpointId) -> Result<Connection, String> {
         let line = self.line(peer);
         let dial = async {
-            if let Some((connection, since)) = self.find_inbound(&peer) {
-                return Ok(Held { connection, since, _over: None });
-            }
-            match timeout(CONNECT_TIMEOUT, self.net.endpoint().connect(peer, SYNC_ALPN)).await {
-                Ok(Ok(connection)) => Ok(self.listen(connection)),
-                Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err("timed out".to_owned()),
+            let endpoint = self.net.endpoint();
+            let connect = timeout(CONNECT_TIMEOUT, endpoint.connect(peer, SYNC_ALPN));
+            tokio::select! {
+                biased;
+                inbound = self.wait_for_inbound(&peer) => Ok(inbound),
+                connected = connect => match connected {
+                    Ok(Ok(connection)) => Ok(self.listen(connection)),
+                    Ok(Err(error)) => Err(error.to_string()),
+                    Err(_) => Err("timed out".to_owned()),
+                },
             }
         };
         let is_open = |held: &Held| {
@@ -109,6 +114,16 @@ impl ConnectionPool {
                 && self.find_inbound(&peer).is_none_or(|(_, at)| at < held.since + REPLACED_AFTER)
         };
         connect_shared(&line, is_open, dial).await.map(|held| held.connection)
+    }
+
+    /// A peer that has moved connects to us while we still dial its old address.
+    async fn wait_for_inbound(&self, peer: &EndpointId) -> Held {
+        loop {
+            if let Some((connection, since)) = self.find_inbound(peer) {
+                return Held { connection, since, _over: None };
+            }
+            tokio::time::sleep(INBOUND_CHECK).await;
+        }
     }
 
     /// Returns the newest connection that the peer opened, if it is still open.

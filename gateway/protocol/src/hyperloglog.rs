@@ -14,7 +14,8 @@ pub struct HyperLogLog {
 }
 
 impl HyperLogLog {
-    /// Empty registers for a query with exactly one tag value; `None` for all others.
+    /// Empty registers for a query with exactly one tag value. `None` for all others, and for kinds that are not
+    /// counted by author: NDK would show an estimate instead of the exact count.
     pub fn for_filters(filters: &[Filter]) -> Option<Self> {
         let [filter] = filters else { return None };
         let [(letter, values)] = &filter.tags[..] else { return None };
@@ -29,11 +30,10 @@ impl HyperLogLog {
             b'p' => &[3],
             _ => &[],
         };
-        let counts_authors = filter.authors.is_none()
-            && filter
-                .kinds
-                .as_ref()
-                .is_some_and(|kinds| kinds.iter().all(|kind| usual.contains(kind)));
+        if filter.kinds.iter().flatten().any(|kind| !usual.contains(kind)) {
+            return None;
+        }
+        let counts_authors = filter.authors.is_none() && filter.kinds.is_some();
         Some(Self {
             counts_authors,
             offset: usize::from(bytes[16] >> 4) + 8,
@@ -78,5 +78,7 @@ mod tests {
         }
         assert_eq!(hll.to_hex(), format!("000b01{}", "00".repeat(253)));
         assert_eq!(HyperLogLog::for_filters(&[Filter::default()]), None);
+        let wraps = Filter::parse(&format!(r##"{{"kinds":[1059],"#p":["{id}"]}}"##)).unwrap();
+        assert_eq!(HyperLogLog::for_filters(&[wraps]), None);
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::{StreamExt, stream};
 use iroh::{
-    EndpointId,
+    Endpoint, EndpointId,
     endpoint::Connection,
     protocol::{AcceptError, ProtocolHandler},
 };
@@ -21,10 +21,7 @@ use tokio::{
 };
 
 use super::{
-    net::{
-        connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
-        stack::StackHandle,
-    },
+    net::connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
     topics::registry::TopicRegistry,
 };
 use crate::{
@@ -141,10 +138,10 @@ impl ProtocolHandler for DirectoryServer {
 }
 
 /// Asks all neighbors which topics they list.
-pub async fn discover(net: &StackHandle, topics: &TopicRegistry) -> Directory {
+pub async fn discover(endpoint: &Endpoint, topics: &TopicRegistry) -> Directory {
     let neighbors: BTreeSet<_> = topics.handles().iter().flat_map(|(t, _)| t.neighbors()).collect();
     let asked = neighbors.len();
-    let answers = stream::iter(neighbors).map(|peer| timeout(TIMEOUT, ask(net, peer)));
+    let answers = stream::iter(neighbors).map(|peer| timeout(TIMEOUT, ask(endpoint, peer)));
     let answers: Vec<_> = answers.buffer_unordered(CONCURRENT).collect().await;
     let answers: Vec<_> = answers.into_iter().flatten().flatten().collect();
     let is_joined = |name: &TopicName| {
@@ -153,8 +150,8 @@ pub async fn discover(net: &StackHandle, topics: &TopicRegistry) -> Directory {
     Directory { answered: answers.len(), topics: merge(answers, is_joined), neighbors: asked }
 }
 
-async fn ask(net: &StackHandle, peer: EndpointId) -> Option<Vec<Listing>> {
-    let connection = net.endpoint().connect(peer, DIRECTORY_ALPN).await.ok()?;
+async fn ask(endpoint: &Endpoint, peer: EndpointId) -> Option<Vec<Listing>> {
+    let connection = endpoint.connect(peer, DIRECTORY_ALPN).await.ok()?;
     let answer = connection.accept_uni().await.ok()?.read_to_end(MAX_ANSWER_BYTES).await.ok()?;
     connection.close(0_u32.into(), b"done");
     serde_json::from_slice(&answer).ok()

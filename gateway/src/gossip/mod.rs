@@ -373,7 +373,7 @@ impl Gossip {
 
     /// Asks the neighbors which topics they list.
     pub async fn discover(&self) -> Directory {
-        directory::discover(&self.net, &self.membership.swarms).await
+        directory::discover(&self.net.endpoint(), &self.membership.swarms).await
     }
 
     /// Updates the metrics that are not updated with each change.

@@ -16,7 +16,10 @@ use crate::{
         discovery::{Discovery, dht_client::DhtHandle, dht_record::RecordKeys},
         fetch::Announcement,
         net::{health::StackHealth, stack::StackHandle},
-        topics::{actor::TopicActor, launcher::JOIN_QUEUE, state::TopicState},
+        topics::{
+            actor::{JOIN_QUEUE, TopicActor},
+            state::TopicState,
+        },
     },
     metrics::Metrics,
     pipeline::Ingest,

@@ -37,6 +37,8 @@ use crate::{
     },
 };
 
+/// Length of the queue of peers to join. What does not fit is dropped: discovery finds them again.
+pub const JOIN_QUEUE: usize = 16;
 /// How many events of one topic may be in the pipeline at once. Beyond that we stop reading, and gossip
 /// reports missed messages by `Lagged`.
 const MAX_IN_PIPELINE: usize = 256;

@@ -7,7 +7,11 @@ use iroh::{EndpointId, address_lookup::memory::MemoryLookup};
 use tokio::sync::mpsc;
 use tracing::Instrument;
 
-use super::{actor::TopicActor, registry::TopicEntry, state::TopicState};
+use super::{
+    actor::{JOIN_QUEUE, TopicActor},
+    registry::TopicEntry,
+    state::TopicState,
+};
 use crate::{
     gossip::{
         broadcast::{
@@ -32,9 +36,7 @@ use crate::{
     tasks::Tasks,
 };
 
-/// Queue lengths within a topic. What does not fit is dropped: discovery finds peers again, and dropped
-/// announcements are counted.
-pub const JOIN_QUEUE: usize = 16;
+/// Announcements that wait to be fetched. Further ones are dropped and counted.
 const ANNOUNCED_QUEUE: usize = 256;
 
 /// The services that all topics use.

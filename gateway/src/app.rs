@@ -1,11 +1,13 @@
 //! Starts all parts of the gateway, connects them with each other, and stops them in order.
 
+mod command_audit;
 mod control;
 mod copy_progress;
 mod data_commands;
 mod gateway_core;
 mod offline;
 mod owner_commands;
+mod plugin_switch;
 mod reload;
 pub mod restore;
 
@@ -95,6 +97,8 @@ impl App {
         let writer: Arc<dyn EventWriter> = store.clone();
 
         let (clients, upstreams, background) = (Tasks::new(), Tasks::new(), Tasks::new());
+        let connections = ClientConnections::default();
+        let moderator = local.moderator(&config, connections.clone(), Some(clients.clone()));
         let subscriptions = Subscriptions::new(reader.clone());
         background.spawn(
             "subscriptions",
@@ -224,7 +228,12 @@ impl App {
             endpoint: config.endpoint,
             discovery: config.discovery,
             store: store.clone(),
-            tools: DataCommands::new(&local, data_dir.path().to_owned(), Some(secrets.clone())),
+            tools: DataCommands::new(
+                &local,
+                data_dir.path().to_owned(),
+                Some(secrets.clone()),
+                moderator.clone(),
+            ),
             owners: owners.clone(),
             restores,
             gossip: gossip.clone(),
@@ -268,8 +277,8 @@ impl App {
             owners: store.owners().clone(),
             access: Access::new(&config.access, moderation.clone()),
             rates: RateLimits::new(config.rates),
-            connections: ClientConnections::default(),
-            management: Management::new(&config.relay.admins, writer, store.clone()),
+            connections,
+            management: Management::new(moderator),
             moderation,
             search: config.storage.search,
             syncs: relay::ReconciliationLimits::new(config.relay.max_negentropy_events),

@@ -13,6 +13,7 @@ const SRC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
 /// The modules of this crate that each module may use.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("allocator", &[]),
+    ("audit", &["protocol", "tasks", "clock", "files"]),
     ("ca_certs", &[]),
     ("permissions", &[]),
     ("files", &[]),
@@ -21,7 +22,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("store", &["pipeline", "protocol", "metrics", "allocator", "tasks", "clock", "files"]),
     ("subscriptions", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
     // The only dependency between siblings: sessions are the only users of the live subscriptions.
-    ("relay", &["pipeline", "protocol", "metrics", "tasks", "clock", "subscriptions"]),
+    ("relay", &["pipeline", "protocol", "metrics", "tasks", "clock", "subscriptions", "audit"]),
     ("gossip", &["pipeline", "protocol", "metrics", "tasks", "clock", "ca_certs"]),
     ("secrets", &["pipeline", "protocol", "tasks", "files"]),
     ("upstream", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
@@ -36,10 +37,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "permissions",
             "files",
             "text_encoding",
+            "audit",
         ],
     ),
     ("owners", &["store", "gossip", "upstream", "pipeline", "protocol", "tasks", "clock"]),
-    ("admin", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
+    ("admin", &["pipeline", "protocol", "metrics", "tasks", "clock", "audit"]),
 ];
 
 /// Crates that the pure `protocol` package must not use.

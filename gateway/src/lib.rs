@@ -11,6 +11,7 @@ pub mod allocator;
 pub mod app;
 #[cfg(test)]
 mod architecture;
+pub mod audit;
 pub mod ca_certs;
 pub mod cli;
 pub mod config;

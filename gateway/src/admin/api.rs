@@ -6,7 +6,11 @@ use futures_util::{future::BoxFuture, stream::BoxStream};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::protocol::{PublicKey, TopicName, limits::MAX_EVENT_BYTES};
+pub use crate::audit::Actor;
+use crate::{
+    pipeline::refusals::Cause,
+    protocol::{Network, PublicKey, TopicName, limits::MAX_EVENT_BYTES},
+};
 
 /// Maximum event JSON per import command, in bytes, unless a single event is longer.
 pub const IMPORT_PART: usize = 1 << 20;
@@ -123,6 +127,16 @@ pub enum Command {
         id: String,
         approve: bool,
     },
+    /// Returns refusals of events, newest first.
+    Refused(RefusalQuery),
+    /// Bans a key, an event or an address, and deletes the stored events of a key or event.
+    Ban(RuleRequest),
+    Unban(RuleRequest),
+    /// Adds a key to the list of `[access]`, or exempts an event from bans of authors and kinds.
+    Allow(RuleRequest),
+    Unallow(RuleRequest),
+    /// Returns everything that is banned or allowed.
+    Banned,
     /// Synchronizes this gateway with a relay, once.
     Sync {
         /// `ws://` or `wss://`.
@@ -197,6 +211,37 @@ pub enum Command {
     PluginLift {
         id: String,
     },
+    /// Enables a plugin and ends its quarantine. Grants no capabilities.
+    PluginEnable {
+        id: String,
+    },
+    PluginDisable {
+        id: String,
+    },
+}
+
+/// Conditions for refusals. All that are set must hold.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RefusalQuery {
+    /// Unix seconds.
+    pub since: Option<u64>,
+    pub author: Option<PublicKey>,
+    pub id: Option<String>,
+    pub cause: Option<Cause>,
+    pub limit: Option<u64>,
+    /// `next` of the previous reply, to get older refusals.
+    pub before: Option<u64>,
+}
+
+/// The target of a rule: exactly one of `key`, `event` and `address`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RuleRequest {
+    pub key: Option<PublicKey>,
+    pub event: Option<String>,
+    pub address: Option<Network>,
+    pub reason: Option<String>,
 }
 
 /// Commands about owners and their events. They name people, so the admin listener has none of them.
@@ -333,7 +378,13 @@ pub enum Line {
 
 /// Carries out commands.
 pub trait Control: Send + Sync + 'static {
-    fn run(self: Arc<Self>, command: Command) -> BoxFuture<'static, Reply>;
+    /// Runs a command. The audit file names the actor if it changes something.
+    fn run_as(self: Arc<Self>, actor: Actor, command: Command) -> BoxFuture<'static, Reply>;
+
+    /// Runs a command of the operator.
+    fn run(self: Arc<Self>, command: Command) -> BoxFuture<'static, Reply> {
+        self.run_as(Actor::Operator, command)
+    }
 }
 
 /// The command for a GET request on the admin listener. Web pages can send such requests, so these commands
@@ -381,6 +432,9 @@ mod tests {
             "",
             "{}",
             r#"{"command":"stop"}"#,
+            r#"{"command":"ban","key":"me"}"#,
+            r#"{"command":"refused","cause":"mood"}"#,
+            r#"{"command":"refused","until":1}"#,
             r#"{"command":"topic_leave"}"#,
             r#"{"command":"topic_leave","name":""}"#,
             r#"{"command":"topic_leave","name":"a","force":true}"#,
@@ -391,7 +445,7 @@ mod tests {
 
     #[test]
     fn get_requests_cannot_change_anything() {
-        for path in ["/", "/control", "/topics/join", "/topic_join"] {
+        for path in ["/", "/control", "/topics/join", "/topic_join", "/refused", "/banned"] {
             assert_eq!(readable(path), None, "{path}");
         }
     }

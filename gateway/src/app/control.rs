@@ -11,10 +11,14 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::{data_commands::DataCommands, owner_commands, reload::Reload, restore::RestoreService};
+use super::{
+    command_audit, data_commands::DataCommands, owner_commands, plugin_switch, reload::Reload,
+    restore::RestoreService,
+};
 use crate::{
     admin::api::{
-        AdminKeyText, Command, CommandError, CommandErrorKind, Control, Line, NameOrInvite, Reply,
+        Actor, AdminKeyText, Command, CommandError, CommandErrorKind, Control, Line, NameOrInvite,
+        Reply,
     },
     gossip::{
         Gossip, Joining, PeerStatus, TopicError,
@@ -70,13 +74,17 @@ pub(super) struct Counted {
 const COUNTING: u32 = 20;
 
 impl Control for Commands {
-    fn run(self: Arc<Self>, command: Command) -> BoxFuture<'static, Reply> {
-        async move { self.execute(command).await.unwrap_or_else(Reply::Refused) }.boxed()
+    fn run_as(self: Arc<Self>, actor: Actor, command: Command) -> BoxFuture<'static, Reply> {
+        async move {
+            let execute = |command| self.execute(actor, command);
+            command_audit::run(&self.tools.audit, actor, command, execute).await
+        }
+        .boxed()
     }
 }
 
 impl Commands {
-    async fn execute(&self, command: Command) -> Result<Reply, CommandError> {
+    async fn execute(&self, actor: Actor, command: Command) -> Result<Reply, CommandError> {
         let membership = self.gossip.membership();
         let done = match command {
             Command::Status => self.status().await?,
@@ -160,8 +168,14 @@ impl Commands {
             | Command::Delete { .. }
             | Command::ReviewList
             | Command::ReviewDecide { .. }
-            | Command::Backup { .. } => return self.tools.execute(command).await,
-            Command::Sync { .. } => return self.sync_with_relay(command).await,
+            | Command::Refused(_)
+            | Command::Ban(_)
+            | Command::Unban(_)
+            | Command::Allow(_)
+            | Command::Unallow(_)
+            | Command::Banned
+            | Command::Backup { .. } => return self.tools.execute(actor, command).await,
+            Command::Sync { .. } => return self.sync_with_relay(actor, command).await,
             Command::Restore { file, force } => {
                 // With an invalid configuration the gateway could not restart.
                 let config = self.reload.config_after_restart().await.map_err(|errors| {
@@ -214,6 +228,8 @@ impl Commands {
                 Some(lifted) => json!({ "id": id, "lifted": lifted }),
                 None => return Err(self.no_plugin(&id)),
             },
+            Command::PluginEnable { id } => self.switch_plugin(actor, id, true).await?,
+            Command::PluginDisable { id } => self.switch_plugin(actor, id, false).await?,
         };
         Ok(Reply::Done(done))
     }
@@ -226,7 +242,7 @@ impl Commands {
 
     /// Runs `nostr-gateway sync`. When a download is complete, it also tells the streams: their relay may
     /// have returned only part of the events of one second, and this sync has fetched the rest.
-    async fn sync_with_relay(&self, command: Command) -> Result<Reply, CommandError> {
+    async fn sync_with_relay(&self, actor: Actor, command: Command) -> Result<Reply, CommandError> {
         let brings = match &command {
             Command::Sync { url, down: true, dry_run: false, filter, .. } => {
                 let filter = filter.as_deref().and_then(|filter| Filter::parse(filter).ok());
@@ -235,7 +251,7 @@ impl Commands {
             }
             _ => None,
         };
-        let reply = self.tools.execute(command).await?;
+        let reply = self.tools.execute(actor, command).await?;
         Ok(match (reply, brings) {
             (Reply::Lines(lines), Some((url, since))) => {
                 let streams = self.streams.clone();
@@ -345,6 +361,18 @@ impl Commands {
         let described =
             described.map_err(|error| CommandError::new(CommandErrorKind::Failed, error))?;
         described.map_err(|id| self.no_plugin(&id))
+    }
+
+    async fn switch_plugin(
+        &self,
+        actor: Actor,
+        id: String,
+        enable: bool,
+    ) -> Result<Value, CommandError> {
+        let (plugins, data_dir) = (self.plugins.clone(), self.data_dir.clone());
+        let switch = move || plugin_switch::switch(&plugins, &data_dir, actor, &id, enable);
+        let switched = tasks::blocking(switch).await;
+        switched.map_err(|error| CommandError::new(CommandErrorKind::Failed, error))?
     }
 
     fn no_plugin(&self, id: &str) -> CommandError {

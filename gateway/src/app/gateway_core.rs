@@ -12,18 +12,20 @@ use anyhow::Context;
 
 use super::{STEP, late};
 use crate::{
+    audit::Audit,
     ca_certs,
     config::Config,
     data_dir::DataDir,
     metrics::Metrics,
     pipeline::{
         Ingest, JoinedTopics, Moderation, Policy, PrivateTopics, Routes, Routing, StartIngest,
-        StreamScopes,
+        StreamScopes, refusals::Refusals,
     },
     plugins::{self, ChainConfig, HostServices, Kv, PluginChain},
     protocol::{OwnUrls, limits::Limits},
-    store::Store,
-    tasks,
+    relay::{Access, ClientConnections, Moderator},
+    store::{Store, refusals::RefusalLog},
+    tasks::{self, Tasks},
     upstream::{EgressPolicy, RelayClientOptions},
 };
 
@@ -33,6 +35,8 @@ use crate::{
 pub(super) struct GatewayCore {
     pub store: Arc<Store>,
     pub moderation: Arc<Moderation>,
+    pub refusals: Arc<RefusalLog>,
+    pub audit: Audit,
     kv: Arc<Kv>,
     pub plugins: Arc<PluginChain>,
     /// At first only the topics of the configuration; others are added when they are joined.
@@ -91,6 +95,8 @@ impl GatewayCore {
         store.set_private_topics(private.clone());
         let routing = Arc::new(Routing::new(routes(config), joined.clone(), private.clone()));
         let policy: Arc<dyn Policy> = plugins.clone();
+        let refusals = RefusalLog::start(data_dir.path(), config.storage.max_refusals)
+            .context("cannot start the refusal log")?;
         let ingest = Ingest::start(StartIngest {
             limits: Limits::from(&config.limits),
             moderation: moderation.clone(),
@@ -99,6 +105,7 @@ impl GatewayCore {
             writer: store.clone(),
             policy,
             metrics,
+            refusals: Refusals::new(refusals.clone()),
         })
         .context("cannot start the pipeline")?;
         let changed = ingest.policy_changes();
@@ -118,6 +125,8 @@ impl GatewayCore {
         Ok(Self {
             store,
             moderation,
+            refusals,
+            audit: Audit::new(data_dir.path()),
             kv,
             plugins,
             joined,
@@ -127,6 +136,26 @@ impl GatewayCore {
             scopes,
             links,
             gate,
+        })
+    }
+
+    /// Creates the part that changes bans. `connections` and `tasks` are those of the relay, if it runs.
+    pub fn moderator(
+        &self,
+        config: &Config,
+        connections: ClientConnections,
+        tasks: Option<Tasks>,
+    ) -> Arc<Moderator> {
+        Arc::new(Moderator {
+            moderation: self.moderation.clone(),
+            admins: config.relay.admins.iter().copied().collect(),
+            access: Access::new(&config.access, self.moderation.clone()),
+            connections,
+            ingest: self.ingest.clone(),
+            writer: self.store.clone(),
+            reviews: self.store.clone(),
+            audit: self.audit.clone(),
+            tasks,
         })
     }
 
@@ -154,6 +183,10 @@ impl GatewayCore {
         }
         if tokio::time::timeout(STEP, self.store.close()).await.is_err() {
             late("a query");
+        }
+        let refusals = self.refusals.clone();
+        if tokio::time::timeout(STEP, tasks::blocking(move || refusals.close())).await.is_err() {
+            late("the refusal log");
         }
     }
 }

@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use super::{
+    command_audit,
     data_commands::{DataCommands, IngestAccess},
     gateway_core::GatewayCore,
 };
 use crate::{
-    admin::api::{Command, Reply},
+    admin::api::{Actor, Command, Reply},
+    audit::Audit,
     config::Config,
     data_dir::DataDir,
     metrics::Metrics,
     pipeline::TopicStore,
     relay, secrets,
-    store::{JoinedTable, Store},
+    store::{JoinedTable, Store, refusals::RefusalLog},
 };
 
 /// The parts of a gateway that a command needs.
@@ -49,8 +51,13 @@ impl Offline {
         let path = data_dir.path().to_owned();
         if needs == RequiredParts::Store {
             let store = Store::open(&path, &config.storage, metrics).await?;
-            let tools =
-                DataCommands { store: Arc::new(store), data_dir: path, ingest_access: None };
+            let tools = DataCommands {
+                store: Arc::new(store),
+                refusals: RefusalLog::new(&path, config.storage.max_refusals),
+                audit: Audit::new(&path),
+                data_dir: path,
+                ingest_access: None,
+            };
             return Ok(Self { tools, local: None, _data_dir: data_dir });
         }
         let secrets = match needs {
@@ -60,7 +67,8 @@ impl Offline {
         // No relay is listening, so no event can refer to this one by its address.
         let own_urls = relay::own_urls(&config.relay, &[]);
         let local = GatewayCore::start(config, &data_dir, own_urls, metrics).await?;
-        let tools = DataCommands::new(&local, path, secrets);
+        let moderator = local.moderator(config, relay::ClientConnections::default(), None);
+        let tools = DataCommands::new(&local, path, secrets, moderator);
         let offline = Self { tools, local: Some(local), _data_dir: data_dir };
         if let Some(ingest_access) = &offline.tools.ingest_access
             && let Err(error) = offline.rejoin(ingest_access).await
@@ -93,7 +101,8 @@ impl Offline {
 
     /// Runs a command like the running gateway would.
     pub async fn run(&self, command: Command) -> Reply {
-        self.tools.execute(command).await.unwrap_or_else(Reply::Refused)
+        let execute = |command| self.tools.execute(Actor::Operator, command);
+        command_audit::run(&self.tools.audit, Actor::Operator, command, execute).await
     }
 
     /// Stops all parts. Acknowledged events are already on disk.

@@ -3,12 +3,31 @@
 
 use serde_json::Value;
 
+use crate::protocol::PublicKey;
+
 pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
         other => other.to_string(),
     }
+}
+
+/// Like [`text`], with escapes for the characters that could control a terminal.
+pub(super) fn escaped(value: &Value) -> String {
+    let mut escaped = String::new();
+    for c in text(value).chars() {
+        match c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            true => escaped.extend(c.escape_default()),
+            false => escaped.push(c),
+        }
+    }
+    escaped
+}
+
+/// A key as clients show it.
+pub(super) fn npub(value: &Value) -> String {
+    value.as_str().and_then(PublicKey::from_text).map_or_else(|| text(value), |key| key.npub())
 }
 
 pub(super) fn number(value: &Value) -> u64 {

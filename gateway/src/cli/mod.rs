@@ -2,6 +2,7 @@
 //! standard error.
 
 pub mod backup;
+mod bans;
 mod command_target;
 mod config;
 mod control;
@@ -15,6 +16,7 @@ mod logging;
 mod owner;
 mod peers;
 pub mod plugin;
+mod refused;
 pub mod restore;
 mod review;
 pub mod run;
@@ -103,6 +105,34 @@ pub enum Command {
     /// With or without a running gateway.
     #[command(subcommand)]
     Review(review::ReviewCommand),
+    /// Show which events were refused and why, newest first
+    ///
+    /// Covers clients, topics, relays and imports. The content of refused events is not kept. With or without
+    /// a running gateway.
+    Refused(refused::RefusedArgs),
+    /// Ban a key, an event or an address
+    ///
+    /// Events of a banned key are refused from every source, and its stored events are deleted; the same for
+    /// one event. A banned address cannot connect. With or without a running gateway.
+    Ban(bans::RuleArgs),
+    /// Lift a ban
+    ///
+    /// With or without a running gateway.
+    Unban(bans::TargetArgs),
+    /// List what is banned and allowed
+    ///
+    /// Includes the rules that admins set over NIP-86. With or without a running gateway.
+    Banned(Output),
+    /// Add a key to the access list, or exempt an event from bans
+    ///
+    /// A key may then read and write where [access] says "list". An event is exempt from bans of authors and
+    /// kinds, and approved if it is held for review. Both lift a ban. Plugins and limits still apply. With or
+    /// without a running gateway.
+    Allow(bans::RuleArgs),
+    /// Undo allow
+    ///
+    /// With or without a running gateway.
+    Unallow(bans::TargetArgs),
     /// Import events from a file as if a client had published them
     ///
     /// Deletions, bans and plugins apply; duplicates are skipped. With or without a running gateway. Exit
@@ -302,6 +332,12 @@ pub fn main() -> ExitCode {
         Command::Upstream(args) => upstream::run(args, places),
         Command::Plugin(args) => plugin::run(args, places),
         Command::Review(command) => review::run(command, &places),
+        Command::Refused(args) => refused::run(args, &places),
+        Command::Ban(args) => bans::ban(args, &places),
+        Command::Unban(args) => bans::unban(&args, &places),
+        Command::Banned(output) => bans::banned(output, &places),
+        Command::Allow(args) => bans::allow(args, &places),
+        Command::Unallow(args) => bans::unallow(&args, &places),
         Command::Import(args) => import::import(args, &places),
         Command::Export(args) => events::export(args, &places),
         Command::Scan(args) => events::scan(args, &places),

@@ -25,11 +25,13 @@ use super::{
 };
 use crate::{
     admin::api::Command,
+    audit::{Actor, Audit},
     config,
     permissions::Trust,
     plugins::{
         self,
         package::{
+            grant_changes::{self, GrantChange},
             grants::{Grants, listed},
             install::{self, Package},
             manifest::Capability,
@@ -324,18 +326,20 @@ impl PluginDirs {
         } else {
             ""
         };
+        let version = package.manifest.version.to_string();
         let folder = package.install(&self.dir, replace)?;
-        granted.enable(&id, true);
-        self.write(&granted)?;
+        let details = json!({ "id": id, "version": version, "from": path.to_string_lossy(), "replace": replace });
+        Audit::new(&self.data_dir).record(Actor::Operator, "plugin_add", details);
+        self.change(&id, GrantChange::Enable(grant))?;
         let said = format!("{asks}\ninstalled in {}\n{kept}{ended}", folder.display());
         self.after(&id, Some(&folder), said)
     }
 
     fn remove(&self, id: &str, keep_data: bool) -> Result<CommandOutput, CommandFailure> {
         let folder = install::remove(&self.dir, id)?;
-        let mut granted = self.granted()?;
-        granted.forget(id);
-        self.write(&granted)?;
+        let details = json!({ "id": id, "keep_data": keep_data });
+        Audit::new(&self.data_dir).record(Actor::Operator, "plugin_remove", details);
+        self.change(id, GrantChange::Forget)?;
         self.look(Some(&folder))?;
         if !keep_data {
             match &self.running {
@@ -355,10 +359,7 @@ impl PluginDirs {
 
     fn enable(&self, id: &str, grant: &[Capability]) -> Result<CommandOutput, CommandFailure> {
         self.require(id)?;
-        let mut granted = self.granted()?;
-        granted.allow(id, grant);
-        granted.enable(id, true);
-        self.write(&granted)?;
+        self.change(id, GrantChange::Enable(grant))?;
         let mut said = format!("{id} is enabled\n");
         if self.running.is_some() {
             self.look(None)?;
@@ -372,18 +373,12 @@ impl PluginDirs {
 
     fn disable(&self, id: &str) -> Result<CommandOutput, CommandFailure> {
         self.require(id)?;
-        let mut granted = self.granted()?;
-        granted.enable(id, false);
-        self.write(&granted)?;
+        self.change(id, GrantChange::Disable)?;
         self.after(id, None, format!("{id} is disabled and no longer checks events\n"))
     }
 
-    /// Saves the grants if they have changed.
-    fn write(&self, granted: &Grants) -> Result<(), CommandFailure> {
-        if *granted != self.granted()? {
-            granted.write(&self.data_dir)?;
-        }
-        Ok(())
+    fn change(&self, id: &str, change: GrantChange<'_>) -> Result<(), CommandFailure> {
+        Ok(grant_changes::change(&self.data_dir, Actor::Operator, id, change)?)
     }
 
     fn require(&self, id: &str) -> Result<(), CommandFailure> {

@@ -22,6 +22,7 @@ use super::{
 use crate::{
     admin::api::Command,
     app::restore::{self, Restored},
+    audit::{Actor, Audit},
     data_dir::replace,
     plural::pluralize,
 };
@@ -90,6 +91,11 @@ fn restore_files(
     let progress = Bar::new("restoring", output);
     let restored = restore::restore(&locked, file, force, |done, of| progress.set(done, of));
     drop(progress);
+    if let Ok(Restored { events, .. }) = &restored {
+        let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+        let details = json!({ "file": file.to_string_lossy(), "events": events });
+        Audit::new(data_dir).record(Actor::Operator, "restore", details);
+    }
     restored.map_err(|error| {
         eprintln!("{error}");
         ExitCode::FAILURE

@@ -132,7 +132,7 @@ fn chosen(filter: Option<&str>, since: Option<u64>) -> Result<String, String> {
 }
 
 /// Parses an age, a date or Unix seconds.
-fn moment(text: &str) -> Result<u64, String> {
+pub(super) fn moment(text: &str) -> Result<u64, String> {
     if let Ok(seconds) = text.parse() {
         return Ok(seconds);
     }

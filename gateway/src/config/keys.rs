@@ -216,6 +216,7 @@ pub(super) const SECTIONS: &[Section] = &[
             key("search", Form::Switch),
             key("max_bytes", Form::Number(0, MAX_BYTES)),
             key("batch_log_writes", Form::Switch),
+            key("max_refusals", Form::Number(0, 10_000_000)),
         ],
     },
     Section { name: "upstream_tls", list: false, keys: &[key("ca_file", Form::Text(values::any))] },

@@ -411,6 +411,7 @@ impl Gateway {
         let routing = Routing::new(routes, joined.clone(), Default::default());
         let limits = Limits::from(&crate::pipeline::config::LimitsConfig::default());
         let ingest = Ingest::start(StartIngest {
+            refusals: Default::default(),
             limits: limits.clone(),
             moderation: Default::default(),
             routing: Arc::new(routing),

@@ -7,7 +7,8 @@ use crate::{
     clock::unix_now,
     gossip::inbox::{self as transport, InboxConnection},
     pipeline::{
-        ClientApp, LocalReason, Origin, Outcome, PublishResult, RelayHost, StoreError, Target,
+        ClientApp, LocalReason, Origin, PublishResult, RelayHost, StoreError, Target,
+        refusals::{Cause, Grounds, Subject},
         viewer::parties,
     },
     protocol::{
@@ -59,9 +60,12 @@ impl OwnerService {
                 .then(|| format!("stored here only: {}", LocalReason::Localhost.text()).into());
             return (outcome, text);
         }
+        let subject = Subject::of(&wrap, &origin);
         let (id, to) = match self.destinations(&wrap).await {
             Ok(to) => (wrap.id, to),
-            Err(reason) => return (Outcome::Refused(reason), None),
+            Err(reason) => {
+                return self.refuse(subject, Grounds::unverified(Cause::Routing, reason));
+            }
         };
         let outcome = self.submit(wrap, origin, Target::Routed).await;
         if to.is_empty() || outcome.refusal().is_some() {
@@ -69,7 +73,7 @@ impl OwnerService {
         }
         match self.enqueue(id, to).await {
             Ok(()) => (outcome, Some("queued for the recipient's gateway".into())),
-            Err(reason) => (Outcome::Refused(reason), None),
+            Err(reason) => self.refuse(subject, Grounds::verified(Cause::Routing, reason)),
         }
     }
 

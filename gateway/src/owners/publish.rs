@@ -14,7 +14,9 @@ use crate::{
     clock::unix_now,
     pipeline::{
         Candidate, ClientApp, LocalReason, Origin, Outcome, PublishResult, RelayHost,
-        RootPublisher, StoreError, Target, config::SharedAuthors,
+        RootPublisher, StoreError, Target,
+        config::SharedAuthors,
+        refusals::{Cause, Grounds, Subject},
     },
     protocol::{Event, EventId, PublicKey, Reason, inbox, kinds},
     store::owners::{
@@ -71,7 +73,10 @@ impl OwnerService {
                 && routing.has_default()
                 && routing.route(&event, now).is_empty()
             {
-                return (Outcome::Refused(Reason::blocked(PROTECTED)), None);
+                return self.refuse(
+                    Subject::of(&event, &origin),
+                    Grounds::unverified(Cause::Access, Reason::blocked(PROTECTED)),
+                );
             }
             return (self.submit(event, origin, Target::Routed).await, None);
         }
@@ -122,6 +127,13 @@ impl OwnerService {
         let text =
             reported.filter(|_| is_new).map(|why| format!("stored here only: {}", why.text()));
         (outcome, text.map(Into::into))
+    }
+
+    /// Refuses an event outside of the pipeline, and records that.
+    pub(super) fn refuse(&self, subject: Subject, grounds: Grounds) -> PublishResult {
+        let outcome = Outcome::Refused(grounds.reason.clone());
+        self.setup.relays.ingest.refusals().record(subject, grounds);
+        (outcome, None)
     }
 
     pub(super) fn submit(

@@ -15,9 +15,11 @@ use tokio::sync::{Semaphore, broadcast, oneshot};
 use super::{
     EphemeralEvent, EventWriter, LocalReason, Moderation, Outcome, PendingReview, Policy,
     ReviewQueue, Routing, StoreError,
+    answer::Answer,
     in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT},
     origin::Origin,
     recent_ephemeral::RecentEphemeral,
+    refusals::{Cause, Grounds, Refusals, Subject},
     worker::{self, Evaluation, Job, Shared},
 };
 use crate::{
@@ -69,6 +71,7 @@ pub struct StartIngest {
     pub writer: Arc<dyn EventWriter>,
     pub policy: Arc<dyn Policy>,
     pub metrics: Arc<Metrics>,
+    pub refusals: Refusals,
 }
 
 /// A handle to the pipeline. Cheap to clone.
@@ -90,6 +93,7 @@ pub struct Ingest {
     /// Number of policy changes.
     changes: Arc<AtomicU64>,
     metrics: Arc<Metrics>,
+    refusals: Refusals,
     workers: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
@@ -97,6 +101,11 @@ impl Ingest {
     /// Whether the operator's rules currently refuse an event.
     pub fn is_banned(&self, event: &Event) -> bool {
         self.moderation.refusal(event).is_some()
+    }
+
+    /// The handle for recording events that are refused before they are submitted.
+    pub const fn refusals(&self) -> &Refusals {
+        &self.refusals
     }
 
     /// The oldest `created_at` that the limits currently accept; Unix seconds.
@@ -115,7 +124,16 @@ impl Ingest {
     /// # Errors
     /// When the operating system has no thread left.
     pub fn start(start: StartIngest) -> std::io::Result<Self> {
-        let StartIngest { limits, moderation, routing, own_urls, writer, policy, metrics } = start;
+        let StartIngest {
+            limits,
+            moderation,
+            routing,
+            own_urls,
+            writer,
+            policy,
+            metrics,
+            refusals,
+        } = start;
         // The semaphore limits the queue; the channel has extra capacity for the stop jobs.
         let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let (queue, jobs) = crossbeam_channel::bounded(MAX_IN_FLIGHT + threads);
@@ -159,6 +177,7 @@ impl Ingest {
             ephemerals,
             changes: Arc::default(),
             metrics,
+            refusals,
             workers: Arc::new(Mutex::new(workers)),
         })
     }
@@ -183,7 +202,11 @@ impl Ingest {
     /// Processes one event. Returns after the commit; waits while the pipeline is full.
     pub async fn submit(&self, candidate: Candidate) -> Outcome {
         let kind = candidate.origin.kind();
-        let outcome = self.process(candidate).await;
+        let subject = Subject::of(&candidate.event, &candidate.origin);
+        let Answer { outcome, grounds } = self.process(candidate).await;
+        if let Some(grounds) = grounds {
+            self.refusals.record(subject, *grounds);
+        }
         let labels =
             EventLabels { origin: kind, outcome: outcome.label(), reason: outcome.reason_label() };
         self.metrics.events.get_or_create(&labels).inc();
@@ -217,18 +240,30 @@ impl Ingest {
         Ok(Some(outcome))
     }
 
-    async fn process(&self, candidate: Candidate) -> Outcome {
+    /// Deletes an event from the review queue. Returns whether it was there.
+    pub async fn reject(&self, queue: &dyn ReviewQueue, id: EventId) -> Result<bool, StoreError> {
+        let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(false) };
+        let is_dismissed = queue.dismiss(id).await?;
+        if is_dismissed {
+            let subject = Subject::of(&held.event, &Origin::of_log_name(&held.origin));
+            self.refusals.record(subject, Grounds::of_review("rejected in review", &held.reason));
+        }
+        Ok(is_dismissed)
+    }
+
+    async fn process(&self, candidate: Candidate) -> Answer {
         let Candidate { event, origin, target } = candidate;
         let now = unix_now();
         if let Some(reason) = self.limits.refusal(&event, now) {
-            return Outcome::Refused(reason);
+            let cause = if event.is_expired(now) { Cause::Retention } else { Cause::Limit };
+            return Answer::unverified(cause, reason);
         }
         // For a client's banned event the worker answers: some clients may not learn that it was here.
         let is_client = matches!(origin, Origin::Client { .. });
         if !(is_client && self.moderation.bans_event(&event.id))
             && let Some(reason) = self.moderation.refusal(&event)
         {
-            return Outcome::Refused(reason);
+            return Answer::unverified(Cause::Ban, reason);
         }
         // The sender of an approved event was checked when it was held.
         let is_approved = matches!(target, Target::Approved(..));
@@ -236,18 +271,18 @@ impl Ingest {
             && !is_approved
             && let Some(reason) = self.limits.refusal_of_work(&event)
         {
-            return Outcome::Refused(reason);
+            return Answer::unverified(Cause::Limit, reason);
         }
         if !is_approved
             && !self.is_from_replica(&origin)
             && let Some(reason) = protection(&event, &origin)
         {
-            return Outcome::Refused(reason);
+            return Answer::unverified(Cause::Access, reason);
         }
         let mut vanish = event.kind == kinds::VANISH;
         if vanish && let Some(reason) = self.vanish_refusal(&event, &origin) {
             if origin != Origin::Import {
-                return Outcome::Refused(reason);
+                return Answer::unverified(Cause::Routing, reason);
             }
             // Exports contain requests to the relay that wrote them. They are stored, but apply only if this
             // gateway has taken over its URL.
@@ -275,7 +310,8 @@ impl Ingest {
                     && !self.routing.joined.contains(own.as_str())
                     && !self.routing.private.contains(own)
                 {
-                    return Outcome::Refused(Reason::error("this gateway has left the topic"));
+                    let reason = Reason::error("this gateway has left the topic");
+                    return Answer::unverified(Cause::Routing, reason);
                 }
                 let public = topics.iter().any(|topic| !self.routing.private.contains(topic));
                 // A request to delete direct messages is applied, but does not enter the topics.
@@ -283,7 +319,7 @@ impl Ingest {
                     && !kinds::deletes_confidential(&event)
                     && let Some(why) = kinds::barred_from_public_topics(&event, now)
                 {
-                    return Outcome::Refused(Reason::restricted(why));
+                    return Answer::unverified(Cause::Routing, Reason::restricted(why));
                 }
                 topics
             }
@@ -309,7 +345,7 @@ impl Ingest {
         let _waiting = match self.try_acquire(&event, is_imported) {
             Some(held) => {
                 if self.queue.send(evaluation(event, reply, held)).is_err() {
-                    return Outcome::Refused(stopping());
+                    return stopping();
                 }
                 None
             }
@@ -319,14 +355,14 @@ impl Ingest {
                     match ingest.acquire(&event, is_imported).await {
                         // A pipeline that has stopped drops the reply.
                         Some(held) => drop(ingest.queue.send(evaluation(event, reply, held))),
-                        None => drop(reply.send(Outcome::Refused(stopping()))),
+                        None => drop(reply.send(stopping())),
                     }
                 }))
             }
         };
-        outcome
-            .await
-            .unwrap_or_else(|_| Outcome::Refused(Reason::error("the event could not be processed")))
+        outcome.await.unwrap_or_else(|_| {
+            Answer::unverified(Cause::Error, Reason::error("the event could not be processed"))
+        })
     }
 
     /// Acquires all permits for an event if they are available now.
@@ -436,8 +472,8 @@ fn protection(event: &Event, origin: &Origin) -> Option<Reason> {
     }
 }
 
-fn stopping() -> Reason {
-    Reason::error("the gateway is shutting down")
+fn stopping() -> Answer {
+    Answer::unverified(Cause::Error, Reason::error("the gateway is shutting down"))
 }
 
 #[cfg(test)]

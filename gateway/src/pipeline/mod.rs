@@ -3,6 +3,7 @@
 //! Every event, whether from a client, a topic, an upstream relay or a fetch, becomes a [`Candidate`] and
 //! goes through [`Ingest::submit`]. There is no other way into the store.
 
+mod answer;
 pub mod config;
 pub mod decision;
 pub mod follow_store;
@@ -18,6 +19,7 @@ pub mod owners;
 pub mod peer_store;
 pub mod policy;
 mod recent_ephemeral;
+pub mod refusals;
 pub mod review;
 pub mod routing;
 pub mod scan;

@@ -76,6 +76,19 @@ pub struct Change {
     pub put: Vec<(RuleList, String, String)>,
 }
 
+impl Change {
+    /// Adds an item to the list `to`, and removes it from the list `from`.
+    pub fn moving(item: impl ToString, from: Option<RuleList>, to: RuleList, text: &str) -> Self {
+        let put = vec![(to, item.to_string(), text.to_owned())];
+        Self { put, ..Self::taking(item, from.as_slice()) }
+    }
+
+    /// Removes an item from these lists.
+    pub fn taking(item: impl ToString, lists: &[RuleList]) -> Self {
+        Self { take: lists.iter().map(|list| (*list, item.to_string())).collect(), put: Vec::new() }
+    }
+}
+
 /// A stored entry: list, item, text.
 pub type Stored = (String, String, String);
 

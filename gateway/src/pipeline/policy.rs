@@ -81,6 +81,11 @@ pub trait PolicyWorker {
         PolicyStep::Decided(Decision::Reject(Reason::error("no query was pending")))
     }
 
+    /// Takes the id of the plugin that rejected or withheld the event in the last call, if one did.
+    fn take_rejecting_plugin(&mut self) -> Option<String> {
+        None
+    }
+
     /// Called between two events when the policy may have changed. Must drop all state of the previous
     /// policy.
     fn refresh(&mut self) {}

@@ -137,6 +137,7 @@ fn pipeline() -> Pipeline {
     let routing = Routing::new(routes, joined.clone(), Default::default());
     let moderation = Arc::<Moderation>::default();
     let ingest = Ingest::start(StartIngest {
+        refusals: Default::default(),
         limits: Limits::from(&LimitsConfig::default()),
         moderation: moderation.clone(),
         routing: Arc::new(routing),

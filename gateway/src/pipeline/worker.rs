@@ -20,7 +20,11 @@ use tokio::sync::{Semaphore, broadcast, oneshot};
 use super::{
     Affected, Context, Decision, Direction, EphemeralEvent, EventWriter, ExternalAnswer,
     LocalReason, Moderation, Origin, Outcome, Policy, PolicyStep, PolicyWorker, Presence, Routing,
-    Viewer, in_flight::IngestPermits, recent_ephemeral::RecentEphemeral,
+    Viewer,
+    answer::Answer,
+    in_flight::IngestPermits,
+    recent_ephemeral::RecentEphemeral,
+    refusals::{Cause, Grounds},
 };
 use crate::{
     metrics::Metrics,
@@ -65,7 +69,7 @@ pub(super) struct Evaluation {
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
     pub received_at: u64,
-    pub reply: oneshot::Sender<Outcome>,
+    pub reply: oneshot::Sender<Answer>,
     pub held: IngestPermits,
 }
 
@@ -140,7 +144,7 @@ pub(super) struct PendingDecision {
     obstacle: Option<Obstacle>,
     vanish: bool,
     received_at: u64,
-    reply: oneshot::Sender<Outcome>,
+    reply: oneshot::Sender<Answer>,
     held: IngestPermits,
 }
 
@@ -154,8 +158,8 @@ impl PendingDecision {
         self.event.class() == kinds::Class::Ephemeral
     }
 
-    fn answer(self, outcome: Outcome) {
-        answer(self.reply, outcome);
+    fn answer(self, result: Answer) {
+        answer(self.reply, result);
     }
 }
 
@@ -164,6 +168,15 @@ impl PendingDecision {
 enum Obstacle {
     Deleted,
     Banned,
+}
+
+impl Obstacle {
+    const fn cause(self) -> Cause {
+        match self {
+            Self::Deleted => Cause::Deleted,
+            Self::Banned => Cause::Ban,
+        }
+    }
 }
 
 fn evaluate(
@@ -197,16 +210,16 @@ fn evaluate(
         Err(error) => return answer(reply, store_failure(&error)),
     };
     if presence == Presence::Known && is_public(&event, &topics, shared) {
-        return answer(reply, Outcome::Duplicate);
+        return answer(reply, Answer::accepted(Outcome::Duplicate));
     }
     let refusal = match presence {
-        Presence::Vanished => return answer(reply, Outcome::Refused(vanished())),
+        Presence::Vanished => return answer(reply, Answer::unverified(Cause::Deleted, vanished())),
         Presence::PastRetention => {
             let reason = Reason::restricted("too old for the retention policy");
-            return answer(reply, Outcome::Refused(reason));
+            return answer(reply, Answer::unverified(Cause::Retention, reason));
         }
         Presence::Removed if !origin.is_explicit() => {
-            return answer(reply, Outcome::Refused(removed()));
+            return answer(reply, Answer::unverified(Cause::Deleted, removed()));
         }
         Presence::Deleted => Some((Obstacle::Deleted, deleted())),
         // For other origins this was checked before.
@@ -228,13 +241,19 @@ fn evaluate(
         Err(error) => return answer(reply, store_failure(&error)),
     };
     let obstacle = match refusal {
-        Some((_, reason)) if !is_hidden => return answer(reply, Outcome::Refused(reason)),
+        Some((obstacle, reason)) if !is_hidden => {
+            return answer(reply, Answer::unverified(obstacle.cause(), reason));
+        }
         refusal => refusal.map(|(obstacle, _)| obstacle),
     };
 
     let event = match verifier.verify(event) {
         Ok(event) => event,
-        Err(error) => return answer(reply, Outcome::Forged(Reason::invalid(error.to_string()))),
+        Err(error) => {
+            let reason = Reason::invalid(error.to_string());
+            let grounds = Grounds::unverified(Cause::Invalid, reason.clone());
+            return answer(reply, Answer::with(Outcome::Forged(reason), grounds));
+        }
     };
 
     // An event that affects others also enters every topic that contains them, and the policy sees these
@@ -334,7 +353,7 @@ impl Drop for AwaitingPlugin {
 fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<PendingDecision> {
     if let Some(reason) = shared.moderation.refusal(&deciding.event) {
         if !deciding.is_hidden {
-            deciding.answer(Outcome::Refused(reason));
+            deciding.answer(Answer::verified(Cause::Ban, reason));
             return None;
         }
         deciding.obstacle = Some(Obstacle::Banned);
@@ -342,15 +361,15 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
     let ours = shared.routing.ours(&deciding.topics);
     if !deciding.topics.iter().all(|topic| ours.contains(topic)) {
         let reason = Reason::error("this gateway has left the topic");
-        deciding.answer(Outcome::Refused(reason));
+        deciding.answer(Answer::verified(Cause::Routing, reason));
         return None;
     }
     Some(deciding)
 }
 
-fn store_failure(error: &super::StoreError) -> Outcome {
+fn store_failure(error: &super::StoreError) -> Answer {
     tracing::error!(%error, "the store failed");
-    Outcome::Refused(Reason::error("the event could not be stored"))
+    Answer::unverified(Cause::Error, Reason::error("the event could not be stored"))
 }
 
 /// The read access of the client that published the event.
@@ -385,6 +404,6 @@ fn vanished() -> Reason {
 }
 
 /// Sends the reply. A submitter that is gone does not need it.
-fn answer(reply: oneshot::Sender<Outcome>, outcome: Outcome) {
-    let _ = reply.send(outcome);
+fn answer(reply: oneshot::Sender<Answer>, result: Answer) {
+    let _ = reply.send(result);
 }

@@ -108,9 +108,7 @@ pub(super) async fn answer(
     match *request.method() {
         Method::OPTIONS => return with_cors(status(StatusCode::NO_CONTENT)),
         Method::POST if scope == Scope::All && is_management(&relay, request.headers()) => {
-            return with_cors(
-                management::answer(relay, client, accepted.here, request, tasks).await,
-            );
+            return with_cors(management::answer(relay, client, accepted.here, request).await);
         }
         Method::GET | Method::HEAD => {}
         _ => {

@@ -10,6 +10,7 @@ mod http;
 mod listener;
 mod management;
 mod metered_stream;
+mod moderator;
 mod nip11;
 mod open_files;
 mod oversized;
@@ -33,6 +34,7 @@ pub use listener::Listener;
 pub use management::Management;
 #[cfg(test)]
 pub use management::fuzz;
+pub use moderator::{MAX_REASON, Moderator, ModeratorError, RuleTarget};
 pub use rate_limits::RateLimits;
 pub use session::ReconciliationLimits;
 pub use sockets::{RelaySockets, bind};

@@ -14,6 +14,8 @@ pub struct StorageConfig {
     pub max_bytes: u64,
     /// Write all pages of a commit to the write-ahead log together, instead of one at a time as SQLite does.
     pub batch_log_writes: bool,
+    /// Number of recent refusals that are kept for `refused`; 0 for none.
+    pub max_refusals: u64,
 }
 
 impl Default for StorageConfig {
@@ -23,6 +25,7 @@ impl Default for StorageConfig {
             search: true,
             max_bytes: 0,
             batch_log_writes: true,
+            max_refusals: 100_000,
         }
     }
 }

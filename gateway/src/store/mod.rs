@@ -17,6 +17,7 @@ mod open;
 pub mod owners;
 mod query;
 mod read;
+pub mod refusals;
 mod review_queue;
 mod search;
 pub mod sqlite;

@@ -16,7 +16,9 @@ use rusqlite::{Connection, OpenFlags, ffi};
 use crate::files::identity;
 pub use crate::files::{flush, flush_folder};
 
-/// The databases of a data directory.
+/// The refusal log. It does not count for the size of the store.
+pub(super) const REFUSALS: &str = "refusals.db";
+/// The databases with the events of a data directory.
 const DATABASES: [&str; 2] = ["gateway.db", "search.db"];
 /// The suffixes of the files that SQLite creates next to a database.
 const COMPANIONS: [&str; 3] = ["-wal", "-shm", "-journal"];
@@ -113,7 +115,8 @@ pub fn remove(files: [PathBuf; 4]) -> io::Result<()> {
 /// or symbolic link. On Windows locks belong to handles, so overlooking a hard link does no harm.
 pub fn is_live(data_dir: &Path, path: &Path) -> bool {
     let Some(found) = identity(path) else { return false };
-    let databases = DATABASES.iter().flat_map(|name| files(&data_dir.join(name)));
+    let databases =
+        DATABASES.iter().chain(&[REFUSALS]).flat_map(|name| files(&data_dir.join(name)));
     databases.filter_map(|file| identity(&file)).any(|live| live == found)
 }
 

@@ -275,9 +275,6 @@ impl IntakeSource {
         let outcome = self.intake.ingest.submit(Candidate { event, origin, target }).await;
         self.taken.count(&outcome);
         (self.observer)(&outcome);
-        if let Some(reason) = outcome.refusal() {
-            tracing::debug!(stream = &*self.stream, url = &*self.url, %reason, "refused");
-        }
         if can_skip_repeat(&outcome, is_private, is_early) {
             self.refusals.insert(rules, &self.url, &id);
         }

@@ -50,6 +50,13 @@ struct Deleting {
     over: bool,
 }
 
+/// Logs the result, also of an interrupted command.
+impl Drop for Deleting {
+    fn drop(&mut self) {
+        tracing::info!(count = self.deleted, "deleted events by command");
+    }
+}
+
 impl Deleting {
     async fn next(&mut self) -> Option<Line> {
         if self.over {

@@ -6,8 +6,11 @@ use super::export::is_marked_local;
 use crate::{
     admin::api::Imported,
     clock::unix_now,
-    pipeline::{Candidate, Ingest, LocalReason, Origin, Outcome, Target},
-    protocol::{Event, Prefix, TopicName},
+    pipeline::{
+        Candidate, Ingest, LocalReason, Origin, Outcome, Target,
+        refusals::{Cause, Grounds, Subject},
+    },
+    protocol::{Event, Prefix, Reason, TopicName},
 };
 
 /// Events in flight per chunk. As several chunks are imported at the same time, this keeps the ingest threads
@@ -35,7 +38,12 @@ pub(super) async fn import(
         {
             match Event::parse(line.trim()) {
                 _ if line.trim().is_empty() => {}
-                Ok(event) if event.is_expired(unix_now()) => imported.expired += 1,
+                Ok(event) if event.is_expired(unix_now()) => {
+                    imported.expired += 1;
+                    let reason = Reason::invalid("the event has expired (NIP-40)");
+                    let grounds = Grounds::unverified(Cause::Retention, reason);
+                    ingest.refusals().record(Subject::of(&event, &Origin::Import), grounds);
+                }
                 Ok(event) => {
                     let is_named = matches!(&target, Target::Topics(topics) if !topics.is_empty());
                     let target = match !is_named && is_marked_local(line) {
@@ -45,7 +53,11 @@ pub(super) async fn import(
                     let candidate = Candidate { event, origin: Origin::Import, target };
                     in_flight.push(submit(ingest, number, candidate));
                 }
-                Err(error) => imported.refuse(number, format!("invalid: {error}"), MAX_REPORTED),
+                Err(error) => {
+                    let grounds = Grounds::malformed(&format!("line {number}: {error}"));
+                    ingest.refusals().record(Subject::unparsed(None, &Origin::Import), grounds);
+                    imported.refuse(number, format!("invalid: {error}"), MAX_REPORTED);
+                }
             }
         }
         let Some((number, outcome)) = in_flight.next().await else { return imported };

@@ -1,12 +1,14 @@
-//! Commands on the stored events: import, export, scan, delete, sync and backup. They work in the running
-//! gateway and, without one, directly on a data directory.
+//! Commands on the stored data: import, export, scan, delete, sync, backup, reviews, bans and refusals. They
+//! work in the running gateway and, without one, directly on a data directory.
 
 mod backup;
 mod delete;
 mod export;
 mod import;
 mod matches;
+mod refused;
 mod review;
+mod rules;
 mod sync;
 mod wait_for_index;
 
@@ -18,10 +20,12 @@ use serde_json::json;
 
 use super::gateway_core::GatewayCore;
 use crate::{
-    admin::api::{Command, CommandError, CommandErrorKind, Line, Lines, Reply},
-    pipeline::{Ingest, JoinedTopics, PrivateTopics, Scope, SecretStore},
-    protocol::{Filter, TopicName},
-    store::Store,
+    admin::api::{Actor, Command, CommandError, CommandErrorKind, Line, Lines, Reply},
+    audit::Audit,
+    pipeline::{Ingest, JoinedTopics, Moderation, PrivateTopics, Scope, SecretStore},
+    protocol::{EventId, Filter, TopicName},
+    relay::Moderator,
+    store::{Store, refusals::RefusalLog},
     upstream::{self, EgressPolicy, RelayClientOptions, one_time_sync::SyncRequest},
 };
 use matches::MatchPager;
@@ -29,14 +33,17 @@ use matches::MatchPager;
 /// Runs the commands.
 pub(super) struct DataCommands {
     pub store: Arc<Store>,
+    pub refusals: Arc<RefusalLog>,
+    pub audit: Audit,
     pub data_dir: PathBuf,
     /// Absent when a command needs only the store.
     pub ingest_access: Option<IngestAccess>,
 }
 
-/// The ingest pipeline and what else import and sync need.
+/// The ingest pipeline and what else import, sync and bans need.
 pub(super) struct IngestAccess {
     pub ingest: Ingest,
+    pub moderator: Arc<Moderator>,
     pub joined: JoinedTopics,
     pub private: PrivateTopics,
     pub links: RelayClientOptions,
@@ -50,17 +57,20 @@ impl DataCommands {
         local: &GatewayCore,
         data_dir: PathBuf,
         secrets: Option<Arc<dyn SecretStore>>,
+        moderator: Arc<Moderator>,
     ) -> Self {
-        let GatewayCore { ingest, joined, private, links, gate, store, .. } = local.clone();
-        let ingest_access = IngestAccess { ingest, joined, private, links, gate, secrets };
-        Self { store, data_dir, ingest_access: Some(ingest_access) }
+        let GatewayCore { ingest, joined, private, links, gate, store, refusals, audit, .. } =
+            local.clone();
+        let ingest_access =
+            IngestAccess { ingest, moderator, joined, private, links, gate, secrets };
+        Self { store, refusals, audit, data_dir, ingest_access: Some(ingest_access) }
     }
 
     /// Runs a command.
     ///
     /// # Errors
     /// With the reason when it fails or needs a running gateway.
-    pub async fn execute(&self, command: Command) -> Result<Reply, CommandError> {
+    pub async fn execute(&self, actor: Actor, command: Command) -> Result<Reply, CommandError> {
         match command {
             Command::Import { events: Lines(events), first, topics } => {
                 let ingest_access = self.ingest_access.as_ref().ok_or_else(only_running)?;
@@ -112,9 +122,40 @@ impl DataCommands {
                 let ingest = &self.ingest_access.as_ref().ok_or_else(only_running)?.ingest;
                 review::decide(&self.store, ingest, &id, approve).await
             }
+            Command::Refused(query) => {
+                refused::find(self.refusals.clone(), query).await.map(Reply::Done)
+            }
+            Command::Ban(request) => {
+                rules::ban(self.moderator()?, self.store.owners(), actor, request)
+                    .await
+                    .map(Reply::Done)
+            }
+            Command::Unban(request) => {
+                rules::unban(self.moderator()?, actor, request).await.map(Reply::Done)
+            }
+            Command::Allow(request) => {
+                rules::allow(self.moderator()?, actor, request).await.map(Reply::Done)
+            }
+            Command::Unallow(request) => {
+                rules::unallow(self.moderator()?, actor, request).await.map(Reply::Done)
+            }
+            Command::Banned => {
+                let rules = match &self.ingest_access {
+                    Some(access) => access.moderator.moderation.rules(),
+                    None => Moderation::load(Box::new(self.store.moderation()))
+                        .await
+                        .map_err(|error| CommandError::new(CommandErrorKind::Failed, error))?
+                        .rules(),
+                };
+                Ok(Reply::Done(rules::list(&rules)))
+            }
             Command::Backup { file, with_key } => Ok(Reply::Lines(self.backup(file, with_key))),
             _ => Err(only_running()),
         }
+    }
+
+    fn moderator(&self) -> Result<&Moderator, CommandError> {
+        Ok(&self.ingest_access.as_ref().ok_or_else(only_running)?.moderator)
     }
 
     fn backup(&self, file: PathBuf, with_key: bool) -> BoxStream<'static, Line> {
@@ -167,6 +208,11 @@ impl IngestAccess {
 fn read(filter: &str) -> Result<Filter, CommandError> {
     Filter::from_text(filter)
         .map_err(|error| CommandError::new(CommandErrorKind::Wrong, format!("the filter: {error}")))
+}
+
+fn event_id(text: &str) -> Result<EventId, CommandError> {
+    let why = "not an event id; write 64 hex digits, note1… or nevent1…";
+    EventId::from_text(text).ok_or_else(|| CommandError::new(CommandErrorKind::Wrong, why))
 }
 
 fn only_running() -> CommandError {

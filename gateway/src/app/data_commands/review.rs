@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use crate::{
     admin::api::{CommandError, CommandErrorKind, Line, Reply},
     pipeline::{Ingest, PendingReview, ReviewQueue, StoreError},
-    protocol::EventId,
     store::Store,
 };
 
@@ -28,9 +27,7 @@ pub(super) async fn decide(
     id: &str,
     approve: bool,
 ) -> Result<Reply, CommandError> {
-    let why = "not an event id; write 64 hex digits, note1… or nevent1…";
-    let id =
-        EventId::from_text(id).ok_or_else(|| CommandError::new(CommandErrorKind::Wrong, why))?;
+    let id = super::event_id(id)?;
     let unknown =
         || CommandError::new(CommandErrorKind::Unknown, format!("{id} is not waiting for review"));
     if approve {
@@ -41,7 +38,7 @@ pub(super) async fn decide(
                 format!("{id} was not stored: {reason}"),
             ));
         }
-    } else if !store.dismiss(id).await.map_err(failed)? {
+    } else if !ingest.reject(store, id).await.map_err(failed)? {
         return Err(unknown());
     }
     Ok(Reply::Done(json!({ "id": id.to_string(), "approved": approve })))

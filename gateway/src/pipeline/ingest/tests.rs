@@ -89,6 +89,7 @@ fn pipeline() -> (Ingest, Arc<Slow>) {
     let routes = Routes { default: vec![topic.clone()], ..Routes::default() };
     let routing = Routing::new(routes, JoinedTopics::new([topic]), Default::default());
     let ingest = Ingest::start(StartIngest {
+        refusals: Default::default(),
         limits: Limits::from(&LimitsConfig::default()),
         moderation: Default::default(),
         routing: Arc::new(routing),

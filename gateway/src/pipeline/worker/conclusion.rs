@@ -10,6 +10,8 @@ use crate::{
         Affected, Context, Decision, Direction, DiscardReason, EphemeralEvent, LocalReason,
         LocalWrite, MAX_IN_FLIGHT, Origin, Outcome, PendingReview, PolicyWorker, StoreError,
         Withheld, Write, WriteOutcome,
+        answer::Answer,
+        refusals::{Cause, Grounds},
     },
     protocol::{Event, Prefix, Reason, TopicName, VerifiedEvent, kinds},
 };
@@ -33,15 +35,15 @@ pub(super) fn conclude(
     match decision {
         Decision::Accept | Decision::Hold { route: None, .. } => {}
         Decision::Reject(reason) => {
-            let refused = Outcome::Refused(reason);
-            if refused.is_settled() {
+            let refused = rejected(Withheld::Because(reason), policy);
+            if refused.outcome.is_settled() {
                 record_refusal(&deciding.event, &deciding.origin, shared);
             }
             return deciding.answer(refused);
         }
         Decision::ShadowReject => {
             record_refusal(&deciding.event, &deciding.origin, shared);
-            return deciding.answer(Outcome::Shadowed);
+            return deciding.answer(rejected(Withheld::Silently, policy));
         }
         Decision::Route(chosen) | Decision::Hold { route: Some(chosen), .. } => {
             let mut topics = shared.routing.ours(&chosen);
@@ -73,10 +75,7 @@ pub(super) fn conclude(
         // Without its private topics the event would be public. A client that published it to topics did not
         // want that either.
         if was_private || deciding.for_topics {
-            return deciding.answer(match stays {
-                Withheld::Because(reason) => Outcome::Refused(reason),
-                Withheld::Silently => Outcome::Shadowed,
-            });
+            return deciding.answer(rejected(stays, policy));
         }
     }
     let private = is_private(&deciding.topics);
@@ -88,7 +87,7 @@ pub(super) fn conclude(
     let is_copy = deciding.is_repeated
         && matches!(deciding.local, Some(LocalReason::Localhost | LocalReason::CachingClient));
     if is_copy && deciding.is_ephemeral() {
-        return deciding.answer(Outcome::Shadowed);
+        return deciding.answer(Answer::accepted(Outcome::Shadowed));
     }
     // Without its private topics a new event would be public, so it keeps them.
     let local = deciding
@@ -105,14 +104,18 @@ pub(super) fn conclude(
     } = deciding;
     match obstacle {
         None => {}
-        Some(Obstacle::Banned) => return answer(reply, Outcome::Shadowed),
+        Some(Obstacle::Banned) => {
+            // The ban may have been lifted since.
+            let reason = shared.moderation.refusal(&event).unwrap_or(Reason::blocked("banned"));
+            return answer(reply, shadowed(Cause::Ban, reason));
+        }
         // The store refuses it, and must not record it as discarded in these topics.
         Some(Obstacle::Deleted) => topics.clear(),
     }
     if is_ephemeral {
         let Some((topics, audience)) = shared.recent.record(&event.id, topics, private) else {
             let known = if is_hidden { Outcome::Shadowed } else { Outcome::Duplicate };
-            return answer(reply, known);
+            return answer(reply, Answer::accepted(known));
         };
         // Sending fails only when there are no subscribers.
         let _ = shared.ephemerals.send(EphemeralEvent {
@@ -122,28 +125,36 @@ pub(super) fn conclude(
             audience,
             origin,
         });
-        return answer(reply, Outcome::Passed);
+        return answer(reply, Answer::accepted(Outcome::Passed));
     }
 
     if event.kind == kinds::DELETION && origin.topic().is_some_and(|own| !topics.contains(own)) {
         // The event is stored, but not in this topic, whose members would offer it again and again.
         record_refusal(&event, &origin, shared);
     }
+    let is_client = client(&origin).is_some();
     let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
+        let accepted = Answer::accepted;
+        let superseded =
+            || Reason::new(Prefix::Replaced, "a newer version of this event is stored");
         let outcome = match result {
-            Ok(WriteOutcome::New(seq)) => Outcome::Stored(seq),
-            Ok(WriteOutcome::Joined(seq)) if is_hidden => Outcome::Stored(seq),
-            Ok(WriteOutcome::Duplicate | WriteOutcome::Deleted) if is_hidden => Outcome::Shadowed,
-            Ok(WriteOutcome::Superseded) if hides_newer => Outcome::Shadowed,
-            Ok(WriteOutcome::Joined(seq)) => Outcome::Joined(seq),
-            Ok(WriteOutcome::Duplicate) => Outcome::Duplicate,
-            Ok(WriteOutcome::Superseded) => Outcome::Refused(Reason::new(
-                Prefix::Replaced,
-                "a newer version of this event is stored",
-            )),
-            Ok(WriteOutcome::Deleted) => Outcome::Refused(deleted()),
-            Ok(WriteOutcome::Vanished) => Outcome::Refused(vanished()),
-            Ok(WriteOutcome::Removed) => Outcome::Refused(removed()),
+            Ok(WriteOutcome::New(seq)) => accepted(Outcome::Stored(seq)),
+            Ok(WriteOutcome::Joined(seq)) if is_hidden => accepted(Outcome::Stored(seq)),
+            Ok(WriteOutcome::Duplicate) if is_hidden => accepted(Outcome::Shadowed),
+            Ok(WriteOutcome::Deleted) if is_hidden => shadowed(Cause::Deleted, deleted()),
+            Ok(WriteOutcome::Superseded) if hides_newer => shadowed(Cause::Replaced, superseded()),
+            Ok(WriteOutcome::Joined(seq)) => accepted(Outcome::Joined(seq)),
+            Ok(WriteOutcome::Duplicate) => accepted(Outcome::Duplicate),
+            Ok(WriteOutcome::Superseded) if is_client => {
+                Answer::verified(Cause::Replaced, superseded())
+            }
+            // Not recorded: peers, relays and files have old versions all the time.
+            Ok(WriteOutcome::Superseded) => {
+                Answer { outcome: Outcome::Refused(superseded()), grounds: None }
+            }
+            Ok(WriteOutcome::Deleted) => Answer::verified(Cause::Deleted, deleted()),
+            Ok(WriteOutcome::Vanished) => Answer::verified(Cause::Deleted, vanished()),
+            Ok(WriteOutcome::Removed) => Answer::verified(Cause::Deleted, removed()),
             Err(error) => not_stored(&error),
         };
         answer(reply, outcome);
@@ -161,12 +172,33 @@ pub(super) fn conclude(
     }
 }
 
+/// The answer for an event that the policy has just rejected or withheld.
+fn rejected(how: Withheld, policy: &mut dyn PolicyWorker) -> Answer {
+    let (outcome, reason) = match how {
+        Withheld::Because(reason) => (Outcome::Refused(reason.clone()), reason),
+        Withheld::Silently => {
+            (Outcome::Shadowed, Reason::blocked("shadow-rejected; the sender was not told"))
+        }
+    };
+    let plugin = policy.take_rejecting_plugin();
+    Answer::with(outcome, Grounds { plugin, ..Grounds::verified(Cause::Plugin, reason) })
+}
+
+/// Refuses an event, but reports success to its sender.
+fn shadowed(cause: Cause, reason: Reason) -> Answer {
+    Answer::with(Outcome::Shadowed, Grounds::verified(cause, reason))
+}
+
 /// Puts an event into the review queue instead of the store.
 fn hold_for_review(deciding: PendingDecision, reason: String, private: bool, shared: &Shared) {
-    let refused = |text: &'static str| Outcome::Refused(Reason::blocked(text));
+    let refused = |text: &'static str, grounds| {
+        Answer::with(Outcome::Refused(Reason::blocked(text)), grounds)
+    };
     if deciding.is_ephemeral() {
-        return deciding.answer(refused("rejected by the policy of this relay"));
+        let grounds = Grounds::of_review("ephemeral events cannot be held for review", &reason);
+        return deciding.answer(refused("rejected by the policy of this relay", grounds));
     }
+    let grounds = Grounds::of_review("held for review", &reason);
     let PendingDecision { event, origin, topics, local, received_at, reply, held, .. } = deciding;
     let (writer, from) = (shared.writer.clone(), origin.topic().cloned());
     // The approval replaces the wait of a new author's first events.
@@ -180,12 +212,12 @@ fn hold_for_review(deciding: PendingDecision, reason: String, private: bool, sha
                 if let Some(topic) = from {
                     writer.record_discarded(&event, &[topic], DiscardReason::Refused);
                 }
-                refused("held for review; it is published if the operator approves it")
+                refused("held for review; it is published if the operator approves it", grounds)
             }
-            Ok(false) => Outcome::Refused(Reason::new(
-                Prefix::RateLimited,
-                "too many events are waiting for review",
-            )),
+            Ok(false) => Answer::refused(Grounds {
+                reason: Reason::new(Prefix::RateLimited, "too many events are waiting for review"),
+                ..grounds
+            }),
             Err(error) => not_stored(&error),
         };
         answer(reply, outcome);
@@ -246,10 +278,10 @@ fn record_refusal(event: &VerifiedEvent, origin: &Origin, shared: &Shared) {
 }
 
 /// Logs only at debug level, because the store logs the cause once for all events.
-fn not_stored(error: &StoreError) -> Outcome {
+fn not_stored(error: &StoreError) -> Answer {
     tracing::debug!(%error, "an event was not stored");
     let disk_full = StoreError::DISK_FULL;
     let is_disk_full = error.0 == disk_full;
     let why = if is_disk_full { disk_full } else { "the event could not be stored" };
-    Outcome::Refused(Reason::error(why))
+    Answer::verified(Cause::Error, Reason::error(why))
 }

@@ -30,6 +30,7 @@ use super::{
     host_services::HostServices,
     package::{
         folders::{Stamp, folders, warn_of_misplaced},
+        grant_changes,
         grants::{self, Grants},
         loader::{Loader, PluginFiles},
         manifest::{self, Manifest, World},
@@ -181,6 +182,9 @@ impl PluginChain {
         });
         let file = setup.data_dir.as_ref().map(|data_dir| data_dir.join(grants::FILE_NAME));
         let grants = file.as_deref().map(Stamp::of_file).unwrap_or_default();
+        if let Some(data_dir) = &setup.data_dir {
+            grant_changes::record_edits(data_dir);
+        }
         let granted = match setup.data_dir.as_deref().map(Grants::read) {
             Some(Ok(granted)) => granted,
             Some(Err(error)) => {

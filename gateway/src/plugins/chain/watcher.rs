@@ -17,6 +17,7 @@ use super::{ChainVersion, Shared, entry::ChainEntry};
 use crate::{
     plugins::package::{
         folders::{ChangeDetector, SETTLE_TIME, Stamp, folders, warn_of_misplaced},
+        grant_changes,
         grants::{self, Grants},
         loader::{PluginFiles, is_allowed},
     },
@@ -253,6 +254,7 @@ impl Watcher {
             return false;
         }
         self.grants.take(stamp);
+        grant_changes::record_edits(data_dir);
         match Grants::read(data_dir) {
             Ok(granted) if granted != self.granted => {
                 self.granted = granted;

@@ -35,12 +35,15 @@ pub struct ChainWorker {
     /// The version of the chain that `slots` belongs to.
     generation: Arc<ChainVersion>,
     slots: Vec<PluginSlot>,
+    /// The plugin that rejected or withheld the event in the last call.
+    rejecting: Option<String>,
 }
 
 impl ChainWorker {
     pub fn new(shared: Arc<Shared>) -> Self {
         shared.worker_came();
-        let mut worker = Self { generation: Arc::default(), slots: Vec::new(), shared };
+        let mut worker =
+            Self { generation: Arc::default(), slots: Vec::new(), rejecting: None, shared };
         worker.update_chain();
         worker
     }
@@ -76,6 +79,7 @@ impl ChainWorker {
         let only = self.shared.services.scopes.of_event(context);
         let deciding = progress.former.as_ref().unwrap_or(&self.generation);
         if let Some(missing) = only.as_deref().and_then(|only| deciding.missing_plugin(only)) {
+            self.rejecting = Some(missing.clone());
             return PolicyStep::Decided(Decision::Reject(progress::absent(missing)));
         }
         let mut lowered: Option<LoweredEvent<'_>> = None;
@@ -122,6 +126,7 @@ impl ChainWorker {
             if let Some(decision) =
                 progress.take(&slot.entry, slot.entry.enforced(verdict, event), context)
             {
+                self.rejecting = Some(slot.entry.id.clone());
                 break PolicyStep::Decided(decision);
             }
         };
@@ -145,6 +150,7 @@ impl PolicyWorker for ChainWorker {
 
     fn begin_evaluation(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> PolicyStep {
         self.update_chain();
+        self.rejecting = None;
         let services = &self.shared.services;
         let progress =
             ChainProgress::begin(services.budget, services.owners.contains(&event.pubkey));
@@ -159,6 +165,7 @@ impl PolicyWorker for ChainWorker {
         answer: ExternalAnswer,
     ) -> PolicyStep {
         self.update_chain();
+        self.rejecting = None;
         let Ok(answered) = answer.0.downcast::<Answered>() else {
             return PolicyStep::Decided(Decision::Reject(Reason::error(
                 "unexpected answer from a plugin",
@@ -174,6 +181,7 @@ impl PolicyWorker for ChainWorker {
             // queue must not be a way around the plugin.
             ProgramAnswer::Busy => {
                 let reason = Reason::error(format!("plugin {} is busy", entry.id));
+                self.rejecting = Some(entry.id.clone());
                 return PolicyStep::Decided(Decision::Reject(reason));
             }
             ProgramAnswer::Stopping => {
@@ -182,9 +190,16 @@ impl PolicyWorker for ChainWorker {
             }
         };
         match progress.take(&entry, entry.enforced(verdict, event), context) {
-            Some(decision) => PolicyStep::Decided(decision),
+            Some(decision) => {
+                self.rejecting = Some(entry.id.clone());
+                PolicyStep::Decided(decision)
+            }
             None => self.run_next_plugins(event, context, progress),
         }
+    }
+
+    fn take_rejecting_plugin(&mut self) -> Option<String> {
+        self.rejecting.take()
     }
 
     fn refresh(&mut self) {
@@ -204,9 +219,11 @@ impl PolicyWorker for ChainWorker {
         context: &Context<'_>,
     ) -> Result<Vec<TopicName>, Withheld> {
         self.update_chain();
+        self.rejecting = None;
         let only = self.shared.services.scopes.of_event(context);
         if let Some(missing) = only.as_deref().and_then(|only| self.generation.missing_plugin(only))
         {
+            self.rejecting = Some(missing.clone());
             return Err(Withheld::Because(progress::absent(missing)));
         }
         let mut lowered: Option<LoweredEvent<'_>> = None;
@@ -230,6 +247,7 @@ impl PolicyWorker for ChainWorker {
                         continue;
                     }
                     let text = format!("plugin {} routes it to other topics", slot.entry.id);
+                    self.rejecting = Some(slot.entry.id.clone());
                     return Err(Withheld::Because(Reason::restricted(text)));
                 }
                 // Other relays have no topics to choose.
@@ -244,6 +262,7 @@ impl PolicyWorker for ChainWorker {
             };
             left.retain(|topic| !asked.contains(topic));
             if left.is_empty() || !to_topics {
+                self.rejecting = Some(slot.entry.id.clone());
                 return Err(stays);
             }
         }

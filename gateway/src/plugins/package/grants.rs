@@ -91,15 +91,21 @@ impl Grants {
         let path = data_dir.join(FILE_NAME);
         let create = |draft: &Path| {
             let mut file = File::create(draft)?;
-            file.write_all(self.text().as_bytes())?;
+            file.write_all(format!("{HEAD}{}", self.entries()).as_bytes())?;
             files::give_to_owner_of(data_dir, draft)?;
             Ok(file)
         };
         files::replace(&path, create).map_err(|error| GrantedError::Write { path, error })
     }
 
-    fn text(&self) -> String {
-        let mut text = HEAD.to_owned();
+    /// Returns the ids of the plugins that have an entry.
+    pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.plugins.keys().map(String::as_str)
+    }
+
+    /// Formats all entries as TOML.
+    pub(super) fn entries(&self) -> String {
+        let mut text = String::new();
         for (id, of) in &self.plugins {
             // An id, or the name of a folder, as a JSON string, which is also valid TOML.
             let id = serde_json::Value::from(id.as_str());

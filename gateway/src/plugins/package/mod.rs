@@ -3,6 +3,7 @@
 
 pub(super) mod fingerprint;
 pub(super) mod folders;
+pub mod grant_changes;
 pub mod grants;
 pub mod install;
 pub(super) mod loader;

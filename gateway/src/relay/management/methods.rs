@@ -1,23 +1,16 @@
 //! Methods of the management API (NIP-86).
 
-use std::{collections::BTreeMap, fmt::Display, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, fmt::Display, net::IpAddr, sync::Arc};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Management, params::Params};
+use super::params::Params;
 use crate::{
-    pipeline::{
-        Removal,
-        moderation::{Change, RuleList, Rules},
-    },
-    protocol::{EventId, PublicKey},
-    relay::{Action, Relay},
-    tasks::{self, Tasks},
+    audit::Actor,
+    pipeline::moderation::{Change, ChangeError, RuleList},
+    relay::{Moderator, RuleTarget},
 };
-
-/// Delay before banned events are removed again. Events in flight at the ban are stored by then.
-const RECHECK_DELAY: Duration = Duration::from_secs(5);
 
 /// Maximum length of a relay's name and description, in bytes.
 const MAX_NAME: usize = 256;
@@ -73,17 +66,15 @@ impl Call {
 
 /// A request of an admin, with everything needed to carry it out.
 pub(super) struct AdminRequest<'a> {
-    pub relay: &'a Arc<Relay>,
-    pub management: &'a Management,
+    pub moderator: &'a Moderator,
+    pub actor: Actor,
     pub address: IpAddr,
-    pub tasks: &'a Tasks,
 }
 
 impl AdminRequest<'_> {
     /// Carries out the request. The error text is sent to the admin.
     pub async fn call(&self, call: &Call) -> Result<Value, String> {
-        let rules = self.relay.moderation.rules();
-        let params = Params(&call.params);
+        let rules = self.moderator.moderation.rules();
         match call.method.as_str() {
             "supportedmethods" => Ok(METHODS
                 .iter()
@@ -99,202 +90,78 @@ impl AdminRequest<'_> {
             "listdisallowedkinds" => Ok(rules.disallowed_kinds.keys().copied().collect()),
             "listeventsneedingmoderation" => {
                 let pending =
-                    self.management.reviews.pending(None).await.map_err(|error| error.0)?;
+                    self.moderator.reviews.pending(None).await.map_err(|error| error.0)?;
                 Ok(pending
                     .iter()
                     .map(|held| json!({ "id": held.event.id.to_string(), "reason": held.reason }))
                     .collect())
             }
-            "banpubkey" => self.ban_pubkey(&params).await,
-            "unbanpubkey" => self.take(RuleList::BannedPubkeys, params.pubkey()?).await,
-            "allowpubkey" => {
-                let key = params.pubkey()?;
-                self.put(
-                    RuleList::AllowedPubkeys,
-                    key,
-                    params.reason()?,
-                    &[RuleList::BannedPubkeys],
-                )
-                .await
-            }
-            "unallowpubkey" => {
-                let done = self.take(RuleList::AllowedPubkeys, params.pubkey()?).await?;
-                self.close_unwelcome();
-                Ok(done)
-            }
-            "banevent" => self.ban_event(&params).await,
-            "unbanevent" => self.take(RuleList::BannedEvents, params.event()?).await,
-            "allowevent" => {
-                let id = params.event()?;
-                self.put(RuleList::AllowedEvents, id, params.reason()?, &[RuleList::BannedEvents])
-                    .await?;
-                let approved = self
-                    .relay
-                    .ingest
-                    .approve(&*self.management.reviews, id)
-                    .await
-                    .map_err(|error| error.0)?;
-                match approved.as_ref().and_then(|outcome| outcome.refusal()) {
-                    Some(reason) => {
-                        Err(format!("allowed, but the held event was not stored: {reason}"))
-                    }
-                    None => Ok(json!(true)),
-                }
-            }
-            "unallowevent" => self.take(RuleList::AllowedEvents, params.event()?).await,
-            "changerelayname" => self.rename("name", params.short_text(MAX_NAME)?).await,
-            "changerelaydescription" => {
-                self.rename("description", params.short_text(MAX_DESCRIPTION)?).await
-            }
-            "changerelayicon" => self.rename("icon", params.icon()?).await,
-            "allowkind" => {
-                let reason = params.reason()?;
-                self.put(
-                    RuleList::AllowedKinds,
-                    params.kind()?,
-                    reason,
-                    &[RuleList::DisallowedKinds],
-                )
-                .await
-            }
-            "disallowkind" => {
-                let reason = params.reason()?;
-                self.put(
-                    RuleList::DisallowedKinds,
-                    params.kind()?,
-                    reason,
-                    &[RuleList::AllowedKinds],
-                )
-                .await
-            }
-            "unlistkind" => {
-                let kind = params.kind()?.to_string();
-                let both = [RuleList::AllowedKinds, RuleList::DisallowedKinds];
-                let take = both.map(|list| (list, kind.clone())).into();
-                self.change(Change { take, ..Change::default() }).await
-            }
+            _ => match self.change(call).await {
+                Ok(()) => Ok(json!(true)),
+                Err(error) => Err(error.to_string()),
+            },
+        }
+    }
+
+    /// Carries out a method that changes the rules.
+    async fn change(&self, call: &Call) -> Result<(), Box<dyn Error + Send + Sync>> {
+        use RuleList::{AllowedKinds, DisallowedKinds};
+        let Self { moderator, actor, .. } = *self;
+        let params = Params(&call.params);
+        let key = || params.pubkey().map(RuleTarget::Key);
+        let event = || params.event().map(RuleTarget::Event);
+        match call.method.as_str() {
+            "banpubkey" => _ = moderator.ban(actor, key()?, params.reason()?).await?,
+            "unbanpubkey" => moderator.unban(actor, key()?).await?,
+            "allowpubkey" => moderator.allow(actor, key()?, params.reason()?).await?,
+            "unallowpubkey" => moderator.unallow(actor, key()?).await?,
+            "banevent" => _ = moderator.ban(actor, event()?, params.reason()?).await?,
+            "unbanevent" => moderator.unban(actor, event()?).await?,
+            "allowevent" => moderator.allow(actor, event()?, params.reason()?).await?,
+            "unallowevent" => moderator.unallow(actor, event()?).await?,
             "blockip" => {
                 let network = params.network()?;
                 if network.contains(self.address) {
-                    return Err(format!("{network} includes your own address"));
+                    return Err(format!("{network} includes your own address").into());
                 }
-                self.put(RuleList::BlockedIps, network, params.reason()?, &[]).await?;
-                let closed =
-                    self.relay.connections.close_where(|address, _| network.contains(address));
-                tracing::info!(%network, closed, "blocked");
-                Ok(json!(true))
+                moderator.ban(actor, RuleTarget::Address(network), params.reason()?).await?;
             }
-            "unblockip" => self.take(RuleList::BlockedIps, params.network()?).await,
-            _ => Err("this method is not supported (supportedmethods lists those that are)".into()),
+            "unblockip" => moderator.unban(actor, RuleTarget::Address(params.network()?)).await?,
+            "changerelayname" => self.rename("name", params.short_text(MAX_NAME)?).await?,
+            "changerelaydescription" => {
+                self.rename("description", params.short_text(MAX_DESCRIPTION)?).await?;
+            }
+            "changerelayicon" => self.rename("icon", params.icon()?).await?,
+            method @ ("allowkind" | "disallowkind") => {
+                let (reason, kind) = (params.reason()?, params.kind()?);
+                let (action, from, to) = match method {
+                    "allowkind" => ("kind_allow", DisallowedKinds, AllowedKinds),
+                    _ => ("kind_disallow", AllowedKinds, DisallowedKinds),
+                };
+                let change = Change::moving(kind, Some(from), to, &reason);
+                let details = json!({ "kind": kind, "reason": reason });
+                moderator.change(actor, action, details, change).await?;
+            }
+            "unlistkind" => {
+                let kind = params.kind()?;
+                let change = Change::taking(kind, &[AllowedKinds, DisallowedKinds]);
+                moderator.change(actor, "kind_unlist", json!({ "kind": kind }), change).await?;
+            }
+            _ => {
+                let why = "this method is not supported (supportedmethods lists those that are)";
+                return Err(why.into());
+            }
         }
-    }
-
-    async fn ban_pubkey(&self, params: &Params<'_>) -> Result<Value, String> {
-        let key = params.pubkey()?;
-        if self.management.admins.contains(&key) {
-            return Err("an admin's key cannot be banned (relay.admins)".to_owned());
-        }
-        self.put(RuleList::BannedPubkeys, key, params.reason()?, &[RuleList::AllowedPubkeys])
-            .await?;
-        self.close_unwelcome();
-        self.remove(Ban::Author(key)).await
-    }
-
-    async fn ban_event(&self, params: &Params<'_>) -> Result<Value, String> {
-        let id = params.event()?;
-        self.put(RuleList::BannedEvents, id, params.reason()?, &[RuleList::AllowedEvents]).await?;
-        self.remove(Ban::Event(id)).await
+        Ok(())
     }
 
     /// Overrides a value of the configuration. An empty text restores it.
-    async fn rename(&self, field: &str, value: String) -> Result<Value, String> {
-        if value.is_empty() {
-            self.take(RuleList::Relay, field).await
-        } else {
-            self.put(RuleList::Relay, field, value, &[]).await
-        }
-    }
-
-    /// Adds an item to a list and removes it from others.
-    async fn put(
-        &self,
-        list: RuleList,
-        item: impl Display,
-        text: String,
-        off: &[RuleList],
-    ) -> Result<Value, String> {
-        let item = item.to_string();
-        let take = off.iter().map(|list| (*list, item.clone())).collect();
-        self.change(Change { take, put: vec![(list, item, text)] }).await
-    }
-
-    async fn take(&self, list: RuleList, item: impl Display) -> Result<Value, String> {
-        self.change(Change { take: vec![(list, item.to_string())], ..Change::default() }).await
-    }
-
-    async fn change(&self, change: Change) -> Result<Value, String> {
-        self.relay.moderation.change(change).await.map_err(|error| error.to_string())?;
-        Ok(json!(true))
-    }
-
-    /// Closes the connections whose keys have lost access. All others are checked at their next message.
-    fn close_unwelcome(&self) {
-        let access = &self.relay.access;
-        self.relay.connections.close_where(|_, viewer| {
-            !viewer.keys().is_empty() && access.refusal(viewer, Action::Read).is_some()
-        });
-    }
-
-    /// Removes banned events now, and again after [`RECHECK_DELAY`], because some may have been in flight.
-    async fn remove(&self, ban: Ban) -> Result<Value, String> {
-        let writer = self.management.writer.clone();
-        let removal = ban.removal(&self.relay.moderation.rules());
-        let removed = tasks::blocking(move || writer.remove(removal)).await;
-        let removed = removed.map_err(|error| error.to_string())?;
-        let count = removed
-            .map_err(|error| format!("banned, but stored events were not removed: {error}"))?;
-        tracing::info!(count, "removed banned events");
-
-        let (relay, writer) = (self.relay.clone(), self.management.writer.clone());
-        let token = self.tasks.token().clone();
-        self.tasks.spawn("repeated removal of banned events", async move {
-            tokio::select! {
-                () = token.cancelled() => return,
-                () = tokio::time::sleep(RECHECK_DELAY) => {}
-            }
-            let rules = relay.moderation.rules();
-            let still_banned = match &ban {
-                Ban::Event(id) => rules.banned_events.contains_key(id),
-                Ban::Author(key) => rules.banned_pubkeys.contains_key(key),
-            };
-            if still_banned {
-                let removal = ban.removal(&rules);
-                let removed = tasks::blocking(move || writer.remove(removal)).await;
-                if !matches!(removed, Ok(Ok(_))) {
-                    tracing::warn!("cannot check again for banned events");
-                }
-            }
-        });
-        Ok(json!(true))
-    }
-}
-
-/// A banned event or author.
-#[derive(Clone, Copy)]
-enum Ban {
-    Event(EventId),
-    Author(PublicKey),
-}
-
-impl Ban {
-    /// What to remove. Events that are allowed individually stay.
-    fn removal(self, rules: &Rules) -> Removal {
-        match self {
-            Self::Event(id) => Removal::Event(id),
-            Self::Author(key) => {
-                Removal::Author { key, keep: rules.allowed_events.keys().copied().collect() }
-            }
-        }
+    async fn rename(&self, field: &str, value: String) -> Result<(), ChangeError> {
+        let change = match value.is_empty() {
+            true => Change::taking(field, &[RuleList::Relay]),
+            false => Change::moving(field, None, RuleList::Relay, &value),
+        };
+        self.moderator.change(self.actor, "relay_change", json!({ field: value }), change).await
     }
 }
 

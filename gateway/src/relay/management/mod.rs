@@ -6,7 +6,7 @@ pub mod fuzz;
 mod methods;
 mod params;
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -18,12 +18,12 @@ use hyper::{
 use serde_json::{Value, json};
 use url::Url;
 
-use super::{Relay, forwarded::Client};
+use super::{Moderator, Relay, forwarded::Client};
 use crate::{
+    audit::Actor,
     clock::unix_now,
-    pipeline::{EventWriter, ReviewQueue},
     protocol::{PublicKey, VerifiedEvent},
-    tasks::{self, Tasks},
+    tasks,
 };
 use auth::{Replays, SignedRequest};
 
@@ -36,9 +36,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The admins, and what the API needs to carry out their requests.
 pub struct Management {
-    admins: BTreeSet<PublicKey>,
-    writer: Arc<dyn EventWriter>,
-    reviews: Arc<dyn ReviewQueue>,
+    moderator: Arc<Moderator>,
     replays: Replays,
     /// Unix seconds. Older signatures are refused, because they may have been used before the restart.
     started: u64,
@@ -46,20 +44,9 @@ pub struct Management {
 
 impl Management {
     /// `None` if there are no admins.
-    pub fn new(
-        admins: &[PublicKey],
-        writer: Arc<dyn EventWriter>,
-        reviews: Arc<dyn ReviewQueue>,
-    ) -> Option<Self> {
-        let admins: BTreeSet<_> = admins.iter().copied().collect();
-        let started = unix_now();
-        (!admins.is_empty()).then(|| Self {
-            admins,
-            writer,
-            reviews,
-            replays: Replays::default(),
-            started,
-        })
+    pub fn new(moderator: Arc<Moderator>) -> Option<Self> {
+        let has_admins = !moderator.admins.is_empty();
+        has_admins.then(|| Self { moderator, replays: Replays::default(), started: unix_now() })
     }
 }
 
@@ -69,7 +56,6 @@ pub(super) async fn answer(
     client: Client,
     here: Option<SocketAddr>,
     request: Request<Incoming>,
-    tasks: &Tasks,
 ) -> Response<Full<Bytes>> {
     let Some(management) = &relay.management else {
         return failure(StatusCode::NOT_FOUND, "the management API is disabled (relay.admins)");
@@ -100,8 +86,8 @@ pub(super) async fn answer(
             return failure(StatusCode::BAD_REQUEST, why);
         }
     };
-    let caller =
-        methods::AdminRequest { relay: &relay, management, address: client.address, tasks };
+    let (moderator, actor) = (&*management.moderator, Actor::Admin(admin));
+    let caller = methods::AdminRequest { moderator, actor, address: client.address };
     let result = caller.call(&call).await;
     match &result {
         Ok(_) if call.changes() => {
@@ -136,7 +122,7 @@ impl Management {
             Ok(Err(error)) => return Err(unauthorized(&error.to_string())),
             Err(_) => return Err(unauthorized("the signature could not be checked")),
         };
-        if !self.admins.contains(&event.pubkey) {
+        if !self.moderator.admins.contains(&event.pubkey) {
             let why = "this key is not an admin of this relay (relay.admins)";
             return Err((StatusCode::FORBIDDEN, why.to_owned()));
         }

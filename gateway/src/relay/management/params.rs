@@ -3,10 +3,13 @@
 use serde_json::Value;
 use url::Url;
 
-use crate::protocol::{EventId, Network, PublicKey};
+use crate::{
+    protocol::{EventId, Network, PublicKey},
+    relay::MAX_REASON,
+};
 
-/// Maximum length of a reason and of an icon's URL, in bytes.
-const MAX_REASON: usize = 1_024;
+/// Maximum length of an icon's URL, in bytes.
+const MAX_ICON: usize = 1_024;
 
 pub(super) struct Params<'a>(pub &'a [Value]);
 
@@ -57,7 +60,7 @@ impl Params<'_> {
 
     /// The URL of an image, or an empty text.
     pub fn icon(&self) -> Result<String, String> {
-        let text = self.short_text(MAX_REASON)?;
+        let text = self.short_text(MAX_ICON)?;
         let is_url =
             |text: &str| Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
         if text.is_empty() || is_url(&text) {

@@ -7,6 +7,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 use super::Session;
 use crate::{
+    pipeline::refusals::{Cause, Grounds},
     protocol::{
         Reason,
         client_message::{self, MessageError},
@@ -79,8 +80,10 @@ impl Session {
                     "message larger than {max} bytes (max_message_length)"
                 ));
                 let excerpt = self.out.socket.get_mut().skip_oversized().await;
+                let error = MessageError::naming(&excerpt, reason.clone());
+                self.record_unparsed(&excerpt, &error, Grounds::unverified(Cause::Limit, reason));
                 // If this fails, the close frame still gives the reason.
-                let _ = self.refuse(MessageError::naming(&excerpt, reason)).await;
+                let _ = self.refuse(error).await;
                 Some((CloseCode::Size, "the message is too long"))
             }
             SessionEnd::Idle => Some((CloseCode::Away, "the connection was idle")),

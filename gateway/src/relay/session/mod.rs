@@ -9,6 +9,7 @@ mod count;
 mod negentropy;
 mod publish;
 mod rate_limits;
+mod refusals;
 mod requests;
 
 use std::{
@@ -369,9 +370,12 @@ impl Session {
                 }
                 self.malformed("binary");
                 let reason = Reason::invalid("binary frames are not supported");
-                let refusal = Box::pin(
-                    self.refuse(MessageError::naming(&String::from_utf8_lossy(&bytes), reason)),
-                );
+                let refusal = {
+                    let text = String::from_utf8_lossy(&bytes);
+                    let error = MessageError::naming(&text, reason);
+                    self.record_malformed(&text, &error);
+                    Box::pin(self.refuse(error))
+                };
                 return refusal.await;
             }
             // Pings count like messages, because they are answered.
@@ -413,7 +417,10 @@ impl Session {
         match client_message::parse(&text, self.relay.config.max_filters) {
             Ok(ClientMessage::Event(event)) => self.publish(*event).await,
             // Boxed to keep the session's future small.
-            other => Box::pin(self.handle_message(other)).await,
+            other => {
+                let other = other.inspect_err(|error| self.record_malformed(&text, error));
+                Box::pin(self.handle_message(other)).await
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 
 use super::{CompletedTask, Session, SessionEnd};
 use crate::{
-    pipeline::{Candidate, PublishResult, Scope, Target},
+    pipeline::{Candidate, PublishResult, Scope, Target, refusals::Cause},
     protocol::{Event, EventId, Reason, client_message},
 };
 
@@ -31,9 +31,12 @@ impl Session {
     /// Submits an event to the pipeline. Returns the reason if it is refused immediately.
     fn submit(&mut self, event: Event) -> Result<Option<Reason>, SessionEnd> {
         if let Some(reason) = self.refusal_to_write(&event) {
+            let cause = if self.is_unjoined { Cause::Routing } else { Cause::Access };
+            self.record_refusal(&event, cause, &reason);
             return Ok(Some(reason));
         }
         if let Some(Err(limited)) = self.message_rates().map(|rates| rates.event()) {
+            self.record_refusal(&event, Cause::Limit, &limited.reason);
             return self.refuse_or_close(limited).map(Some);
         }
         let (id, bytes) = (event.id, event.json().len());

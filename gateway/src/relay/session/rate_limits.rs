@@ -2,7 +2,7 @@
 
 use super::{Session, SessionEnd};
 use crate::{
-    pipeline::QueryClient,
+    pipeline::{QueryClient, refusals::Cause},
     protocol::{
         Reason,
         client_message::{self, ClientMessage, MessageError},
@@ -31,8 +31,16 @@ impl Session {
         text: &str,
         limited: RateLimited,
     ) -> Result<(), SessionEnd> {
+        let message = client_message::parse(text, self.relay.config.max_filters);
+        match &message {
+            Ok(ClientMessage::Event(event)) => {
+                self.record_refusal(event, Cause::Limit, &limited.reason)
+            }
+            Ok(_) => {}
+            Err(error) => self.record_malformed(text, error),
+        }
         let reason = self.refuse_or_close(limited)?;
-        match client_message::parse(text, self.relay.config.max_filters) {
+        match message {
             close @ Ok(ClientMessage::Close { .. } | ClientMessage::NegClose { .. }) => {
                 self.handle_message(close).await
             }

@@ -42,6 +42,12 @@ const CHUNK: usize = 16;
 /// SQLite's default page size, which all databases of the gateway have.
 const PAGE: u64 = 4_096;
 
+/// Bytes that optional files may use in a folder. They leave twice the space at which events are refused.
+pub(in crate::store) fn spare(folder: &Path) -> u64 {
+    let (total, free) = space(folder);
+    free.saturating_sub(2 * reserve_of(total))
+}
+
 /// Free space and reserve on the database's file system.
 pub(in crate::store) struct DiskSpace {
     folder: PathBuf,

@@ -28,9 +28,10 @@ use crate::{
     gossip::{self, Gossip, StartGossip, VisitRules},
     metrics::Metrics,
     owners::{OwnerService, OwnerSetup},
+    page::{Page, RateHistory, Sessions},
     pipeline::{EventReader, EventWriter, RotationPolicy, UpstreamStore, VisitHandler},
     protocol::limits::Limits,
-    relay::{self, Access, ClientConnections, Listener, Management, RateLimits, Relay},
+    relay::{self, Access, ClientConnections, Homepage, Listener, Management, RateLimits, Relay},
     secrets,
     store::{FollowTable, JoinedTable, PeerTable, UpstreamTables},
     subscriptions::Subscriptions,
@@ -199,8 +200,10 @@ impl App {
             let (store, gossip) = (store.clone(), gossip.clone());
             move || store.trouble().or_else(|| gossip.trouble())
         };
+        let first_address = *sockets.addresses.first().context("relay.listen is empty")?;
         let banner = Banner {
-            relay: *sockets.addresses.first().context("relay.listen is empty")?,
+            relay: first_address,
+            page: config.relay.page.then(|| crate::page::url(first_address)),
             further: sockets.addresses.iter().skip(1).copied().collect(),
             admin: match &admin_socket {
                 Ok(socket) => Some(socket.local_addr()?),
@@ -219,12 +222,14 @@ impl App {
             data_dir: data_dir.path().display().to_string(),
         };
         let (restores, asked) = RestoreService::new(data_dir.path().to_owned());
+        let sessions = Arc::new(Sessions::default());
         let commands = Commands {
             started,
             data_dir: data_dir.path().to_owned(),
             relay: format!("ws://{}", banner.relay),
             relay_url: config.relay.urls().next().unwrap_or_default().to_owned(),
             admin: banner.admin.map(|address| format!("http://{address}")),
+            page: banner.page.clone().map(|url| (url, sessions.clone())),
             endpoint: config.endpoint,
             discovery: config.discovery,
             store: store.clone(),
@@ -259,6 +264,18 @@ impl App {
             control: Arc::new(commands),
             trouble: Box::new(trouble.clone()),
         });
+        let page = config.relay.page.then(|| -> Box<dyn Homepage> {
+            let rates = Arc::new(RateHistory::default());
+            background
+                .spawn("rates", rates.clone().run(metrics.clone(), background.token().clone()));
+            Box::new(Page {
+                control: admin.control.clone(),
+                sessions,
+                rates,
+                listen: sockets.addresses.clone(),
+                data_dir: data_dir.path().to_owned(),
+            })
+        });
         #[cfg(unix)]
         match crate::admin::socket::ControlSocket::bind(data_dir.path()) {
             Ok(socket) => {
@@ -279,6 +296,7 @@ impl App {
             rates: RateLimits::new(config.rates),
             connections,
             management: Management::new(moderator),
+            page,
             moderation,
             search: config.storage.search,
             syncs: relay::ReconciliationLimits::new(config.relay.max_negentropy_events),
@@ -347,6 +365,7 @@ struct Banner {
     relay: SocketAddr,
     /// The other addresses of `relay.listen`.
     further: Vec<SocketAddr>,
+    page: Option<String>,
     admin: Option<SocketAddr>,
     endpoint: String,
     addresses: Vec<SocketAddr>,
@@ -369,6 +388,9 @@ impl std::fmt::Display for Banner {
         writeln!(f, "  relay     ws://{}", self.relay)?;
         for address in &self.further {
             writeln!(f, "            ws://{address}")?;
+        }
+        if let Some(page) = &self.page {
+            writeln!(f, "  page      {page}  (`nostr-gateway open` signs you in)")?;
         }
         match self.admin {
             Some(admin) => writeln!(f, "  admin     http://{admin}")?,

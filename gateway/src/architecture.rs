@@ -42,6 +42,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("owners", &["store", "gossip", "upstream", "pipeline", "protocol", "tasks", "clock"]),
     ("admin", &["pipeline", "protocol", "metrics", "tasks", "clock", "audit"]),
+    ("page", &["relay", "admin", "protocol", "metrics", "clock"]),
 ];
 
 /// Crates that the pure `protocol` package must not use.

@@ -22,6 +22,7 @@ mod fuzz;
 pub mod gossip;
 pub mod metrics;
 pub mod owners;
+pub mod page;
 pub mod permissions;
 pub mod pipeline;
 pub mod plugins;

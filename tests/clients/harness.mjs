@@ -23,9 +23,9 @@ const SILENCE = 500;
 const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 
 /** Runs one check and tells the runner how it went. */
-export async function check(name, body) {
+export async function check(name, body, ms = 25_000) {
     try {
-        await within(25_000, name, body());
+        await within(ms, name, body());
         console.log(`ok ${name}`);
     } catch (error) {
         console.log(`not ok ${name}: ${String(error?.message ?? error).split("\n")[0]}`);

@@ -98,6 +98,30 @@ const LIBRARIES: &[Library] = &[
         },
     },
     Library {
+        name: "page",
+        program: Program::Node("page.mjs"),
+        required: &[&[
+            "first visit",
+            "sign in",
+            "second machine",
+            "private topic",
+            "web client",
+            "markup",
+            "ban",
+            "plugins",
+            "review",
+            "restore a list",
+            "inbox",
+            "activity",
+            "keyboard",
+            "foreign page",
+            "hundred topics",
+            "layout",
+            "stop",
+        ]],
+        configure: identity,
+    },
+    Library {
         name: "nostr-tools",
         program: Program::Node("nostr-tools.mjs"),
         required: &[CHECKS, &["alive"]],
@@ -259,6 +283,7 @@ impl Program {
                 let mut command = Command::new("node");
                 // Node searches packages beside the program.
                 command.arg(installed(NODE).join(file));
+                command.env("CLIENTS_GATEWAY", GATEWAY);
                 command
             }
             Self::Python(file) => {

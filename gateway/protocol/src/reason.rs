@@ -20,6 +20,20 @@ pub enum Prefix {
 }
 
 impl Prefix {
+    pub const ALL: [Self; 11] = [
+        Self::Duplicate,
+        Self::Pow,
+        Self::Blocked,
+        Self::RateLimited,
+        Self::Invalid,
+        Self::Restricted,
+        Self::AuthRequired,
+        Self::Mute,
+        Self::Error,
+        Self::Unsupported,
+        Self::Replaced,
+    ];
+
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Duplicate => "duplicate",
@@ -38,20 +52,7 @@ impl Prefix {
 
     /// The prefix with this name, if it is known.
     pub fn parse(word: &str) -> Option<Self> {
-        const ALL: [Prefix; 11] = [
-            Prefix::Duplicate,
-            Prefix::Pow,
-            Prefix::Blocked,
-            Prefix::RateLimited,
-            Prefix::Invalid,
-            Prefix::Restricted,
-            Prefix::AuthRequired,
-            Prefix::Mute,
-            Prefix::Error,
-            Prefix::Unsupported,
-            Prefix::Replaced,
-        ];
-        ALL.into_iter().find(|prefix| prefix.as_str() == word)
+        Self::ALL.into_iter().find(|prefix| prefix.as_str() == word)
     }
 }
 

@@ -191,6 +191,10 @@ pub enum Command {
     UpstreamResume {
         name: String,
     },
+    /// Creates a token that signs one browser in to the web page.
+    PageToken,
+    /// Ends all sessions of the web page.
+    PageSignOut,
     /// Reloads the configuration.
     ConfigReload,
     PluginList,

@@ -85,13 +85,17 @@ pub(super) fn reply(reply: Reply) -> Answer {
 }
 
 pub(super) fn refused(refusal: &CommandError) -> Answer {
-    let code = match refusal.cause {
+    whole(status_of(refusal.cause), "application/json", refusal.json().to_string())
+}
+
+/// The HTTP status for a command that failed.
+pub fn status_of(cause: CommandErrorKind) -> StatusCode {
+    match cause {
         CommandErrorKind::Wrong => StatusCode::BAD_REQUEST,
         CommandErrorKind::Unknown => StatusCode::NOT_FOUND,
         CommandErrorKind::Refused => StatusCode::CONFLICT,
         CommandErrorKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    whole(code, "application/json", refusal.json().to_string())
+    }
 }
 
 fn answer(code: StatusCode, kind: &'static str, body: UnsyncBoxBody<Bytes, Infallible>) -> Answer {

@@ -107,6 +107,8 @@ fn describe(command: &Command) -> Option<(&'static str, Value, &'static [&'stati
             ("topic_rotate", json!({ "name": name, "exclude": exclude, "grace_s": grace_s }), &[])
         }
         Command::TopicExportAdmin { name } => ("topic_export_admin", json!({ "name": name }), &[]),
+        Command::PageToken => ("page_link", json!({}), &[]),
+        Command::PageSignOut => ("page_sign_out", json!({}), &["ended"]),
         Command::TopicImportAdmin { .. } => ("topic_import_admin", json!({}), &["name"]),
         Command::Import { first, topics, .. } => {
             let details = json!({ "first_line": first, "topics": topics });

@@ -26,6 +26,7 @@ use crate::{
         doctor::{self, CheckResult, CheckStatus, KEYRING},
     },
     owners::OwnerService,
+    page::{Sessions, TOKEN_LIFETIME},
     pipeline::{JoinSource, SecretStore},
     plugins::PluginChain,
     protocol::{
@@ -46,6 +47,8 @@ pub(super) struct Commands {
     pub relay: String,
     pub relay_url: String,
     pub admin: Option<String>,
+    /// The URL and the sessions of the web page, unless it is off.
+    pub page: Option<(String, Arc<Sessions>)>,
     pub endpoint: EndpointConfig,
     pub discovery: DiscoveryConfig,
     pub store: Arc<Store>,
@@ -198,6 +201,12 @@ impl Commands {
                 let was_paused = self.streams.resume(&name).await.map_err(stream_refusal)?;
                 json!({ "name": name, "was_paused": was_paused })
             }
+            Command::PageToken => {
+                let (url, sessions) = self.page()?;
+                let valid_s = TOKEN_LIFETIME.as_secs();
+                json!({ "url": url, "token": sessions.new_token(), "valid_s": valid_s })
+            }
+            Command::PageSignOut => json!({ "ended": self.page()?.1.close_all() }),
             Command::ConfigReload => match self.reload.reload().await {
                 Ok(reloaded) => json!(reloaded),
                 Err(errors) => {
@@ -232,6 +241,11 @@ impl Commands {
             Command::PluginDisable { id } => self.switch_plugin(actor, id, false).await?,
         };
         Ok(Reply::Done(done))
+    }
+
+    fn page(&self) -> Result<&(String, Arc<Sessions>), CommandError> {
+        let why = "the web page is off; set relay.page = true and restart the gateway";
+        self.page.as_ref().ok_or_else(|| CommandError::new(CommandErrorKind::Refused, why))
     }
 
     fn sync(&self, name: &TopicName) -> Result<Reply, CommandError> {

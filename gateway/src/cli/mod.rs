@@ -13,6 +13,7 @@ pub mod events;
 pub mod import;
 mod json_fields;
 mod logging;
+mod open;
 mod owner;
 mod peers;
 pub mod plugin;
@@ -77,6 +78,11 @@ pub enum Command {
     Run(RunArgs),
     /// Show the status of the running gateway
     Status(Output),
+    /// Open the web page of the running gateway, signed in
+    ///
+    /// Prints a link that works once, and starts your browser with it. Without such a link, the page cannot
+    /// change anything.
+    Open(open::OpenArgs),
     /// Show this gateway's endpoint and its connected peers
     Peers(Output),
     /// Manage the topics of the running gateway
@@ -323,6 +329,7 @@ pub fn main() -> ExitCode {
             run::run(loaded, sources, after_restore)
         }
         Command::Status(output) => status::run(output, places),
+        Command::Open(args) => open::run(args, places),
         Command::Peers(output) => peers::run(output, places),
         Command::Topic(args) => topic::run(args, places),
         Command::Where(args) => owner::sharing::run(args, places),

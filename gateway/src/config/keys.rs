@@ -84,6 +84,7 @@ pub(super) const SECTIONS: &[Section] = &[
             key("idle_timeout_s", Form::Number(10, 3_600)),
             key("reader_patience_s", Form::Number(1, 600)),
             key("direct_delivery", Form::Switch),
+            key("page", Form::Switch),
         ],
     },
     Section {

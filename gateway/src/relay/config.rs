@@ -59,6 +59,8 @@ pub struct RelayConfig {
     pub reader_patience_s: u64,
     /// Write live events to idle connections directly, without waking their tasks.
     pub direct_delivery: bool,
+    /// Serve the web page.
+    pub page: bool,
 }
 
 /// A setting that is a single value or a list.
@@ -119,6 +121,7 @@ impl Default for RelayConfig {
             idle_timeout_s: 120,
             reader_patience_s: 30,
             direct_delivery: true,
+            page: true,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! HTTP server on the relay's port: websockets, NIP-11 document, `/health`, management API (NIP-86).
+//! HTTP server on the relay's port: websockets, NIP-11 document, web page, `/health`, management API (NIP-86).
 
 use std::{
     io,
@@ -15,8 +15,9 @@ use hyper::{
     body::Incoming,
     header::{
         ACCEPT, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
-        ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN,
-        SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE,
+        ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION,
+        ORIGIN, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
+        SEC_WEBSOCKET_VERSION, UPGRADE, VARY,
     },
     upgrade::Upgraded,
 };
@@ -29,6 +30,7 @@ use super::{
     Relay,
     client_stream::ClientStream,
     forwarded::Client,
+    homepage::{PAGE_PATH, RequestSource},
     management,
     metered_stream::Metered,
     nip11, not_joined,
@@ -80,8 +82,14 @@ pub(super) async fn answer(
     {
         return old_http(&relay, accepted.peer);
     }
+    if let Some(page) = relay.page.as_ref().filter(|_| request.uri().path().starts_with(PAGE_PATH))
+    {
+        let source = RequestSource::of(&client, request.headers(), &relay.config, &relay.own_urls);
+        return page.answer(request, source).await;
+    }
     let trusted = is_trusted(&client, &request, &relay);
-    let Some(place) = route(request.uri().path(), trusted, &relay) else {
+    let may_read = trusted || is_trusted_page(&client, &request, &relay);
+    let Some(place) = route(request.uri().path(), may_read, &relay) else {
         return text(StatusCode::NOT_FOUND, "no relay at this path\n");
     };
     let mut is_unjoined = false;
@@ -131,13 +139,35 @@ pub(super) async fn answer(
         }
         _ => None,
     };
-    if accepts_nostr_json(headers) {
+    let page = relay.page.as_ref().filter(|_| has_token(headers, ACCEPT, "text/html"));
+    let mut answer = if accepts_nostr_json(headers) {
         document(&relay, &scope, notice)
     } else if let Some(notice) = notice.filter(|_| is_unjoined) {
         with_cors(text(StatusCode::NOT_FOUND, format!("{notice}\n")))
+    } else if let Some(page) = page {
+        if scope == Scope::All { page.document() } else { to_topic_view(request.uri().path()) }
     } else {
         text(StatusCode::OK, greeting(&scope))
-    }
+    };
+    answer.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+    answer
+}
+
+/// Leads a browser from the URL of a topic to the page. The target is relative, for proxies that add a path.
+fn to_topic_view(path: &str) -> Answer {
+    let up = if path.ends_with('/') { "../../" } else { "../" };
+    let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let mut answer = status(StatusCode::SEE_OTHER);
+    let target = HeaderValue::from_str(&format!("{up}#/topics/{name}"));
+    answer.headers_mut().insert(LOCATION, target.unwrap_or(HeaderValue::from_static(up)));
+    answer
+}
+
+/// Whether this is the gateway's own page, on this machine or with a session.
+fn is_trusted_page(client: &Client, request: &Request<Incoming>, relay: &Relay) -> bool {
+    let headers = request.headers();
+    let source = || RequestSource::of(client, headers, &relay.config, &relay.own_urls);
+    relay.page.as_ref().is_some_and(|page| page.trusts(headers, source()))
 }
 
 fn is_trusted(client: &Client, request: &Request<Incoming>, relay: &Relay) -> bool {
@@ -163,8 +193,10 @@ fn upgrade(
         }
     };
     let accept = derive_accept_key(key.as_bytes());
-    let trusted = is_trusted(&client, &request, &relay);
-    // Web pages are limited like remote clients, even on this machine.
+    let trusted =
+        is_trusted(&client, &request, &relay) || is_trusted_page(&client, &request, &relay);
+    let subprotocol = relay.page.as_ref().and_then(|page| page.subprotocol(request.headers()));
+    // Other web pages are limited like remote clients, even on this machine.
     let rates = if client.local && trusted {
         None
     } else {
@@ -253,6 +285,7 @@ fn upgrade(
     if let Ok(accept) = HeaderValue::from_str(&accept) {
         headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
     }
+    headers.extend(subprotocol.map(|name| (SEC_WEBSOCKET_PROTOCOL, name)));
     answer
 }
 

@@ -6,6 +6,7 @@ pub mod config;
 mod connections;
 mod forwarded;
 mod frame_writer;
+mod homepage;
 mod http;
 mod listener;
 mod management;
@@ -30,6 +31,7 @@ use std::{
 pub use access::{Access, Action};
 pub use config::{AccessConfig, RatesConfig, RelayConfig};
 pub use connections::ClientConnections;
+pub use homepage::{Homepage, PAGE_PATH, RequestSource};
 pub use listener::Listener;
 pub use management::Management;
 #[cfg(test)]
@@ -71,6 +73,8 @@ pub struct Relay {
     pub moderation: Arc<Moderation>,
     /// The management API (NIP-86); `None` if `relay.admins` is empty.
     pub management: Option<Management>,
+    /// `None` if `relay.page` is off.
+    pub page: Option<Box<dyn Homepage>>,
     /// The log already has a warning about a trusted proxy without `X-Forwarded-For`.
     pub silent_proxy: AtomicBool,
     pub tls_warning: OncePerMinute,

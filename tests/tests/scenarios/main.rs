@@ -42,6 +42,7 @@ mod nat;
 mod negentropy;
 mod outbox;
 mod owners;
+mod page;
 mod permissions;
 mod plugin_authoring;
 mod plugin_blocklist_and_rate_limit;

@@ -1,0 +1,75 @@
+//! `nostr-gateway open`: signs a browser in to the web page of the running gateway.
+
+use std::{env, process::ExitCode};
+
+use clap::Args;
+use serde_json::{Value, json};
+use url::Url;
+
+use super::{
+    GlobalArgs, Output, control,
+    json_fields::{number, text},
+    print,
+};
+use crate::{admin::api::Command, plural::pluralize};
+
+#[derive(Debug, Args)]
+pub struct OpenArgs {
+    /// Only print the link
+    #[arg(long)]
+    print: bool,
+    /// The address at which your browser reaches the gateway, if that is a proxy, a tunnel or a
+    /// container's published port, like http://127.0.0.1:8080
+    #[arg(long, value_parser = page_url)]
+    url: Option<Url>,
+    /// Instead, sign all browsers out and withdraw unused links
+    #[arg(long, conflicts_with_all = ["print", "url"])]
+    sign_out_all: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Accepts the relay's own URL too.
+fn page_url(given: &str) -> Result<Url, &'static str> {
+    let given = given.strip_prefix("ws").map_or_else(|| given.into(), |rest| format!("http{rest}"));
+    let url = Url::parse(&given).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.ok_or("write a URL that starts with http:// or https://")
+}
+
+pub(super) fn run(args: OpenArgs, places: GlobalArgs) -> ExitCode {
+    let command = if args.sign_out_all { Command::PageSignOut } else { Command::PageToken };
+    let reply = match control::data_dir(places).map(|path| control::ask(&path, &command, drop)) {
+        Ok(Ok(reply)) => reply,
+        Ok(Err(failure)) => return failure.report(),
+        Err(code) => return code,
+    };
+    match (args.sign_out_all, args.output.json) {
+        (true, true) => print(&format!("{reply}\n")),
+        (true, false) => {
+            print(&format!("ended {}\n", pluralize(number(&reply["ended"]), "session", "sessions")))
+        }
+        (false, _) => open(&args, &reply),
+    }
+}
+
+fn open(args: &OpenArgs, reply: &Value) -> ExitCode {
+    let page = args.url.as_ref().map_or_else(|| text(&reply["url"]), Url::to_string);
+    // Browsers do not send the fragment, so the token gets into no proxy's log.
+    let link =
+        format!("{}#token={}", page.split('#').next().unwrap_or_default(), text(&reply["token"]));
+    if args.output.json {
+        return print(&format!("{}\n", json!({ "link": link, "valid_s": reply["valid_s"] })));
+    }
+    let printed = print(&format!("{link}\n"));
+    eprintln!("The link signs one browser in, within {} minutes.", number(&reply["valid_s"]) / 60);
+    if !args.print && (!has_browser() || webbrowser::open(&link).is_err()) {
+        eprintln!("No browser was started. If yours needs another address, add --url.");
+    }
+    printed
+}
+
+/// Without a desktop, a text browser would be started, which cannot run the page.
+fn has_browser() -> bool {
+    cfg!(any(target_os = "macos", windows))
+        || ["BROWSER", "DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some())
+}

@@ -1,0 +1,64 @@
+//! The files of the page, embedded in the program as they are written.
+
+use hyper::StatusCode;
+
+use super::responses::{Answer, whole};
+
+macro_rules! embedded {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("static/", $name)))),*]
+    };
+}
+
+const DOCUMENT: &str = include_str!("static/index.html");
+const FILES: &[(&str, &str)] = embedded![
+    "activity.js",
+    "api.js",
+    "dom.js",
+    "format.js",
+    "icon.svg",
+    "main.js",
+    "moderation.js",
+    "notes.js",
+    "owners.js",
+    "pictures.js",
+    "plugins.js",
+    "refused.js",
+    "relay.js",
+    "start.js",
+    "style.css",
+    "topic.js",
+    "topics.js",
+    "widgets.js",
+];
+
+pub(super) fn document() -> Answer {
+    whole(StatusCode::OK, "text/html; charset=utf-8", DOCUMENT)
+}
+
+pub(super) fn file(name: &str) -> Option<Answer> {
+    let (_, content) = FILES.iter().find(|(known, _)| *known == name)?;
+    let kind = match name.rsplit('.').next() {
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    Some(whole(StatusCode::OK, kind, *content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_files_are_embedded_and_small() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/page/static");
+        for entry in std::fs::read_dir(folder).unwrap() {
+            let name = entry.unwrap().file_name().into_string().unwrap();
+            let is_served = file(&name).is_some() || name == "index.html";
+            assert_eq!(is_served, !name.ends_with(".d.ts"), "{name}");
+        }
+        let bytes = DOCUMENT.len() + FILES.iter().map(|(_, text)| text.len()).sum::<usize>();
+        assert!(bytes <= 150_000, "{bytes}");
+    }
+}

@@ -1,0 +1,192 @@
+//! The web page on the relay's port. Its files are in `static/`; `docs/page.md` says who may do what.
+//!
+//! The page reads events over the relay's websocket like any client. Everything else is a POST, because
+//! browsers name the origin of those.
+
+mod assets;
+mod commands;
+mod rates;
+mod responses;
+mod sessions;
+mod tools;
+
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use http_body_util::{BodyExt, Limited};
+use hyper::{
+    HeaderMap, Method, Request, StatusCode,
+    body::Incoming,
+    header::{HeaderValue, SET_COOKIE},
+};
+pub use rates::RateHistory;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+pub use sessions::{Sessions, TOKEN_LIFETIME};
+
+use crate::{
+    admin::api::Control,
+    clock::unix_now,
+    relay::{Homepage, PAGE_PATH, RequestSource},
+};
+use responses::{Answer, Failure};
+
+/// Invites are the longest texts in requests.
+const MAX_BODY_BYTES: usize = 16 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a request may do. Each role includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Role {
+    /// Learns nothing that a client of the relay could not.
+    Visitor,
+    /// A browser on this machine. It may read what any local program may.
+    Local,
+    /// Has a session.
+    Operator,
+}
+
+/// The server's side of the page.
+pub struct Page {
+    pub control: Arc<dyn Control>,
+    pub sessions: Arc<Sessions>,
+    pub rates: Arc<RateHistory>,
+    /// The addresses of the relay's listeners.
+    pub listen: Vec<SocketAddr>,
+    pub data_dir: PathBuf,
+}
+
+/// The URL at which a browser on this machine finds the page of a listener.
+pub fn url(mut listener: SocketAddr) -> String {
+    match listener.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => listener.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => listener.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
+    }
+    format!("http://{listener}/")
+}
+
+impl Homepage for Page {
+    fn document(&self) -> Answer {
+        assets::document()
+    }
+
+    fn answer(&self, request: Request<Incoming>, source: RequestSource) -> BoxFuture<'_, Answer> {
+        self.route(request, source).map(|answer| answer.unwrap_or_else(Failure::answer)).boxed()
+    }
+
+    fn trusts(&self, headers: &HeaderMap, source: RequestSource) -> bool {
+        self.role(headers, source) > Some(Role::Visitor)
+    }
+
+    fn subprotocol(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        sessions::subprotocol(headers).cloned()
+    }
+}
+
+impl Page {
+    fn role(&self, headers: &HeaderMap, source: RequestSource) -> Option<Role> {
+        match source {
+            RequestSource::Foreign => None,
+            _ if self.sessions.is_open(headers) => Some(Role::Operator),
+            RequestSource::LocalPage => Some(Role::Local),
+            RequestSource::RemotePage => Some(Role::Visitor),
+        }
+    }
+
+    async fn route(
+        &self,
+        request: Request<Incoming>,
+        source: RequestSource,
+    ) -> Result<Answer, Failure> {
+        let (head, body) = request.into_parts();
+        let name = head.uri.path().strip_prefix(PAGE_PATH).unwrap_or_default();
+        match head.method {
+            Method::GET | Method::HEAD => return assets::file(name).ok_or_else(Failure::not_found),
+            Method::POST => {}
+            _ => return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "GET or POST only")),
+        }
+        let role = self.role(&head.headers, source).ok_or_else(|| {
+            let why = "this request does not come from the gateway's own page; if you use a host \
+                       name or a proxy, set relay.url";
+            Failure::new(StatusCode::FORBIDDEN, why)
+        })?;
+        let body = read(body).await?;
+        let value = match name {
+            "sign-in" => return self.sign_in(&head.headers, &body),
+            "sign-out" => {
+                self.sessions.close(&head.headers);
+                json!({})
+            }
+            "overview" => self.overview(role).await?,
+            "rates" => {
+                role.require(Role::Local)?;
+                self.rates.json()
+            }
+            "command" => commands::run(&self.control, role, parse(&body)?).await?,
+            "backup" => commands::backup(&self.control, role, &self.data_dir).await?,
+            "qr" => tools::qr_code(&parse::<Text>(&body)?.text, role > Role::Visitor)?,
+            "test-note" => tools::test_note()?,
+            _ => return Err(Failure::not_found()),
+        };
+        Ok(responses::json(StatusCode::OK, &value))
+    }
+
+    fn sign_in(&self, headers: &HeaderMap, body: &[u8]) -> Result<Answer, Failure> {
+        let token = parse::<Text>(body)?.text;
+        let session = self.sessions.open(&token, headers).ok_or_else(|| {
+            let why = "this link was already used or has expired; run `nostr-gateway open` again";
+            Failure::new(StatusCode::FORBIDDEN, why)
+        })?;
+        tracing::info!("a browser signed in to the web page");
+        let mut answer = responses::json(StatusCode::OK, &json!({ "key": session.key }));
+        answer.headers_mut().insert(SET_COOKIE, session.cookie);
+        Ok(answer)
+    }
+
+    /// What the page asks for every few seconds.
+    async fn overview(&self, role: Role) -> Result<Value, Failure> {
+        let mut overview = json!({ "role": role, "now": unix_now() });
+        if role > Role::Visitor {
+            overview["status"] = commands::status(&self.control).await?;
+            overview["listen"] = json!(self.listen);
+        }
+        Ok(overview)
+    }
+}
+
+impl Role {
+    fn require(self, needed: Self) -> Result<(), Failure> {
+        let why = "sign in first: run `nostr-gateway open` on the gateway's machine";
+        if self >= needed { Ok(()) } else { Err(Failure::new(StatusCode::FORBIDDEN, why)) }
+    }
+}
+
+#[derive(Deserialize)]
+struct Text {
+    text: String,
+}
+
+async fn read(body: Incoming) -> Result<Bytes, Failure> {
+    match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Err(_)) => {
+            let why = format!("the request is incomplete or longer than {MAX_BODY_BYTES} bytes");
+            Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why))
+        }
+        Err(_) => Err(Failure::new(StatusCode::REQUEST_TIMEOUT, "the request took too long")),
+    }
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    // Read in two steps, so that the message has no line and column: users see it beside a form.
+    let value = serde_json::from_slice::<Value>(body).and_then(serde_json::from_value);
+    value.map_err(|error| Failure::new(StatusCode::BAD_REQUEST, error))
+}

@@ -1,0 +1,173 @@
+//! One-time tokens from `nostr-gateway open`, and the sessions that they open.
+//!
+//! A session has two secrets, and a request needs both. Scripts cannot read the cookie, but browsers send it
+//! to every port of the host. The key is kept in the page's storage, which only this port can read.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, SystemTime},
+};
+
+use hyper::{
+    HeaderMap,
+    header::{COOKIE, HeaderValue, ORIGIN, SEC_WEBSOCKET_PROTOCOL},
+};
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+
+use crate::protocol::hex;
+
+pub const TOKEN_LIFETIME: Duration = Duration::from_secs(5 * 60);
+const SESSION_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
+/// Tokens and sessions, each. A new one replaces the oldest.
+const MAX_ENTRIES: usize = 32;
+const KEY_HEADER: &str = "x-session-key";
+/// Pages cannot add headers to a websocket, so its subprotocol is this with the key.
+const KEY_PROTOCOL: &str = "session-key.";
+
+/// Kept in memory only: a restart ends all sessions.
+#[derive(Default)]
+pub struct Sessions {
+    tokens: Mutex<Secrets>,
+    sessions: Mutex<Secrets>,
+}
+
+pub(super) struct NewSession {
+    pub key: String,
+    /// The value of `Set-Cookie`.
+    pub cookie: HeaderValue,
+}
+
+impl Sessions {
+    pub fn new_token(&self) -> String {
+        let token = random();
+        self.tokens.lock().insert(&token, SystemTime::now() + TOKEN_LIFETIME);
+        token
+    }
+
+    /// Ends all sessions and withdraws all tokens. Returns the number of sessions.
+    pub fn close_all(&self) -> usize {
+        self.tokens.lock().0.clear();
+        let now = SystemTime::now();
+        self.sessions.lock().0.drain(..).filter(|(_, end)| now < *end).count()
+    }
+
+    /// Uses up a token. `headers` are those of the request that brought it.
+    pub(super) fn open(&self, token: &str, headers: &HeaderMap) -> Option<NewSession> {
+        let now = SystemTime::now();
+        if !self.tokens.lock().take(token, now) {
+            return None;
+        }
+        let (key, secret) = (random(), random());
+        self.sessions.lock().insert(&format!("{key} {secret}"), now + SESSION_LIFETIME);
+        let is_https = origin(headers).starts_with("https:");
+        let cookie = format!(
+            "{}={secret}; Path=/; Max-Age={}; HttpOnly; SameSite=Strict{}",
+            cookie_name(headers),
+            SESSION_LIFETIME.as_secs(),
+            if is_https { "; Secure" } else { "" },
+        );
+        Some(NewSession { key, cookie: HeaderValue::from_str(&cookie).ok()? })
+    }
+
+    pub(super) fn is_open(&self, headers: &HeaderMap) -> bool {
+        let now = SystemTime::now();
+        credentials(headers).any(|both| self.sessions.lock().position(&both, now).is_some())
+    }
+
+    pub(super) fn close(&self, headers: &HeaderMap) {
+        for both in credentials(headers) {
+            self.sessions.lock().take(&both, SystemTime::now());
+        }
+    }
+}
+
+/// Hashes of secrets, with their expiry. Comparing hashes takes a time that tells nothing about the secrets.
+/// The system clock is used because it goes on while the machine sleeps.
+#[derive(Default)]
+struct Secrets(VecDeque<([u8; 32], SystemTime)>);
+
+impl Secrets {
+    fn insert(&mut self, secret: &str, end: SystemTime) {
+        if self.0.len() == MAX_ENTRIES {
+            self.0.pop_front();
+        }
+        self.0.push_back((Sha256::digest(secret).into(), end));
+    }
+
+    fn position(&self, secret: &str, now: SystemTime) -> Option<usize> {
+        let hash: [u8; 32] = Sha256::digest(secret).into();
+        self.0.iter().position(|(known, end)| *known == hash && now < *end)
+    }
+
+    fn take(&mut self, secret: &str, now: SystemTime) -> bool {
+        self.position(secret, now).and_then(|index| self.0.remove(index)).is_some()
+    }
+}
+
+fn random() -> String {
+    hex::encode(&rand::random::<[u8; 16]>())
+}
+
+fn origin(headers: &HeaderMap) -> &str {
+    headers.get(ORIGIN).and_then(|origin| origin.to_str().ok()).unwrap_or_default()
+}
+
+/// Has the port that the browser uses, so that several gateways on one machine do not share a cookie.
+fn cookie_name(headers: &HeaderMap) -> String {
+    let port = origin(headers).rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
+    format!("nostr-gateway-{}", port.unwrap_or_default())
+}
+
+pub(super) fn subprotocol(headers: &HeaderMap) -> Option<&HeaderValue> {
+    let protocol = headers.get(SEC_WEBSOCKET_PROTOCOL);
+    protocol.filter(|protocol| protocol.as_bytes().starts_with(KEY_PROTOCOL.as_bytes()))
+}
+
+/// The key of a request, joined with each of its cookies that has the right name.
+fn credentials(headers: &HeaderMap) -> impl Iterator<Item = String> {
+    let key = headers.get(KEY_HEADER).or_else(|| subprotocol(headers));
+    let key = key.and_then(|key| key.to_str().ok()).map(|key| key.trim_start_matches(KEY_PROTOCOL));
+    let key = key.filter(|key| hex::decode::<16>(key).is_some());
+    let name = cookie_name(headers) + "=";
+    // Cookies of other programs on this host may not be ASCII.
+    let lines = headers.get_all(COOKIE).into_iter();
+    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).filter_map(move |cookie| {
+        let secret = str::from_utf8(cookie).ok()?.trim().strip_prefix(&name)?;
+        Some(format!("{} {secret}", key?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_expire_and_are_bounded() {
+        let (mut secrets, now) = (Secrets::default(), SystemTime::now());
+        for number in 0..=MAX_ENTRIES {
+            secrets.insert(&number.to_string(), now + TOKEN_LIFETIME);
+        }
+        assert!(!secrets.take("0", now), "the oldest made room");
+        assert!(!secrets.take("1", now + TOKEN_LIFETIME));
+        assert!(secrets.take("2", now));
+        assert!(!secrets.take("2", now), "once only");
+    }
+
+    #[test]
+    fn a_session_is_found_among_odd_cookies_of_other_programs() {
+        let sessions = Sessions::default();
+        let origin = HeaderValue::from_static("https://relay.example:8443");
+        let mut headers = HeaderMap::from_iter([(ORIGIN, origin)]);
+        let NewSession { key, cookie } = sessions.open(&sessions.new_token(), &headers).unwrap();
+        let (cookie, attributes) = cookie.to_str().unwrap().split_once(';').unwrap();
+        assert!(attributes.ends_with("HttpOnly; SameSite=Strict; Secure"), "{attributes}");
+        let line = [b"a=\xff; nostr-gateway-8443=planted; ", cookie.as_bytes(), b"; b"].concat();
+        headers.insert(COOKIE, HeaderValue::from_bytes(&line).unwrap());
+        assert!(!sessions.is_open(&headers), "without the key");
+        headers.insert(KEY_HEADER, key.parse().unwrap());
+        assert!(sessions.is_open(&headers));
+        sessions.close(&headers);
+        assert!(!sessions.is_open(&headers));
+    }
+}

@@ -1,0 +1,63 @@
+// Formats numbers, times and keys.
+
+const NUMBER = new Intl.NumberFormat("en");
+const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
+const DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+
+/** @type {(value: number) => string} */
+export const number = (value) => NUMBER.format(value);
+
+/** @type {(count: number, one: string, many?: string) => string} */
+export const plural = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
+
+/** @type {(values: number[]) => number} */
+export const sum = (values) => values.reduce((total, value) => total + value, 0);
+
+/** @type {(bytes: number) => string} */
+export function size(bytes) {
+    const power = Math.min(4, Math.floor(Math.log10(Math.max(bytes, 1)) / 3));
+    return `${(bytes / 1000 ** power).toFixed(power ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
+/** @type {(seconds: number) => string} */
+export function duration(seconds) {
+    if (seconds < 60) return "less than a minute";
+    if (seconds < 7200) return plural(Math.floor(seconds / 60), "minute");
+    return seconds < 172_800 ? plural(Math.floor(seconds / 3600), "hour") : plural(Math.floor(seconds / 86_400), "day");
+}
+
+/**
+ * Unix seconds in the user's time zone; without the date if it is today.
+ * @type {(seconds: number) => string}
+ */
+export function moment(seconds) {
+    const date = new Date(seconds * 1000);
+    if (Number.isNaN(date.getTime())) return "an impossible date";
+    return (date.toDateString() === new Date().toDateString() ? CLOCK : DATE).format(date);
+}
+
+/** @type {(text: string, length: number) => string} */
+export const cut = (text, length) => (text.length > length ? `${text.slice(0, length)}…` : text);
+
+/** @type {(id: string) => string} */
+export const short = (id) => `${id.slice(0, id.startsWith("n") ? 11 : 8)}…${id.slice(-4)}`;
+
+/**
+ * A key or an id in the form that clients show (NIP-19, BIP-173).
+ * @type {(prefix: "npub" | "note", hex: string) => string}
+ */
+export function bech32(prefix, hex) {
+    const bits = BigInt(`0x${hex}`) << 4n;
+    const words = Array.from({ length: 52 }, (_, index) => Number((bits >> BigInt(255 - 5 * index)) & 31n));
+    const letters = [...prefix].map((letter) => letter.charCodeAt(0));
+    let check = 1;
+    for (const word of [...letters.map((code) => code >> 5), 0, ...letters.map((code) => code & 31), ...words, 0, 0, 0, 0, 0, 0]) {
+        const top = check >> 25;
+        check = ((check & 0x1ffffff) << 5) ^ word;
+        [0x3b6a57b2, 0x26508e6d, 0x1ea119fa, 0x3d4233dd, 0x2a1462b3].forEach((generator, bit) => {
+            if ((top >> bit) & 1) check ^= generator;
+        });
+    }
+    words.push(...[25, 20, 15, 10, 5, 0].map((shift) => ((check ^ 1) >> shift) & 31));
+    return `${prefix}1${words.map((word) => "qpzry9x8gf2tvdw0s3jn54khce6mua7l"[word]).join("")}`;
+}

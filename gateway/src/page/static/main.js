@@ -1,0 +1,164 @@
+// Starts the page: signs in, opens the view that the address names, and keeps it up to date.
+import { activity } from "./activity.js";
+import { Unreachable, base, request, saveSessionKey, sessionKey } from "./api.js";
+import { byId, fill, h, region } from "./dom.js";
+import { moderation } from "./moderation.js";
+import { owners } from "./owners.js";
+import { plugins } from "./plugins.js";
+import { refused } from "./refused.js";
+import { start } from "./start.js";
+import { topic } from "./topic.js";
+import { topics } from "./topics.js";
+import { button, code, messageOf, notice, signInNotice } from "./widgets.js";
+
+const UPDATE_MS = 3000;
+const TIMEOUT_MS = 10_000;
+
+/** @type {{path: string, name: string, open: (context: Context) => View, needsSession?: string}[]} */
+const VIEWS = [
+    { path: "start", name: "Start", open: start },
+    { path: "topics", name: "Topics", open: (context) => (context.argument ? topic : topics)(context) },
+    { path: "activity", name: "Activity", open: activity },
+    { path: "owners", name: "Owners", open: owners, needsSession: "see where your notes went, or restore a list" },
+    { path: "refused", name: "Refused", open: refused, needsSession: "see what was refused" },
+    { path: "moderation", name: "Moderation", open: moderation, needsSession: "see held events and bans" },
+    { path: "plugins", name: "Plugins", open: plugins },
+];
+
+/** @type {Overview} */
+let overview = { role: "visitor", now: 0 };
+/** @type {{key: string, view: View, closed: AbortController} | undefined} */
+let current;
+let about = { name: "nostr-gateway", description: "" };
+/** Why the last attempt to sign in failed, or that the session has ended. */
+let sessionProblem = "";
+let lastUpdate = 0;
+let timer = 0;
+
+const alerts = region((/** @type {string[][]} */ all) => all.map(([tone, text]) =>
+    notice(tone, text.split("`").map((part, index) => (index % 2 ? code(part) : part)))), byId("alerts"));
+const health = region((/** @type {string[]} */ [tone, text]) => {
+    byId("health").className = `badge ${tone}`;
+    return text;
+}, byId("health"));
+const session = region((/** @type {Overview["role"]} */ role) =>
+    role === "operator" ? button("Sign out", signOut) : h("span", { class: "muted" }, "Not signed in"), byId("session"));
+
+async function signOut() {
+    await request("sign-out");
+    saveSessionKey("");
+    await update();
+}
+
+/** @returns {{path: string, argument: string}} */
+function route() {
+    const [, path = "", argument = ""] = /^#\/([^/]*)\/?(.*)/.exec(location.hash) ?? [];
+    try {
+        return { path, argument: decodeURIComponent(argument) };
+    } catch {
+        return { path, argument };
+    }
+}
+
+/**
+ * Opens a view, unless it is open already: forms keep what the user has typed.
+ * @returns {View}
+ */
+function openView() {
+    const { path, argument } = route();
+    const offered = overview.role === "visitor" ? VIEWS.slice(0, 1) : VIEWS;
+    const chosen = offered.find((view) => view.path === path) ?? VIEWS[0];
+    const isJoined = overview.status?.topics.some(({ name }) => name === argument);
+    const key = JSON.stringify([chosen.path, argument, overview.role, isJoined]);
+    if (current?.key === key) return current.view;
+    current?.closed.abort();
+    const closed = new AbortController();
+    const view = chosen.needsSession && overview.role !== "operator"
+        ? { title: chosen.name, content: signInNotice(chosen.needsSession) }
+        : chosen.open({ overview, argument, description: about.description, signal: closed.signal, refresh: update });
+    current = { key, view, closed };
+    fill(byId("nav"), offered.map((other) => h("a", { href: `#/${other.path}`, "aria-current": other === chosen && "page" }, other.name)));
+    fill(byId("view"), h("h1", {}, h("bdi", {}, view.title)), view.content);
+    document.title = `${view.title} · ${about.name}`;
+    return view;
+}
+
+/** @type {(status?: Status) => string[][]} */
+function problemsOf(status) {
+    const { errors = [], needs_restart = [] } = status?.config ?? {};
+    return [
+        ["bad", status?.trouble ? messageOf(status.trouble) : ""],
+        ["warn", errors.length ? `The configuration has an error, so the previous one is in effect: ${errors[0]}` : ""],
+        ["warn", needs_restart.length ? `Restart the gateway to apply: ${needs_restart.join(", ")}.` : ""],
+        ["warn", sessionProblem],
+    ].filter(([, text]) => text);
+}
+
+async function update() {
+    clearTimeout(timer);
+    const number = ++lastUpdate;
+    /** @type {unknown} */
+    let failure;
+    try {
+        const key = sessionKey();
+        const latest = await request("overview", {}, AbortSignal.timeout(TIMEOUT_MS));
+        if (number === lastUpdate) overview = latest;
+        if (latest.role === "operator") sessionProblem = "";
+        else if (key && key === sessionKey()) {
+            saveSessionKey("");
+            sessionProblem ||= "Your session has ended, perhaps because the gateway restarted. Run `nostr-gateway open` to sign in again.";
+        }
+    } catch (error) {
+        failure = error;
+    }
+    session.show(overview.role);
+    const view = openView();
+    // A slow view must not keep the page from noticing that the gateway is gone.
+    const updated = Promise.resolve(failure ? undefined : view.update?.(overview)).catch((error) => (failure = error));
+    await Promise.race([updated, new Promise((resolve) => setTimeout(resolve, TIMEOUT_MS))]);
+    if (number !== lastUpdate) return;
+    const isGone = failure instanceof Unreachable;
+    health.show(isGone ? ["bad", "not reachable"] : overview.status?.trouble ? ["bad", "has a problem"] : ["good", "running"]);
+    alerts.show(isGone
+        ? [["bad", "The gateway does not answer. This page shows what it knew last, and continues when the gateway is back."]]
+        : [...problemsOf(overview.status), ...(failure ? [["warn", messageOf(failure)]] : [])]);
+    if (!document.hidden) timer = window.setTimeout(update, UPDATE_MS);
+}
+
+/** Uses the token of `nostr-gateway open`, if the address has one, and removes it from the history. */
+async function signIn() {
+    const token = /^#token=(\w*)/.exec(location.hash)?.[1];
+    if (token === undefined) return;
+    history.replaceState(null, "", base);
+    try {
+        saveSessionKey((await request("sign-in", { text: token })).key);
+    } catch (error) {
+        sessionProblem = `${messageOf(error)}.`;
+    }
+}
+
+async function describe() {
+    try {
+        const response = await fetch(base, { headers: { Accept: "application/nostr+json" }, cache: "no-store" });
+        about = { ...about, ...(await response.json()) };
+        fill(byId("name"), about.name);
+    } catch {
+        // The first update reports that the gateway does not answer.
+    }
+}
+
+byId("skip").onclick = (event) => {
+    event.preventDefault();
+    byId("view").focus();
+};
+await Promise.all([signIn(), describe()]);
+document.addEventListener("visibilitychange", () => document.hidden || update());
+window.addEventListener("hashchange", async () => {
+    for (const open of document.querySelectorAll("dialog")) open.close();
+    await signIn();
+    openView();
+    byId("view").focus({ preventScroll: true });
+    scrollTo(0, 0);
+    await update();
+});
+await update();

@@ -1,0 +1,157 @@
+// The view of owners: where their notes went, their inboxes, and previous versions of their lists.
+import { clientUrl, command, ownerCommand } from "./api.js";
+import { fill, h, region } from "./dom.js";
+import { bech32, cut, moment, number, short } from "./format.js";
+import { liveNotes, noteItem, whereabouts } from "./notes.js";
+import { Relay, signer } from "./relay.js";
+import { badge, button, card, checkbox, code, columns, confirm, copyable, dialog, field, form, messageOf, muted, notice, p, row, stack, table, time, toast } from "./widgets.js";
+
+/** Each lookup asks the neighbors, so only this many notes get one unasked. */
+const AUTOMATIC_LOOKUPS = 5;
+
+/** @type {(context: Context) => HTMLElement} */
+export function addOwnerForm({ refresh }) {
+    /** @type {(key: string) => Promise<void>} */
+    async function add(key) {
+        if (/^nsec1/i.test(key)) throw new Error("That is your secret key. Enter the public one, which starts with npub1.");
+        await ownerCommand("add", { key });
+        toast("Added the owner.");
+        await refresh();
+    }
+    return stack(
+        form([field("Your public key", "key", { required: true, placeholder: "npub1…" })], "Add owner", ({ key }, element) => add(key).then(() => element.reset())),
+        button("Take the key from my extension", async () => add(await signer().getPublicKey())));
+}
+
+/**
+ * Has the owner's extension sign an event, and publishes it. Without an extension, shows it for another signer.
+ * @type {(owner: Owner, event: UnsignedEvent) => Promise<NostrEvent | undefined>}
+ */
+async function signAndPublish(owner, event) {
+    if (!window.nostr) {
+        dialog("One more step: sign this event", [
+            p("No signing extension (NIP-07) was found in this browser. Sign the event with another program, and publish it to ", code(clientUrl()), ". For example, pipe it into ", code(`nak event --prompt-sec ${clientUrl()}`), "."),
+            copyable(JSON.stringify(event), "unsigned event"),
+        ]);
+        return undefined;
+    }
+    const key = await window.nostr.getPublicKey();
+    if (key !== owner.pubkey) throw new Error(`Your extension has the key ${short(bech32("npub", key))}. Switch it to ${short(owner.npub)}.`);
+    const signed = await window.nostr.signEvent(event);
+    const connection = new AbortController();
+    await new Relay(undefined, connection.signal).publish(signed).finally(() => connection.abort());
+    return signed;
+}
+
+/** @type {(owner: Owner, list: ListHistory, version: ListVersion, refresh: () => Promise<void>) => void} */
+function askToRestore(owner, { name }, { version, created_at, entries }, refresh) {
+    const text = `This publishes a new list with the ${number(entries)} entries of ${moment(created_at)}, here and to your write relays. Follows, mutes and sets of people also keep what you have added since.`;
+    confirm(`Restore ${name}?`, text, "Sign and restore", async (values) => {
+        /** @type {{event: UnsignedEvent, write_relays: string[]}} */
+        const { event, write_relays } = await ownerCommand("restore_list", { owner: owner.pubkey, name, version, exact: "exact" in values });
+        const signed = await signAndPublish(owner, event);
+        if (!signed) return;
+        const filter = JSON.stringify({ ids: [signed.id], authors: [signed.pubkey] });
+        const relays = write_relays.map((url) => {
+            const line = p(`${url}: sending…`);
+            command("sync", { url, filter, up: true, down: false }).then(
+                ({ done }) => fill(line, `${url}: ${outcomeOf(done)}`),
+                (error) => fill(line, `${url}: ${messageOf(error)}`));
+            return line;
+        });
+        dialog(`Restored ${name}`, [p("Reload your clients now, or they may overwrite the list again."), h("div", { "aria-live": "polite" }, relays)]);
+        await refresh();
+    }, [checkbox("Exactly as it was", "exact")]);
+}
+
+/** @type {(result: {here: number, sent: number, missing_there: number, reasons_there: object}) => string} */
+function outcomeOf({ here, sent, missing_there, reasons_there }) {
+    if (sent > 0 || (here > 0 && missing_there === 0)) return "has it.";
+    return `did not get it (${Object.keys(reasons_there).join("; ") || "not sent, or no answer"}).`;
+}
+
+/** @type {(owner: Owner, refresh: () => Promise<void>) => Child} */
+function inboxOf(owner, refresh) {
+    const { inbox, pubkey: key, npub } = owner;
+    /** @type {(action: string, done: string) => Promise<void>} */
+    async function change(action, done) {
+        const { event } = await ownerCommand(action, { key });
+        if (await signAndPublish(owner, event).finally(refresh)) toast(done);
+    }
+    const turnOn = () => confirm("Turn the inbox on?",
+        ["Other gateways can then deliver direct messages to this one. Everyone can see that you have an inbox, and when it is online. Afterwards, add ", code(`${clientUrl()}/`), " to the DM relays in your client."],
+        "Sign and turn on", () => change("inbox_on", "The inbox is on."));
+    const turnOff = () => confirm("Turn the inbox off?", "Other gateways can no longer deliver direct messages to this one.",
+        "Sign and turn off", () => change("inbox_off", "The inbox is off."));
+    const about = short(npub);
+    if (!inbox) return row("Inbox for direct messages:", badge("off", "muted"), button("Turn on", turnOn, { about }));
+    return [
+        row("Inbox for direct messages:", inbox.problem ? badge("closed", "warn") : badge("open", "good"),
+            button(inbox.expires_at ? "Renew" : "Sign its card", turnOn, { about }), button("Turn off", turnOff, { about })),
+        muted(inbox.expires_at ? [inbox.problem && `${messageOf(inbox.problem)}. `, "Its card expires on ", time(inbox.expires_at), "."] : "It opens when its card is signed."),
+    ];
+}
+
+/** @type {(owner: Owner, lists: ListHistory[], refresh: () => Promise<void>) => Child} */
+function listsOf(owner, lists, refresh) {
+    /** @type {(list: ListHistory, version: ListVersion, text: string) => Child} */
+    const restore = (list, version, text) =>
+        button(text, () => askToRestore(owner, list, version, refresh), { about: `${list.name}, version ${version.version}` });
+    if (lists.length === 0) return muted("When you change your follow list, profile or another list, the previous version is kept, and can be restored here.");
+    return lists.map((list) => [
+        list.shrunk_from && notice("warn", `The list “${list.name}” shrank from ${list.shrunk_from.entries} to ${list.entries} entries. `, restore(list, list.shrunk_from, "Bring them back")),
+        h("details", {},
+            h("summary", {}, `${list.name}: ${list.entries === null ? "deleted" : `${number(list.entries)} entries now`}`),
+            table(["Previous version", "Entries", ""], list.versions.map((version) => [time(version.created_at), number(version.entries), restore(list, version, "Restore")]), "")),
+    ]);
+}
+
+/** @type {(context: Context, authors: string[]) => HTMLElement} */
+function ownNotes(context, authors) {
+    let lookups = 0;
+    /** @type {(event: NostrEvent) => HTMLElement} */
+    function item(event) {
+        const places = h("div", { class: "muted" });
+        const look = async () => fill(places, (await whereabouts(event.id)).lines.map((line) => p(line)));
+        if (lookups++ < AUTOMATIC_LOOKUPS || event.created_at >= context.overview.now) look().catch((error) => fill(places, messageOf(error)));
+        const element = noteItem(event, button("Where is it now?", look, { about: cut(event.content, 30) }));
+        element.append(places);
+        return element;
+    }
+    return liveNotes(context, { authors, item });
+}
+
+/** @type {(context: Context) => View} */
+export function owners(context) {
+    const { refresh } = context;
+    /** @type {(owner: Owner) => void} */
+    const remove = ({ npub, pubkey }) => confirm(`Remove ${short(npub)}?`, "Their inbox closes, and retention applies to their events again.", "Remove",
+        () => ownerCommand("remove", { key: pubkey }).then(refresh));
+    const cards = region((/** @type {{owner: Owner, lists: ListHistory[]}[]} */ all) => all.map(({ owner, lists }) =>
+        card(h("span", { title: owner.npub }, short(owner.npub)),
+            inboxOf(owner, refresh),
+            h("h3", {}, "Lists"),
+            listsOf(owner, lists, refresh),
+            owner.configured ? muted("Set in relay.owners.") : button("Remove owner", () => remove(owner), { about: short(owner.npub) }))));
+    let feed = new AbortController();
+    context.signal.addEventListener("abort", () => feed.abort());
+    const notes = region((/** @type {string[]} */ authors) => {
+        feed.abort();
+        feed = new AbortController();
+        if (authors.length === 0 || context.signal.aborted) return muted("Add your key to see your notes here.");
+        return ownNotes({ ...context, signal: feed.signal }, authors);
+    });
+    return {
+        title: "Owners",
+        content: [
+            p("An owner's events are shared at once and kept forever, and plugins do not reject them. The gateway never gets your secret key."),
+            columns(stack(cards.element, card("Add an owner", addOwnerForm(context))), card("Where your notes went", notes.element)),
+        ],
+        async update() {
+            /** @type {Owner[]} */
+            const all = (await ownerCommand("list")).owners;
+            notes.show(all.map((owner) => owner.pubkey));
+            cards.show(await Promise.all(all.map(async (owner) => ({ owner, lists: (await ownerCommand("lists", { owner: owner.pubkey })).lists }))));
+        },
+    };
+}

@@ -1,0 +1,66 @@
+// The view that answers "why was this refused?".
+import { command } from "./api.js";
+import { h, region } from "./dom.js";
+import { plural } from "./format.js";
+import { badge, card, choices, field, form, identifier, muted, p, table, time } from "./widgets.js";
+
+const SHOWN = 100;
+const PERIODS = [["86400", "Last 24 hours"], ["3600", "Last hour"], ["604800", "Last 7 days"], ["", "All that are kept"]];
+const CAUSES = ["plugin", "review", "ban", "limit", "access", "retention", "deleted", "replaced", "invalid", "routing", "error"];
+
+/** @type {(context: Context) => View} */
+export function refused({ overview }) {
+    /** @type {Record<string, string>} */
+    let search = { period: PERIODS[0][0] };
+    let now = overview.now;
+    const summary = region((/** @type {number} */ count) =>
+        count === SHOWN ? `The newest ${SHOWN} refusals. Narrow the search to see older ones.` : `${plural(count, "refusal")}.`,
+    h("p", { class: "muted", role: "status" }));
+    const list = region((/** @type {Refusal[]} */ all) => all.length > 0 && table(
+        ["Time", "Why", "Author", "Event", "From"],
+        all.map(({ at, id, author, kind, source, cause, plugin, reason }) => [
+            time(at),
+            [badge(plugin ? `${cause} ${plugin}` : cause, "warn"), " ", h("bdi", {}, reason)],
+            author ? identifier("npub", author) : "unknown",
+            [id && identifier("note", id), kind !== null && muted(`kind ${kind}`)],
+            h("bdi", {}, source),
+        ]), ""));
+
+    /** @type {(values: Record<string, string>) => Promise<void>} */
+    async function load(values) {
+        const { period, author, id, cause } = values;
+        const since = period ? now - Number(period) : undefined;
+        const { refusals } = await command("refused", { since, author: author || undefined, id: id || undefined, cause: cause || undefined, limit: SHOWN });
+        // The user has searched for something else in the meantime.
+        if (values !== search) return;
+        summary.show(refusals.length);
+        list.show(refusals);
+    }
+
+    const fields = [
+        h("label", {}, "When", h("select", { name: "period" }, choices(PERIODS))),
+        h("label", {}, "Cause", h("select", { name: "cause" }, choices([["", "Any"], ...CAUSES.map((cause) => [cause, cause])]))),
+        field("Author", "author", { placeholder: "npub1…" }),
+        field("Event", "id", { placeholder: "note1… or nevent1…" }),
+    ];
+    /** @type {(values: Record<string, string>) => Promise<void>} */
+    function find(values) {
+        const before = search;
+        search = values;
+        return load(values).catch((error) => {
+            search = before;
+            throw error;
+        });
+    }
+    return {
+        title: "Refused events",
+        content: [
+            p("Why an event was not stored. The gateway keeps who sent it and the reason, but not its text."),
+            card("Search", form(fields, "Search", find), summary.element, list.element),
+        ],
+        update(latest) {
+            now = latest.now;
+            return load(search);
+        },
+    };
+}

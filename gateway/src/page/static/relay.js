@@ -1,0 +1,107 @@
+// A small Nostr client (NIP-01, NIP-42) for the gateway's own relay.
+import { Unreachable, sessionKey, socketUrl } from "./api.js";
+
+const RECONNECT_MS = 2000;
+const ANSWER_MS = 15_000;
+
+/** @typedef {{event: (event: NostrEvent) => void, stored?: () => void, closed?: (reason: string) => void}} Listener */
+
+/** A websocket that opens again when it is lost, and renews its subscriptions. */
+export class Relay {
+    /** @type {WebSocket | undefined} */
+    #socket;
+    /** @type {Map<string, {filter: object, listener: Listener}>} */
+    #subscriptions = new Map();
+    /** @type {Map<string, {message: unknown[], answer: (accepted: boolean, reason: string) => void}>} */
+    #unanswered = new Map();
+    #challenge = "";
+    #next = 0;
+    #url;
+
+    /**
+     * @param {string | undefined} topic
+     * @param {AbortSignal} signal Closes the connection for good.
+     */
+    constructor(topic, signal) {
+        this.#url = socketUrl(topic);
+        signal.addEventListener("abort", () => this.#socket?.close());
+        this.#connect(signal);
+    }
+
+    /** @param {AbortSignal} signal */
+    #connect(signal) {
+        if (signal.aborted) return;
+        const socket = new WebSocket(this.#url, sessionKey() ? [`session-key.${sessionKey()}`] : []);
+        socket.onopen = () => {
+            this.#renew();
+            for (const { message } of this.#unanswered.values()) this.#send(message);
+        };
+        socket.onmessage = ({ data }) => this.#receive(JSON.parse(data));
+        socket.onclose = () => setTimeout(() => this.#connect(signal), RECONNECT_MS);
+        this.#socket = socket;
+    }
+
+    #renew() {
+        for (const [id, { filter }] of this.#subscriptions) this.#send(["REQ", id, filter]);
+    }
+
+    /** @param {unknown[]} message */
+    #send(message) {
+        if (this.#socket?.readyState === WebSocket.OPEN) this.#socket.send(JSON.stringify(message));
+    }
+
+    /** @param {any[]} message */
+    #receive([type, id, first, second]) {
+        const listener = this.#subscriptions.get(id)?.listener;
+        if (type === "EVENT") listener?.event(first);
+        else if (type === "EOSE") listener?.stored?.();
+        else if (type === "CLOSED") listener?.closed?.(first);
+        else if (type === "OK") this.#unanswered.get(id)?.answer(first, second);
+        else if (type === "AUTH") this.#challenge = id;
+    }
+
+    /**
+     * @param {object} filter
+     * @param {Listener} listener
+     * @returns {() => void} Ends the subscription.
+     */
+    subscribe(filter, listener) {
+        const id = String(this.#next++);
+        this.#subscriptions.set(id, { filter, listener });
+        this.#send(["REQ", id, filter]);
+        return () => {
+            if (this.#subscriptions.delete(id)) this.#send(["CLOSE", id]);
+        };
+    }
+
+    /**
+     * @param {NostrEvent} event
+     * @param {"EVENT" | "AUTH"} type
+     * @returns {Promise<string>} The text of the OK. Fails with the reason if the event is refused.
+     */
+    publish(event, type = "EVENT") {
+        const answered = new Promise((resolve, reject) => {
+            setTimeout(() => reject(new Unreachable()), ANSWER_MS);
+            this.#unanswered.set(event.id, {
+                message: [type, event],
+                answer: (accepted, reason) => (accepted ? resolve(reason) : reject(new Error(`Refused: ${reason}`))),
+            });
+            this.#send([type, event]);
+        });
+        return answered.finally(() => this.#unanswered.delete(event.id));
+    }
+
+    /** Authenticates with the key of the user's extension. */
+    async authenticate() {
+        const tags = [["relay", this.#url], ["challenge", this.#challenge]];
+        const event = { kind: 22242, created_at: Math.floor(Date.now() / 1000), tags, content: "" };
+        await this.publish(await signer().signEvent(event), "AUTH");
+        this.#renew();
+    }
+}
+
+/** @returns {NonNullable<Window["nostr"]>} */
+export function signer() {
+    if (window.nostr) return window.nostr;
+    throw new Error("This needs a browser extension that signs Nostr events (NIP-07).");
+}

@@ -1,0 +1,88 @@
+// The view of one topic: its neighbors and notes; invite others, or leave.
+import { clientUrl, command } from "./api.js";
+import { h, region } from "./dom.js";
+import { plural, short } from "./format.js";
+import { liveNotes } from "./notes.js";
+import { network, qrCode } from "./pictures.js";
+import { stateOf } from "./topics.js";
+import { button, card, code, columns, confirm, copyable, dialog, link, muted, notice, p, row, signInNotice, stack, table, toast } from "./widgets.js";
+
+/** @type {Record<string, string>} */
+const FOUND_BY = { dht: "DHT", mdns: "local network", configured: "configuration", remembered: "known before", incoming: "it found us" };
+
+/** @type {(title: string, text: string, what: string, advice: Child) => Promise<void>} */
+async function share(title, text, what, advice) {
+    // Capitals have a denser encoding.
+    dialog(title, [advice, copyable(text, what), await qrCode(text.toUpperCase(), `the ${what}`),
+        muted("On the other gateway, paste it under Topics → Join a topic, or give it to ", code("nostr-gateway topic join"), ".")]);
+}
+
+/** @type {(context: Context) => View} */
+export function topic(context) {
+    const { overview, argument: name, refresh } = context;
+    const isOperator = overview.role === "operator";
+    const joined = overview.status?.topics.find((other) => other.name === name);
+    if (!joined) return { title: name, content: p("This gateway is not in this topic. ", link("topics", "All topics")) };
+
+    /** @type {(once: boolean) => Promise<void>} */
+    const invite = async (once) => share(`Invite to ${name}`, (await command("topic_invite", { name, once })).invite, "invite",
+        notice("warn", `An invite is a secret. ${once ? "The first gateway that uses it" : "Every gateway that has it"} can read this topic, with its past.`));
+    const showLink = async () => share(`Link to ${name}`, (await command("topic_link", { name })).link, "link",
+        p("The link leads another gateway straight to this one. It contains this machine's addresses."));
+
+    /** @type {(isAdmin: boolean) => void} */
+    const leave = (isAdmin) => confirm(`Leave ${name}?`,
+        isAdmin ? ["This deletes the topic's admin key. Unless another gateway has it, nobody can invite or exclude members again. To keep a copy, first run ", code("nostr-gateway topic export-admin"), "."]
+            : joined.private ? "You need an invite to come back." : "You can join it again at any time.",
+        isAdmin ? "Leave and delete the key" : "Leave",
+        async () => {
+            await command("topic_leave", { name, forget_admin_key: isAdmin });
+            toast(`Left ${name}.`);
+            location.hash = "#/topics";
+            await refresh();
+        });
+
+    const state = region((/** @type {Topic} */ now) => row(now.private ? "Private topic" : "Public topic", stateOf(now)));
+    const actions = region((/** @type {PrivateTopic | null} */ secret) => [
+        secret && p(secret.is_admitted
+            ? `${plural(secret.members.length, "member")}. ${secret.is_admin ? "This gateway is an admin." : "Only an admin's gateway can invite."}`
+            : "Waiting for a member to admit this gateway. One of them must be running."),
+        row(
+            !joined.private && button("Link and QR code", showLink, { primary: true }),
+            secret?.is_admin && [button("Invite one gateway", () => invite(true), { primary: true }), button("Invite several", () => invite(false))],
+            button("Leave", () => leave(secret?.is_admin ?? false))),
+    ]);
+    const picture = region(network);
+    const peers = region((/** @type {Peer[]} */ all) => table(
+        ["Neighbor", "Found by", "Connection"],
+        all.map(({ id, topics, path, rtt_ms }) => [
+            h("code", { title: id }, short(id)),
+            FOUND_BY[topics[name]] ?? topics[name],
+            path ? `${path === "relay" ? "by iroh relay" : "direct"}, ${rtt_ms || "under 1"} ms` : "opening",
+        ]),
+        `No other gateway has been found yet. ${joined.private ? "Invite one." : "Join this topic on another one, or give it the link."}`));
+    return {
+        title: name,
+        content: [
+            state.element,
+            columns(
+                stack(
+                    card("Use and share",
+                        p("A client with this URL reads and writes only this topic:"),
+                        copyable(clientUrl(name), "topic URL"),
+                        joined.private && muted("Programs on this machine can read it. A web client needs its origin in relay.trusted_origins."),
+                        isOperator ? actions.element : signInNotice("invite others or leave")),
+                    card("Neighbors", picture.element, peers.element)),
+                card("Live notes", liveNotes(context, { topic: name }))),
+        ],
+        async update({ status }) {
+            state.show(status?.topics.find((other) => other.name === name) ?? joined);
+            /** @type {{peers: Peer[], private?: PrivateTopic}} */
+            const reply = await (isOperator ? command("topic_show", { name }) : command("peers"));
+            const here = reply.peers.filter((peer) => Object.hasOwn(peer.topics, name));
+            actions.show(reply.private ?? null);
+            picture.show(here.map(({ id, path }) => ({ id, path, topics: {} })));
+            peers.show(here.map((peer) => ({ ...peer, rtt_ms: Math.round(peer.rtt_ms ?? 0) })));
+        },
+    };
+}

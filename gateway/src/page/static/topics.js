@@ -1,0 +1,71 @@
+// The view of all topics: join, create and discover them.
+import { command } from "./api.js";
+import { fill, h, region } from "./dom.js";
+import { number, plural } from "./format.js";
+import { badge, button, card, checkbox, columns, field, form, muted, signInNotice, stack, table, time, toast, topicLink } from "./widgets.js";
+
+/** @type {Record<string, [string, string]>} */
+const STATES = {
+    joined: ["connected", "good"],
+    syncing: ["syncing", "good"],
+    rotating: ["changing its secret", "good"],
+    alone: ["no neighbors yet", "warn"],
+    disconnected: ["lost its neighbors", "warn"],
+    failed: ["failed", "bad"],
+};
+
+/** @type {(topic: Topic) => Child} */
+export function stateOf({ state, reason }) {
+    const [text, tone] = STATES[state] ?? ["searching", "warn"];
+    return [badge(text, tone), reason && ` ${reason}`];
+}
+
+/** @type {(context: Context) => View} */
+export function topics({ overview, refresh }) {
+    const list = region((/** @type {Topic[]} */ all) => table(
+        ["Topic", "Access", "State", "Neighbors"],
+        all.map((topic) => [topicLink(topic.name), topic.private ? "private" : "public", stateOf(topic), topic.neighbors.length]),
+        "This gateway is in no topic."));
+
+    /** @type {(name: string, fields: object) => Promise<void>} */
+    async function enter(name, fields) {
+        const reply = await command(name, fields);
+        toast(reply.already ? `Already in ${reply.name}.` : `Joined ${reply.name}.`);
+        await refresh();
+        location.hash = `#/topics/${encodeURIComponent(reply.name)}`;
+    }
+
+    const found = h("div", { class: "stack", "aria-live": "polite" });
+    async function discover() {
+        /** @type {{neighbors: number, answered: number, topics: {name: string, members: number, last_event: number | null, joined: boolean}[]}} */
+        const { neighbors, answered, topics: listed } = await command("topic_discover");
+        fill(found, table(
+            ["Topic", "Members", "Last event", ""],
+            listed.map(({ name, members, last_event, joined }) => [
+                h("bdi", {}, name),
+                `${number(members)} or more`,
+                last_event ? time(last_event) : "none",
+                joined ? "joined" : button("Join", () => enter("topic_create", { name }), { about: name }),
+            ]),
+            neighbors ? `No topics are listed; ${answered} of ${plural(neighbors, "neighbor")} answered.` : "There are no neighbors to ask yet."));
+    }
+
+    const actions = overview.role !== "operator" ? signInNotice("join, create and discover topics") : stack(
+        columns(
+            card("Join a topic",
+                form([field("Name, link or invite", "topic", { required: true })], "Join", ({ topic }) => enter("topic_join", { topic })),
+                muted("Members of a topic see each other's IP addresses.")),
+            card("Create a topic",
+                form([field("Name of the new topic", "name", { required: true }), checkbox("Private", "private")], "Create",
+                    (values) => enter("topic_create", { name: values.name, private: "private" in values })),
+                muted("Anyone who knows the name can join a public topic. A private one needs an invite."))));
+    return {
+        title: "Topics",
+        content: [
+            actions,
+            card("Joined", list.element),
+            overview.role === "operator" && card("Discover", found, button("Ask the neighbors for their topics", discover)),
+        ],
+        update: ({ status }) => list.show(status?.topics ?? []),
+    };
+}

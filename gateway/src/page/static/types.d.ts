@@ -1,0 +1,67 @@
+// The JSON that the page reads, as far as it uses it. Only the type checker reads this file.
+
+type Child = Node | string | number | false | null | undefined | Child[];
+type Attributes = Record<string, string | number | boolean | undefined | ((event: Event) => void)>;
+
+interface UnsignedEvent { pubkey?: string; created_at: number; kind: number; tags: string[][]; content: string }
+interface NostrEvent extends UnsignedEvent { id: string; pubkey: string }
+interface Window {
+    /** A browser extension that signs (NIP-07). */
+    nostr?: { getPublicKey(): Promise<string>; signEvent(event: UnsignedEvent): Promise<NostrEvent> };
+}
+
+interface Overview { role: "visitor" | "local" | "operator"; now: number; status?: Status; listen?: string[] }
+interface Status {
+    version: string; uptime_s: number; trouble: string | null; data_dir: string; relay_url: string;
+    endpoint: string; addresses: string[]; store: { events: number; bytes: number };
+    topics: Topic[]; upstreams: Stream[]; plugins: PluginSummary[];
+    config: { file: string | null; errors: string[]; needs_restart: string[] };
+}
+interface Topic {
+    name: string; private: boolean; how: string; state: string; reason: string | null;
+    neighbors: { id: string; found_by: string }[];
+}
+interface PrivateTopic { is_admin: boolean; is_admitted: boolean; members: { id: string }[] }
+interface Peer { id: string; topics: Record<string, string>; path?: string; address?: string; rtt_ms?: number }
+interface Problem { state: string; reason?: string | null; trouble?: string | null; error?: string | null }
+interface Stream extends Problem {
+    name: string; direction: string; new: number; sent: number; waiting: number; refused: Record<string, number>;
+    relays: (Problem & { url: string; connected_since: number | null; up: Problem | null })[];
+}
+interface PluginSummary { id: string; version: string; dry_run?: boolean; update?: string; state: Record<string, { cause?: string }> }
+interface Series { step_s: number; start: number; counts: number[][] }
+interface Refusal {
+    at: number; id: string | null; author: string | null; kind: number | null;
+    source: string; cause: string; plugin: string | null; reason: string;
+}
+interface Held { event: NostrEvent; reason: string; received_at: number }
+interface Owner {
+    npub: string; pubkey: string; configured: boolean;
+    inbox: { problem: string | null; expires_at: number | null } | null;
+}
+interface ListVersion { version: number; created_at: number; entries: number }
+interface ListHistory { name: string; entries: number | null; shrunk_from: ListVersion | null; versions: ListVersion[] }
+interface Whereabouts {
+    local: { text: string } | null;
+    topics: { name: string; neighbors: number; received: number; unknown: number }[];
+    deliveries: { by: string; to: string; state: string; detail: string | null }[];
+}
+
+/** What a view gets when it is opened. */
+interface Context {
+    overview: Overview;
+    /** What follows the view's name in the address, like a topic's name. */
+    argument: string;
+    /** The relay's description (NIP-11). */
+    description: string;
+    /** Aborted when the view is closed. */
+    signal: AbortSignal;
+    /** Updates the view now. */
+    refresh(): Promise<void>;
+}
+interface View {
+    title: string;
+    content: Child;
+    /** Called at once, and then every few seconds while the page is visible. */
+    update?(overview: Overview): void | Promise<void>;
+}

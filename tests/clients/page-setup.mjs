@@ -1,0 +1,100 @@
+// Gateways and browsers for the checks of the gateway's page.
+import { execFile, execSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { promisify } from "node:util";
+import { finalizeEvent, getPublicKey } from "nostr-tools/pure";
+import { Relay } from "nostr-tools/relay";
+import { chromium } from "playwright-core";
+import { now } from "./harness.mjs";
+
+const BINARY = process.env.CLIENTS_GATEWAY;
+const running = new Set();
+export const folder = mkdtempSync(join(tmpdir(), "nostr-gateway-page-"));
+process.on("exit", () => {
+    for (const child of running) child.kill("SIGKILL");
+    rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
+});
+
+/** A gateway that finds no peers by itself and contacts nothing outside this machine. */
+export class Gateway {
+    port = 0;
+
+    constructor(name, settings = "", irohRelay = "disabled") {
+        const config = join(folder, `${name}.toml`);
+        writeFileSync(config, `
+            admin.listen = "127.0.0.1:0"
+            endpoint = { bind = "127.0.0.1:0", iroh_relays = "${irohRelay}" }
+            discovery = { dht = false, mdns = false }
+            secrets.store = "file"
+            ${settings}`);
+        this.flags = ["--config", config, "--data-dir", join(folder, name)];
+    }
+
+    async start() {
+        this.child = spawn(BINARY, [...this.flags, "run", "--listen", `127.0.0.1:${this.port}`]);
+        running.add(this.child);
+        let log = "";
+        this.child.stderr.on("data", (text) => (log += text));
+        for await (const line of createInterface({ input: this.child.stdout })) {
+            this.port = /^ {2}relay .*:(\d+)$/.exec(line)?.[1] ?? this.port;
+            this.url = `ws://127.0.0.1:${this.port}`;
+            this.page = `http://127.0.0.1:${this.port}/`;
+            if (line === "ready") return this;
+        }
+        throw new Error(`the gateway did not start: ${log}`);
+    }
+
+    async stop() {
+        this.child.kill("SIGINT");
+        await once(this.child, "exit");
+    }
+
+    async run(...words) {
+        return (await promisify(execFile)(BINARY, [...this.flags, ...words])).stdout.trim();
+    }
+
+    /** Signs and publishes an event like a program on this machine. Fails if it is refused. */
+    async publish(key, fields, topic = "global") {
+        const event = finalizeEvent({ kind: 1, created_at: now(), tags: [], content: "", ...fields }, key);
+        const relay = await Relay.connect(topic ? `${this.url}/topic/${topic}` : this.url);
+        await relay.publish(event).finally(() => relay.close());
+        return event;
+    }
+}
+
+export const browser = await chromium.launch({
+    executablePath: process.env.CHROMIUM ?? execSync("command -v chromium").toString().trim(),
+    args: ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"],
+});
+
+/** Uncaught errors and violations of the Content-Security-Policy, of all pages. */
+export const errors = [];
+
+/** Opens a tab. With a key, it has a signing extension (NIP-07). */
+export async function tab(context, address, key) {
+    const page = await context.newPage();
+    page.setDefaultTimeout(20_000);
+    page.on("pageerror", (error) => errors.push(error.stack));
+    page.on("console", (message) => /Content Security Policy|Trusted/.test(message.text()) && errors.push(message.text()));
+    if (key) {
+        await page.exposeFunction("sign", (event) => finalizeEvent(event, key));
+        await page.addInitScript((pubkey) => {
+            globalThis.nostr = { getPublicKey: async () => pubkey, signEvent: globalThis.sign };
+        }, getPublicKey(key));
+    }
+    await page.goto(address);
+    return page;
+}
+
+export const press = (page, name) => page.getByRole("button", { name }).first().click();
+export const sees = (page, text) => page.getByText(text).first().waitFor();
+
+/** Goes to a view by the navigation. */
+export async function go(page, name) {
+    await page.getByRole("navigation").getByRole("link", { name }).click();
+    await page.locator(`nav [aria-current]:text("${name}")`).waitFor();
+}

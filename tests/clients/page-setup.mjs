@@ -12,6 +12,8 @@ import { chromium } from "playwright-core";
 import { now } from "./harness.mjs";
 
 const BINARY = process.env.CLIENTS_GATEWAY;
+// These would override the settings below.
+for (const name of Object.keys(process.env)) if (name.startsWith("NOSTR_GATEWAY_")) delete process.env[name];
 const running = new Set();
 export const folder = mkdtempSync(join(tmpdir(), "nostr-gateway-page-"));
 process.on("exit", () => {

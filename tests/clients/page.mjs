@@ -24,7 +24,7 @@ const POLICY = `require("node:readline").createInterface({ input: process.stdin 
 
 const [mine, stranger, spammer] = [generateSecretKey(), generateSecretKey(), generateSecretKey()];
 const [first, second] = await Promise.all([
-    new Gateway("first", `[[upstream]]\nname = "dead"\nurls = ["ws://127.0.0.1:1"]\ntopics = ["global"]`).start(),
+    new Gateway("first", `outbox.allow_private_relays = true\n[[upstream]]\nname = "dead"\nurls = ["ws://127.0.0.1:1"]\ntopics = ["global"]`).start(),
     new Gateway("second", `topics = { join = ["cats"], default = ["cats"], listed = ["cats"] }`).start(),
 ]);
 // One browser profile for both gateways: their sessions must not replace each other.
@@ -34,6 +34,8 @@ const dialog = page.getByRole("dialog").last();
 let other;
 
 const check = (name, body) => checkWithin(name, async () => {
+    // A failed check may have left a dialog open.
+    await page.keyboard.press("Escape");
     await body();
     assert.deepEqual(errors.splice(0), []);
 }, 90_000);
@@ -177,7 +179,7 @@ await check("plugins", async () => {
     await page.getByLabel("Event", { exact: true }).fill(noteEncode(finalizeEvent({ kind: 1, tags: [], ...fields }, stranger).id));
     await press(page, "Search");
     await sees(page, "1 refusal.");
-    await sees(page, "plugin policy");
+    await sees(page, "plugin: policy");
     await sees(page, "<b>no advertising</b>");
     await go(page, "Plugins");
     await sees(page, "reject: 1");

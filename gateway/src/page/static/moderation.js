@@ -2,7 +2,7 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { bech32, cut, number, short } from "./format.js";
-import { button, card, confirm, field, form, identifier, muted, row, table, time, toast } from "./widgets.js";
+import { button, card, confirm, field, form, identifier, muted, p, row, table, time, toast } from "./widgets.js";
 
 const SHOWN_BANS = 200;
 
@@ -27,10 +27,9 @@ export function moderation({ refresh }) {
         await refresh();
     }, { about: short(event.id) });
     const held = region((/** @type {{lines: Held[], total: number}} */ { lines, total }) => [
-        table(["Received", "Author", "Text", "Held by", ""],
+        table(["Received", "Text", "Held by", ""],
             lines.map((entry) => [
-                time(entry.received_at),
-                identifier("npub", entry.event.pubkey),
+                [p(time(entry.received_at)), identifier("npub", entry.event.pubkey)],
                 [h("p", { class: "content", dir: "auto" }, cut(entry.event.content, 600)), entry.event.kind !== 1 && muted(`kind ${entry.event.kind}`)],
                 h("bdi", {}, entry.reason),
                 row(decide(entry, "Approve"), decide(entry, "Reject")),

@@ -29,7 +29,9 @@ export function network(peers) {
         return { peer, x: Math.round(140 * Math.cos(angle)), y: Math.round(80 * Math.sin(angle)) };
     });
     const label = `This gateway and ${plural(peers.length, "neighbor")}`;
-    return svg("svg", { class: "network", viewBox: peers.length ? "-190 -115 380 230" : "-190 -30 380 70", role: "img", "aria-label": label },
+    const heights = placed.map(({ y }) => y);
+    const [top, bottom] = [Math.min(0, ...heights) - 35, Math.max(10, ...heights) + 35];
+    return svg("svg", { class: "network", viewBox: `-190 ${top} 380 ${bottom - top}`, role: "img", "aria-label": label },
         placed.map(({ peer, x, y }) => [
             svg("line", { x2: x, y2: y, class: peer.path }),
             svg("circle", { cx: x, cy: y, r: 10 }),

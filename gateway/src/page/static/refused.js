@@ -20,7 +20,7 @@ export function refused({ overview }) {
         ["Time", "Why", "Author", "Event", "From"],
         all.map(({ at, id, author, kind, source, cause, plugin, reason }) => [
             time(at),
-            [badge(plugin ? `${cause} ${plugin}` : cause, "warn"), " ", h("bdi", {}, reason)],
+            [p(badge(plugin ? `${cause}: ${plugin}` : cause, "warn")), h("bdi", {}, reason)],
             author ? identifier("npub", author) : "unknown",
             [id && identifier("note", id), kind !== null && muted(`kind ${kind}`)],
             h("bdi", {}, source),

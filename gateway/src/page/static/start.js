@@ -24,7 +24,7 @@ export function start(context) {
     const { overview, description } = context;
     const isLoopback = LOOPBACK.test(base.hostname);
     const owners = region((/** @type {Owner[]} */ all) => all.length
-        ? p("This gateway belongs to ", all.map(({ pubkey }) => [identifier("npub", pubkey), " "]), link("owners", "See where your notes went"))
+        ? [p("This gateway belongs to", all.map(({ pubkey }) => [" ", identifier("npub", pubkey)]), "."), p(link("owners", "See where your notes went"))]
         : [p("Nobody yet. An owner's notes are shared at once and kept forever, and so are old versions of their follow list."), addOwnerForm(context)]);
     const test = testNote(context);
     const connect = card("Add this relay to your client",

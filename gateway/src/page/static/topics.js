@@ -23,8 +23,8 @@ export function stateOf({ state, reason }) {
 /** @type {(context: Context) => View} */
 export function topics({ overview, refresh }) {
     const list = region((/** @type {Topic[]} */ all) => table(
-        ["Topic", "Access", "State", "Neighbors"],
-        all.map((topic) => [topicLink(topic.name), topic.private ? "private" : "public", stateOf(topic), topic.neighbors.length]),
+        ["Topic", "State", "Neighbors"],
+        all.map((topic) => [[topicLink(topic.name), topic.private && [" ", badge("private", "muted")]], stateOf(topic), topic.neighbors.length]),
         "This gateway is in no topic."));
 
     /** @type {(name: string, fields: object) => Promise<void>} */
@@ -64,7 +64,7 @@ export function topics({ overview, refresh }) {
         content: [
             actions,
             card("Joined", list.element),
-            overview.role === "operator" && card("Discover", found, button("Ask the neighbors for their topics", discover)),
+            overview.role === "operator" && card("Discover", found, button("Ask the neighbors", discover)),
         ],
         update: ({ status }) => list.show(status?.topics ?? []),
     };

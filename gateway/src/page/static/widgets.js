@@ -61,7 +61,7 @@ export const facts = (entries) =>
     h("dl", { class: "facts" }, entries.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
 
 /**
- * On narrow screens, each row becomes a list. The roles keep it a table for screen readers.
+ * On narrow screens, each row of a wide table becomes a list. The roles keep it a table for screen readers.
  * @type {(names: string[], rows: Child[][], ifEmpty: Child) => HTMLElement}
  */
 export function table(names, rows, ifEmpty) {
@@ -70,7 +70,7 @@ export function table(names, rows, ifEmpty) {
     const header = (name) => h("th", { role: "columnheader" }, name || h("span", { class: "unseen" }, "Actions"));
     /** @type {(value: Child, index: number) => Child} */
     const cell = (value, index) => h("td", { role: "cell", "data-label": names[index] }, h("div", {}, value));
-    return h("table", { role: "table" },
+    return h("table", { role: "table", class: names.length > 3 && "wide" },
         h("thead", {}, h("tr", { role: "row" }, names.map(header))),
         h("tbody", {}, rows.map((cells) => h("tr", { role: "row" }, cells.map(cell)))));
 }

@@ -17,7 +17,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ca_certs", &[]),
     ("permissions", &[]),
     ("files", &[]),
-    ("metrics", &["clock"]),
+    ("metrics", &["clock", "files"]),
     ("pipeline", &["protocol", "metrics", "tasks", "clock"]),
     ("store", &["pipeline", "protocol", "metrics", "allocator", "tasks", "clock", "files"]),
     ("subscriptions", &["pipeline", "protocol", "metrics", "tasks", "clock"]),

@@ -1,4 +1,4 @@
-//! Writes files so that they survive a power failure.
+//! Writes files so that they survive a power failure, and measures the space for them.
 
 use std::{
     fs::{self, File},
@@ -145,6 +145,29 @@ fn is_unsupported(error: &io::Error) -> bool {
 }
 
 #[cfg(unix)]
+/// The space of a file system, in bytes.
+pub struct DiskUsage {
+    pub size: u64,
+    /// What users other than root may still use.
+    pub free: u64,
+}
+
+/// Measures the file system of a path. Follows links, and does not open the file.
+///
+/// # Errors
+/// When the path does not exist, and on systems other than Unix.
+#[cfg(unix)]
+pub fn disk_usage(path: &Path) -> io::Result<DiskUsage> {
+    let disk = rustix::fs::statvfs(path)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    Ok(DiskUsage { size: bytes(disk.f_blocks), free: bytes(disk.f_bavail) })
+}
+
+#[cfg(not(unix))]
+pub fn disk_usage(_path: &Path) -> io::Result<DiskUsage> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;

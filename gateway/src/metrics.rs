@@ -1,5 +1,9 @@
 //! Prometheus metrics of the gateway. `app` creates them, and passes them to all parts.
 
+mod delay;
+mod series;
+mod system;
+
 use std::time::Duration;
 
 use prometheus_client::{
@@ -7,6 +11,16 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::{Registry, Unit},
 };
+
+pub use delay::ArrivalPath;
+use delay::TopicDelays;
+use system::SystemMetrics;
+
+/// Labels of [`Metrics::last_event`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct OriginLabels {
+    pub origin: &'static str,
+}
 
 /// Labels of [`Metrics::events`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -50,7 +64,7 @@ pub struct FoundByLabels {
     pub by: &'static str,
 }
 
-/// Label of metrics that count something by cause or type.
+/// Label of metrics that count something by cause or type. `series.rs` lists its values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct CauseLabels {
     pub cause: &'static str,
@@ -108,6 +122,10 @@ fn call_times() -> Histogram {
 /// All metrics. The fields are public, and each part updates its own.
 pub struct Metrics {
     registry: Registry,
+    pub system: SystemMetrics,
+    pub healthy: Gauge,
+    pub last_event: Family<OriginLabels, Gauge>,
+    pub topic_delays: TopicDelays,
     pub events: Family<EventLabels, Counter>,
     pub store_failures: Counter,
     pub store_commits: Counter,
@@ -180,7 +198,15 @@ impl Default for Metrics {
             Unit::Seconds,
             plugin_seconds.clone(),
         );
-        Self {
+        let metrics = Self {
+            system: SystemMetrics::register(&mut registry),
+            healthy: register(&mut registry, "healthy", "1 if /health reports no problem"),
+            last_event: register(
+                &mut registry,
+                "last_event_timestamp_seconds",
+                "When the last event was stored, other than direct messages and in private topics; 0 for never",
+            ),
+            topic_delays: TopicDelays::register(&mut registry),
             events: register(&mut registry, "events", "Events processed by the pipeline"),
             store_failures: register(&mut registry, "store_failures", "Failed writes to the store"),
             store_commits: register(&mut registry, "store_commits", "Group commits"),
@@ -373,7 +399,9 @@ impl Default for Metrics {
                 "Key-value data of plugins, as counted for their quota",
             ),
             registry,
-        }
+        };
+        metrics.add_fixed_series();
+        metrics
     }
 }
 
@@ -387,38 +415,6 @@ where
 }
 
 impl Metrics {
-    /// Removes the metrics of a topic that was left.
-    pub fn forget_topic(&self, topic: &str, states: &[&'static str]) {
-        let labels = TopicLabels { topic: topic.to_owned() };
-        self.neighbors.remove(&labels);
-        self.frames_sent.remove(&labels);
-        self.frames_received.remove(&labels);
-        for state in states {
-            self.topic_state.remove(&PhaseLabels { topic: topic.to_owned(), state });
-        }
-    }
-
-    /// Removes the metrics for the current state of a plugin that was removed.
-    pub fn forget_plugin(&self, plugin: &str, states: &[&'static str]) {
-        self.plugin_memory.remove(&PluginIdLabels { plugin: plugin.to_owned() });
-        for state in states {
-            self.plugin_state.remove(&PluginStateLabels { plugin: plugin.to_owned(), state });
-        }
-    }
-
-    /// Removes the metrics of a stream that was removed.
-    pub fn forget_stream(&self, stream: &str, outcomes: &[&'static str]) {
-        let labels = StreamLabels { stream: stream.to_owned() };
-        self.upstream_waiting.remove(&labels);
-        self.upstream_lag_seconds.remove(&labels);
-        self.upstream_connected.remove(&labels);
-        for outcome in outcomes {
-            let labels = StreamOutcomeLabels { stream: stream.to_owned(), outcome };
-            self.upstream_received.remove(&labels);
-            self.upstream_sent.remove(&labels);
-        }
-    }
-
     /// Records an attempt of a discovery method that finished `at`, in Unix seconds.
     pub fn discovery_step(&self, step: &'static str, ok: bool, took: Duration, at: u64) {
         let result = if ok { "ok" } else { "failed" };

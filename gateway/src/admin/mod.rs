@@ -102,6 +102,8 @@ impl Admin {
         match path {
             "/metrics" => {
                 (self.measure)();
+                self.metrics.system.measure_process();
+                self.metrics.healthy.set((self.trouble)().is_none().into());
                 let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
                 http::whole(StatusCode::OK, kind, self.metrics.render())
             }

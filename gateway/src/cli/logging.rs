@@ -1,11 +1,18 @@
-//! Sets up logging to standard error, filtered by `RUST_LOG`.
+//! Sets up logging to standard error, as text or JSON lines, filtered by `RUST_LOG`.
+
+mod json;
 
 use std::{
     env::VarError,
+    fmt::Display,
     io::{self, IsTerminal},
 };
 
-use tracing_subscriber::{EnvFilter, filter::ParseError};
+use tracing_subscriber::{
+    EnvFilter, filter::ParseError, layer::SubscriberExt, util::SubscriberInitExt,
+};
+
+use crate::config::LogFormat;
 
 const VARIABLE: &str = "RUST_LOG";
 
@@ -34,8 +41,22 @@ const COMMAND_FILTER: &str = "error,nostr_gateway=warn,plugin=warn";
 const PLUGIN_TEST_FILTER: &str = "error,plugin=debug";
 
 /// Sets up logging for `run`.
-pub(super) fn init() -> Result<(), LoggingError> {
-    init_with(filter(std::env::var(VARIABLE), DEFAULT)?)
+pub(super) fn init(format: LogFormat) -> Result<(), LoggingError> {
+    let filter = filter(std::env::var(VARIABLE), DEFAULT)?;
+    if format == LogFormat::Text {
+        return init_with(filter);
+    }
+    json::print_panics();
+    let logger = tracing_subscriber::registry().with(json::JsonLayer).with(filter);
+    logger.try_init().map_err(|_| LoggingError::Twice)
+}
+
+/// Prints an error that keeps `run` from setting up logging.
+pub(super) fn print_error(format: LogFormat, error: &impl Display) {
+    match format {
+        LogFormat::Text => eprintln!("{error}"),
+        LogFormat::Json => json::print_error(error.to_string()),
+    }
 }
 
 /// Sets up logging for other commands, with warnings and errors only. Ignores an invalid `RUST_LOG`.

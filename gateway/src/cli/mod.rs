@@ -19,6 +19,7 @@ mod peers;
 pub mod plugin;
 mod refused;
 pub mod restore;
+mod retention;
 mod review;
 pub mod run;
 mod status;
@@ -158,6 +159,11 @@ pub enum Command {
     /// Other gateways and relays cannot bring them back; publishing or importing one again does. Copies
     /// elsewhere are not deleted. With or without a running gateway. Exit code 2: not confirmed.
     Delete(events::DeleteArgs),
+    /// Show what retention would remove, without removing it
+    ///
+    /// Applies expiration, [[retention]] and storage.max_bytes of this command's configuration, so --config
+    /// and environment variables try limits that are not in force yet. With or without a running gateway.
+    Retention(retention::RetentionArgs),
     /// Synchronize with a relay once
     ///
     /// Transfers missing events under the rules of an [[upstream]]: limits, bans and plugins apply to
@@ -315,12 +321,16 @@ pub fn main() -> ExitCode {
     match command {
         Command::Run(RunArgs { overrides, after_restore }) => {
             let sources = sources(places, overrides);
-            let loaded = match read(&sources) {
+            let loaded = match load(&sources) {
                 Ok(loaded) => loaded,
-                Err(code) => return code,
+                Err(errors) => {
+                    let format = crate::config::log_format(&sources);
+                    errors.iter().for_each(|error| logging::print_error(format, error));
+                    return ExitCode::from(USAGE);
+                }
             };
-            if let Err(error) = logging::init() {
-                eprintln!("{error}");
+            if let Err(error) = logging::init(loaded.config.log.format) {
+                logging::print_error(loaded.config.log.format, &error);
                 return ExitCode::from(USAGE);
             }
             for warning in loaded.config.warnings() {
@@ -349,6 +359,7 @@ pub fn main() -> ExitCode {
         Command::Export(args) => events::export(args, &places),
         Command::Scan(args) => events::scan(args, &places),
         Command::Delete(args) => events::delete(args, &places),
+        Command::Retention(args) => retention::run(&args, places),
         Command::Sync(args) => sync::sync(args, &places),
         Command::Backup(args) => backup::backup(args, &places),
         Command::Restore(args) => restore::restore(args, &places),

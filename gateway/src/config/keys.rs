@@ -220,6 +220,7 @@ pub(super) const SECTIONS: &[Section] = &[
             key("max_refusals", Form::Number(0, 10_000_000)),
         ],
     },
+    Section { name: "log", list: false, keys: &[key("format", Form::Text(values::log_format))] },
     Section { name: "upstream_tls", list: false, keys: &[key("ca_file", Form::Text(values::any))] },
     Section {
         name: "retention",

@@ -7,6 +7,7 @@ mod errors;
 mod file;
 mod keys;
 mod layers;
+mod log;
 mod provenance;
 mod show;
 mod suggestion;
@@ -33,6 +34,7 @@ use crate::{
 };
 pub use differences::needing_restart;
 pub use errors::{ConfigError, ConfigErrors, Problem};
+pub use log::{LogConfig, LogFormat};
 pub use provenance::{Provenance, SetBy};
 pub use show::show;
 
@@ -61,6 +63,7 @@ pub struct Config {
     pub plugins: PluginsConfig,
     pub secrets: SecretsConfig,
     pub storage: StorageConfig,
+    pub log: LogConfig,
     pub upstream_tls: UpstreamTlsConfig,
     pub retention: Vec<RetentionConfig>,
     pub route: Vec<RouteConfig>,
@@ -175,6 +178,14 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigErrors> {
             Err(ConfigErrors(errors))
         }
     }
+}
+
+/// The log format of a configuration that may have errors. An unreadable file leaves only the environment.
+pub fn log_format(sources: &Sources) -> LogFormat {
+    let file = sources.path().and_then(|path| file::File::read(&path, true).ok().flatten());
+    let layers =
+        layers::merge(file.as_ref(), &sources.environment, &sources.flags, &mut Vec::new());
+    layers.extract_inner("log.format").unwrap_or_default()
 }
 
 /// The data directory, which may not exist yet, and its source.

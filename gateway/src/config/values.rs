@@ -207,6 +207,10 @@ pub(super) fn durability(text: &str) -> Result<(), String> {
     word::<crate::store::config::Durability>(text)
 }
 
+pub(super) fn log_format(text: &str) -> Result<(), String> {
+    word::<super::log::LogFormat>(text)
+}
+
 pub(super) fn secret_store(text: &str) -> Result<(), String> {
     word::<crate::secrets::config::StoreChoice>(text)
 }

@@ -380,6 +380,7 @@ impl Gossip {
     pub fn measure(&self) {
         // Under the lock of the list, because a topic that is left removes its metrics afterwards.
         self.membership.swarms.each(|swarm| {
+            self.metrics.add_topic(swarm.state.name().as_str(), &[]);
             let now = swarm.state.phase();
             for phase in TopicPhase::ALL {
                 let labels =

@@ -16,6 +16,7 @@ use super::{
     EphemeralEvent, EventWriter, LocalReason, Moderation, Outcome, PendingReview, Policy,
     ReviewQueue, Routing, StoreError,
     answer::Answer,
+    event_metrics::{self, Arrival},
     in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT},
     origin::Origin,
     recent_ephemeral::RecentEphemeral,
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::{
     clock::unix_now,
-    metrics::{EventLabels, Metrics},
+    metrics::Metrics,
     protocol::{Event, EventId, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits},
     tasks,
 };
@@ -134,6 +135,7 @@ impl Ingest {
             metrics,
             refusals,
         } = start;
+        event_metrics::add_series(&metrics);
         // The semaphore limits the queue; the channel has extra capacity for the stop jobs.
         let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let (queue, jobs) = crossbeam_channel::bounded(MAX_IN_FLIGHT + threads);
@@ -201,15 +203,13 @@ impl Ingest {
 
     /// Processes one event. Returns after the commit; waits while the pipeline is full.
     pub async fn submit(&self, candidate: Candidate) -> Outcome {
-        let kind = candidate.origin.kind();
+        let arrival = Arrival::new(&candidate.event, &candidate.origin);
         let subject = Subject::of(&candidate.event, &candidate.origin);
         let Answer { outcome, grounds } = self.process(candidate).await;
         if let Some(grounds) = grounds {
             self.refusals.record(subject, *grounds);
         }
-        let labels =
-            EventLabels { origin: kind, outcome: outcome.label(), reason: outcome.reason_label() };
-        self.metrics.events.get_or_create(&labels).inc();
+        arrival.record(&outcome, &self.metrics);
         outcome
     }
 

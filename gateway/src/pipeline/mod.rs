@@ -6,6 +6,7 @@
 mod answer;
 pub mod config;
 pub mod decision;
+mod event_metrics;
 pub mod follow_store;
 pub mod in_flight;
 pub mod ingest;

@@ -48,6 +48,9 @@ pub enum Origin {
 }
 
 impl Origin {
+    /// All values of [`Self::kind`].
+    pub const KINDS: [&str; 6] = ["client", "gossip", "fetch", "sync", "import", "upstream"];
+
     /// The kind of origin, for logs, metrics, manifests and plugins.
     pub const fn kind(&self) -> &'static str {
         match self {

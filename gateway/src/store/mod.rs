@@ -44,6 +44,9 @@ use rusqlite::Connection;
 use tokio::sync::watch;
 
 pub use config::{RetentionConfig, StorageConfig};
+pub use maintenance::dry_run::{
+    EventSummary, KindSummaries, RetentionForecast, RetentionSettings, forecast_retention,
+};
 pub use open::OpenError;
 pub use tables::{
     follow_groups::FollowTable, joined_topics::JoinedTable, moderation::ModerationTable,
@@ -70,6 +73,7 @@ use search::{IndexerConfig, IndexerHandle};
 use totals::WHOLE_STORE;
 use write::{
     disk_space::DiskSpace,
+    last_event::LastEvents,
     outage::Failing,
     queue::{WriteCommand, WriteQueue},
     wal_sync::{DurableSeq, WalSync},
@@ -154,6 +158,8 @@ impl Store {
         };
         let instance = instance.transpose().map_err(|e| OpenError::sqlite(&path, &e))?;
         let head = open::head(&read[0]).map_err(|e| OpenError::sqlite(&path, &e))?;
+        LastEvents::load(&read[0], &metrics).map_err(|e| OpenError::sqlite(&path, &e))?;
+        metrics.events_held.set(i64::try_from(stored_at_start).unwrap_or(i64::MAX));
         let tail = Arc::new(RecentLog::new(head));
         let memory = Arc::new(MemoryIndex::default());
         let rebuilding = memory.begin_rebuild(stored_at_start);
@@ -301,8 +307,9 @@ impl Store {
         self.memory.search.get().map(search::Search::cursor)
     }
 
-    /// Updates the metrics of the search index, which are only computed on request.
+    /// Updates the metrics of the disk and the search index, which are only computed on request.
     pub fn measure(&self) {
+        self.metrics.system.measure_disk(&self.data_dir.join("gateway.db"));
         let (entries, age) = self.memory.search.get().map(|s| s.lag().now()).unwrap_or_default();
         self.metrics.search_lag_entries.set(i64::try_from(entries).unwrap_or(i64::MAX));
         self.metrics.search_lag_seconds.set(age.as_secs_f64());

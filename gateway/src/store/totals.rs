@@ -18,6 +18,19 @@ pub(super) struct Total {
     pub bytes: u64,
 }
 
+impl Total {
+    pub fn plus(self, other: Self) -> Self {
+        Self { events: self.events + other.events, bytes: self.bytes + other.bytes }
+    }
+
+    pub fn minus(self, other: Self) -> Self {
+        Self {
+            events: self.events.saturating_sub(other.events),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+}
+
 /// Changes of the current transaction.
 #[derive(Debug, Default)]
 pub(super) struct TotalChanges(RefCell<BTreeMap<(i64, u16), (i64, i64)>>);

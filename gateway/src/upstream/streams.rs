@@ -321,8 +321,9 @@ impl Streams {
         };
         running.iter().for_each(|stream| stream.measure());
         for report in self.status() {
-            let labels = StreamLabels { stream: report.name };
             let metrics = &self.start.metrics;
+            metrics.add_stream(&report.name, &publish::outcomes());
+            let labels = StreamLabels { stream: report.name };
             let figure = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
             metrics.upstream_waiting.get_or_create(&labels).set(figure(report.status.waiting));
             metrics.upstream_lag_seconds.get_or_create(&labels).set(figure(report.status.lag_s));
@@ -436,9 +437,7 @@ impl Streams {
     }
 
     fn forget(&self, name: &str) {
-        let mut outcomes = publish::outcomes();
-        outcomes.extend(["new", "refused"]);
-        self.start.metrics.forget_stream(name, &outcomes);
+        self.start.metrics.forget_stream(name, &publish::outcomes());
     }
 }
 

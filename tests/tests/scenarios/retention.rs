@@ -75,3 +75,58 @@ async fn expired_events_are_removed_from_the_file() {
     assert!(read.status.success(), "{read:?}");
     assert_eq!(String::from_utf8(read.stdout).unwrap().trim(), lasting.id.to_hex());
 }
+
+#[tokio::test]
+async fn a_dry_run_predicts_what_new_rules_then_remove() {
+    let _place = any().await;
+    const RULES: &str =
+        r#"[{ kinds = [7], max_age_s = 3600 }, { topic = "cats", max_events = 3 }]"#;
+    const DRY_RUN: [&str; 3] = ["retention", "--dry-run", "--json"];
+    let builder = GatewayBuilder::new(GATEWAY, "dry run").topics(&["cats"]);
+    let planned = builder.clone().env("NOSTR_GATEWAY_RETENTION", RULES);
+    builder.command(&DRY_RUN).await.assert_fails(1, &["there is no database"]);
+    let mut gateway = builder.start().await;
+    gateway.command(&["retention"]).await.assert_fails(2, &["--dry-run"]);
+
+    let (keys, owner, now) = (Keys::generate(), Keys::generate(), events::now());
+    gateway.command(&["owner", "add", &owner.public_key().to_hex()]).await.assert_success();
+    let notes: Vec<_> = (0..5).map(|n| events::event(&keys, 1, "", &[], now - 900 + n)).collect();
+    // Both rules cover the reaction.
+    let reaction = events::event(&keys, 7, "+", &[], now - 5_000);
+    let spared = events::event(&owner, 7, "+", &[], now - 6_000);
+    let mut cats = RawClient::connect(&gateway.topic_url("cats")).await;
+    for event in notes.iter().chain([&reaction, &spared]) {
+        cats.publish_accepted(event).await;
+    }
+    assert_eq!(gateway.command(&DRY_RUN).await.json()["removed"]["events"], 0);
+
+    let running = planned.command(&DRY_RUN).await.json();
+    let size = |event| events::json(event).len();
+    let of_notes = json!({
+        "events": 2, "bytes": size(&notes[0]) * 2, "oldest": now - 900, "newest": now - 899
+    });
+    assert_eq!(running["causes"][1]["kinds"]["7"]["bytes"], size(&reaction), "{running}");
+    assert_eq!(running["causes"][2]["kinds"], json!({ "1": of_notes }));
+    assert_eq!(
+        (&running["removed"]["events"], &running["stored"]["events"]),
+        (&json!(3), &json!(7))
+    );
+    let text = planned.command(&DRY_RUN[..2]).await.stdout;
+    assert!(
+        text.contains(r#"retention[1] (topic "cats", beyond the newest 3): 2 events"#),
+        "{text}"
+    );
+
+    // The events are only in the write-ahead log now.
+    gateway.sigkill().await;
+    let stopped = planned.command(&DRY_RUN).await.json();
+    assert_eq!((&stopped["causes"], &stopped["stored"]), (&running["causes"], &running["stored"]));
+
+    let gateway = planned.start().await;
+    gateway.wait_for_metric("nostr_gateway_evicted_total", 3, SOON).await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut left = client.stored_ids(&[json!({})]).await;
+    left.sort();
+    assert_eq!(left, events::ids(notes[2..].iter().chain([&spared])));
+    assert_eq!(gateway.command(&DRY_RUN).await.json()["removed"]["events"], 0);
+}

@@ -57,15 +57,8 @@ fn file_system(data_dir: &Path) -> CheckResult {
     }
 }
 
-#[cfg(unix)]
 fn free(path: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(path)?;
-    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
-#[cfg(not(unix))]
-fn free(_path: &Path) -> io::Result<u64> {
-    Err(io::ErrorKind::Unsupported.into())
+    crate::files::disk_usage(path).map(|disk| disk.free)
 }
 
 fn space(path: &Path) -> CheckResult {

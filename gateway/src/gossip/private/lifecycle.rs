@@ -377,7 +377,7 @@ impl Membership {
         // Do this before anything can be committed for the topic, because the log is read from here on.
         self.lanes.open(name, queue, swarm.state.count()).await;
         self.private_registry.insert(&private_topic);
-        self.failed.remove(swarm.state.name());
+        self.failed.joined(swarm.state.name());
         self.swarms.insert(swarm);
     }
 

@@ -66,7 +66,13 @@ impl FailedTopics {
         ephemerals.iter().cloned().collect()
     }
 
-    /// Removes a topic that was left or is joined now, and its metrics.
+    /// Removes a topic that is joined now. Its metrics stay, because its tasks already hold them.
+    pub fn joined(&self, name: &TopicName) {
+        self.set_retryable(name, false);
+        self.lock().remove(name);
+    }
+
+    /// Removes a topic that was left, and its metrics.
     pub fn remove(&self, name: &TopicName) {
         self.set_retryable(name, false);
         let mut topics = self.lock();
@@ -87,6 +93,7 @@ impl FailedTopics {
     /// Updates the metrics of their state. Holds the lock, so that no topic comes or goes meanwhile.
     pub fn measure(&self) {
         for name in self.lock().keys() {
+            self.metrics.add_topic(name.as_str(), &TopicPhase::ALL.map(TopicPhase::name));
             let state = TopicPhase::Failed.name();
             let labels = PhaseLabels { topic: name.to_string(), state };
             self.metrics.topic_state.get_or_create_owned(&labels).set(1);

@@ -408,7 +408,8 @@ impl Membership {
         let (swarm, queue) = self.launcher.join(&name, how, joined_at);
         // Before any event of the topic can be committed, because the publisher follows the log from here on.
         self.lanes.open(name.clone(), queue, swarm.state.count()).await;
-        self.failed.remove(swarm.state.name());
+        swarm.state.measure_delays();
+        self.failed.joined(swarm.state.name());
         self.swarms.insert(swarm);
         self.joined.insert(name);
     }

@@ -333,6 +333,11 @@ impl TopicState {
         self.publish(known);
     }
 
+    /// Starts measuring how long events take. Only for public topics.
+    pub fn measure_delays(&self) {
+        self.metrics.topic_delays.add(self.name.as_str());
+    }
+
     /// Removes the metrics of a topic that was left. Tasks of the topic that end later do not recreate them.
     pub fn remove_metrics(&self) {
         let mut known = self.known();

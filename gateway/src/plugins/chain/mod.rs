@@ -329,6 +329,7 @@ impl PluginChain {
     /// Updates the metrics that are not counted as they change.
     pub fn measure(&self) {
         for entry in &self.shared.current.load().entries {
+            self.metrics().add_plugin(&entry.id);
             entry.measure();
             let now = entry.summary().state.name();
             for state in PluginState::NAMES {

@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use rusqlite::{Connection, params};
 
-use super::Maintenance;
+use super::{Maintenance, selection::Evictor};
 use crate::{
     pipeline::StoreError,
     store::{

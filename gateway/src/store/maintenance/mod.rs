@@ -3,8 +3,11 @@
 
 mod checkpoint;
 mod cleanup;
+pub(super) mod dry_run;
 mod retention;
 mod retention_filter;
+mod rule;
+mod selection;
 mod size;
 mod spared;
 #[cfg(test)]
@@ -12,6 +15,7 @@ mod tests;
 mod vacuum;
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
     thread::JoinHandle,
@@ -19,14 +23,17 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded, never, select_biased};
+use prometheus_client::metrics::gauge::Gauge;
 use rusqlite::Connection;
 
 pub(super) use checkpoint::{Checkpointing, start as start_checkpoints};
 #[cfg(test)]
 pub(super) use cleanup::{AUTHORS_SQL, MIN_REMOVED};
-#[cfg(test)]
-pub(super) use retention::{OLDEST_OF_KIND, OLDEST_OF_KIND_IN_TOPIC, OLDEST_OF_TOPIC, SIZE};
 pub(super) use retention_filter::RetentionFilter;
+#[cfg(test)]
+pub(super) use rule::{OLDEST_OF_KIND, OLDEST_OF_KIND_IN_TOPIC, OLDEST_OF_TOPIC};
+#[cfg(test)]
+pub(super) use selection::{EXPIRED, SIZE};
 #[cfg(test)]
 pub(super) use vacuum::JOINS_SQL;
 pub(super) use vacuum::shrink_at_start;
@@ -44,9 +51,11 @@ use crate::{
     clock::unix_now,
     metrics::{CauseLabels, Metrics},
     pipeline::StoreError,
+    protocol::PublicKey,
     tasks,
 };
-use retention::Rule;
+use rule::Rule;
+use selection::Evictor;
 use size::SizeLimit;
 
 /// Minimum pause between two rounds.
@@ -63,9 +72,6 @@ const FLOOD_CHUNK: usize = 4_000;
 const SEARCH_BACKLOG: &str = "SELECT 1 FROM removed_rows LIMIT 1 OFFSET 32768";
 /// Limit on the wait for that after each step, because the index may be failing or rebuilding.
 const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
-/// Expired events (NIP-40), the earliest expiry first.
-pub(super) const EXPIRED: &str = "SELECT row FROM events INDEXED BY events_by_expiry \
-     WHERE expires_at IS NOT NULL AND expires_at <= ?1 ORDER BY expires_at LIMIT ?2";
 /// Interval between updates of the event counts in the metrics.
 const MEASURE_EVERY: Duration = Duration::from_secs(60);
 
@@ -139,6 +145,7 @@ impl Maintenance {
             tombstones_checked: None,
             stop,
         };
+        maintenance.measure_files()?;
         Ok((maintenance, sender))
     }
 
@@ -181,45 +188,11 @@ impl Maintenance {
 
     /// Removes expired events (NIP-40).
     fn expire(&self) -> Result<(), StoreError> {
-        let mut statement = self.database.prepare_cached(EXPIRED)?;
-        let now = unix_now().cast_signed();
-        let chunk = i64::try_from(CHUNK).unwrap_or(i64::MAX);
-        let mut total = 0;
-        loop {
-            let rows: Vec<i64> = statement
-                .query_map([now, chunk], |row| row.get(0))?
-                .collect::<rusqlite::Result<_>>()?;
-            let last = rows.len() < CHUNK;
-            total += self.evict(rows, "expired")?;
-            if last || self.is_stopped() {
-                break;
-            }
-        }
+        let total = selection::expire(self, CHUNK)?;
         if total > 0 {
             tracing::info!(events = total, "removed expired events");
         }
         Ok(())
-    }
-
-    /// Events to remove in the next step.
-    fn chunk(&self) -> usize {
-        if self.writes.backpressure.is_flood() { FLOOD_CHUNK } else { CHUNK }
-    }
-
-    /// Removes events with one writer command, then pauses if others were stored in that time.
-    fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError> {
-        if rows.is_empty() {
-            return Ok(0);
-        }
-        let (started, head) = (Instant::now(), open::head(&self.database)?);
-        self.writes.backpressure.removing(rows.len());
-        let removed = self.writes.send_and_wait(|answer| WriteCommand::Evict(rows, answer))?;
-        self.metrics.evicted.get_or_create(&CauseLabels { cause }).inc_by(removed);
-        self.wait_for_search_index()?;
-        if open::head(&self.database)? > head {
-            self.pause_after(started.elapsed());
-        }
-        Ok(removed)
     }
 
     /// During a flood, the index would otherwise keep more and more of the removed events.
@@ -256,20 +229,18 @@ impl Maintenance {
         Ok(())
     }
 
-    fn is_stopped(&self) -> bool {
-        matches!(self.stop.try_recv(), Err(crossbeam_channel::TryRecvError::Disconnected))
-    }
-
-    fn measure(&mut self) -> Result<(), StoreError> {
+    fn measure_files(&self) -> rusqlite::Result<()> {
         let file = vacuum::file_size(&self.database)?;
         let search =
             std::fs::metadata(self.data_dir.join("search.db")).map_or(0, |file| file.len());
-        let set = |gauge: &prometheus_client::metrics::gauge::Gauge, value: u64| {
-            gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
-        };
         set(&self.metrics.database_bytes, file.pages);
         set(&self.metrics.database_free_bytes, file.free);
         set(&self.metrics.search_bytes, search);
+        Ok(())
+    }
+
+    fn measure(&mut self) -> Result<(), StoreError> {
+        self.measure_files()?;
         if self.measured.is_none_or(|measured| measured.elapsed() > MEASURE_EVERY) {
             let held = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
             set(&self.metrics.events_held, held);
@@ -279,5 +250,47 @@ impl Maintenance {
             self.measured = Some(Instant::now());
         }
         Ok(())
+    }
+}
+
+fn set(gauge: &Gauge, value: u64) {
+    gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+}
+
+impl Evictor for Maintenance {
+    fn database(&self) -> &Connection {
+        &self.database
+    }
+
+    fn owners(&self) -> Arc<BTreeSet<PublicKey>> {
+        self.memory.owners.all()
+    }
+
+    fn now(&self) -> u64 {
+        unix_now()
+    }
+
+    fn is_stopped(&self) -> bool {
+        matches!(self.stop.try_recv(), Err(crossbeam_channel::TryRecvError::Disconnected))
+    }
+
+    fn chunk(&self) -> usize {
+        if self.writes.backpressure.is_flood() { FLOOD_CHUNK } else { CHUNK }
+    }
+
+    /// Removes events with one writer command, then pauses if others were stored in that time.
+    fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError> {
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        let (started, head) = (Instant::now(), open::head(&self.database)?);
+        self.writes.backpressure.removing(rows.len());
+        let removed = self.writes.send_and_wait(|answer| WriteCommand::Evict(rows, answer))?;
+        self.metrics.evicted.get_or_create(&CauseLabels { cause }).inc_by(removed);
+        self.wait_for_search_index()?;
+        if open::head(&self.database)? > head {
+            self.pause_after(started.elapsed());
+        }
+        Ok(removed)
     }
 }

@@ -6,13 +6,14 @@
 //! So a tombstone can be deleted when all events that it could apply to are older than this cutoff. The
 //! cutoffs are saved in the table `state`, because they must survive a restart.
 
-use std::sync::atomic::Ordering;
+use std::{path::Path, sync::atomic::Ordering};
 
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
     CHUNK, Maintenance,
-    retention::{Rule, leaves_room},
+    rule::{Rule, leaves_room},
+    selection::{Evictor, remove_oldest},
     vacuum,
 };
 use crate::{
@@ -97,7 +98,7 @@ impl Maintenance {
         let before = cutoffs(limit);
         let (mut removed, mut has_room) = (0, false);
         // The search index shrinks later and keeps its file size, so assume that it shrinks in proportion.
-        let search_before = self.search_bytes();
+        let search_before = search_bytes(&self.data_dir);
         let database_before = vacuum::file_size(&self.database)?.used().max(1);
         while !self.is_stopped() {
             let database = vacuum::file_size(&self.database)?.used();
@@ -143,7 +144,7 @@ impl Maintenance {
         if discarded > 0 {
             return Ok(discarded);
         }
-        let events = self.remove_oldest(&limit.ordinary, u64::MAX, chunk, u64::MAX)?;
+        let events = remove_oldest(self, &limit.ordinary, u64::MAX, chunk, u64::MAX)?;
         if events > 0 {
             return Ok(events);
         }
@@ -151,13 +152,11 @@ impl Maintenance {
         if discarded > 0 {
             return Ok(discarded);
         }
-        let messages = RetentionConfig { kinds: vec![GIFT_WRAP], ..RetentionConfig::default() };
-        let events =
-            self.remove_oldest(&Rule::with_cause(messages, "size"), u64::MAX, chunk, u64::MAX)?;
+        let events = remove_oldest(self, &messages_rule(), u64::MAX, chunk, u64::MAX)?;
         if events > 0 {
             return Ok(events);
         }
-        let events = self.remove_oldest(&limit.exempt, u64::MAX, chunk, u64::MAX)?;
+        let events = remove_oldest(self, &limit.exempt, u64::MAX, chunk, u64::MAX)?;
         let exempt = SizeLimit::cutoff(&limit.exempt);
         // No ordinary events are left, so nothing older than this is stored.
         limit.ordinary.entry.removed_before.fetch_max(exempt, Ordering::AcqRel);
@@ -183,11 +182,17 @@ impl Maintenance {
         };
         self.writes.send_and_wait(|answer| WriteCommand::Run(Box::new(save), answer)).map(drop)
     }
+}
 
-    /// Used size of `search.db`, in bytes.
-    fn search_bytes(&self) -> u64 {
-        let path = search::path(&self.data_dir);
-        let size = || vacuum::file_size(&open::reader(&path)?);
-        if path.exists() { size().map_or(0, |size| size.used()) } else { 0 }
-    }
+/// Covers the messages of owners, which the rule for ordinary events spares.
+pub(super) fn messages_rule() -> Rule {
+    let messages = RetentionConfig { kinds: vec![GIFT_WRAP], ..RetentionConfig::default() };
+    Rule::with_cause(messages, "size")
+}
+
+/// Used size of `search.db`, in bytes.
+pub(super) fn search_bytes(data_dir: &Path) -> u64 {
+    let path = search::path(data_dir);
+    let size = || vacuum::file_size(&open::reader(&path)?);
+    if path.exists() { size().map_or(0, |size| size.used()) } else { 0 }
 }

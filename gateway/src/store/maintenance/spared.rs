@@ -25,12 +25,13 @@ pub(super) struct SparedEvents {
 }
 
 impl SparedEvents {
-    /// `topic` is the id of the rule's topic.
+    /// `topic` is the id of the rule's topic. Events for which `is_evicted` holds are left out.
     pub fn find(
         connection: &Connection,
         owners: &BTreeSet<PublicKey>,
         cutoff: &RetentionCutoff,
         topic: i64,
+        is_evicted: impl Fn(i64) -> bool,
     ) -> rusqlite::Result<Self> {
         let mut spared = Self { head: open::head(connection)?.cast_signed(), ..Self::default() };
         let mut add = |from: &str, values: &[i64]| -> rusqlite::Result<()> {
@@ -41,7 +42,11 @@ impl SparedEvents {
             ))?;
             let mut rows = statement.query(params_from_iter([topic].iter().chain(values)))?;
             while let Some(row) = rows.next()? {
-                if spared.rows.insert(row.get(0)?) && cutoff.rule.covers(row.get(1)?) {
+                let event = row.get(0)?;
+                if !is_evicted(event)
+                    && spared.rows.insert(event)
+                    && cutoff.rule.covers(row.get(1)?)
+                {
                     spared.total.events += 1;
                     spared.total.bytes += row.get::<_, i64>(2)?.unsigned_abs();
                 }

@@ -1,5 +1,7 @@
 //! Tests of the database maintenance with real files and a real writer. Rounds are started manually.
 
+mod dry_run;
+
 use std::{
     sync::Arc,
     time::{Duration, Instant},

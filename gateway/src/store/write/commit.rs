@@ -4,6 +4,7 @@ use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
 
 use super::{
     deletion_requests,
+    last_event::LastEvents,
     name_ids::NameIds,
     queue::WriteCommand,
     remove,
@@ -62,6 +63,7 @@ pub(super) struct Commit {
     pub entries: Vec<LogEntry>,
     /// Former rows of the removed events.
     pub removed: Vec<Seq>,
+    pub last_events: LastEvents,
 }
 
 impl Writer<'_> {
@@ -86,6 +88,9 @@ impl Writer<'_> {
                     let write = confined.as_ref().unwrap_or(write);
                     let committed = self.apply(&transaction, write, &mut commit.entries)?;
                     deletion_requests::even_out(&transaction, write, committed)?;
+                    if matches!(committed, WriteOutcome::New(_)) {
+                        commit.last_events.add(write);
+                    }
                     WriteResult::Written(committed)
                 }
                 WriteCommand::Remove(removal, _) => {
@@ -123,6 +128,7 @@ impl Writer<'_> {
         self.changed.totals.write(&transaction)?;
         if self.head != before {
             open::set_head(&transaction, self.head)?;
+            commit.last_events.save(&transaction)?;
         }
         let news = self.changed.take(&transaction)?;
         commit.removed = self.changed.take_removed();

@@ -5,6 +5,7 @@ mod commit;
 pub(super) mod deletion_requests;
 pub(super) mod disk_space;
 pub(super) mod group_commit;
+pub(super) mod last_event;
 pub(super) mod name_ids;
 pub(super) mod outage;
 pub(super) mod queue;

@@ -231,6 +231,7 @@ impl Writer<'_> {
             .inspect_err(|_| self.roll_back(*shared.tail.head().borrow()))
             .map_err(Unsettled::Database)?;
         shared.metrics.store_commits.inc();
+        commit.last_events.publish(&shared.metrics);
         shared.tail.append(commit.entries, &commit.removed);
         if let Some(search) = shared.memory.search.get() {
             search.lag().committed(shared.tail.newest());

@@ -1,0 +1,225 @@
+//! `nostr-gateway retention --dry-run`: shows what retention would remove.
+//!
+//! It reads the database itself, also beside a running gateway, because it uses its own configuration and not
+//! the gateway's.
+
+use std::{cmp::Reverse, process::ExitCode};
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::{GlobalArgs, Output, Overrides, print, read, sources, table};
+use crate::{
+    clock::unix_now,
+    config::{Config, Loaded},
+    data_dir::{DataDir, DataDirError, replace},
+    store::{
+        EventSummary, KindSummaries, RetentionConfig, RetentionForecast, RetentionSettings,
+        forecast_retention,
+    },
+};
+
+/// The table sums up further kinds of a cause in one row.
+const MAX_KIND_ROWS: usize = 10;
+
+#[derive(Debug, Args)]
+pub struct RetentionArgs {
+    /// Remove nothing. Required: only a running gateway removes events
+    #[arg(long, required = true)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+pub(super) fn run(args: &RetentionArgs, places: GlobalArgs) -> ExitCode {
+    let loaded = match read(&sources(places, Overrides::default())) {
+        Ok(loaded) => loaded,
+        Err(code) => return code,
+    };
+    let now = unix_now();
+    let forecast = match forecast(&loaded, now) {
+        Ok(forecast) => forecast,
+        Err(why) => {
+            eprintln!("{why}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let file = loaded.file.map_or("the defaults".to_owned(), |file| file.display().to_string());
+    eprintln!("using the limits of {file} and the environment, on {}", loaded.data_dir.display());
+    let causes = causes(&loaded.config, &forecast);
+    match args.output.json {
+        true => print(&format!("{:#}\n", to_json(&forecast, &causes, now))),
+        false => print(&to_text(&forecast, &causes, now)),
+    }
+}
+
+fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
+    let Loaded { config, data_dir, .. } = loaded;
+    let database = data_dir.join("gateway.db");
+    if !database.exists() && !replace::is_begun(data_dir) {
+        return Err(format!(
+            "there is no database in {}; name another data directory with --data-dir",
+            data_dir.display()
+        ));
+    }
+    // Without a running gateway, the lock keeps one from starting and migrating the database meanwhile.
+    let _lock = match DataDir::open(data_dir) {
+        Ok(locked) => Some(locked),
+        Err(DataDirError::InUse(_)) => None,
+        Err(error) => return Err(error.to_string()),
+    };
+    let settings = RetentionSettings {
+        rules: &config.retention,
+        storage: &config.storage,
+        owners: &config.relay.owners,
+    };
+    forecast_retention(data_dir, &settings, now)
+        .map_err(|error| format!("cannot read the database {}: {}", database.display(), error.0))
+}
+
+/// Expiry, a rule or the size limit, with what it would remove.
+struct Cause<'a> {
+    /// As in the metric of removed events.
+    label: &'static str,
+    /// As in errors of the configuration.
+    name: String,
+    limits: String,
+    rule: Option<&'a RetentionConfig>,
+    kinds: &'a KindSummaries,
+}
+
+impl Cause<'_> {
+    fn is_estimate(&self) -> bool {
+        self.label == "size"
+    }
+}
+
+fn causes<'a>(config: &'a Config, forecast: &'a RetentionForecast) -> Vec<Cause<'a>> {
+    let expired = Cause {
+        label: "expired",
+        name: "expiration".to_owned(),
+        limits: "NIP-40".to_owned(),
+        rule: None,
+        kinds: &forecast.expired,
+    };
+    let rules = config.retention.iter().zip(&forecast.rules).enumerate();
+    let rules = rules.map(|(index, (rule, kinds))| Cause {
+        label: "rule",
+        name: format!("retention[{index}]"),
+        limits: describe(rule),
+        rule: Some(rule),
+        kinds,
+    });
+    let size = forecast.size.as_ref().map(|kinds| Cause {
+        label: "size",
+        name: "storage.max_bytes".to_owned(),
+        limits: table::size(config.storage.max_bytes),
+        rule: None,
+        kinds,
+    });
+    std::iter::once(expired).chain(rules).chain(size).collect()
+}
+
+fn describe(rule: &RetentionConfig) -> String {
+    let parts = [
+        (!rule.kinds.is_empty()).then(|| format!("kinds {:?}", rule.kinds)),
+        (!rule.topic.is_empty()).then(|| format!("topic {:?}", rule.topic)),
+        (rule.max_age_s != 0).then(|| format!("older than {}", table::duration(rule.max_age_s))),
+        (rule.max_events != 0).then(|| format!("beyond the newest {}", rule.max_events)),
+        (rule.max_bytes != 0).then(|| format!("beyond {}", table::size(rule.max_bytes))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn total(causes: &[Cause<'_>]) -> EventSummary {
+    EventSummary::sum(causes.iter().flat_map(|cause| cause.kinds.values()))
+}
+
+fn to_json(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Value {
+    let cause = |cause: &Cause<'_>| {
+        json!({
+            "cause": cause.label,
+            "name": cause.name,
+            "rule": cause.rule,
+            "estimate": cause.is_estimate(),
+            "removed": EventSummary::sum(cause.kinds.values()),
+            "kinds": cause.kinds,
+        })
+    };
+    json!({
+        "at": now,
+        "stored": { "events": forecast.stored_events, "bytes": forecast.stored_bytes },
+        "removed": total(causes),
+        "causes": causes.iter().map(cause).collect::<Vec<_>>(),
+    })
+}
+
+fn to_text(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> String {
+    let mut text = String::new();
+    for cause in causes {
+        let EventSummary { events, bytes, .. } = EventSummary::sum(cause.kinds.values());
+        let amount = match events {
+            0 => "nothing".to_owned(),
+            1 => format!("1 event, {}", table::size(bytes)),
+            _ => format!("{events} events, {}", table::size(bytes)),
+        };
+        let estimate = if cause.is_estimate() { " (an estimate)" } else { "" };
+        text += &format!("{} ({}): {amount}{estimate}\n", cause.name, cause.limits);
+        if events > 0 {
+            text.extend(kind_table(cause.kinds, now).lines().map(|line| format!("  {line}\n")));
+        }
+    }
+    if causes.len() == 1 {
+        text += "no [[retention]] rule and no storage.max_bytes is set\n";
+    }
+    let removed = total(causes);
+    text + &format!(
+        "would remove {} of {} events, {} of {} of JSON; nothing was changed\n",
+        removed.events,
+        forecast.stored_events,
+        table::size(removed.bytes),
+        table::size(forecast.stored_bytes)
+    )
+}
+
+/// The kinds with the most events first.
+fn kind_table(kinds: &KindSummaries, now: u64) -> String {
+    let age = |time: Option<u64>| match time.map(|time| now.checked_sub(time)) {
+        Some(Some(age)) => format!("{} ago", table::duration(age)),
+        _ => "in the future".to_owned(),
+    };
+    let row = |name: String, summary: &EventSummary| {
+        let (events, size) = (summary.events.to_string(), table::size(summary.bytes));
+        vec![name, events, size, age(summary.oldest), age(summary.newest)]
+    };
+    let mut sorted: Vec<_> = kinds.iter().collect();
+    sorted.sort_by_key(|(_, summary)| Reverse(summary.events));
+    let (shown, others) = sorted.split_at(sorted.len().min(MAX_KIND_ROWS));
+    let mut rows: Vec<_> = shown.iter().map(|(kind, sum)| row(kind.to_string(), sum)).collect();
+    if !others.is_empty() {
+        let sum = EventSummary::sum(others.iter().map(|(_, summary)| *summary));
+        rows.push(row(format!("{} more", others.len()), &sum));
+    }
+    table::table(&["KIND", "EVENTS", "SIZE", "OLDEST", "NEWEST"], &rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_shows_the_most_frequent_kinds_and_sums_up_the_others() {
+        let summary = |events: u64| EventSummary {
+            events,
+            bytes: events * 1_000,
+            oldest: Some(events),
+            newest: Some(events * 10),
+        };
+        let kinds = (1..=12).map(|kind| (kind, summary(kind.into()))).collect();
+        let table = kind_table(&kinds, 100);
+        let lines: Vec<_> = table.lines().collect();
+        assert_eq!(lines.len(), 12);
+        assert_eq!(lines[1], "12      12      12.0 kB  1 min ago  in the future");
+        assert_eq!(lines[11], "2 more  3       3.0 kB   1 min ago  1 min ago");
+    }
+}

@@ -33,6 +33,7 @@ use crate::{
     protocol::limits::Limits,
     relay::{self, Access, ClientConnections, Homepage, Listener, Management, RateLimits, Relay},
     secrets,
+    service_manager::{self, Handover},
     store::{FollowTable, JoinedTable, PeerTable, UpstreamTables},
     subscriptions::Subscriptions,
     tasks::Tasks,
@@ -65,6 +66,7 @@ pub struct App {
     banner: Banner,
     /// Receives backups that will replace the data.
     asked: RestoreReceiver,
+    reload: Arc<Reload>,
     data_dir: DataDir,
 }
 
@@ -80,14 +82,18 @@ impl App {
         sources: Sources,
         data_dir: DataDir,
         port: Option<u16>,
+        handover: &mut Handover,
     ) -> anyhow::Result<Self> {
         let started = Instant::now();
         let running = config.clone();
         let metrics = Arc::new(Metrics::default());
         let limits = Limits::from(&config.limits);
         // Starts with what fails most often, to leave nothing half done.
-        let sockets = relay::RelaySockets::bind(&config.relay.listen, port)?;
-        let admin_socket = relay::bind("admin.listen", config.admin.listen);
+        let mut listeners = relay::RelaySockets::plan(&config.relay.listen);
+        listeners.push((config.admin.listen, false));
+        handover.retain(&listeners)?;
+        let sockets = relay::RelaySockets::bind(&config.relay.listen, port, handover)?;
+        let admin_socket = relay::bind("admin.listen", config.admin.listen, handover);
         let secrets = secrets::open(&config.secrets, data_dir.path()).await?;
         let own_urls = relay::own_urls(&config.relay, &sockets.addresses);
         let local =
@@ -243,13 +249,14 @@ impl App {
             restores,
             gossip: gossip.clone(),
             streams: streams.clone(),
-            reload,
+            reload: reload.clone(),
             plugins: plugins.clone(),
             trouble: Box::new(trouble.clone()),
             secrets,
             counted: Default::default(),
         };
         let admin = Arc::new(Admin {
+            hosts: config.admin.hosts,
             metrics: metrics.clone(),
             measure: Box::new({
                 let (gossip, plugins, streams) = (gossip.clone(), plugins.clone(), streams.clone());
@@ -314,12 +321,26 @@ impl App {
             private,
             own_urls,
             metrics,
-            trouble: Box::new(trouble),
+            trouble: Box::new(trouble.clone()),
         };
         let listener = Listener { sockets, relay: Arc::new(relay) };
         clients.spawn("listener", listener.run(clients.clone()));
+        let serving = format!("listening on ws://{}", banner.relay);
+        clients
+            .spawn("service", service_manager::report(serving, trouble, clients.token().clone()));
 
-        Ok(Self { local, gossip, clients, upstreams, streams, background, banner, asked, data_dir })
+        Ok(Self {
+            local,
+            gossip,
+            clients,
+            upstreams,
+            streams,
+            background,
+            banner,
+            asked,
+            reload,
+            data_dir,
+        })
     }
 
     /// Prints the addresses and state of all parts to stdout. The last line is `ready`.
@@ -331,6 +352,16 @@ impl App {
     /// The port of the relay.
     pub fn port(&self) -> u16 {
         self.banner.relay.port()
+    }
+
+    /// Starts to reload the configuration. The result is logged.
+    pub fn reload(&self) {
+        let reload = self.reload.clone();
+        self.upstreams.spawn("reload", async move {
+            if reload.reload().await.is_ok() {
+                tracing::info!("configuration reloaded");
+            }
+        });
     }
 
     /// Waits for a backup that will replace the data. The gateway must then stop and start again.

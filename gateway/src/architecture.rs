@@ -18,11 +18,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("permissions", &[]),
     ("files", &[]),
     ("metrics", &["clock", "files"]),
+    ("service_manager", &[]),
     ("pipeline", &["protocol", "metrics", "tasks", "clock"]),
     ("store", &["pipeline", "protocol", "metrics", "allocator", "tasks", "clock", "files"]),
     ("subscriptions", &["pipeline", "protocol", "metrics", "tasks", "clock"]),
     // The only dependency between siblings: sessions are the only users of the live subscriptions.
-    ("relay", &["pipeline", "protocol", "metrics", "tasks", "clock", "subscriptions", "audit"]),
+    (
+        "relay",
+        &["pipeline", "protocol", "metrics", "tasks", "clock", "subscriptions", "audit", "service_manager"],
+    ),
     ("gossip", &["pipeline", "protocol", "metrics", "tasks", "clock", "ca_certs"]),
     ("secrets", &["pipeline", "protocol", "tasks", "files"]),
     ("upstream", &["pipeline", "protocol", "metrics", "tasks", "clock"]),

@@ -28,7 +28,7 @@ pub struct DataDir {
 /// Why the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    #[error("cannot use the data directory {}: {error}; choose another one with --data-dir", path.display())]
+    #[error("cannot use the data directory {}: {error}; {}", path.display(), advice(path, error))]
     Unusable { path: PathBuf, error: io::Error },
     #[error(
         "the data directory {} is in use by another gateway, or by a command that works on its files; \
@@ -43,6 +43,17 @@ pub enum DataDirError {
     Restore { path: PathBuf, error: io::Error },
     #[error("the data directory {} is not safe to use: {insecure}", path.display())]
     Insecure { path: PathBuf, insecure: Insecure },
+}
+
+/// What to do about a directory that cannot be created or written.
+fn advice(path: &Path, error: &io::Error) -> String {
+    let fix = match error.kind() {
+        io::ErrorKind::PermissionDenied => permissions::advice_on_owner(path),
+        io::ErrorKind::ReadOnlyFilesystem => Some("mount a writable volume there".to_owned()),
+        _ => None,
+    };
+    let fix = fix.map(|fix| format!("{fix}; or ")).unwrap_or_default();
+    format!("{fix}choose another one with --data-dir")
 }
 
 /// Checks that no other user can replace a data directory or change the files in it.
@@ -91,6 +102,10 @@ impl DataDir {
         check_with(path, trust).map_err(insecure)?;
         make(path).map_err(unusable)?;
         check_with(path, trust).map_err(insecure)?;
+        // Files that root copied here. The errors of those who open them would not say what to do.
+        for name in ["gateway.db", "search.db"] {
+            permissions::check_writable(&path.join(name)).map_err(unusable)?;
+        }
         // Not a live database: it is empty.
         let lock = File::options()
             .create(true)

@@ -29,6 +29,7 @@ pub mod plugins;
 mod plural;
 pub mod relay;
 pub mod secrets;
+pub mod service_manager;
 pub mod store;
 pub mod subscriptions;
 mod text_encoding;

@@ -209,6 +209,37 @@ pub fn tighten(path: &Path) {
     }
 }
 
+/// Checks that this process may write a file, if it exists, without opening it.
+///
+/// # Errors
+/// When the permission is missing.
+#[cfg(unix)]
+pub fn check_writable(path: &Path) -> std::io::Result<()> {
+    match rustix::fs::access(path, rustix::fs::Access::WRITE_OK) {
+        Err(error @ rustix::io::Errno::ACCESS) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Tells how to give a directory to this process's user, if it or a file in it belongs to another one. Uses
+/// numbers, because the host of a container does not know the user's name.
+#[cfg(unix)]
+pub fn advice_on_owner(dir: &Path) -> Option<String> {
+    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let (path, owner) = std::iter::once(dir.to_owned()).chain(entries).find_map(|path| {
+        let owner = fs::metadata(&path).ok()?.uid();
+        (owner != user).then_some((path, owner))
+    })?;
+    Some(format!(
+        "{} belongs to {}; run as root: chown -R {user}:{group} {} (for a container: on the host, with \
+         the folder that is mounted there)",
+        path.display(),
+        Accounts::new(user).name(owner),
+        quoted(dir)
+    ))
+}
+
 /// Quotes a path for a shell.
 #[cfg(unix)]
 fn quoted(path: &Path) -> String {
@@ -247,6 +278,18 @@ impl Trust {
 
 #[cfg(not(unix))]
 pub fn tighten(_path: &Path) {}
+
+/// # Errors
+/// Never.
+#[cfg(not(unix))]
+pub fn check_writable(_path: &Path) -> std::io::Result<()> {
+    Ok(())
+}
+
+#[cfg(not(unix))]
+pub fn advice_on_owner(_dir: &Path) -> Option<String> {
+    None
+}
 
 #[cfg(unix)]
 #[cfg(test)]

@@ -10,10 +10,12 @@ use serde::{Deserialize, Serialize};
 pub struct AdminConfig {
     /// Address and port of the listener for `/metrics`, `/status` and `/health`.
     pub listen: SocketAddr,
+    /// Host names that requests may use, besides IP addresses and `localhost`.
+    pub hosts: Vec<String>,
 }
 
 impl Default for AdminConfig {
     fn default() -> Self {
-        Self { listen: SocketAddr::from(([127, 0, 0, 1], 4870)) }
+        Self { listen: SocketAddr::from(([127, 0, 0, 1], 4870)), hosts: Vec::new() }
     }
 }

@@ -24,6 +24,8 @@ use write_timeout::TimeoutStream;
 
 /// What the listeners need to answer requests.
 pub struct Admin {
+    /// `admin.hosts`.
+    pub hosts: Vec<String>,
     pub metrics: Arc<Metrics>,
     /// Updates the metrics that are not counted as they change.
     pub measure: Box<dyn Fn() + Send + Sync>,
@@ -88,8 +90,9 @@ impl Admin {
 
     /// Answers a request on the TCP listener, which is read-only.
     async fn handle_read_only(self: Arc<Self>, request: Request<Incoming>) -> Answer {
-        if !is_addressed_directly(&request) {
-            let why = "access the admin listener by IP address or as localhost\n";
+        if !is_addressed_directly(&request, &self.hosts) {
+            let why = "access the admin listener by IP address or as localhost, or add this host \
+                       name to admin.hosts\n";
             return http::text(StatusCode::FORBIDDEN, why);
         }
         if request.method() != Method::GET && request.method() != Method::HEAD {
@@ -124,12 +127,14 @@ impl Admin {
     }
 }
 
-/// Whether the `Host` header has an IP address or localhost. With DNS rebinding, a web page could let its
-/// own domain point to this machine and read the responses, but it cannot do so with an address.
-fn is_addressed_directly(request: &Request<Incoming>) -> bool {
+/// Whether the `Host` header has an IP address, localhost or one of `names`. With DNS rebinding, a web page
+/// could let its own domain point to this machine and read the responses, but it cannot do so with these.
+fn is_addressed_directly(request: &Request<Incoming>, names: &[String]) -> bool {
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     host.and_then(|host| host.parse::<Uri>().ok()).is_some_and(|host| {
         let name = host.host().unwrap_or_default().trim_matches(['[', ']']);
-        name.eq_ignore_ascii_case("localhost") || name.parse::<std::net::IpAddr>().is_ok()
+        let mut known = names.iter().map(String::as_str).chain(["localhost"]);
+        known.any(|known| name.eq_ignore_ascii_case(known))
+            || name.parse::<std::net::IpAddr>().is_ok()
     })
 }

@@ -21,6 +21,7 @@ use super::{
 use crate::{
     admin::api::{Command, Line, Reply},
     app::{Offline, RequiredParts},
+    config,
     data_dir::{DataDir, DataDirError, replace},
 };
 
@@ -157,6 +158,14 @@ pub(super) fn ignore_progress(_: Value) -> ControlFlow<()> {
 
 /// Locks a data directory, and prints an error if this fails.
 pub(super) fn lock(data_dir: &Path) -> Result<DataDir, ExitCode> {
+    if config::system::is_foreign_to_root(data_dir) {
+        eprintln!(
+            "no gateway is running in {}, and it could not use files that root creates there; start it, \
+             or run this command as its user: sudo -u nostr-gateway nostr-gateway …",
+            data_dir.display()
+        );
+        return Err(ExitCode::FAILURE);
+    }
     DataDir::open(data_dir).map_err(|error| match error {
         DataDirError::InUse(path) => ControlError::NotListening(path).report(),
         error => {

@@ -22,8 +22,9 @@ use crate::{
 pub(super) enum ControlError {
     #[error(
         "no gateway is running in {}; start it with `nostr-gateway run`, or name another data \
-         directory with --data-dir",
-        .0.display()
+         directory with --data-dir{}",
+        .0.display(),
+        service_hint(.0)
     )]
     NotRunning(PathBuf),
     #[error(
@@ -41,6 +42,18 @@ pub(super) enum ControlError {
     /// Cancelled by the caller, which reports the reason itself.
     #[error("the command was cancelled")]
     GivenUp,
+}
+
+/// Mentions the system service where it is installed.
+fn service_hint(data_dir: &Path) -> String {
+    let service = Path::new(config::system::DATA_DIR);
+    if !service.exists() || !Path::new("/run/systemd/system").exists() {
+        String::new()
+    } else if data_dir == service {
+        "; to start the system service: sudo systemctl start nostr-gateway".to_owned()
+    } else {
+        format!("; for the system service: sudo nostr-gateway --data-dir {} …", service.display())
+    }
 }
 
 impl ControlError {

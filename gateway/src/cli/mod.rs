@@ -14,6 +14,7 @@ pub mod import;
 mod json_fields;
 mod logging;
 mod open;
+mod manuals;
 mod owner;
 mod peers;
 pub mod plugin;
@@ -195,6 +196,14 @@ pub enum Command {
     /// Publishes thousands of meaningless events: use a relay with an empty data directory that forwards
     /// nothing.
     Bench(bench::BenchArgs),
+    /// Print the script that completes commands and flags in a shell
+    Completions { shell: clap_complete::Shell },
+    /// Write the manual pages of all commands to a folder
+    ManPages {
+        /// The folder, like ~/.local/share/man/man1
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
 }
 
 #[derive(Debug, Clone, Default, Args)]
@@ -288,7 +297,7 @@ fn words_of_program() -> Option<impl Iterator<Item = std::ffi::OsString>> {
 fn creates_gateway_files(command: &Command) -> bool {
     use plugin::PluginCommand as Plugin;
     match command {
-        Command::Bench(_) | Command::Config(_) => false,
+        Command::Bench(_) | Command::Config(_) | Command::ManPages { .. } => false,
         Command::Plugin(plugin) => !matches!(
             plugin.command,
             Plugin::New(_) | Plugin::Build(_) | Plugin::Test(_) | Plugin::Check { .. }
@@ -318,6 +327,7 @@ pub fn main() -> ExitCode {
     if creates_gateway_files(&command) {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     }
+    crate::store::sqlite::configure();
     match command {
         Command::Run(RunArgs { overrides, after_restore }) => {
             let sources = sources(places, overrides);
@@ -374,6 +384,8 @@ pub fn main() -> ExitCode {
                 ExitCode::FAILURE
             }
         },
+        Command::Completions { shell } => manuals::completions(shell),
+        Command::ManPages { folder } => manuals::man_pages(&folder),
         Command::Config(args) => match args.command {
             ConfigCommand::Show(args) => match read(&sources(places, args.overrides)) {
                 Ok(loaded) => print(&crate::config::show(&loaded)),

@@ -60,8 +60,8 @@ pub enum PluginCommand {
     /// Compiles and starts it first and shows the capabilities it needs. log, config and clock are always
     /// allowed; allow others with --grant. Programs are not sandboxed and start only with --grant program.
     Add {
-        /// The plugin's folder, or a component (.wasm) that contains its manifest or has it in the same
-        /// folder
+        /// A shipped plugin (blocklist, rate-limit, rotate-by-age, topic-router, web-of-trust), a plugin's
+        /// folder, or a component (.wasm) that contains its manifest or has it in the same folder
         #[arg(value_name = "PATH")]
         path: PathBuf,
         /// Allow these capabilities, e.g. kv,lookup

@@ -1,4 +1,5 @@
-//! `nostr-gateway run`: runs the gateway until it gets a signal, and restarts it after a restore.
+//! `nostr-gateway run`: runs the gateway until it gets a stop signal. Reloads its configuration on SIGHUP,
+//! and restarts it after a restore.
 
 use std::{io, process::ExitCode, time::Duration};
 
@@ -11,6 +12,7 @@ use crate::{
     config::{Loaded, Sources},
     data_dir::{DataDir, network},
     permissions::Trust,
+    service_manager::{self, Handover},
     tasks::Tasks,
 };
 
@@ -23,6 +25,13 @@ const AFTER_RESTORE: &str = "--after-restore";
 const OTHERS: Duration = Duration::from_secs(600);
 
 pub fn run(loaded: Loaded, sources: Sources, after_restore: Option<u16>) -> ExitCode {
+    let handover = match Handover::inherit() {
+        Ok(handover) => handover,
+        Err(error) => {
+            tracing::error!("cannot use the sockets of the service manager: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
     crate::allocator::begin();
     // With huge pages an idle gateway uses three times the memory and is not faster. It also works if they
     // cannot be disabled.
@@ -35,7 +44,7 @@ pub fn run(loaded: Loaded, sources: Sources, after_restore: Option<u16>) -> Exit
             return ExitCode::FAILURE;
         }
     };
-    let result = runtime.block_on(serve(loaded, sources, after_restore));
+    let result = runtime.block_on(serve(loaded, sources, after_restore, handover));
     runtime.shutdown_timeout(Duration::from_secs(1));
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -50,7 +59,9 @@ async fn serve(
     loaded: Loaded,
     mut sources: Sources,
     after_restore: Option<u16>,
+    mut handover: Handover,
 ) -> anyhow::Result<()> {
+    let mut reload = ReloadSignal::new()?;
     if let Some(file) = loaded.file {
         sources.insist_on(file);
     }
@@ -63,20 +74,26 @@ async fn serve(
     }
     let mut stop = StopSignal::new()?;
     let mut app = tokio::select! {
-        app = App::start(loaded.config, sources, data_dir, after_restore) => app?,
+        app = App::start(loaded.config, sources, data_dir, after_restore, &mut handover) => app?,
         () = stop.received() => {
             tracing::info!("stopped while starting");
             return Ok(());
         }
     };
     app.announce();
-    let backup = tokio::select! {
-        () = stop.received() => None,
-        backup = app.restore_asked() => Some(backup),
+    let backup = loop {
+        tokio::select! {
+            () = stop.received() => break None,
+            () = reload.received() => app.reload(),
+            backup = app.restore_asked() => break Some(backup),
+        }
     };
     let is_over = CancellationToken::new();
     match &backup {
-        Some(_) => tracing::info!("restarting to restore a backup"),
+        Some(_) => {
+            tracing::info!("restarting to restore a backup");
+            service_manager::restarting();
+        }
         None => end(&is_over),
     }
     let signals = Tasks::new();
@@ -98,7 +115,7 @@ async fn serve(
     }
     if !is_over.is_cancelled() {
         // This replaces the process, which also releases the lock and ends the remaining tasks.
-        return Err(start_again(port)).context("cannot restart");
+        return Err(start_again(port, &handover)).context("cannot restart");
     }
     drop(data_dir);
     tracing::info!("stopped");
@@ -108,13 +125,15 @@ async fn serve(
 /// Marks the shutdown as final: the gateway does not restart any more.
 fn end(is_over: &CancellationToken) {
     tracing::info!("shutting down; repeat the signal to stop immediately");
+    service_manager::stopping();
     is_over.cancel();
 }
 
 /// Replaces this process by the same program with the same arguments. The process id stays, so a service
-/// supervisor does not notice. All threads and open files are gone. Returns only if it fails.
+/// supervisor does not notice. All threads and open files are gone, except the sockets of `handover`. Returns
+/// only if it fails.
 #[cfg(unix)]
-fn start_again(port: u16) -> io::Error {
+fn start_again(port: u16, handover: &Handover) -> io::Error {
     use std::{ffi::OsString, os::unix::process::CommandExt, path::PathBuf};
     let program = match std::env::current_exe() {
         // The file has been replaced or removed. This starts the program that is running now.
@@ -127,13 +146,59 @@ fn start_again(port: u16) -> io::Error {
         |argument: &OsString| argument.as_encoded_bytes().starts_with(AFTER_RESTORE.as_bytes());
     let arguments = std::env::args_os().skip(1).filter(|argument| !is_ours(argument));
     let after_restore = format!("{AFTER_RESTORE}={port}");
-    std::process::Command::new(program).args(arguments).arg(after_restore).exec()
+    let mut command = std::process::Command::new(program);
+    command.args(arguments).arg(after_restore);
+    handover.pass_on(&mut command).err().unwrap_or_else(|| command.exec())
 }
 
 /// Never called, because a running gateway accepts no restore on these systems.
 #[cfg(not(unix))]
-fn start_again(_port: u16) -> io::Error {
+fn start_again(_port: u16, _handover: &Handover) -> io::Error {
     io::ErrorKind::Unsupported.into()
+}
+
+/// SIGHUP as a request to reload the configuration.
+struct ReloadSignal {
+    #[cfg(unix)]
+    hangup: signal::unix::Signal,
+    #[cfg(unix)]
+    had_terminal: bool,
+}
+
+#[cfg(unix)]
+impl ReloadSignal {
+    /// The exit code that shells report for SIGHUP.
+    const HUNG_UP: i32 = 129;
+
+    fn new() -> io::Result<Self> {
+        let hangup = signal::unix::signal(signal::unix::SignalKind::hangup())?;
+        Ok(Self { hangup, had_terminal: Self::has_terminal() })
+    }
+
+    /// Ends the process if the signal means that its terminal was closed. It would go on unseen otherwise.
+    async fn received(&mut self) {
+        self.hangup.recv().await;
+        if self.had_terminal && !Self::has_terminal() {
+            std::process::exit(Self::HUNG_UP);
+        }
+    }
+
+    /// False after a hangup, too.
+    fn has_terminal() -> bool {
+        use io::IsTerminal;
+        io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal()
+    }
+}
+
+#[cfg(not(unix))]
+impl ReloadSignal {
+    fn new() -> io::Result<Self> {
+        Ok(Self {})
+    }
+
+    async fn received(&mut self) {
+        std::future::pending().await
+    }
 }
 
 /// Ctrl-C or the stop signal of a service supervisor.

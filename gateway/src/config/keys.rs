@@ -112,7 +112,14 @@ pub(super) const SECTIONS: &[Section] = &[
             key("burst_s", Form::Number(1, 40)),
         ],
     },
-    Section { name: "admin", list: false, keys: &[key("listen", Form::Text(values::address))] },
+    Section {
+        name: "admin",
+        list: false,
+        keys: &[
+            key("listen", Form::Text(values::address)),
+            key("hosts", Form::Texts(values::host_name)),
+        ],
+    },
     Section {
         name: "endpoint",
         list: false,

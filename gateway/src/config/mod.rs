@@ -11,6 +11,7 @@ mod log;
 mod provenance;
 mod show;
 mod suggestion;
+pub mod system;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -103,17 +104,23 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// Uses the environment of this process and the directories of its user.
+    /// Uses the environment of this process and the directories of its user, or those of the system service.
     pub fn of_process(file: Option<PathBuf>, data_dir: Option<PathBuf>, flags: Flags) -> Self {
         let user = directories::ProjectDirs::from("", "", DIRECTORY);
-        Self {
+        let mut sources = Self {
             file,
             data_dir,
             flags,
             environment: std::env::vars_os().collect(),
             standard_file: user.as_ref().map(|user| user.config_dir().join(FILE)),
             standard_data_dir: user.as_ref().map(|user| user.data_dir().to_owned()),
+        };
+        let is_default = self::data_dir(&sources).map_or(true, |(_, by)| by == SetBy::Default);
+        if is_default && system::is_default(sources.standard_data_dir.as_deref()) {
+            sources.standard_file = Some(system::FILE.into());
+            sources.standard_data_dir = Some(system::DATA_DIR.into());
         }
+        sources
     }
 
     /// The file to read. It must exist only if it was given by flag or variable.

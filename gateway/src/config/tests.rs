@@ -388,7 +388,8 @@ fn values_that_contradict_one_another_are_refused() {
 #[test]
 fn remote_access_needs_access_rules() {
     const WHO: &str = "must be set: \"open\" (everybody), \"authenticated\" (clients that \
-                       authenticate with any key, NIP-42) or \"list\" (the keys in access.pubkeys)";
+                       authenticate with any key, NIP-42) or \"list\" (the keys in access.pubkeys); \
+                       in a container, set NOSTR_GATEWAY_ACCESS__READ and NOSTR_GATEWAY_ACCESS__WRITE";
     refused(
         "[relay]\nlisten = \"0.0.0.0:4869\"\n",
         &format!(

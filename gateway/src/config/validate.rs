@@ -123,7 +123,8 @@ fn access(config: &Config, problems: &mut Vec<Problem>) {
     let text = format!(
         "{value} lets other machines connect, so {} must be set: \"open\" (everybody), \
          \"authenticated\" (clients that authenticate with any key, NIP-42) or \"list\" (the keys \
-         in access.pubkeys)",
+         in access.pubkeys); in a container, set NOSTR_GATEWAY_ACCESS__READ and \
+         NOSTR_GATEWAY_ACCESS__WRITE",
         missing.join(" and ")
     );
     problems.push(Problem::new(key, text).with(first));

@@ -109,6 +109,14 @@ pub(super) fn origin(text: &str) -> Result<(), String> {
     })
 }
 
+pub(super) fn host_name(text: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    require((1..=253).contains(&text.len()) && text.chars().all(is_allowed), || {
+        let advice = "write it without scheme and port, like gateway.internal";
+        format!("{} is not a host name; {advice}", quoted(text))
+    })
+}
+
 pub(super) fn public_key(text: &str) -> Result<(), String> {
     require(PublicKey::from_text(text).is_some(), || {
         format!("{text:?} is not a public key; write 64 hexadecimal digits or npub1…")

@@ -10,6 +10,7 @@ use std::{
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{ListenError, config::OneOrMany};
+use crate::service_manager::Handover;
 
 /// The kernel's queue of pending connections. All clients reconnect at once after a restart, and one that
 /// finds the queue full retries only after seconds.
@@ -27,12 +28,17 @@ fn listen(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Binds a listener.
+/// Binds a listener, unless one was handed over.
 ///
 /// # Errors
 /// Names the setting and the address, with a hint for common causes such as a port in use.
-pub fn bind(setting: &'static str, address: SocketAddr) -> Result<TcpListener, ListenError> {
-    listen(address, false).map_err(|error| listen_error(setting, address, error))
+pub fn bind(
+    setting: &'static str,
+    address: SocketAddr,
+    handover: &mut Handover,
+) -> Result<TcpListener, ListenError> {
+    let listener = handover.listener(address, || listen(address, false));
+    listener.map_err(|error| listen_error(setting, address, error))
 }
 
 fn listen_error(setting: &'static str, address: SocketAddr, error: io::Error) -> ListenError {
@@ -50,15 +56,12 @@ fn listen_error(setting: &'static str, address: SocketAddr, error: io::Error) ->
 
 /// Binds a listener. If the system may choose the port (port 0), it first tries the previous one, because
 /// clients still use that.
-///
-/// # Errors
-/// Those of [`bind`].
 fn bind_again(
     setting: &'static str,
     address: SocketAddr,
     only_v6: bool,
     before: Option<u16>,
-) -> Result<TcpListener, ListenError> {
+) -> io::Result<TcpListener> {
     if let Some(port) = before.filter(|_| address.port() == 0) {
         let mut there = address;
         there.set_port(port);
@@ -69,7 +72,23 @@ fn bind_again(
             }
         }
     }
-    listen(address, only_v6).map_err(|error| listen_error(setting, address, error))
+    listen(address, only_v6)
+}
+
+/// Whether an address must leave IPv4 to another one: `[::]` would also take the port for IPv4.
+fn is_only_v6(address: &SocketAddr, wanted: &OneOrMany<SocketAddr>) -> bool {
+    address.is_ipv6()
+        && wanted.iter().any(|other| other.is_ipv4() && other.port() == address.port())
+}
+
+/// A single address that includes 127.0.0.1 also gets `::1`, which many systems try first for `localhost`.
+fn has_ipv6_loopback(wanted: &OneOrMany<SocketAddr>) -> bool {
+    matches!(wanted, OneOrMany::One(SocketAddr::V4(address))
+        if [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].contains(address.ip()))
+}
+
+fn ipv6_loopback(beside: &SocketAddr) -> SocketAddr {
+    (Ipv6Addr::LOCALHOST, beside.port()).into()
 }
 
 /// The sockets of `relay.listen`.
@@ -81,23 +100,32 @@ pub struct RelaySockets {
 }
 
 impl RelaySockets {
-    /// Binds all addresses. A single one that includes 127.0.0.1 also gets `::1`, which many systems try first
-    /// for `localhost`. `before` is the port of the first one before a restart.
-    pub fn bind(wanted: &OneOrMany<SocketAddr>, mut before: Option<u16>) -> anyhow::Result<Self> {
+    /// All addresses that [`Self::bind`] uses, for [`Handover::retain`].
+    pub fn plan(wanted: &OneOrMany<SocketAddr>) -> Vec<(SocketAddr, bool)> {
+        let loopback = wanted.iter().filter(|_| has_ipv6_loopback(wanted)).map(ipv6_loopback);
+        let configured = wanted.iter().map(|address| (*address, is_only_v6(address, wanted)));
+        configured.chain(loopback.map(|address| (address, true))).collect()
+    }
+
+    /// Binds all addresses that were not handed over. `before` is the port of the first one before a restart.
+    pub fn bind(
+        wanted: &OneOrMany<SocketAddr>,
+        mut before: Option<u16>,
+        handover: &mut Handover,
+    ) -> anyhow::Result<Self> {
+        const SETTING: &str = "relay.listen";
         let mut sockets = Vec::new();
-        for address in wanted.iter() {
-            // `[::]` would also take the port for IPv4.
-            let only_v6 = address.is_ipv6()
-                && wanted.iter().any(|other| other.is_ipv4() && other.port() == address.port());
-            sockets.push(bind_again("relay.listen", *address, only_v6, before.take())?);
+        for &address in wanted.iter() {
+            let (only_v6, before) = (is_only_v6(&address, wanted), before.take());
+            let socket =
+                handover.listener(address, || bind_again(SETTING, address, only_v6, before));
+            sockets.push(socket.map_err(|error| listen_error(SETTING, address, error))?);
         }
         let addresses: Vec<_> =
             sockets.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
-        if let (OneOrMany::One(_), [SocketAddr::V4(address)]) = (wanted, &addresses[..])
-            && [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].contains(address.ip())
-        {
-            let address = SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
-            match listen(address, true) {
+        if let Some(address) = addresses.first().filter(|_| has_ipv6_loopback(wanted)) {
+            let address = ipv6_loopback(address);
+            match handover.listener(address, || listen(address, true)) {
                 Ok(socket) => sockets.push(socket),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                     tracing::warn!(%address, "another program uses this port; avoid ws://localhost");
@@ -143,7 +171,7 @@ mod tests {
     async fn the_previous_port_is_reused_if_free() {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let port = |listener: &TcpListener| listener.local_addr().unwrap().port();
-        let first = bind("relay.listen", any).unwrap();
+        let first = listen(any, false).unwrap();
         let before = port(&first);
         let other = bind_again("relay.listen", any, false, Some(before)).unwrap();
         assert_ne!(port(&other), before);

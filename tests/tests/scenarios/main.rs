@@ -73,6 +73,7 @@ mod relay_http;
 mod retention;
 mod search;
 mod secrets;
+mod service;
 mod several_machines;
 mod sharing;
 mod sync;

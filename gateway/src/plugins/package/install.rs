@@ -13,6 +13,7 @@ use super::{
     grants::{GrantedError, Grants},
     loader::{LoadedPlugin, Loader, PluginFiles, fallback_id, folder_name},
     manifest::{self, Manifest, ManifestError},
+    shipped,
 };
 use crate::{
     files::{self, give_to_owner_of},
@@ -52,6 +53,12 @@ pub enum InstallError {
         "it is a program, which is not sandboxed: it is started only when installed, not for a test"
     )]
     Program,
+    #[error(
+        "{}: there is no such file, folder or shipped plugin; the shipped plugins are {}",
+        .0.display(),
+        shipped::listed()
+    )]
+    NotFound(PathBuf),
     #[error("it does not run: {0}")]
     Broken(String),
     #[error(
@@ -85,11 +92,15 @@ enum Content {
 }
 
 impl Package {
-    /// Reads a plugin from its folder, or from a component with its manifest beside or in it.
+    /// Reads a plugin from its folder, or from a component with its manifest beside or in it. A bare
+    /// name that is not in the current folder stands for a shipped plugin.
     ///
     /// # Errors
     /// When a part of it is missing or invalid.
     pub fn read(path: &Path) -> Result<Self, InstallError> {
+        if path.parent() == Some(Path::new("")) && !path.exists() {
+            return Self::shipped(path);
+        }
         let failed = |error| InstallError::Io { path: path.to_owned(), error };
         let is_folder = fs::metadata(path).map_err(failed)?.is_dir();
         if is_folder {
@@ -125,6 +136,16 @@ impl Package {
         let text = String::from_utf8(text.to_vec()).map_err(|_| wrong(ManifestError::Encoding))?;
         let manifest = Manifest::parse(&text).map_err(wrong)?;
         Self::whole(text, manifest, component, folder)
+    }
+
+    fn shipped(name: &Path) -> Result<Self, InstallError> {
+        let found = shipped::ALL.iter().find(|plugin| name.as_os_str() == plugin.id);
+        let found = found.ok_or_else(|| InstallError::NotFound(name.to_owned()))?;
+        let wrong = |error| InstallError::Manifest { path: name.to_owned(), error };
+        let manifest = Manifest::parse(found.manifest).map_err(wrong)?;
+        let schema = manifest.config_schema.clone().map(|name| (name, found.schema.to_vec()));
+        let content = Content::Component(found.component.to_vec());
+        Ok(Self { manifest, text: found.manifest.to_owned(), content, schema })
     }
 
     fn whole(

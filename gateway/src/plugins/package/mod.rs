@@ -9,3 +9,4 @@ pub mod install;
 pub(super) mod loader;
 pub mod manifest;
 pub(super) mod schema;
+pub mod shipped;

@@ -1,5 +1,6 @@
 # Two gateways that find one another without any public network. `docker compose up --build`, then
 # publish on ws://127.0.0.1:4869/topic/global and watch ws://127.0.0.1:4879/topic/global.
+# Grafana is at http://127.0.0.1:3000. For a single gateway in the public network, see docs/containers.md.
 
 # What both gateways are told. The same block starts the gateways of the end-to-end scenario.
 x-gateway-environment: &gateway-environment
@@ -21,7 +22,13 @@ x-gateway: &gateway
     dockerfile: config/docker/Dockerfile
     target: gateway
   image: nostr-gateway:local
-  environment: *gateway-environment
+  environment:
+    <<: *gateway-environment
+    # For Prometheus. This port is not published.
+    NOSTR_GATEWAY_ADMIN__LISTEN: '0.0.0.0:4870'
+    NOSTR_GATEWAY_ADMIN__HOSTS: '["gateway-a","gateway-b"]'
+  read_only: true
+  cap_drop: ['ALL']
   restart: unless-stopped
   # A drain has a deadline of its own; this is beyond it.
   stop_grace_period: 20s
@@ -36,13 +43,9 @@ services:
     build:
       context: .
       dockerfile: config/docker/Dockerfile
-      target: gateway
-    image: nostr-gateway:local
-    entrypoint: ['dht-testnet']
+      target: dht
+    image: nostr-gateway-dht:local
     command: ['--bind', '172.30.77.2']
-    # The image's check asks a gateway.
-    healthcheck:
-      disable: true
     restart: unless-stopped
     networks:
       swarm:
@@ -62,17 +65,20 @@ services:
     restart: unless-stopped
     depends_on:
       - dht
+    ports:
+      - '127.0.0.1:${PKARR_PORT:-4888}:8080'
     volumes:
-      - ./config/pkarr-relay.toml:/etc/pkarr-relay.toml:ro
+      - ./config/pkarr-relay.toml:/etc/pkarr-relay.toml:ro,z
       - pkarr-cache:/var/lib/pkarr-relay
     networks:
+      clients: {}
       swarm:
         ipv4_address: 172.30.77.3
 
   gateway-a:
     <<: *gateway
     ports:
-      - '127.0.0.1:4869:4869'
+      - '127.0.0.1:${GATEWAY_A_PORT:-4869}:4869'
     volumes:
       - gateway-a:/var/lib/nostr-gateway
     networks:
@@ -83,7 +89,7 @@ services:
   gateway-b:
     <<: *gateway
     ports:
-      - '127.0.0.1:4879:4869'
+      - '127.0.0.1:${GATEWAY_B_PORT:-4879}:4869'
     volumes:
       - gateway-b:/var/lib/nostr-gateway
     networks:
@@ -91,8 +97,49 @@ services:
       swarm:
         ipv4_address: 172.30.77.11
 
+  prometheus:
+    image: docker.io/prom/prometheus:v3.5.0
+    restart: unless-stopped
+    ports:
+      - '127.0.0.1:${PROMETHEUS_PORT:-9090}:9090'
+    volumes:
+      - ./config/prometheus:/etc/prometheus:ro,z
+      - prometheus:/prometheus
+    healthcheck:
+      test: ['CMD', 'wget', '-qO', '-', 'http://127.0.0.1:9090/-/ready']
+      interval: 3s
+      start_period: 1m
+    networks:
+      clients: {}
+
+  grafana:
+    image: docker.io/grafana/grafana:11.6.0
+    restart: unless-stopped
+    depends_on:
+      - prometheus
+    environment:
+      # Visitors can only look, and there is no login.
+      GF_AUTH_ANONYMOUS_ENABLED: 'true'
+      GF_AUTH_BASIC_ENABLED: 'false'
+      GF_AUTH_DISABLE_LOGIN_FORM: 'true'
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: '/etc/grafana/dashboards/nostr-gateway.json'
+      GF_ANALYTICS_REPORTING_ENABLED: 'false'
+      GF_ANALYTICS_CHECK_FOR_UPDATES: 'false'
+      GF_ANALYTICS_CHECK_FOR_PLUGIN_UPDATES: 'false'
+    ports:
+      - '127.0.0.1:${GRAFANA_PORT:-3000}:3000'
+    volumes:
+      - ./config/grafana/provisioning:/etc/grafana/provisioning:ro,z
+      - ./config/grafana/dashboards:/etc/grafana/dashboards:ro,z
+    healthcheck:
+      test: ['CMD', 'wget', '-qO', '-', 'http://127.0.0.1:3000/api/health']
+      interval: 3s
+      start_period: 2m
+    networks:
+      clients: {}
+
 networks:
-  # No way out: the DHT, the pkarr relay and the gossip of the gateways stay in here.
+  # No way out: the DHT and the gossip of the gateways stay in here.
   swarm:
     internal: true
     ipam:
@@ -103,5 +150,6 @@ networks:
 
 volumes:
   pkarr-cache:
+  prometheus:
   gateway-a:
   gateway-b:

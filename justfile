@@ -44,7 +44,16 @@ clients *LIBRARY:
 plugins:
     plugins/build.sh
 
-# Two gateways, a private DHT and a pkarr relay in containers
+# A Debian package and a tarball, in target/package
+package:
+    cargo build --locked --profile dist
+    config/packaging/build "$CI_TARGET/dist/nostr-gateway" "$CI_TARGET/package"
+
+# The container image nostr-gateway
+image:
+    docker build --file config/docker/Dockerfile --tag nostr-gateway .
+
+# Two gateways, a private DHT, a pkarr relay, Prometheus and Grafana in containers
 compose:
     docker compose up --build
 

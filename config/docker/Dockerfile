@@ -1,47 +1,65 @@
-# Builds the gateway, the private DHT and the pkarr relay from this tree:
-#   docker build --file config/docker/Dockerfile --target gateway .
-FROM rust:1.95-bookworm AS build
+# Builds the gateway's image from this tree:
+#   docker build --file config/docker/Dockerfile --tag nostr-gateway .
+# The targets dht and pkarr are the private DHT and the pkarr relay of docker-compose.yml.
+FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-# The package's other targets are not in the images.
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
-    --mount=type=cache,target=/target \
-    CARGO_TARGET_DIR=/target cargo build --locked --profile dist --package nostr-gateway --bins \
-    && install -D --target-directory=/out /target/dist/nostr-gateway /target/dist/dht-testnet
+# The caches are locked here, because cargo's own lock is outside them.
+RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
+    --mount=type=cache,target=/target,sharing=locked \
+    CARGO_TARGET_DIR=/target cargo build --locked --profile dist --features dht-testnet --bins \
+    && install -D --target-directory=/out /target/dist/nostr-gateway /target/dist/dht-testnet \
+    && mkdir /out/share \
+    && for manifest in plugins/*/plugin.toml; do \
+        folder=${manifest%/*}; \
+        cp --parents $manifest $folder/config.schema.json $folder/*.wasm /out/share || exit; \
+    done
 
-FROM rust:1.95-bookworm AS build-pkarr
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
+FROM docker.io/library/rust:1.95-bookworm AS build-pkarr
+RUN --mount=type=cache,id=pkarr-registry,target=/usr/local/cargo/registry,sharing=locked \
     cargo install --locked --root /out pkarr-relay@2.1.0
 
-FROM debian:bookworm-slim AS pkarr
-RUN useradd --system --create-home --home-dir /var/lib/pkarr-relay pkarr
+# Collects what the programs need of Debian, which as a whole is larger than the gateway: the C library,
+# certificates, and BusyBox for a shell and health checks.
+FROM docker.io/library/debian:bookworm-slim AS collect
+RUN apt-get update && apt-get install --yes --no-install-recommends busybox ca-certificates
+WORKDIR /base
+RUN cp --parents --dereference /etc/ssl/certs/ca-certificates.crt /bin/busybox \
+        /lib/*/libm.so.6 /lib/*/libgcc_s.so.1 $(ldd /bin/busybox | grep --only-matching '/[^ ]*') . \
+    && for name in $(busybox --list); do [ -e "bin/$name" ] || ln -s busybox "bin/$name"; done \
+    && install -d usr/bin && ln -s /bin/busybox usr/bin/env \
+    && printf 'root:x:0:0::/:/bin/sh\ngateway:x:999:999::/var/lib/nostr-gateway:/bin/sh\n' >etc/passwd \
+    && printf 'root:x:0:\ngateway:x:999:\n' >etc/group \
+    && install -d -m 1777 tmp \
+    && install -d -m 700 -o 999 -g 999 var/lib/nostr-gateway var/lib/pkarr-relay
+
+FROM scratch AS base
+COPY --from=collect /base /
+ENV PATH=/usr/local/bin:/usr/bin:/bin
+USER 999:999
+
+FROM base AS dht
+COPY --from=build /out/dht-testnet /usr/local/bin/
+HEALTHCHECK --interval=3s --start-period=1m CMD netstat -lun | grep -q ':6881 '
+ENTRYPOINT ["dht-testnet"]
+
+FROM base AS pkarr
 COPY --from=build-pkarr /out/bin/pkarr-relay /usr/local/bin/
-USER pkarr
 VOLUME /var/lib/pkarr-relay
+HEALTHCHECK --interval=3s --start-period=1m CMD ["wget", "-qO", "/dev/null", "http://127.0.0.1:8080/"]
 ENTRYPOINT ["pkarr-relay", "--config", "/etc/pkarr-relay.toml"]
 
-FROM debian:bookworm-slim AS gateway
-RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates \
-    && rm -rf /var/lib/apt/lists/* \
-    && useradd --system --create-home --home-dir /var/lib/nostr-gateway gateway
-COPY --from=build /out/nostr-gateway /out/dht-testnet /usr/local/bin/
-# The shipped plugins are here for `nostr-gateway plugin add`; nothing filters until it was added.
-COPY --from=build /src/plugins/blocklist/plugin.toml /src/plugins/blocklist/blocklist.wasm \
-    /src/plugins/blocklist/config.schema.json /usr/local/share/nostr-gateway/plugins/blocklist/
-COPY --from=build /src/plugins/rate-limit/plugin.toml /src/plugins/rate-limit/rate-limit.wasm \
-    /src/plugins/rate-limit/config.schema.json /usr/local/share/nostr-gateway/plugins/rate-limit/
-COPY --from=build /src/plugins/web-of-trust/plugin.toml /src/plugins/web-of-trust/web-of-trust.wasm \
-    /src/plugins/web-of-trust/config.schema.json /usr/local/share/nostr-gateway/plugins/web-of-trust/
-COPY --from=build /src/plugins/topic-router/plugin.toml /src/plugins/topic-router/topic-router.wasm \
-    /src/plugins/topic-router/config.schema.json /usr/local/share/nostr-gateway/plugins/topic-router/
-COPY --from=build /src/plugins/rotate-by-age/plugin.toml /src/plugins/rotate-by-age/rotate-by-age.wasm \
-    /src/plugins/rotate-by-age/config.schema.json /usr/local/share/nostr-gateway/plugins/rotate-by-age/
-USER gateway
+FROM base AS gateway
+COPY --from=build /out/share /usr/local/share/nostr-gateway
+COPY --from=build /out/nostr-gateway /usr/local/bin/
+COPY config/docker/config.toml /etc/nostr-gateway/config.toml
+# Variables, not flags, so that they also apply to `docker exec NAME nostr-gateway status`.
+ENV NOSTR_GATEWAY_CONFIG=/etc/nostr-gateway/config.toml NOSTR_GATEWAY_DATA_DIR=/var/lib/nostr-gateway
+# With a read-only root file system, SQLite puts its temporary files into the working directory.
+WORKDIR /var/lib/nostr-gateway
 VOLUME /var/lib/nostr-gateway
 EXPOSE 4869
-# The relay's own health answer; bash opens the connection, so the image needs no client program.
-HEALTHCHECK --start-period=20s CMD ["bash", "-c", \
-    "exec 3<>/dev/tcp/127.0.0.1/4870; printf 'GET /health HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n' >&3; head -n 1 <&3 | grep -q ' 200 '"]
-ENTRYPOINT ["nostr-gateway", "--data-dir", "/var/lib/nostr-gateway"]
+# The first start after an upgrade may convert a large database.
+HEALTHCHECK --interval=3s --start-period=30m CMD ["wget", "-Y", "off", "-qO", "-", "http://127.0.0.1:4870/health"]
+ENTRYPOINT ["nostr-gateway"]
 CMD ["run"]

@@ -1,0 +1,11 @@
+# Connects the Grafana of docker-compose.yml to its Prometheus. The dashboard refers to the uid.
+apiVersion: 1
+datasources:
+  - name: Prometheus
+    uid: prometheus
+    type: prometheus
+    access: proxy
+    url: http://prometheus:9090
+    isDefault: true
+    jsonData:
+      timeInterval: 5s

@@ -25,7 +25,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // The only dependency between siblings: sessions are the only users of the live subscriptions.
     (
         "relay",
-        &["pipeline", "protocol", "metrics", "tasks", "clock", "subscriptions", "audit", "service_manager"],
+        &[
+            "pipeline",
+            "protocol",
+            "metrics",
+            "tasks",
+            "clock",
+            "subscriptions",
+            "audit",
+            "service_manager",
+        ],
     ),
     ("gossip", &["pipeline", "protocol", "metrics", "tasks", "clock", "ca_certs"]),
     ("secrets", &["pipeline", "protocol", "tasks", "files"]),

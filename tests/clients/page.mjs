@@ -152,7 +152,7 @@ await check("markup", async () => {
 
 await check("ban", async () => {
     await first.publish(spammer, { content: "buy now" });
-    await press(page, "Ban: author of “buy now”");
+    await press(page.getByRole("listitem").filter({ hasText: "buy now" }), "Ban");
     await dialog.getByLabel("Reason").fill("<spam>");
     await press(dialog, "Ban and delete");
     await page.getByText("buy now").waitFor({ state: "detached" });

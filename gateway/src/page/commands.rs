@@ -10,13 +10,16 @@ use super::{Role, responses::Failure};
 use crate::{
     admin::api::{Actor, Command, Control, Line, Reply},
     clock::unix_now,
+    protocol::{Filter, kinds},
 };
 
-/// Progress lines in a reply, such as held events. Further ones are only counted.
+/// Progress lines in a reply, such as held events, and entries of a list of bans. Further ones are only counted.
 const MAX_LINES: usize = 100;
+/// Characters of a held event's content.
+const MAX_CONTENT_CHARS: usize = 1000;
 
 /// The role that a command needs; `None` if the page may not run it. So a stolen session cannot read direct
-/// messages or admin keys, delete all events, or name files.
+/// messages or admin keys, export events, or name files.
 fn needed_role(command: &Command) -> Option<Role> {
     match command {
         // The admin listener tells the same to every local program.
@@ -38,10 +41,10 @@ fn needed_role(command: &Command) -> Option<Role> {
         | Command::PluginEnable { .. }
         | Command::PluginDisable { .. }
         | Command::UpstreamPause { .. }
-        | Command::UpstreamResume { .. }
-        // Sends a restored list to its owner's relays.
-        | Command::Sync { up: true, down: false, auth: false, filter: Some(_), .. } => {
-            Some(Role::Operator)
+        | Command::UpstreamResume { .. } => Some(Role::Operator),
+        // Sends one event to a relay: a restored list.
+        Command::Sync { up: true, down: false, auth: false, filter: Some(filter), .. } => {
+            (Filter::parse(filter).ok()?.ids?.len() == 1).then_some(Role::Operator)
         }
         _ => None,
     }
@@ -54,7 +57,30 @@ pub(super) async fn run(
 ) -> Result<Value, Failure> {
     let why = "this command is only available on the command line";
     role.require(needed_role(&command).ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, why))?)?;
-    execute(control, command).await
+    let (is_held, is_bans) = (command == Command::ReviewList, command == Command::Banned);
+    let mut reply = execute(control, command).await?;
+    if is_held {
+        reply["lines"].as_array_mut().into_iter().flatten().for_each(shorten_held);
+    }
+    if is_bans {
+        for list in reply.as_object_mut().into_iter().flat_map(|lists| lists.values_mut()) {
+            let entries = list.as_array().map_or(&[][..], Vec::as_slice);
+            let first = Vec::from_iter(entries.iter().take(MAX_LINES));
+            *list = json!({ "lines": first, "total": entries.len() });
+        }
+    }
+    Ok(reply)
+}
+
+/// Keeps what the page shows of a held event. Of a direct message, that is neither text nor recipient.
+fn shorten_held(held: &mut Value) {
+    let event = &held["event"];
+    let kind = event["kind"].as_u64().and_then(|kind| u16::try_from(kind).ok());
+    let content =
+        event["content"].as_str().filter(|_| !kind.is_some_and(kinds::is_for_parties_only));
+    let content = String::from_iter(content.unwrap_or_default().chars().take(MAX_CONTENT_CHARS));
+    held["event"] =
+        json!({ "id": event["id"], "pubkey": event["pubkey"], "kind": kind, "content": content });
 }
 
 pub(super) async fn status(control: &Arc<dyn Control>) -> Result<Value, Failure> {
@@ -102,4 +128,22 @@ async fn execute(control: &Arc<dyn Control>, command: Command) -> Result<Value, 
         }
     }
     Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the gateway is stopping"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_direct_messages_are_not_shown() {
+        for (kind, shown) in [(1, "text"), (4, ""), (1059, "")] {
+            let event = json!({ "id": "i", "pubkey": "k", "kind": kind, "tags": [["p", "r"]], "content": "text" });
+            let mut held = json!({ "event": event });
+            shorten_held(&mut held);
+            assert_eq!(
+                held["event"],
+                json!({ "id": "i", "pubkey": "k", "kind": kind, "content": shown })
+            );
+        }
+    }
 }

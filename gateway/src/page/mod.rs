@@ -82,8 +82,12 @@ impl Homepage for Page {
         self.route(request, source).map(|answer| answer.unwrap_or_else(Failure::answer)).boxed()
     }
 
-    fn trusts(&self, headers: &HeaderMap, source: RequestSource) -> bool {
-        self.role(headers, source) > Some(Role::Visitor)
+    fn trust(&self, headers: &HeaderMap, source: RequestSource) -> Option<BoxFuture<'static, ()>> {
+        match source {
+            RequestSource::Foreign => None,
+            RequestSource::LocalPage => Some(std::future::pending().boxed()),
+            RequestSource::RemotePage => Some(self.sessions.find(headers)?.ended().boxed()),
+        }
     }
 
     fn subprotocol(&self, headers: &HeaderMap) -> Option<HeaderValue> {
@@ -95,7 +99,7 @@ impl Page {
     fn role(&self, headers: &HeaderMap, source: RequestSource) -> Option<Role> {
         match source {
             RequestSource::Foreign => None,
-            _ if self.sessions.is_open(headers) => Some(Role::Operator),
+            _ if self.sessions.find(headers).is_some() => Some(Role::Operator),
             RequestSource::LocalPage => Some(Role::Local),
             RequestSource::RemotePage => Some(Role::Visitor),
         }

@@ -14,6 +14,7 @@ use hyper::{
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::protocol::hex;
 
@@ -49,7 +50,7 @@ impl Sessions {
     pub fn close_all(&self) -> usize {
         self.tokens.lock().0.clear();
         let now = SystemTime::now();
-        self.sessions.lock().0.drain(..).filter(|(_, end)| now < *end).count()
+        self.sessions.lock().0.drain(..).filter(|entry| now < entry.validity.end).count()
     }
 
     /// Uses up a token. `headers` are those of the request that brought it.
@@ -70,9 +71,12 @@ impl Sessions {
         Some(NewSession { key, cookie: HeaderValue::from_str(&cookie).ok()? })
     }
 
-    pub(super) fn is_open(&self, headers: &HeaderMap) -> bool {
-        let now = SystemTime::now();
-        credentials(headers).any(|both| self.sessions.lock().position(&both, now).is_some())
+    /// The session of a request.
+    pub(super) fn find(&self, headers: &HeaderMap) -> Option<Validity> {
+        credentials(headers).find_map(|both| {
+            let sessions = self.sessions.lock();
+            Some(sessions.0[sessions.position(&both, SystemTime::now())?].validity.clone())
+        })
     }
 
     pub(super) fn close(&self, headers: &HeaderMap) {
@@ -82,22 +86,44 @@ impl Sessions {
     }
 }
 
-/// Hashes of secrets, with their expiry. Comparing hashes takes a time that tells nothing about the secrets.
-/// The system clock is used because it goes on while the machine sleeps.
+/// How long a secret is valid.
+#[derive(Clone)]
+pub(super) struct Validity {
+    /// The system clock is used because it goes on while the machine sleeps.
+    end: SystemTime,
+    removed: CancellationToken,
+}
+
+impl Validity {
+    pub async fn ended(self) {
+        let left = self.end.duration_since(SystemTime::now()).unwrap_or_default();
+        self.removed.run_until_cancelled(tokio::time::sleep(left)).await;
+    }
+}
+
+struct Entry {
+    /// Comparing hashes takes a time that tells nothing about the secrets.
+    hash: [u8; 32],
+    validity: Validity,
+    _removal: DropGuard,
+}
+
 #[derive(Default)]
-struct Secrets(VecDeque<([u8; 32], SystemTime)>);
+struct Secrets(VecDeque<Entry>);
 
 impl Secrets {
     fn insert(&mut self, secret: &str, end: SystemTime) {
         if self.0.len() == MAX_ENTRIES {
             self.0.pop_front();
         }
-        self.0.push_back((Sha256::digest(secret).into(), end));
+        let validity = Validity { end, removed: CancellationToken::new() };
+        let _removal = validity.removed.clone().drop_guard();
+        self.0.push_back(Entry { hash: Sha256::digest(secret).into(), validity, _removal });
     }
 
     fn position(&self, secret: &str, now: SystemTime) -> Option<usize> {
         let hash: [u8; 32] = Sha256::digest(secret).into();
-        self.0.iter().position(|(known, end)| *known == hash && now < *end)
+        self.0.iter().position(|entry| entry.hash == hash && now < entry.validity.end)
     }
 
     fn take(&mut self, secret: &str, now: SystemTime) -> bool {
@@ -164,10 +190,10 @@ mod tests {
         assert!(attributes.ends_with("HttpOnly; SameSite=Strict; Secure"), "{attributes}");
         let line = [b"a=\xff; nostr-gateway-8443=planted; ", cookie.as_bytes(), b"; b"].concat();
         headers.insert(COOKIE, HeaderValue::from_bytes(&line).unwrap());
-        assert!(!sessions.is_open(&headers), "without the key");
+        assert!(sessions.find(&headers).is_none(), "without the key");
         headers.insert(KEY_HEADER, key.parse().unwrap());
-        assert!(sessions.is_open(&headers));
+        assert!(sessions.find(&headers).is_some());
         sessions.close(&headers);
-        assert!(!sessions.is_open(&headers));
+        assert!(sessions.find(&headers).is_none());
     }
 }

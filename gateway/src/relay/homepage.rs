@@ -9,7 +9,7 @@ use hyper::{
     header::{HOST, HeaderValue, ORIGIN},
 };
 
-use super::{config::RelayConfig, forwarded::Client};
+use super::{Relay, config::RelayConfig, forwarded::Client};
 use crate::{pipeline::RelayHost, protocol::OwnUrls};
 
 /// All requests of the page, except for the document and its websockets, have paths that start with this.
@@ -38,16 +38,25 @@ pub trait Homepage: Send + Sync + 'static {
         source: RequestSource,
     ) -> BoxFuture<'_, Response<Full<Bytes>>>;
 
-    /// Whether a websocket with these headers may read what a local program may.
-    fn trusts(&self, headers: &HeaderMap, source: RequestSource) -> bool;
+    /// `Some` if a websocket with these headers may read what a local program may, until the future ends.
+    fn trust(&self, headers: &HeaderMap, source: RequestSource) -> Option<BoxFuture<'static, ()>>;
 
     /// The subprotocol to confirm, if the page has asked for one.
     fn subprotocol(&self, headers: &HeaderMap) -> Option<HeaderValue>;
 }
 
 impl RequestSource {
+    /// A relay for other machines has no local page: a tunnel that adds no header makes everyone look local.
+    pub(super) fn of(client: &Client, headers: &HeaderMap, relay: &Relay) -> Self {
+        let serves_others = relay.config.urls().next().is_some() || relay.access.demands_auth();
+        match Self::by_headers(client, headers, &relay.config, &relay.own_urls) {
+            Self::LocalPage if serves_others => Self::RemotePage,
+            source => source,
+        }
+    }
+
     /// Browsers send `Origin` with every POST and websocket, and pages cannot change it or `Host`.
-    pub(super) fn of(
+    fn by_headers(
         client: &Client,
         headers: &HeaderMap,
         config: &RelayConfig,
@@ -106,7 +115,7 @@ mod tests {
             let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
             let headers = HeaderMap::from_iter(headers);
             let client = Client::of(peer.parse().unwrap(), &headers, &[]);
-            let source = RequestSource::of(&client, &headers, &config, &own);
+            let source = RequestSource::by_headers(&client, &headers, &config, &own);
             assert_eq!(source, expected, "{peer} {host} {origin}");
         }
     }

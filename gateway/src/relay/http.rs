@@ -9,6 +9,10 @@ use std::{
 
 use bytes::Bytes;
 use data_encoding::BASE64;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, select_all},
+};
 use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Version,
@@ -37,7 +41,7 @@ use super::{
     session::{self, ClientInfo},
 };
 use crate::{
-    pipeline::{LocalReason, RelayHost, Scope, SharedViewer, Visit},
+    pipeline::{LocalReason, RelayHost, Scope, SharedViewer},
     protocol::{Reason, TopicName},
     tasks::Tasks,
 };
@@ -84,11 +88,11 @@ pub(super) async fn answer(
     }
     if let Some(page) = relay.page.as_ref().filter(|_| request.uri().path().starts_with(PAGE_PATH))
     {
-        let source = RequestSource::of(&client, request.headers(), &relay.config, &relay.own_urls);
+        let source = RequestSource::of(&client, request.headers(), &relay);
         return page.answer(request, source).await;
     }
     let trusted = is_trusted(&client, &request, &relay);
-    let may_read = trusted || is_trusted_page(&client, &request, &relay);
+    let may_read = trusted || page_trust(&client, &request, &relay).is_some();
     let Some(place) = route(request.uri().path(), may_read, &relay) else {
         return text(StatusCode::NOT_FOUND, "no relay at this path\n");
     };
@@ -163,11 +167,14 @@ fn to_topic_view(path: &str) -> Answer {
     answer
 }
 
-/// Whether this is the gateway's own page, on this machine or with a session.
-fn is_trusted_page(client: &Client, request: &Request<Incoming>, relay: &Relay) -> bool {
+/// `Some` for the gateway's own page, on this machine or with a session. The future ends with the session.
+fn page_trust(
+    client: &Client,
+    request: &Request<Incoming>,
+    relay: &Relay,
+) -> Option<BoxFuture<'static, ()>> {
     let headers = request.headers();
-    let source = || RequestSource::of(client, headers, &relay.config, &relay.own_urls);
-    relay.page.as_ref().is_some_and(|page| page.trusts(headers, source()))
+    relay.page.as_ref()?.trust(headers, RequestSource::of(client, headers, relay))
 }
 
 fn is_trusted(client: &Client, request: &Request<Incoming>, relay: &Relay) -> bool {
@@ -193,8 +200,8 @@ fn upgrade(
         }
     };
     let accept = derive_accept_key(key.as_bytes());
-    let trusted =
-        is_trusted(&client, &request, &relay) || is_trusted_page(&client, &request, &relay);
+    let signed_out = page_trust(&client, &request, &relay);
+    let trusted = signed_out.is_some() || is_trusted(&client, &request, &relay);
     let subprotocol = relay.page.as_ref().and_then(|page| page.subprotocol(request.headers()));
     // Other web pages are limited like remote clients, even on this machine.
     let rates = if client.local && trusted {
@@ -226,14 +233,14 @@ fn upgrade(
         },
         _ => None,
     };
-    let left = visit.as_ref().map(Visit::left);
+    // The connection ends when its topic is left, or its page is signed out.
+    let ends = Vec::from_iter(
+        visit.as_ref().map(|visit| visit.left().boxed()).into_iter().chain(signed_out),
+    );
     let upgrade = hyper::upgrade::on(&mut request);
     let span = tracing::debug_span!("conn", id = connection);
-    // Only sessions of a topic need a token of their own, and most have no topic.
-    let token = match visit {
-        Some(_) => tasks.token().child_token(),
-        None => tasks.token().clone(),
-    };
+    // Only these sessions need a token of their own, and they are few.
+    let token = if ends.is_empty() { tasks.token().clone() } else { tasks.token().child_token() };
     let (address, app) = (client.address, client.app(request.headers()));
     // Boxed to keep the session's future small.
     let visitor = Box::new(ClientInfo {
@@ -254,16 +261,16 @@ fn upgrade(
                 Ok(Ok(stream)) => {
                     let end = token.clone();
                     let mut session = pin!(session::run(stream, visitor, relay, end, permit));
-                    let left = async {
-                        match left {
-                            Some(left) => left.await,
-                            None => std::future::pending().await,
+                    let ended = async {
+                        match ends.is_empty() {
+                            true => std::future::pending().await,
+                            false => drop(select_all(ends).await),
                         }
                     };
                     tokio::select! {
                         () = &mut session => {}
-                        () = left => {
-                            tracing::debug!("topic left; closing the connection");
+                        () = ended => {
+                            tracing::debug!("topic left or page signed out; closing the connection");
                             token.cancel();
                             session.await;
                         }

@@ -99,6 +99,7 @@ async fn a_change_needs_host_origin_cookie_and_key() {
         json!({ "command": "backup", "file": "/nowhere/backup", "with_key": true }),
         json!({ "command": "topic_export_admin", "name": "cats" }),
         json!({ "command": "sync", "url": "ws://127.0.0.1:1" }),
+        json!({ "command": "sync", "url": "ws://127.0.0.1:1", "up": true, "down": false, "filter": "{}" }),
         json!({ "command": "page_token" }),
     ] {
         assert_eq!(post(&gateway, "command", &session, &beyond).await.status, 403, "{beyond}");
@@ -139,6 +140,11 @@ async fn the_page_reads_what_a_client_in_its_place_may_read() {
         assert_eq!(client.stored_ids(&[json!({})]).await, expected, "{headers:?}");
     }
 
+    let remote = [origin, REMOTE, cookie, ("Sec-WebSocket-Protocol", &protocol)];
+    let mut client = RawClient::try_connect_with(&gateway.url(), &remote).await.unwrap();
+    gateway.command(&["open", "--sign-out-all"]).await.assert_success();
+    assert!(client.closed().await.is_some(), "a websocket ends with its session");
+
     let overview = json_of(&post(&gateway, "overview", &[origin, REMOTE], &json!({})).await);
     assert_eq!(overview, json!({ "role": "visitor", "now": overview["now"] }));
     for (name, command, local_status) in [
@@ -153,6 +159,24 @@ async fn the_page_reads_what_a_client_in_its_place_may_read() {
             post(&gateway, name, &[origin], &command).await.status,
             local_status,
             "{command}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_for_other_machines_shows_its_status_only_to_a_session() {
+    let _place = any().await;
+    for (section, key, value) in
+        [("relay", "url", r#""wss://relay.example""#), ("access", "read", r#""authenticated""#)]
+    {
+        let gateway = GatewayBuilder::new(GATEWAY, "page").set(section, key, value).start().await;
+        let origin = format!("http://{}", gateway.relay);
+        let overview = post(&gateway, "overview", &[("Origin", &origin)], &json!({})).await;
+        assert_eq!(json_of(&overview)["role"], "visitor", "{key}");
+        let (cookie, key) = sign_in(&gateway, &origin).await;
+        let session = [("Origin", &*origin), ("Cookie", &*cookie), ("X-Session-Key", &*key)];
+        assert!(
+            json_of(&post(&gateway, "overview", &session, &json!({})).await)["status"].is_object()
         );
     }
 }

@@ -47,7 +47,7 @@ export function fill(element, ...children) {
     element.replaceChildren(...nodes(children));
     if (!hadFocus) return;
     const controls = /** @type {HTMLElement[]} */ ([...element.querySelectorAll("a, button")]);
-    const successor = controls.find((control) => nameOf(control) === nameOf(focused));
+    const successor = controls.find((control) => control === focused) ?? controls.find((control) => nameOf(control) === nameOf(focused));
     if (!successor) element.tabIndex = -1;
     (successor ?? element).focus({ preventScroll: true });
 }

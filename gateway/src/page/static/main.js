@@ -12,6 +12,7 @@ import { topics } from "./topics.js";
 import { button, code, messageOf, notice, signInNotice } from "./widgets.js";
 
 const UPDATE_MS = 3000;
+const COSTLY_UPDATE_EVERY = 4;
 const TIMEOUT_MS = 10_000;
 
 /** @type {{path: string, name: string, open: (context: Context) => View, needsSession?: string}[]} */
@@ -75,7 +76,7 @@ function openView() {
     const closed = new AbortController();
     const view = chosen.needsSession && overview.role !== "operator"
         ? { title: chosen.name, content: signInNotice(chosen.needsSession) }
-        : chosen.open({ overview, argument, description: about.description, signal: closed.signal, refresh: update });
+        : chosen.open({ overview, argument, description: about.description, signal: closed.signal, refresh: () => update() });
     current = { key, view, closed };
     fill(byId("nav"), offered.map((other) => h("a", { href: `#/${other.path}`, "aria-current": other === chosen && "page" }, other.name)));
     fill(byId("view"), h("h1", {}, h("bdi", {}, view.title)), view.content);
@@ -94,7 +95,8 @@ function problemsOf(status) {
     ].filter(([, text]) => text);
 }
 
-async function update() {
+/** @param {boolean} isPeriodic */
+async function update(isPeriodic = false) {
     clearTimeout(timer);
     const number = ++lastUpdate;
     /** @type {unknown} */
@@ -112,9 +114,11 @@ async function update() {
         failure = error;
     }
     session.show(overview.role);
+    const before = current?.view;
     const view = openView();
+    const isDue = !isPeriodic || !view.isCostly || view !== before || number % COSTLY_UPDATE_EVERY === 0;
     // A slow view must not keep the page from noticing that the gateway is gone.
-    const updated = Promise.resolve(failure ? undefined : view.update?.(overview)).catch((error) => (failure = error));
+    const updated = Promise.resolve(failure || !isDue ? undefined : view.update?.(overview)).catch((error) => (failure = error));
     await Promise.race([updated, new Promise((resolve) => setTimeout(resolve, TIMEOUT_MS))]);
     if (number !== lastUpdate) return;
     const isGone = failure instanceof Unreachable;
@@ -122,7 +126,7 @@ async function update() {
     alerts.show(isGone
         ? [["bad", "The gateway does not answer. This page shows what it knew last, and continues when the gateway is back."]]
         : [...problemsOf(overview.status), ...(failure ? [["warn", messageOf(failure)]] : [])]);
-    if (!document.hidden) timer = window.setTimeout(update, UPDATE_MS);
+    if (!document.hidden) timer = window.setTimeout(update, UPDATE_MS, true);
 }
 
 /** Uses the token of `nostr-gateway open`, if the address has one, and removes it from the history. */

@@ -1,10 +1,8 @@
 // The view of held events and bans.
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
-import { bech32, cut, number, short } from "./format.js";
-import { button, card, confirm, field, form, identifier, muted, p, row, table, time, toast } from "./widgets.js";
-
-const SHOWN_BANS = 200;
+import { bech32, cut, number, short, sum } from "./format.js";
+import { button, card, code, confirm, field, form, identifier, muted, p, row, table, time, toast } from "./widgets.js";
 
 /** @type {(key: string, refresh: () => Promise<void>) => void} */
 export function askToBan(key, refresh) {
@@ -38,27 +36,33 @@ export function moderation({ refresh }) {
         total > lines.length && muted(`${number(total - lines.length)} more are waiting.`),
     ]);
 
-    /** @type {(key: string) => Child} */
-    const unban = (key) => button("Unban", async () => {
-        await command("unban", { key });
-        toast("The ban is lifted.");
-        await refresh();
-    }, { about: short(bech32("npub", key)) });
-    const banned = region((/** @type {{key: string, reason: string}[]} */ all) => [
-        table(["Author", "Reason", ""],
-            all.slice(0, SHOWN_BANS).map(({ key, reason }) => [identifier("npub", key), reason && h("bdi", {}, reason), unban(key)]),
-            "Nobody is banned."),
-        all.length > SHOWN_BANS && muted(`${number(all.length - SHOWN_BANS)} more; \`nostr-gateway banned\` lists all.`),
-    ]);
+    /** @type {(ban: Ban) => Child[]} */
+    function cells({ reason, ...target }) {
+        const shown = target.key ? identifier("npub", target.key) : target.event ? identifier("note", target.event) : code(target.address ?? "");
+        const unban = button("Unban", async () => {
+            await command("unban", target);
+            toast("The ban is lifted.");
+            await refresh();
+        }, { about: shown.textContent ?? "" });
+        return [shown, reason && h("bdi", {}, reason), unban];
+    }
+    const banned = region((/** @type {{lines: Ban[], total: number}[]} */ lists) => {
+        const more = sum(lists.map(({ lines, total }) => total - lines.length));
+        return [
+            table(["Banned", "Reason", ""], lists.flatMap(({ lines }) => lines.map(cells)), "Nobody is banned."),
+            more > 0 && muted(`${number(more)} more; `, code("nostr-gateway banned"), " lists all."),
+        ];
+    });
     const ban = form([field("Author to ban", "key", { required: true, placeholder: "npub1…" })], "Ban", ({ key }, element) =>
         askToBan(key, () => (element.reset(), refresh())));
     return {
         title: "Moderation",
         content: [card("Held for review", held.element), card("Bans", ban, banned.element)],
+        isCostly: true,
         async update() {
             const [review, bans] = await Promise.all([command("review_list"), command("banned")]);
             held.show(review);
-            banned.show(bans.banned);
+            banned.show([bans.banned, bans.banned_events, bans.banned_addresses]);
         },
     };
 }

@@ -1,7 +1,7 @@
 // Lists of notes, live or with the places that they reached.
 import { ownerCommand } from "./api.js";
 import { fill, h, region } from "./dom.js";
-import { cut, plural } from "./format.js";
+import { bech32, cut, plural, short } from "./format.js";
 import { askToBan } from "./moderation.js";
 import { Relay } from "./relay.js";
 import { button, identifier, muted, notice, row, stack, time, topicLink } from "./widgets.js";
@@ -36,7 +36,7 @@ export function liveNotes({ overview, signal, refresh }, { topic, authors, item 
         return [notice("warn", `The relay refused to show notes (${text}).`), button("Authenticate with an extension", () => relay.authenticate())];
     });
     const toItem = item ?? ((event) => noteItem(event, overview.role === "operator" &&
-        button("Ban", () => askToBan(event.pubkey, refresh), { about: `author of “${cut(event.content, 30)}”` })));
+        button("Ban", () => askToBan(event.pubkey, refresh), { about: short(bech32("npub", event.pubkey)) })));
     let [burst, timer, isPaused, end] = [0, 0, false, () => {}];
 
     function render() {

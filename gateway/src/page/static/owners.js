@@ -25,12 +25,12 @@ export function addOwnerForm({ refresh }) {
 
 /**
  * Has the owner's extension sign an event, and publishes it. Without an extension, shows it for another signer.
- * @type {(owner: Owner, event: UnsignedEvent) => Promise<NostrEvent | undefined>}
+ * @type {(owner: Owner, event: UnsignedEvent, relays?: string[]) => Promise<NostrEvent | undefined>}
  */
-async function signAndPublish(owner, event) {
+async function signAndPublish(owner, event, relays = []) {
     if (!window.nostr) {
         dialog("One more step: sign this event", [
-            p("No signing extension (NIP-07) was found in this browser. Sign the event with another program, and publish it to ", code(clientUrl()), ". For example, pipe it into ", code(`nak event --prompt-sec ${clientUrl()}`), "."),
+            p("No signing extension (NIP-07) was found in this browser. Sign the event with another program, and publish it to ", [clientUrl(), ...relays].join(", "), ". For example, pipe it into ", code(`nak event --prompt-sec ${clientUrl()}`), "."),
             copyable(JSON.stringify(event), "unsigned event"),
         ]);
         return undefined;
@@ -47,21 +47,30 @@ async function signAndPublish(owner, event) {
 function askToRestore(owner, { name }, { version, created_at, entries }, refresh) {
     const text = `This publishes a new list with the ${number(entries)} entries of ${moment(created_at)}, here and to your write relays. Follows, mutes and sets of people also keep what you have added since.`;
     confirm(`Restore ${name}?`, text, "Sign and restore", async (values) => {
-        /** @type {{event: UnsignedEvent, write_relays: string[]}} */
-        const { event, write_relays } = await ownerCommand("restore_list", { owner: owner.pubkey, name, version, exact: "exact" in values });
-        const signed = await signAndPublish(owner, event);
-        if (!signed) return;
-        const filter = JSON.stringify({ ids: [signed.id], authors: [signed.pubkey] });
-        const relays = write_relays.map((url) => {
-            const line = p(`${url}: sending…`);
-            command("sync", { url, filter, up: true, down: false }).then(
-                ({ done }) => fill(line, `${url}: ${outcomeOf(done)}`),
-                (error) => fill(line, `${url}: ${messageOf(error)}`));
-            return line;
-        });
-        dialog(`Restored ${name}`, [p("Reload your clients now, or they may overwrite the list again."), h("div", { "aria-live": "polite" }, relays)]);
-        await refresh();
+        /** @type {{event: UnsignedEvent, write_relays: string[], relays_checked: boolean}} */
+        const { event, write_relays, relays_checked } = await ownerCommand("restore_list", { owner: owner.pubkey, name, version, exact: "exact" in values });
+        const restore = () => publishList(owner, name, event, write_relays).then(refresh);
+        if (relays_checked || write_relays.length === 0) return restore();
+        confirm("Your relays did not answer", "If they have a newer version of this list, its changes will be lost.", "Restore anyway", restore);
     }, [checkbox("Exactly as it was", "exact")]);
+}
+
+/** @type {(owner: Owner, name: string, event: UnsignedEvent, writeRelays: string[]) => Promise<void>} */
+async function publishList(owner, name, event, writeRelays) {
+    const signed = await signAndPublish(owner, event, writeRelays);
+    if (!signed) return;
+    const filter = JSON.stringify({ ids: [signed.id], authors: [signed.pubkey] });
+    const relays = writeRelays.map((url) => {
+        const line = p(`${url}: sending…`);
+        command("sync", { url, filter, up: true, down: false }).then(
+            ({ done }) => fill(line, `${url}: ${outcomeOf(done)}`),
+            (error) => fill(line, `${url}: ${messageOf(error)}`));
+        return line;
+    });
+    dialog(`Restored ${name}`, [
+        p("Reload your clients now, or they may overwrite the list again."),
+        h("div", { "aria-live": "polite" }, relays.length ? relays : p("The gateway does not know your write relays, so they do not have it yet.")),
+    ]);
 }
 
 /** @type {(result: {here: number, sent: number, missing_there: number, reasons_there: object}) => string} */
@@ -147,6 +156,7 @@ export function owners(context) {
             p("An owner's events are shared at once and kept forever, and plugins do not reject them. The gateway never gets your secret key."),
             columns(stack(cards.element, card("Add an owner", addOwnerForm(context))), card("Where your notes went", notes.element)),
         ],
+        isCostly: true,
         async update() {
             /** @type {Owner[]} */
             const all = (await ownerCommand("list")).owners;

@@ -1,7 +1,7 @@
 // The view that answers "why was this refused?".
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
-import { plural } from "./format.js";
+import { number, plural } from "./format.js";
 import { badge, card, choices, field, form, identifier, muted, p, table, time } from "./widgets.js";
 
 const SHOWN = 100;
@@ -13,15 +13,13 @@ export function refused({ overview }) {
     /** @type {Record<string, string>} */
     let search = { period: PERIODS[0][0] };
     let now = overview.now;
-    const summary = region((/** @type {number} */ count) =>
-        count === SHOWN ? `The newest ${SHOWN} refusals. Narrow the search to see older ones.` : `${plural(count, "refusal")}.`,
-    h("p", { class: "muted", role: "status" }));
+    const summary = region((/** @type {Child} */ sentences) => sentences, h("p", { class: "muted", role: "status" }));
     const list = region((/** @type {Refusal[]} */ all) => all.length > 0 && table(
         ["Time", "Why", "Author", "Event", "From"],
-        all.map(({ at, id, author, kind, source, cause, plugin, reason }) => [
+        all.map(({ at, id, author, kind, verified, source, cause, plugin, reason }) => [
             time(at),
             [p(badge(plugin ? `${cause}: ${plugin}` : cause, "warn")), h("bdi", {}, reason)],
-            author ? identifier("npub", author) : "unknown",
+            author ? [identifier("npub", author), !verified && muted("not verified")] : "unknown",
             [id && identifier("note", id), kind !== null && muted(`kind ${kind}`)],
             h("bdi", {}, source),
         ]), ""));
@@ -30,10 +28,14 @@ export function refused({ overview }) {
     async function load(values) {
         const { period, author, id, cause } = values;
         const since = period ? now - Number(period) : undefined;
-        const { refusals } = await command("refused", { since, author: author || undefined, id: id || undefined, cause: cause || undefined, limit: SHOWN });
+        const { refusals, max_refusals, dropped } = await command("refused", { since, author: author || undefined, id: id || undefined, cause: cause || undefined, limit: SHOWN });
         // The user has searched for something else in the meantime.
         if (values !== search) return;
-        summary.show(refusals.length);
+        summary.show([
+            refusals.length === SHOWN ? `The newest ${SHOWN} refusals. Narrow the search to see older ones.` : `${plural(refusals.length, "refusal")}.`,
+            max_refusals === 0 && " Recording is off (storage.max_refusals).",
+            dropped > 0 && ` ${number(dropped)} could not be recorded.`,
+        ]);
         list.show(refusals);
     }
 
@@ -55,7 +57,7 @@ export function refused({ overview }) {
     return {
         title: "Refused events",
         content: [
-            p("Why an event was not stored. The gateway keeps who sent it and the reason, but not its text."),
+            p("Why an event was not stored. The gateway keeps who sent it and the reason, but not its text. An author that is “not verified” is only what the sender claimed."),
             card("Search", form(fields, "Search", find), summary.element, list.element),
         ],
         update(latest) {

@@ -31,9 +31,10 @@ interface Stream extends Problem {
 interface PluginSummary { id: string; version: string; dry_run?: boolean; update?: string; state: Record<string, { cause?: string }> }
 interface Series { step_s: number; start: number; counts: number[][] }
 interface Refusal {
-    at: number; id: string | null; author: string | null; kind: number | null;
+    at: number; id: string | null; author: string | null; kind: number | null; verified: boolean;
     source: string; cause: string; plugin: string | null; reason: string;
 }
+interface Ban { key?: string; event?: string; address?: string; reason: string }
 interface Held { event: NostrEvent; reason: string; received_at: number }
 interface Owner {
     npub: string; pubkey: string; configured: boolean;
@@ -64,4 +65,6 @@ interface View {
     content: Child;
     /** Called at once, and then every few seconds while the page is visible. */
     update?(overview: Overview): void | Promise<void>;
+    /** Its updates cost the gateway more, so they are rarer. */
+    isCostly?: boolean;
 }

@@ -221,6 +221,12 @@ impl App {
             endpoint: gossip.endpoint_id().to_string(),
             addresses: gossip.addresses(),
             topics: joined.all().iter().map(ToString::to_string).collect(),
+            private_topics: gossip
+                .status()
+                .iter()
+                .filter(|topic| topic.private)
+                .map(|topic| topic.name.to_string())
+                .collect(),
             announced: gossip::announced(&config.endpoint, &config.discovery),
             plugins: plugins.summary().iter().map(ToString::to_string).collect(),
             upstreams: config.upstream.iter().map(|stream| stream.name.clone()).collect(),
@@ -401,6 +407,7 @@ struct Banner {
     endpoint: String,
     addresses: Vec<SocketAddr>,
     topics: Vec<String>,
+    private_topics: Vec<String>,
     announced: String,
     plugins: Vec<String>,
     upstreams: Vec<String>,
@@ -435,6 +442,9 @@ impl std::fmt::Display for Banner {
                 f,
                 "            public: anyone can join them, and then sees this machine's addresses"
             )?;
+        }
+        if !self.private_topics.is_empty() {
+            writeln!(f, "  private   {}", list(&self.private_topics))?;
         }
         writeln!(f, "  announced {}", self.announced)?;
         writeln!(f, "  peers     none yet; see the log")?;

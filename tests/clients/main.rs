@@ -111,6 +111,7 @@ const LIBRARIES: &[Library] = &[
             "plugins",
             "review",
             "restore a list",
+            "another signer",
             "inbox",
             "activity",
             "keyboard",

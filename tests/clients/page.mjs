@@ -1,5 +1,6 @@
 // The gateway's own page in headless Chromium, used as people use it: by labels and visible text.
 import assert from "node:assert/strict";
+import { execSync } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -54,6 +55,9 @@ async function joinByQrCode() {
     assert.equal(text.toLowerCase(), await dialog.locator(".copy code").textContent());
     await page.keyboard.press("Escape");
     await go(other, "Topics");
+    await other.getByLabel("Name, link or invite").fill(text.slice(12));
+    await press(other, "Join");
+    await sees(other, "incomplete link or invite");
     await other.getByLabel("Name, link or invite").fill(text);
     await press(other, "Join");
     await sees(other, /^direct, /);
@@ -64,7 +68,7 @@ await check("first visit", async () => {
     await sees(page, "Copied");
     assert.equal(await page.evaluate(() => navigator.clipboard.readText()), first.url);
     await press(page, "Publish a test note");
-    await sees(page, "Arrived at a second connection");
+    await sees(page, "Read back, as your client would");
     assert.equal((await stored(`${first.url}/topic/global`, { kinds: [1] })).length, 1);
     const loaded = await page.evaluate(() => performance.getEntries().filter((entry) => entry.transferSize));
     assert.ok(loaded.length > 10 && loaded.every((entry) => entry.name.startsWith(first.page)));
@@ -84,7 +88,7 @@ await check("sign in", async () => {
     await page.getByLabel("Your public key").fill(nsecEncode(stranger));
     await press(page, "Add owner");
     await sees(page, "That is your secret key");
-    await press(page, "Take the key from my extension");
+    await press(page, "Ask my browser extension");
     await page.getByTitle(npubEncode(getPublicKey(mine))).waitFor();
 });
 
@@ -158,7 +162,7 @@ await check("ban", async () => {
     await page.getByText("buy now").waitFor({ state: "detached" });
     assert.match((await refusal(first.publish(spammer, { content: "again" }))).message, /^blocked/);
     await go(page, "Refused");
-    await page.getByRole("row").filter({ has: page.getByTitle(npubEncode(getPublicKey(spammer))) }).getByText("ban", { exact: true }).waitFor();
+    await page.getByRole("row").filter({ has: page.getByTitle(npubEncode(getPublicKey(spammer))) }).getByText("banned", { exact: true }).waitFor();
     await go(page, "Moderation");
     await sees(page, "<spam>");
     await press(page, "Unban");
@@ -179,8 +183,7 @@ await check("plugins", async () => {
     await page.getByLabel("Event", { exact: true }).fill(noteEncode(finalizeEvent({ kind: 1, tags: [], ...fields }, stranger).id));
     await press(page, "Search");
     await sees(page, "1 refusal.");
-    await sees(page, "plugin: policy");
-    await sees(page, "<b>no advertising</b>");
+    await sees(page, "policy: <b>no advertising</b>");
     await go(page, "Plugins");
     await sees(page, "reject: 1");
     await press(page, "Turn off: policy");
@@ -217,6 +220,19 @@ await check("restore a list", async () => {
     }
     await press(dialog, "Close");
     await sees(page, "follows: 40 entries now");
+});
+
+await check("another signer", async () => {
+    const plain = await tab(profile, `${first.page}#/owners`);
+    await plain.getByText("follows: 40 entries now").click();
+    await plain.getByRole("row").filter({ has: plain.getByText("2", { exact: true }) }).getByRole("button").click();
+    await plain.getByLabel("Drop what I added since").check();
+    await press(plain, "Sign and restore");
+    const command = await plain.locator("dialog .copy code").textContent();
+    await first.publish(mine, JSON.parse(execSync(command.split(" | nak ")[0])), "");
+    await sees(plain, "The signed event has arrived");
+    assert.equal((await stored(first.url, { kinds: [3] }))[0].tags.length, 2);
+    await plain.close();
 });
 
 await check("inbox", async () => {

@@ -77,8 +77,11 @@ impl serde::Serialize for PublicKey {
 impl<'de> serde::Deserialize<'de> for PublicKey {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        Self::from_text(&text)
-            .ok_or_else(|| serde::de::Error::custom("neither 64 hexadecimal digits nor an npub"))
+        Self::from_text(&text).ok_or_else(|| {
+            serde::de::Error::custom(
+                "this public key is mistyped or incomplete; write npub1… or 64 hex digits",
+            )
+        })
     }
 }
 

@@ -35,7 +35,9 @@ export function liveNotes({ overview, signal, refresh }, { topic, authors, item 
         if (!/^(auth-required|restricted):/.test(text)) return text && muted(text);
         return [notice("warn", `The relay refused to show notes (${text}).`), button("Authenticate with an extension", () => relay.authenticate())];
     });
-    const toItem = item ?? ((event) => noteItem(event, overview.role === "operator" &&
+    /** @type {string[]} They cannot be banned. */
+    const owners = [];
+    const toItem = item ?? ((event) => noteItem(event, overview.role === "operator" && !owners.includes(event.pubkey) &&
         button("Ban", () => askToBan(event.pubkey, refresh), { about: short(bech32("npub", event.pubkey)) })));
     let [burst, timer, isPaused, end] = [0, 0, false, () => {}];
 
@@ -77,7 +79,8 @@ export function liveNotes({ overview, signal, refresh }, { topic, authors, item 
     });
     document.addEventListener("visibilitychange", follow, { signal });
     document.addEventListener("banned", follow, { signal });
-    follow();
+    if (item || overview.role !== "operator") follow();
+    else ownerCommand("list").then((reply) => owners.push(...reply.owners.map((/** @type {Owner} */ owner) => owner.pubkey)), () => {}).then(follow);
     return stack(state.element, list, pause);
 }
 

@@ -1,7 +1,7 @@
 // The view of owners: where their notes went, their inboxes, and previous versions of their lists.
 import { clientUrl, command, ownerCommand } from "./api.js";
 import { fill, h, region } from "./dom.js";
-import { bech32, cut, moment, number, short } from "./format.js";
+import { bech32, cut, moment, number, plural, short } from "./format.js";
 import { liveNotes, noteItem, whereabouts } from "./notes.js";
 import { Relay, signer } from "./relay.js";
 import { badge, button, card, checkbox, code, columns, confirm, copyable, dialog, field, form, messageOf, muted, notice, p, row, stack, table, time, toast } from "./widgets.js";
@@ -20,7 +20,27 @@ export function addOwnerForm({ refresh }) {
     }
     return stack(
         form([field("Your public key", "key", { required: true, placeholder: "npub1…" })], "Add owner", ({ key }, element) => add(key).then(() => element.reset())),
-        button("Take the key from my extension", async () => add(await signer().getPublicKey())));
+        button("Ask my browser extension for it", async () => add(await signer().getPublicKey())));
+}
+
+/**
+ * Shows a command that signs and publishes the event, and says when it has arrived.
+ * @type {(owner: Owner, event: UnsignedEvent, relays: string[]) => void}
+ */
+function askForOtherSigner({ pubkey }, event, relays) {
+    /** @type {(text: string) => string} */
+    const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
+    const line = `printf %s ${quoted(JSON.stringify(event))} | nak event --prompt-sec ${[clientUrl(), ...relays].map(quoted).join(" ")}`;
+    const state = h("div", { class: "stack", "aria-live": "polite" },
+        p("The gateway does not have your secret key, and this browser has no extension that signs (NIP-07), such as nos2x or Alby. Install one and try again."),
+        p("Or paste this into a terminal. It needs ", h("a", { href: "https://github.com/fiatjaf/nak", target: "_blank" }, "nak"), ", a Nostr tool, which asks for your key:"),
+        copyable(line, "command"),
+        muted("Waiting for the signed event…"));
+    const connection = new AbortController();
+    dialog("One more step: sign it", state).addEventListener("close", () => connection.abort());
+    new Relay(undefined, connection.signal).subscribe({ authors: [pubkey], kinds: [event.kind], since: event.created_at }, {
+        event: () => fill(state, notice("good", "The signed event has arrived. Reload your clients now, so that they use it.")),
+    });
 }
 
 /**
@@ -29,10 +49,7 @@ export function addOwnerForm({ refresh }) {
  */
 async function signAndPublish(owner, event, relays = []) {
     if (!window.nostr) {
-        dialog("One more step: sign this event", [
-            p("No signing extension (NIP-07) was found in this browser. Sign the event with another program, and publish it to ", [clientUrl(), ...relays].join(", "), ". For example, pipe it into ", code(`nak event --prompt-sec ${clientUrl()}`), "."),
-            copyable(JSON.stringify(event), "unsigned event"),
-        ]);
+        askForOtherSigner(owner, event, relays);
         return undefined;
     }
     const key = await window.nostr.getPublicKey();
@@ -45,14 +62,14 @@ async function signAndPublish(owner, event, relays = []) {
 
 /** @type {(owner: Owner, list: ListHistory, version: ListVersion, refresh: () => Promise<void>) => void} */
 function askToRestore(owner, { name }, { version, created_at, entries }, refresh) {
-    const text = `This publishes a new list with the ${number(entries)} entries of ${moment(created_at)}, here and to your write relays. Follows, mutes and sets of people also keep what you have added since.`;
+    const text = `This brings back the ${plural(entries, "entry", "entries")} of the previous version (${moment(created_at)}), here and at your write relays. People you have followed or muted since then stay in the list.`;
     confirm(`Restore ${name}?`, text, "Sign and restore", async (values) => {
         /** @type {{event: UnsignedEvent, write_relays: string[], relays_checked: boolean}} */
         const { event, write_relays, relays_checked } = await ownerCommand("restore_list", { owner: owner.pubkey, name, version, exact: "exact" in values });
         const restore = () => publishList(owner, name, event, write_relays).then(refresh);
         if (relays_checked || write_relays.length === 0) return restore();
         confirm("Your relays did not answer", "If they have a newer version of this list, its changes will be lost.", "Restore anyway", restore);
-    }, [checkbox("Exactly as it was", "exact")]);
+    }, [checkbox("Drop what I added since", "exact")]);
 }
 
 /** @type {(owner: Owner, name: string, event: UnsignedEvent, writeRelays: string[]) => Promise<void>} */

@@ -6,7 +6,33 @@ import { badge, card, choices, field, form, identifier, muted, p, table, time } 
 
 const SHOWN = 100;
 const PERIODS = [["86400", "Last 24 hours"], ["3600", "Last hour"], ["604800", "Last 7 days"], ["", "All that are kept"]];
-const CAUSES = ["plugin", "review", "ban", "limit", "access", "retention", "deleted", "replaced", "invalid", "routing", "error"];
+/** @type {Record<string, string>} */
+const CAUSES = {
+    plugin: "rejected by a plugin",
+    review: "held for review",
+    ban: "banned",
+    limit: "beyond a limit",
+    access: "not allowed here",
+    retention: "too old to keep",
+    deleted: "deleted before",
+    replaced: "outdated version",
+    invalid: "malformed or forged",
+    routing: "nowhere to deliver",
+    error: "gateway failure",
+};
+/** @type {Record<number, string>} */
+const KINDS = { 0: "profile", 1: "note", 3: "follow list", 4: "direct message", 5: "deletion", 6: "repost", 7: "reaction", 1059: "direct message", 30023: "article" };
+
+/** @type {(refusal: Pick<Refusal, "cause" | "plugin" | "reason">) => Child} */
+function why({ cause, plugin, reason }) {
+    // The prefix is for programs (NIP-01).
+    const text = reason.replace(/^(blocked|invalid|restricted|error): /, "");
+    return [
+        p(badge(CAUSES[cause] ?? cause, "warn")),
+        h("bdi", {}, plugin && `${plugin}: `, text),
+        cause === "limit" && text.startsWith("created_at") && muted("The clock of the author's device or of this machine may be wrong."),
+    ];
+}
 
 /** @type {(context: Context) => View} */
 export function refused({ overview }) {
@@ -16,11 +42,11 @@ export function refused({ overview }) {
     const summary = region((/** @type {Child} */ sentences) => sentences, h("p", { class: "muted", role: "status" }));
     const list = region((/** @type {Refusal[]} */ all) => all.length > 0 && table(
         ["Time", "Why", "Author", "Event", "From"],
-        all.map(({ at, id, author, kind, verified, source, cause, plugin, reason }) => [
+        all.map(({ at, id, author, kind, verified, source, ...rest }) => [
             time(at),
-            [p(badge(plugin ? `${cause}: ${plugin}` : cause, "warn")), h("bdi", {}, reason)],
+            why(rest),
             author ? [identifier("npub", author), !verified && muted("not verified")] : "unknown",
-            [id && identifier("note", id), kind !== null && muted(`kind ${kind}`)],
+            [id && identifier("note", id), kind !== null && muted(KINDS[kind] ?? `kind ${kind}`)],
             h("bdi", {}, source),
         ]), ""));
 
@@ -41,7 +67,7 @@ export function refused({ overview }) {
 
     const fields = [
         h("label", {}, "When", h("select", { name: "period" }, choices(PERIODS))),
-        h("label", {}, "Cause", h("select", { name: "cause" }, choices([["", "Any"], ...CAUSES.map((cause) => [cause, cause])]))),
+        h("label", {}, "Cause", h("select", { name: "cause" }, choices([["", "Any"], ...Object.entries(CAUSES)]))),
         field("Author", "author", { placeholder: "npub1…" }),
         field("Event", "id", { placeholder: "note1… or nevent1…" }),
     ];

@@ -5,7 +5,7 @@ import { liveNotes, whereabouts } from "./notes.js";
 import { addOwnerForm } from "./owners.js";
 import { qrCode } from "./pictures.js";
 import { Relay } from "./relay.js";
-import { card, choices, code, columns, copyable, facts, form, identifier, link, muted, notice, p, signInNotice, stack, topicLink } from "./widgets.js";
+import { card, choices, columns, configFile, copyable, facts, form, identifier, link, muted, notice, p, signInNotice, stack, topicLink } from "./widgets.js";
 
 /** @type {[string, string][]} */
 const RECIPES = [
@@ -34,11 +34,13 @@ export function start(context) {
     return {
         title: "Get started",
         content: [
-            description && p(description),
+            base.hostname === "localhost"
+                ? notice("", "Use ", h("a", { href: clientUrl().replace("ws", "http") }, "127.0.0.1"), " instead of localhost, here and in your client. Clients take localhost for a cache, so the gateway does not share what they write there.")
+                : description && p(description),
             columns(connect, stack(
                 test.element,
                 overview.role !== "visitor" && card("Owner", overview.role === "operator" ? owners.element : signInNotice("see and choose the owner")),
-                overview.role !== "visitor" && card("A second machine", p("Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, give it a topic's link from ", link("topics", "Topics"), ".")),
+                overview.role !== "visitor" && card("A second machine", p("Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, open the topic under ", link("topics", "Topics"), ", and give the other gateway its link.")),
                 card("On your phone", phone(overview, isLoopback)))),
             overview.role === "visitor" && [card("Latest notes", liveNotes(context, {})), signInNotice("manage this gateway")],
         ],
@@ -50,7 +52,7 @@ export function start(context) {
 }
 
 /**
- * Publishes a note, and reads it back over a second connection.
+ * Publishes a note, and reads it back over another connection.
  * @type {(context: Context) => {element: HTMLElement, offer: (topics: string[]) => void}}
  */
 function testNote({ overview, signal }) {
@@ -72,7 +74,7 @@ function testNote({ overview, signal }) {
         const remark = await new Relay(topic, connections).publish(event);
         step("Stored", topic !== undefined && [" in ", topicLink(topic)], remark ? ` (${remark}).` : ".");
         const problem = await arrived;
-        step(problem ? `It could not be read back: ${problem}.` : `Arrived at a second connection after ${Math.ceil(performance.now() - began)} ms.`);
+        step(problem ? `It could not be read back: ${problem}.` : `Read back, as your client would, after ${Math.ceil(performance.now() - began)} ms.`);
         if (overview.role !== "operator") return;
         const places = step("Asking the neighbors…");
         for (let attempt = 0; attempt < 5 && !signal.aborted; attempt++) {
@@ -100,7 +102,8 @@ function testNote({ overview, signal }) {
 }
 
 /** @type {(overview: Overview, isLoopback: boolean) => HTMLElement} */
-function phone({ status, listen = [] }, isLoopback) {
+function phone(overview, isLoopback) {
+    const { status, listen = [] } = overview;
     const open = listen.find((address) => !/^(127\.|\[::1\])/.test(address));
     const port = (open ?? listen[0])?.split(":").pop();
     const own = status?.addresses.map((address) => PRIVATE_IPV4.exec(address)?.[0]).find(Boolean);
@@ -113,10 +116,10 @@ function phone({ status, listen = [] }, isLoopback) {
     return h("details", { open: !isClosed && !!url },
         h("summary", {}, isClosed ? "Needs a setting first" : "Its URL and QR code"),
         isClosed && [
-            p("Only this machine can connect now. Add this to ", status?.config.file ? code(status.config.file) : ["the file that ", code("nostr-gateway config path"), " names"], ", and restart the gateway:"),
+            p("Only this machine can connect now. Add this to ", configFile(overview), ", restart the gateway, and sign in again:"),
             h("pre", {}, settings),
             notice("warn", "Everyone on your network can then read public topics and publish. A firewall must let the port through."),
         ],
         url ? [copyable(url, "URL for phones"), picture] : p("Use this machine's address on your network instead of 127.0.0.1."),
-        url?.startsWith("ws:") && muted("The phone must be on the same network. Use an app: web clients need a wss:// address."));
+        url?.startsWith("ws:") && muted("The phone must be on the same network. Use an app: web clients need a wss:// address. Private topics stay hidden from it, unless your key is among their readers in the configuration."));
 }

@@ -5,10 +5,10 @@ import { plural, short } from "./format.js";
 import { liveNotes } from "./notes.js";
 import { network, qrCode } from "./pictures.js";
 import { stateOf } from "./topics.js";
-import { button, card, code, columns, confirm, copyable, dialog, link, muted, notice, p, row, signInNotice, stack, table, toast } from "./widgets.js";
+import { button, card, code, columns, configFile, confirm, copyable, dialog, link, muted, notice, p, row, signInNotice, stack, table, toast } from "./widgets.js";
 
 /** @type {Record<string, string>} */
-const FOUND_BY = { dht: "DHT", mdns: "local network", configured: "configuration", remembered: "known before", incoming: "it found us" };
+const FOUND_BY = { dht: "DHT", mdns: "local network", configured: "link or setting", remembered: "known before", incoming: "it found us" };
 
 /** @type {(title: string, text: string, what: string, advice: Child) => Promise<void>} */
 async function share(title, text, what, advice) {
@@ -28,7 +28,7 @@ export function topic(context) {
     const invite = async (once) => share(`Invite to ${name}`, (await command("topic_invite", { name, once })).invite, "invite",
         notice("warn", `An invite is a secret. ${once ? "The first gateway that uses it" : "Every gateway that has it"} can read this topic, with its past.`));
     const showLink = async () => share(`Link to ${name}`, (await command("topic_link", { name })).link, "link",
-        p("The link leads another gateway straight to this one. It contains this machine's addresses."));
+        p("The link leads another gateway straight to this one. It can contain this machine's addresses."));
 
     /** @type {(isAdmin: boolean) => void} */
     const leave = (isAdmin) => confirm(`Leave ${name}?`,
@@ -70,7 +70,10 @@ export function topic(context) {
                     card("Use and share",
                         p("A client with this URL reads and writes only this topic:"),
                         copyable(clientUrl(name), "topic URL"),
-                        joined.private && muted("Programs on this machine can read it. A web client needs its origin in relay.trusted_origins."),
+                        joined.private && h("details", {},
+                            h("summary", {}, "Using it from a web client"),
+                            p("Apps on this machine can read this topic, but web sites cannot. To allow the site of your client, add it to ", configFile(overview), ", and restart the gateway:"),
+                            h("pre", {}, '[relay]\ntrusted_origins = ["https://client.example.org"]')),
                         isOperator ? actions.element : signInNotice("invite others or leave")),
                     card("Neighbors", picture.element, peers.element)),
                 card("Live notes", liveNotes(context, { topic: name }))),

@@ -35,6 +35,15 @@ export function topics({ overview, refresh }) {
         location.hash = `#/topics/${encodeURIComponent(reply.name)}`;
     }
 
+    /** @type {(topic: string) => Promise<void>} */
+    async function join(topic) {
+        // Without its beginning, a link or an invite would be the name of a new public topic.
+        if (!/^ngw/i.test(topic) && /^[a-z\d]{0,8}[ac-hj-np-z02-9]{60,}$/i.test(topic)) {
+            throw new Error("This looks like an incomplete link or invite. Copy all of it; it starts with “ngw”.");
+        }
+        await enter("topic_join", { topic });
+    }
+
     const found = h("div", { class: "stack", "aria-live": "polite" });
     async function discover() {
         /** @type {{neighbors: number, answered: number, topics: {name: string, members: number, last_event: number | null, joined: boolean}[]}} */
@@ -53,7 +62,7 @@ export function topics({ overview, refresh }) {
     const actions = overview.role !== "operator" ? signInNotice("join, create and discover topics") : stack(
         columns(
             card("Join a topic",
-                form([field("Name, link or invite", "topic", { required: true })], "Join", ({ topic }) => enter("topic_join", { topic })),
+                form([field("Name, link or invite", "topic", { required: true })], "Join", ({ topic }) => join(topic)),
                 muted("Members of a topic see each other's IP addresses.")),
             card("Create a topic",
                 form([field("Name of the new topic", "name", { required: true }), checkbox("Private", "private")], "Create",

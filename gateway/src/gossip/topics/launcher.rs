@@ -100,16 +100,7 @@ impl TopicLauncher {
             health: self.health.clone(),
             metrics: self.metrics.clone(),
         };
-        let fetcher = AnnouncementFetcher {
-            state: state.clone(),
-            reader: self.reader.clone(),
-            ingest: self.ingest.clone(),
-            connections: self.connections.clone(),
-            trust: self.trust.clone(),
-            rebroadcaster: rebroadcaster.clone(),
-            max_event_bytes: self.max_event_bytes,
-            metrics: self.metrics.clone(),
-        };
+        let fetcher = self.fetcher(&state, &rebroadcaster);
         let discovery = Discovery {
             keys,
             me: self.me.clone(),
@@ -134,6 +125,24 @@ impl TopicLauncher {
         tasks.spawn("discovery", discovery.run(token()).instrument(span.clone()));
         tasks.spawn("remembered", earlier.run(token()).instrument(span));
         (TopicEntry { state, join, how, joined_at, tasks }, queue)
+    }
+
+    /// Creates the task that fetches announced events.
+    fn fetcher(
+        &self,
+        state: &Arc<TopicState>,
+        rebroadcaster: &Rebroadcaster,
+    ) -> AnnouncementFetcher {
+        AnnouncementFetcher {
+            state: state.clone(),
+            reader: self.reader.clone(),
+            ingest: self.ingest.clone(),
+            connections: self.connections.clone(),
+            trust: self.trust.clone(),
+            rebroadcaster: rebroadcaster.clone(),
+            max_event_bytes: self.max_event_bytes,
+            metrics: self.metrics.clone(),
+        }
     }
 
     /// Creates the task that joins neighbors of earlier runs and saves the present ones.
@@ -164,16 +173,7 @@ impl TopicLauncher {
         let (announced, announcements) = mpsc::channel(ANNOUNCED_QUEUE);
         let rebroadcaster = Rebroadcaster::off(state.clone());
         let tasks = self.tasks.child();
-        let fetcher = AnnouncementFetcher {
-            state: state.clone(),
-            reader: self.reader.clone(),
-            ingest: self.ingest.clone(),
-            connections: self.connections.clone(),
-            trust: self.trust.clone(),
-            rebroadcaster: rebroadcaster.clone(),
-            max_event_bytes: self.max_event_bytes,
-            metrics: self.metrics.clone(),
-        };
+        let fetcher = self.fetcher(&state, &rebroadcaster);
         let parts = SwarmContext {
             me: self.me.clone(),
             id: self.id,

@@ -48,7 +48,7 @@ pub(super) fn init(format: LogFormat) -> Result<(), LoggingError> {
     }
     json::print_panics();
     let logger = tracing_subscriber::registry().with(json::JsonLayer).with(filter);
-    logger.try_init().map_err(|_| LoggingError::Twice)
+    logger.with(crate::gossip::HideDroppedEndpoint).try_init().map_err(|_| LoggingError::Twice)
 }
 
 /// Prints an error that keeps `run` from setting up logging.
@@ -86,6 +86,8 @@ fn init_with(filter: EnvFilter) -> Result<(), LoggingError> {
         .with_env_filter(filter)
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
+        .finish()
+        .with(crate::gossip::HideDroppedEndpoint)
         .try_init()
         .map_err(|_| LoggingError::Twice)
 }

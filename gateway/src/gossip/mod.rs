@@ -28,7 +28,7 @@ mod topics;
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use ed25519_dalek::SigningKey;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use iroh::{EndpointId, SecretKey, Watcher as _, address_lookup::memory::MemoryLookup};
 use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
@@ -37,7 +37,7 @@ use zeroize::Zeroizing;
 pub use directory::Directory;
 pub use discovery::method::{DiscoveryMethod, FoundBy, MethodStatus};
 pub use error::GossipError;
-pub use net::connection_tracker::Path as PeerPath;
+pub use net::{connection_tracker::Path as PeerPath, log_filter::HideDroppedEndpoint};
 pub use private::PrivateStatus;
 pub use sync::SyncProgress;
 pub use topics::{
@@ -89,7 +89,7 @@ const MAX_EXTRA_BYTES: usize = 1_024;
 /// Shutdown deadlines: for our tasks, for leaving the topics, for closing the endpoint.
 const STOP_TASKS: Duration = Duration::from_secs(2);
 const LEAVE: Duration = Duration::from_secs(2);
-const CLOSE: Duration = Duration::from_secs(3);
+const CLOSE: Duration = Duration::from_secs(1);
 
 /// Configuration and services for [`Gossip::start`].
 pub struct StartGossip<'a> {
@@ -397,7 +397,7 @@ impl Gossip {
         self.health.problem()
     }
 
-    /// Leaves the topics, notifies the neighbors, and closes the endpoint. Takes at most nine seconds.
+    /// Leaves the topics, notifies the neighbors, and closes the endpoint. Takes at most seven seconds.
     pub async fn shutdown(&self) {
         // First cancel the parent token, so that all topics stop at the same time.
         let ended = self.tasks.stop(STOP_TASKS).await;
@@ -411,8 +411,10 @@ impl Gossip {
             Ok(Ok(())) => tracing::info!("left all topics"),
             _ => tracing::warn!("could not notify neighbors before leaving"),
         }
-        if timeout(CLOSE, self.supervisor.router().shutdown()).await.is_err() {
-            tracing::warn!("the endpoint did not close in time");
+        // Also directly, because the router first waits for gossip, which may be blocked.
+        let (router, endpoint) = (self.supervisor.router(), self.net.endpoint());
+        if timeout(CLOSE, join(router.shutdown(), endpoint.close())).await.is_err() {
+            tracing::debug!("some peers did not confirm that their connections are closed");
         }
     }
 }

@@ -8,6 +8,7 @@ pub(super) mod endpoint;
 pub(super) mod health;
 pub(super) mod identity;
 pub(super) mod join_requests;
+pub(super) mod log_filter;
 pub(super) mod monitor;
 pub(super) mod port_mapping;
 pub(super) mod stack;

@@ -12,8 +12,9 @@ use std::{
 use futures_util::future::join_all;
 use iroh::endpoint::Connection;
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, Network, RawClient, Testnet, best_of_three, events, http, poll_until,
-    report,
+    Gateway, GatewayBuilder, Network, RawClient, Testnet, best_of_three, events, http,
+    load::{self, Notes},
+    poll_until, report,
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
@@ -431,6 +432,50 @@ pub async fn a_frozen_neighbor_is_dropped_and_catches_up_later() {
         if is_unharmed && equal <= EQUAL { Ok(()) } else { Err((before, after, equal)) }
     })
     .await;
+}
+
+/// With the default idle timeout, a frozen neighbor's flow control window fills before its connection ends.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_neighbor_is_dropped_before_it_blocks_gossip() {
+    let _place = among_few().await;
+    let (mut gateways, mut peers) = (Vec::new(), Vec::new());
+    for name in ["A", "B", "frozen"] {
+        let builder = GatewayBuilder::new(GATEWAY, name).topics(&["town"]).env("RUST_LOG", "info");
+        let builder = builder.set("discovery", "peers", &format!("[{}]", peers.join(", ")));
+        let gateway = builder.unset("endpoint", "idle_timeout_s").start().await;
+        peers.push(format!("{:?}", gateway.as_peer().await));
+        gateways.push(gateway);
+    }
+    let notes = Notes::sign(1_800);
+    for gateway in &gateways {
+        gateway.wait_for_neighbors("town", 2, SOON).await;
+    }
+    gateways[2].signal("STOP");
+    load::write(gateways[0].topic_url("town"), notes.clone(), 0, 1, Some(150.0)).await;
+    gateways[0].log_line(SOON, |line| line.contains("silent while events queue up")).await;
+    gateways[2].signal("CONT");
+    for gateway in &gateways {
+        let stored = r#"nostr_gateway_events_total{outcome="stored""#;
+        gateway.wait_for_metric(stored, notes.count() as u64, SOON).await;
+    }
+    for gateway in &gateways[..2] {
+        assert_eq!(gateway.metric("nostr_gateway_gossip_blocking_peers_total").await, 0);
+    }
+}
+
+/// A connection that is being dialed takes three seconds to close.
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_while_a_silent_peer_is_dialed_logs_no_error() {
+    let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let id = iroh::SecretKey::from_bytes(&[7; 32]).public();
+    let peers = format!(r#"["{id}@{}"]"#, silent.local_addr().unwrap());
+    let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).env("RUST_LOG", "info");
+    let mut gateway = builder.set("discovery", "peers", &peers).start().await;
+    timeout(SOON, silent.recv(&mut [0; 2_048])).await.unwrap().unwrap();
+    assert!(gateway.interrupt().await.success());
+    gateway.log_line(SOON, |line| line.ends_with("stopped")).await;
+    let log = gateway.log();
+    assert!(!log.iter().any(|line| line.contains("ERROR") || line.contains("in time")), "{log:#?}");
 }
 
 fn p99(mut times: Vec<Duration>) -> Duration {

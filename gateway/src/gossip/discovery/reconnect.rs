@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -13,10 +14,7 @@ use std::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
 use rand::Rng;
-use tokio::{
-    sync::mpsc,
-    time::{interval, sleep},
-};
+use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -28,7 +26,8 @@ use crate::gossip::{
     topics::registry::{TopicHandle, TopicRegistry},
 };
 
-/// Interval between two rounds.
+/// Interval between two rounds: that of [`StackHandle::next_tick`].
+#[cfg(test)]
 pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// Dial timeout. A peer is dialed in every second round.
 const DIAL: Duration = Duration::from_millis(1_800);
@@ -52,13 +51,14 @@ impl Reconnector {
 
     async fn run_loop(&self) {
         let (mut sought, mut attempts) = (BTreeSet::new(), FuturesUnordered::new());
-        let mut look = interval(RECONNECT_INTERVAL);
+        let mut tick = pin!(self.net.next_tick());
         loop {
             tokio::select! {
                 Some(peer) = attempts.next(), if !attempts.is_empty() => {
                     sought.remove(&peer);
                 }
-                _ = look.tick() => {
+                () = &mut tick => {
+                    tick.set(self.net.next_tick());
                     let mut lost = self.lost();
                     let chosen = choose(lost.keys().copied(), &sought, &mut rand::rng());
                     for peer in chosen {

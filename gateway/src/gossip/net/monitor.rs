@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use iroh::{EndpointId, Watcher as _, endpoint::Connection};
 use netwatch::netmon;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{join_requests::JoinRequest, stack::StackHandle};
@@ -23,6 +23,12 @@ use crate::{clock::unix_now, gossip::topics::registry::TopicRegistry};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Twice the keep-alive interval.
 const SILENT_AFTER: Duration = Duration::from_secs(4);
+/// A silent neighbor is disconnected when gossip has sent this many bytes meanwhile, to all peers together:
+/// iroh-gossip does not tell for whom they were. At twice as much for one peer, its flow control window would
+/// be full, and gossip would block for all others.
+const MAX_BACKLOG: u64 = 512 << 10;
+/// Time for the topics to learn that closed connections have ended, before their peers are dialed again.
+const NEIGHBOR_DOWN_DELAY: Duration = Duration::from_millis(100);
 /// After a change of the network, a connection has until the second check to receive a packet.
 const MIGRATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// iroh-gossip never closes the connections with former neighbors, and each costs keep-alives and memory.
@@ -51,6 +57,8 @@ struct Activity {
     /// When the peer was last a neighbor, or the connection was opened.
     used_at: Instant,
     received: u64,
+    /// Bytes that gossip had sent to all peers at `heard_at`.
+    gossiped: u64,
 }
 
 impl NetworkMonitor {
@@ -87,7 +95,10 @@ impl NetworkMonitor {
                     if std::mem::replace(&mut clock, unix_now()).abs_diff(clock) > SLEEP_S {
                         self.changed("the machine slept, or its clock was set");
                     }
-                    self.check();
+                    if self.check() {
+                        sleep(NEIGHBOR_DOWN_DELAY).await;
+                    }
+                    self.net.tick();
                 }
             }
         }
@@ -108,21 +119,36 @@ impl NetworkMonitor {
     /// Records which connections have received packets. Returns the time of the sample.
     fn sample(&mut self, connections: &[Connection]) -> Instant {
         let (now, before) = (Instant::now(), std::mem::take(&mut self.activity));
+        let gossiped = self.gossiped();
         for connection in connections {
             let (peer, received) = (connection.remote_id(), connection.stats().udp_rx.datagrams);
             // The id of a closed connection may be used again.
             let old = before.get(&connection.stable_id());
             let activity = match old.filter(|old| old.peer == peer && old.received <= received) {
                 Some(old) if old.received == received => *old,
-                Some(old) => Activity { heard_at: now, received, ..*old },
-                None => Activity { peer, opened_at: now, heard_at: now, used_at: now, received },
+                Some(old) => Activity { heard_at: now, received, gossiped, ..*old },
+                None => Activity {
+                    peer,
+                    opened_at: now,
+                    heard_at: now,
+                    used_at: now,
+                    received,
+                    gossiped,
+                },
             };
             self.activity.insert(connection.stable_id(), activity);
         }
         now
     }
 
-    fn check(&mut self) {
+    /// Bytes that gossip has sent to all peers.
+    fn gossiped(&self) -> u64 {
+        let gossip = self.net.gossip();
+        gossip.metrics().msgs_data_sent_size.get() + gossip.metrics().msgs_ctrl_sent_size.get()
+    }
+
+    /// Returns whether it has closed a connection as lost.
+    fn check(&mut self) -> bool {
         let links = self.net.links().clone();
         let connections = links.connections();
         let now = self.sample(&connections);
@@ -138,12 +164,16 @@ impl NetworkMonitor {
         };
         // Two peers that dialed each other have two gossip connections, and only the one that this side dialed
         // follows a new address. If that one stayed open, only the peer would notice the loss, and it cannot dial.
-        let lost: HashSet<EndpointId> = connections
+        let mut lost: HashSet<EndpointId> = connections
             .iter()
             .filter(|connection| connection.alpn() == iroh_gossip::ALPN && is_cut_off(connection))
             .map(|connection| connection.remote_id())
             .collect();
-        let (mut connected, mut heard) = (HashSet::new(), HashSet::new());
+        for peer in backlogged(self.activity.values(), &neighbors, self.gossiped(), now) {
+            tracing::info!(peer = %peer.fmt_short(), "neighbor is silent while events queue up; disconnecting");
+            lost.insert(peer);
+        }
+        let (mut connected, mut heard, mut has_closed) = (HashSet::new(), HashSet::new(), false);
         for connection in &connections {
             let own = self.activity[&connection.stable_id()];
             let is_silent = now - own.heard_at >= SILENT_AFTER;
@@ -156,6 +186,7 @@ impl NetworkMonitor {
                 });
             if is_replaced || is_cut_off(connection) || lost.contains(&own.peer) {
                 links.close_as_lost(connection);
+                has_closed = true;
             } else if connection.alpn() == iroh_gossip::ALPN {
                 if now - own.used_at >= UNUSED_AFTER {
                     connection.close(0_u32.into(), b"not used");
@@ -178,11 +209,69 @@ impl NetworkMonitor {
         for (peer, _) in self.unconnected.iter().filter(|(_, checks)| **checks == 2) {
             self.net.join_requests().deliver(JoinRequest { peer: *peer, topic: None });
         }
+        has_closed
     }
+}
+
+/// The silent neighbors that may soon block gossip. None unless another neighbor was heard just now: otherwise
+/// our own network may be away, and there is no neighbor to protect.
+fn backlogged<'a>(
+    connections: impl Iterator<Item = &'a Activity>,
+    neighbors: &HashSet<EndpointId>,
+    gossiped: u64,
+    now: Instant,
+) -> Vec<EndpointId> {
+    let mut last_heard = HashMap::new();
+    for own in connections.filter(|own| neighbors.contains(&own.peer)) {
+        let last = last_heard.entry(own.peer).or_insert((own.heard_at, own.gossiped));
+        *last = (own.heard_at, own.gossiped).max(*last);
+    }
+    let is_any_heard = last_heard.values().any(|(at, _)| *at == now);
+    // The count starts again when the stack is replaced.
+    last_heard.retain(|_, (at, before)| {
+        is_any_heard && now - *at >= SILENT_AFTER && gossiped.saturating_sub(*before) >= MAX_BACKLOG
+    });
+    last_heard.into_keys().collect()
 }
 
 /// What decides how this machine reaches others. Interfaces without an address, such as those of containers,
 /// come and go without an effect.
 fn routing(state: netmon::State) -> (Option<String>, BTreeSet<IpAddr>) {
     (state.default_route_interface, state.local_addresses.regular.into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_neighbor_is_dropped_only_with_a_backlog_and_while_another_is_heard() {
+        let [frozen, other, former] =
+            [1, 2, 3].map(|n| iroh::SecretKey::from_bytes(&[n; 32]).public());
+        let start = Instant::now();
+        let now = start + SILENT_AFTER;
+        let heard = |peer, heard_at| Activity {
+            peer,
+            opened_at: start,
+            heard_at,
+            used_at: now,
+            received: 1,
+            gossiped: 100,
+        };
+        let dropped = |connections: &[Activity], backlog: u64| {
+            backlogged(connections.iter(), &[frozen, other].into(), 100 + backlog, now)
+        };
+        let (silent, recently) = (heard(frozen, start), start + CHECK_INTERVAL);
+        assert_eq!(dropped(&[silent, heard(other, now)], MAX_BACKLOG), [frozen]);
+        assert_eq!(dropped(&[silent, heard(other, now)], MAX_BACKLOG - 1), []);
+        for kept in [
+            &[heard(frozen, recently), heard(other, now)][..],
+            &[silent, heard(frozen, now), heard(other, now)],
+            &[silent, heard(other, recently)],
+            &[silent, heard(former, now)],
+            &[silent],
+        ] {
+            assert_eq!(dropped(kept, MAX_BACKLOG), []);
+        }
+    }
 }

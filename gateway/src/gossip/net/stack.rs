@@ -31,7 +31,6 @@ use crate::{
 /// The problem of an endpoint that could not get its configured port back. Also a label value of the metric.
 const WRONG_PORT: &str = "the endpoint is not at endpoint.bind";
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff between two replacements. It doubles each time, and is reset after
 /// [`BACKOFF_RESET_AFTER`] without a problem.
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
@@ -55,12 +54,19 @@ pub struct StackHandle {
     links: ConnectionTracker,
     join_requests: JoinRequests,
     network_changes: watch::Sender<()>,
+    ticks: watch::Sender<()>,
 }
 
 impl StackHandle {
     pub fn new(stack: IrohStack, links: ConnectionTracker) -> Arc<Self> {
-        let (join_requests, network_changes) = Default::default();
-        Arc::new(Self { stack: watch::Sender::new(stack), links, join_requests, network_changes })
+        let (join_requests, network_changes, ticks) = Default::default();
+        Arc::new(Self {
+            stack: watch::Sender::new(stack),
+            links,
+            join_requests,
+            network_changes,
+            ticks,
+        })
     }
 
     pub const fn links(&self) -> &ConnectionTracker {
@@ -78,6 +84,17 @@ impl StackHandle {
     /// Notifies when the machine has changed its network, or has slept.
     pub fn network_changes(&self) -> watch::Receiver<()> {
         self.network_changes.subscribe()
+    }
+
+    pub fn tick(&self) {
+        self.ticks.send_replace(());
+    }
+
+    /// Waits for the network monitor's next check, which is once a second. Periodic tasks share its timer,
+    /// because each further timer would wake an idle process two or three times.
+    pub async fn next_tick(&self) {
+        // The channel stays open, because `self` has its sender.
+        drop(self.ticks.subscribe().changed().await);
     }
 
     pub fn endpoint(&self) -> Endpoint {
@@ -190,7 +207,7 @@ impl StackSupervisor {
         let mut pause = MIN_BACKOFF;
         let mut tried: Option<Instant> = None;
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.net.next_tick().await;
             if self.router().is_shutdown() || self.net.endpoint().is_closed() {
                 self.health.router_ended();
             }

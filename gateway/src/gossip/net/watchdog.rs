@@ -12,13 +12,14 @@ use std::{
 
 use iroh::{EndpointId, endpoint::Connection};
 use iroh_gossip::TopicId;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{health::StackHealth, stack::StackHandle};
 use crate::{gossip::topics::registry::TopicRegistry, metrics::Metrics};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Shorter than the second between two checks.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Checks without progress after which connections are closed, twice as many at each further check.
 const BLOCKED_AFTER: u32 = 3;
 /// Checks without progress after which the whole stack is replaced.
@@ -78,7 +79,7 @@ impl GossipWatchdog {
     pub async fn run(self, token: CancellationToken) {
         let (mut flows, mut suspects) = (HashMap::<usize, Flow>::new(), Suspects::default());
         let (mut ticks, mut stalled, mut closed) = (0, 0, Vec::new());
-        while token.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
+        while token.run_until_cancelled(self.net.next_tick()).await.is_some() {
             let mut connections = self.net.links().connections();
             connections.retain(|connection| connection.alpn() == iroh_gossip::ALPN);
             flows = (connections.iter().map(|connection| {
@@ -95,7 +96,7 @@ impl GossipWatchdog {
             }
             stalled = if has_run || (flows.is_empty() && stalled == 0) { 0 } else { stalled + 1 };
             if stalled == 1 {
-                drop(timeout(CHECK_INTERVAL, gossip.subscribe(PROBE, Vec::new())).await);
+                drop(timeout(PROBE_TIMEOUT, gossip.subscribe(PROBE, Vec::new())).await);
             } else if stalled >= STUCK_AFTER {
                 self.health.blocked();
                 stalled = 0;

@@ -19,8 +19,9 @@ use crate::{
     protocol::private::MemberId,
 };
 
-/// Interval between checks of the neighbors.
+/// Interval between checks of the neighbors, and the additional time while all of them are saved.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_CHECK_DELAY: Duration = Duration::from_secs(9);
 /// A neighbor is saved once it has been connected for this long.
 const MIN_CONNECTED_TIME: Duration = Duration::from_secs(3);
 /// A neighbor that stays is saved again after this time, and at most this often when its addresses change.
@@ -95,7 +96,13 @@ impl SavedPeers {
     /// Saves the neighbors that stay connected. Never returns.
     pub async fn run(&self) -> Infallible {
         let mut seen: HashMap<EndpointId, Seen> = HashMap::new();
+        let mut count = self.state.count();
         loop {
+            if seen.is_empty() {
+                drop(count.wait_for(|count| *count > 0).await);
+            } else if seen.values().all(|seen| seen.written.is_some()) {
+                drop(tokio::time::timeout(IDLE_CHECK_DELAY, count.changed()).await);
+            }
             tokio::time::sleep(CHECK_INTERVAL).await;
             let sources = self.state.sources();
             seen.retain(|id, _| sources.iter().any(|(neighbor, _)| neighbor == id));

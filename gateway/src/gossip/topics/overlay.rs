@@ -14,6 +14,9 @@
 //!
 //! Each announcement costs a packet and a wake-up at both ends, so four hops are not worth four times as
 //! many. With a single publisher, the tree forms around it, and the median is 3 hops.
+//!
+//! Announcements are not batched for longer than the library's 5 ms. The tree only switches to a shorter path
+//! whose announcement arrives before the event, and with 50 ms the median exceeds 5 hops.
 
 use std::time::Duration;
 
@@ -48,6 +51,8 @@ pub fn broadcast() -> PlumtreeConfig {
         optimization_threshold: OPTIMIZATION_THRESHOLD.into(),
         // Otherwise a missing event is requested from all neighbors before the first can answer.
         graft_timeout_2: SLOW_ROUND_TRIP,
+        // Each topic has its own timer, which also runs while the topic is idle.
+        cache_evict_interval: Duration::from_secs(10),
         ..PlumtreeConfig::default()
     }
 }

@@ -20,6 +20,10 @@ use crate::{
 const MAX_ENTRIES: usize = 8_192;
 /// Limit on JSON text, in bytes. The parsed events take about as much again.
 const MAX_BYTES: usize = 8 << 20;
+/// The same limits for entries that are indexed for search and older than the newest commit. The other
+/// consumers read each commit at once, and peers fetch an event within about a second.
+const MAX_INDEXED_ENTRIES: usize = 2_048;
+const MAX_INDEXED_BYTES: usize = 2 << 20;
 
 /// The recent log. Reading copies only handles; a consumer that is too far behind reads the database.
 pub(in crate::store) struct RecentLog {
@@ -184,6 +188,17 @@ impl RecentLog {
         self.notifier.notify();
     }
 
+    /// Drops old entries up to `indexed`, the position of the search index. Called before each commit is
+    /// appended, so that the log only grows to its full size for large commits and while the index lags.
+    pub fn trim(&self, indexed: Seq) {
+        let mut entries = self.write();
+        while (entries.list.len() > MAX_INDEXED_ENTRIES || entries.bytes > MAX_INDEXED_BYTES)
+            && entries.list.front().is_some_and(|oldest| oldest.seq <= indexed)
+        {
+            entries.drop_oldest();
+        }
+    }
+
     /// Called when nothing was committed for a while: keeps a few entries and frees the memory of the others.
     pub fn shrink(&self) {
         let mut entries = self.write();
@@ -289,6 +304,22 @@ mod tests {
                 }
             }
         });
+    }
+
+    #[test]
+    fn trimming_keeps_the_newest_entries_and_those_not_indexed() {
+        let tail = RecentLog::new(0);
+        let events = events(MAX_INDEXED_ENTRIES as u64 + 100);
+        tail.append(
+            (1..).zip(&events).map(|(seq, event)| entry(seq, event, "x", true)).collect(),
+            &[],
+        );
+        let oldest_cursor = || (0..).find(|seq| tail.after(*seq).is_some());
+        tail.trim(40);
+        assert_eq!(oldest_cursor(), Some(40));
+        tail.trim(Seq::MAX);
+        assert_eq!(oldest_cursor(), Some(100));
+        assert_eq!(tail.read().events.len(), MAX_INDEXED_ENTRIES);
     }
 
     #[test]

@@ -226,6 +226,7 @@ impl Writer<'_> {
         more: impl Fn(&[WriteCommand]) -> Option<WriteCommand>,
     ) -> Result<Vec<WriteResult>, Failure> {
         disk.recover_after_failure(connection)?;
+        shared.tail.trim(shared.memory.search.get().map_or(u64::MAX, |search| search.cursor()));
         let commit = self
             .commit(connection, group, more)
             .inspect_err(|_| self.roll_back(*shared.tail.head().borrow()))

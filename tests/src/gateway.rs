@@ -418,6 +418,10 @@ impl Gateway {
         self.builder.config_file()
     }
 
+    pub fn data_dir(&self) -> PathBuf {
+        self.builder.data_dir()
+    }
+
     pub fn control_socket(&self) -> PathBuf {
         self.builder.data_dir().join("control.sock")
     }

@@ -63,7 +63,7 @@ async fn refused_upgrade(url: &str, headers: &[(&'static str, &str)]) -> u16 {
 }
 
 /// Sends raw bytes to a control socket and returns the answer.
-async fn raw(socket: &Path, request: &str) -> String {
+pub async fn raw(socket: &Path, request: &str) -> String {
     let mut stream = UnixStream::connect(socket).await.unwrap();
     // A refused request may not be read to its end.
     let _ = stream.write_all(request.as_bytes()).await;
@@ -74,7 +74,7 @@ async fn raw(socket: &Path, request: &str) -> String {
     String::from_utf8(answer).unwrap()
 }
 
-fn post(body: &str) -> String {
+pub fn post(body: &str) -> String {
     format!("POST /control HTTP/1.0\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 

@@ -138,6 +138,8 @@ async fn a_full_disk_is_logged_once_and_recovery_is_automatic() {
         lines.cloned().collect::<Vec<_>>()
     };
     assert_eq!(told(&gateway).len(), 1, "{:?}", told(&gateway));
+    // The refusal log leaves the last space to the store.
+    assert_eq!(gateway.command(&["refused", "--json"]).await.json()["dropped"], 51);
 
     disk.resize("100m");
     is_well(&gateway).await;

@@ -15,7 +15,7 @@ use crate::{DHT_TESTNET, GATEWAY, access::document, among_few, any};
 
 const RPC: &str = "application/nostr+json+rpc";
 
-fn managed(name: &str, admin: &Keys) -> GatewayBuilder {
+pub fn managed(name: &str, admin: &Keys) -> GatewayBuilder {
     GatewayBuilder::new(GATEWAY, name).topics(&[]).set(
         "relay",
         "admins",

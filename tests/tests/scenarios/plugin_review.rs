@@ -11,7 +11,7 @@ use crate::{GATEWAY, among_few, any, management::call};
 const SOON: Duration = Duration::from_secs(60);
 
 /// A gateway with a plugin that does what an event's content says.
-fn with_plugin(more: &str) -> GatewayBuilder {
+pub fn with_plugin(more: &str) -> GatewayBuilder {
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let folder = builder.plugin_folder("ask");
     fs::write(

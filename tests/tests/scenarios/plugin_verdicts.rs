@@ -22,7 +22,7 @@ fn builder(name: &str) -> GatewayBuilder {
 }
 
 /// Installs the fixture plugin, which answers as an event's content says.
-fn judging(builder: GatewayBuilder, directions: &str) -> GatewayBuilder {
+pub fn judging(builder: GatewayBuilder, directions: &str) -> GatewayBuilder {
     let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../plugins/fixtures/fixtures.wasm");
     let folder = builder.plugin_folder("judge");
     fs::copy(built, folder.join("judge.wasm")).unwrap();

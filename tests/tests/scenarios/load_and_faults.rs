@@ -12,9 +12,8 @@ use std::{
 use futures_util::future::join_all;
 use iroh::endpoint::Connection;
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, Network, RawClient, Testnet, best_of_three, events, http,
-    load::{self, Notes},
-    poll_until, report,
+    Gateway, GatewayBuilder, Network, RawClient, Testnet, best_of_three, events, http, poll_until,
+    report,
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
@@ -446,17 +445,26 @@ async fn a_frozen_neighbor_is_dropped_before_it_blocks_gossip() {
         peers.push(format!("{:?}", gateway.as_peer().await));
         gateways.push(gateway);
     }
-    let notes = Notes::sign(1_800);
     for gateway in &gateways {
         gateway.wait_for_neighbors("town", 2, SOON).await;
     }
     gateways[2].signal("STOP");
-    load::write(gateways[0].topic_url("town"), notes.clone(), 0, 1, Some(150.0)).await;
-    gateways[0].log_line(SOON, |line| line.contains("silent while events queue up")).await;
+    // Large notes, one at a time: of a burst, gossip carries only the ids.
+    let (keys, mut client) =
+        (Keys::generate(), RawClient::connect(&gateways[0].topic_url("town")).await);
+    let (frozen_at, mut count) = (Instant::now(), 0);
+    while !gateways[0].log().iter().any(|line| line.contains("silent while events queue up")) {
+        assert!(frozen_at.elapsed() < SOON, "not dropped after {count} notes");
+        client
+            .publish_accepted(&events::note(&keys, &format!("{count} {}", "x".repeat(3_000))))
+            .await;
+        count += 1;
+        sleep(Duration::from_millis(30)).await;
+    }
     gateways[2].signal("CONT");
     for gateway in &gateways {
         let stored = r#"nostr_gateway_events_total{outcome="stored""#;
-        gateway.wait_for_metric(stored, notes.count() as u64, SOON).await;
+        gateway.wait_for_metric(stored, count, SOON).await;
     }
     for gateway in &gateways[..2] {
         assert_eq!(gateway.metric("nostr_gateway_gossip_blocking_peers_total").await, 0);

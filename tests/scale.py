@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
-"""Measures disk space and memory while events pass through a gateway with a retention limit (Linux).
+"""Measures memory and disk space while events pass through a gateway (Linux).
 
-    tests/scale.py GATEWAY notes 20000000 100000    # notes by 3,000 authors, max_events = 100000
-    tests/scale.py GATEWAY wraps 2000000 1000       # gift wraps, each by a new key
+    tests/scale.py GATEWAY notes 20000000 100000    # imports notes by 3,000 authors, max_events = 100000
+    tests/scale.py GATEWAY wraps 2000000 1000       # imports gift wraps, each by a new key
+    tests/scale.py GATEWAY publish 50000            # 4 clients publish, with 64 events in flight each
 """
 
 import hashlib
 import itertools
+import json
 import random
 import sqlite3
 import subprocess
@@ -14,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 # The curve secp256k1: field, order and generator.
@@ -29,7 +31,6 @@ admin.listen = "127.0.0.1:0"
 discovery = { dht = false, mdns = false }
 endpoint = { iroh_relays = "disabled", bind = "127.0.0.1:0" }
 secrets.store = "file"
-retention = [{ kinds = [1, 1059], max_events = %d }]
 """
 
 
@@ -69,28 +70,53 @@ def measure(pid: int, data: Path) -> str:
     return ", ".join([*rows, *files, f"memory {anonymous / 1e6:.1f} MB"])
 
 
-def main(gateway: str, shape: str, count: int, max_events: int) -> None:
+@contextmanager
+def started(gateway: str, settings: str) -> Iterator[tuple[list[str], int, Path, str]]:
+    """Runs a new gateway. Yields the start of its commands, its process id, its data directory and its URL."""
     with tempfile.TemporaryDirectory() as folder:
         config, data = Path(folder, "config.toml"), Path(folder, "data")
-        config.write_text(CONFIG % max_events)
+        config.write_text(CONFIG + settings)
         command = [gateway, "--config", str(config), "--data-dir", str(data)]
-        with subprocess.Popen([*command, "run"], stdout=subprocess.PIPE, env={"RUST_LOG": "warn"}) as running:
+        with subprocess.Popen([*command, "run"], stdout=subprocess.PIPE, text=True, env={"RUST_LOG": "warn"}) as run:
             try:
-                assert running.stdout and any(line.startswith(b"ready") for line in running.stdout)
-                lines = events(shape, count)
-                for done in range(0, count, STEP):
-                    with subprocess.Popen([*command, "import", "--no-topics", "-"], stdin=subprocess.PIPE) as importing:
-                        assert importing.stdin
-                        importing.stdin.writelines(itertools.islice(lines, STEP))
-                    print(f"after {min(done + STEP, count)}: {measure(running.pid, data)}", flush=True)
-                    if done == 0 or done + STEP >= count:
-                        time.sleep(40)
-                        print(f"40 s later: {measure(running.pid, data)}", flush=True)
+                assert run.stdout
+                summary = "".join(itertools.takewhile(lambda line: not line.startswith("ready"), run.stdout))
+                url = next(word for word in summary.split() if word.startswith("ws://"))
+                yield command, run.pid, data, url
             finally:
-                running.terminate()
+                run.terminate()
+
+
+def retain(gateway: str, shape: str, count: int, max_events: int) -> None:
+    settings = f"retention = [{{ kinds = [1, 1059], max_events = {max_events} }}]"
+    with started(gateway, settings) as (command, pid, data, _):
+        lines = events(shape, count)
+        for done in range(0, count, STEP):
+            with subprocess.Popen([*command, "import", "--no-topics", "-"], stdin=subprocess.PIPE) as importing:
+                assert importing.stdin
+                importing.stdin.writelines(itertools.islice(lines, STEP))
+            print(f"after {min(done + STEP, count)}: {measure(pid, data)}", flush=True)
+            if done == 0 or done + STEP >= count:
+                time.sleep(40)
+                print(f"40 s later: {measure(pid, data)}", flush=True)
+
+
+def publish(gateway: str, count: int) -> None:
+    with started(gateway, 'topics = { join = ["bench"], default = ["bench"], from = "all" }') as (_, pid, data, url):
+        print(f"at the start: {measure(pid, data)}", flush=True)
+        bench = [gateway, "bench", url, "--only", "publish", "--events", str(count), "--pid", str(pid), "--json", "-"]
+        report = json.loads(subprocess.run(bench, stdout=subprocess.PIPE, check=True).stdout)["publish"]
+        private = report["server"]["private_bytes"] / 1e6
+        print(f"after {count}: {measure(pid, data)}, with program code {private:.1f} MB", flush=True)
+        time.sleep(10)
+        print(f"10 s later: {measure(pid, data)}")
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 5:
-        sys.exit(__doc__)
-    main(sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))
+    match sys.argv[1:]:
+        case [gateway, "notes" | "wraps" as shape, count, max_events]:
+            retain(gateway, shape, int(count), int(max_events))
+        case [gateway, "publish", count]:
+            publish(gateway, int(count))
+        case _:
+            sys.exit(__doc__)

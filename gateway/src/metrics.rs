@@ -431,4 +431,13 @@ impl Metrics {
         let _ = encode(&mut text, &self.registry);
         text
     }
+
+    /// Only the series that have counted something. Most exist from the start, with 0.
+    #[cfg(test)]
+    pub fn render_nonzero(&self) -> String {
+        let text = self.render();
+        text.split_inclusive('\n')
+            .filter(|line| !line.starts_with('#') && !line.ends_with(" 0\n"))
+            .collect()
+    }
 }

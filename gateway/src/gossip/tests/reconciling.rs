@@ -196,7 +196,7 @@ async fn a_peer_may_refuse_events_that_we_forgot_to_have_discarded() {
     };
     let report = lead().await;
     assert_eq!((report.pulled.gone, report.pulled.lost), (20, 0));
-    assert!(!a.metrics.render().contains("promise"));
+    assert!(!a.metrics.render_nonzero().contains("promise"));
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(lead().await.pulled.gone, 0, "both sides are equal now");
     a.stop().await;
@@ -350,7 +350,7 @@ async fn a_misbehaving_initiator_gets_nothing_and_is_banned() {
     let (mut send, mut receive) = begin(&connection, &topic).await;
     wire::write(&mut send, &greeting()).await.unwrap();
     assert!(matches!(wire::read(&mut receive).await, Ok(Some(Frame::Hello { .. }))));
-    let text = a.metrics.render();
+    let text = a.metrics.render_nonzero();
     assert!(text.contains("lies_total"), "{text}");
     endpoint.close().await;
     other.close().await;
@@ -481,7 +481,7 @@ async fn a_misbehaving_responder_costs_little() {
             ) => {}
             other => panic!("{other:?}"),
         }
-        let violations = a.metrics.render().contains("lies_total{");
+        let violations = a.metrics.render_nonzero().contains("lies_total{");
         let honest = matches!(how, Follows::NotAtAll | Follows::UntilTheMiddle);
         assert_eq!(violations, !honest, "{how:?}");
         a.stop().await;

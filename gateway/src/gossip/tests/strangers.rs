@@ -168,7 +168,7 @@ async fn a_failed_or_stuck_gossip_instance_or_endpoint_is_replaced() {
             _ => (0..3).for_each(|_| b.gossip.supervisor.health.send_timed_out()),
         }
         timeout(Duration::from_secs(30), stacks.changed()).await.expect("it is replaced").unwrap();
-        assert!(b.metrics.render().contains(trouble), "{}", b.metrics.render());
+        assert!(b.metrics.render_nonzero().contains(trouble), "{}", b.metrics.render());
         assert_eq!(b.gossip.trouble(), None);
         // All topics continue in both directions, without a restart.
         for (from, to, way) in [(&a, &b, "to"), (&b, &a, "from")] {

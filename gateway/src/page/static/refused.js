@@ -69,7 +69,7 @@ export function refused({ overview }) {
         h("label", {}, "When", h("select", { name: "period" }, choices(PERIODS))),
         h("label", {}, "Cause", h("select", { name: "cause" }, choices([["", "Any"], ...Object.entries(CAUSES)]))),
         field("Author", "author", { placeholder: "npub1…" }),
-        field("Event", "id", { placeholder: "note1… or nevent1…" }),
+        field("Event", "id", { placeholder: "note1…" }),
     ];
     /** @type {(values: Record<string, string>) => Promise<void>} */
     function find(values) {

@@ -6,7 +6,6 @@ import { badge, button, card, checkbox, columns, field, form, muted, signInNotic
 
 /** @type {Record<string, [string, string]>} */
 const STATES = {
-    joined: ["connected", "good"],
     syncing: ["syncing", "good"],
     rotating: ["changing its secret", "good"],
     alone: ["no neighbors yet", "warn"],
@@ -15,16 +14,16 @@ const STATES = {
 };
 
 /** @type {(topic: Topic) => Child} */
-export function stateOf({ state, reason }) {
-    const [text, tone] = STATES[state] ?? ["searching", "warn"];
+export function stateOf({ state, reason, neighbors }) {
+    const [text, tone] = state === "joined" ? [plural(neighbors.length, "neighbor"), "good"] : STATES[state] ?? ["searching", "warn"];
     return [badge(text, tone), reason && ` ${reason}`];
 }
 
 /** @type {(context: Context) => View} */
 export function topics({ overview, refresh }) {
     const list = region((/** @type {Topic[]} */ all) => table(
-        ["Topic", "State", "Neighbors"],
-        all.map((topic) => [[topicLink(topic.name), topic.private && [" ", badge("private", "muted")]], stateOf(topic), topic.neighbors.length]),
+        ["Topic", "State"],
+        all.map((topic) => [[topicLink(topic.name), topic.private && [" ", badge("private", "muted")]], stateOf(topic)]),
         "This gateway is in no topic."));
 
     /** @type {(name: string, fields: object) => Promise<void>} */

@@ -11,10 +11,14 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// Makes mimalloc return free pages immediately, unless `MIMALLOC_PURGE_DELAY` is set. After many events, a
 /// gateway then uses a fifth less memory. Imports take a few percent longer, so this is only for processes
 /// that keep running.
-#[allow(unsafe_code, reason = "the allocator has no safe interface")]
 pub fn begin() {
+    set_purge_delay(0);
+}
+
+#[allow(unsafe_code, reason = "the allocator has no safe interface")]
+fn set_purge_delay(milliseconds: std::ffi::c_long) {
     // SAFETY: it sets a number that the allocator reads whenever a page becomes free.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, 0) };
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, milliseconds) };
 }
 
 /// Returns all free memory immediately. Takes milliseconds, so call it when the gateway is idle.
@@ -70,6 +74,8 @@ mod tests {
             assert!(ended.status.success() && told.contains("1 passed"), "{told}");
             return;
         }
+        // On a busy machine, the default delay can end while the memory is still being freed.
+        set_purge_delay(600_000);
         const MANY: u64 = 200 << 20;
         let filled = || {
             let before = held();

@@ -1,6 +1,8 @@
 //! Starts all parts of the gateway, connects them with each other, and stops them in order.
 
+mod banner;
 mod command_audit;
+mod command_errors;
 mod control;
 mod copy_progress;
 mod data_commands;
@@ -13,7 +15,6 @@ pub mod restore;
 
 use std::{
     io::Write as _,
-    net::SocketAddr,
     sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
@@ -39,6 +40,7 @@ use crate::{
     tasks::Tasks,
     upstream::{Intake, StartStreams, StreamSetup, Streams, one_time_sync::SyncServices},
 };
+use banner::Banner;
 use control::Commands;
 use data_commands::DataCommands;
 use gateway_core::GatewayCore;
@@ -395,62 +397,5 @@ impl App {
         }
         self.local.stop_store().await;
         self.data_dir
-    }
-}
-
-struct Banner {
-    relay: SocketAddr,
-    /// The other addresses of `relay.listen`.
-    further: Vec<SocketAddr>,
-    page: Option<String>,
-    admin: Option<SocketAddr>,
-    endpoint: String,
-    addresses: Vec<SocketAddr>,
-    topics: Vec<String>,
-    private_topics: Vec<String>,
-    announced: String,
-    plugins: Vec<String>,
-    upstreams: Vec<String>,
-    events: u64,
-    data_dir: String,
-}
-
-impl std::fmt::Display for Banner {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let list = |items: &[String]| match items {
-            [] => "none".to_owned(),
-            items => items.join(", "),
-        };
-        let addresses: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
-        writeln!(f, "nostr-gateway {}", env!("CARGO_PKG_VERSION"))?;
-        writeln!(f, "  relay     ws://{}", self.relay)?;
-        for address in &self.further {
-            writeln!(f, "            ws://{address}")?;
-        }
-        if let Some(page) = &self.page {
-            writeln!(f, "  page      {page}  (`nostr-gateway open` signs you in)")?;
-        }
-        match self.admin {
-            Some(admin) => writeln!(f, "  admin     http://{admin}")?,
-            None => writeln!(f, "  admin     none")?,
-        }
-        writeln!(f, "  endpoint  {}", self.endpoint)?;
-        writeln!(f, "  addresses {}", list(&addresses))?;
-        writeln!(f, "  topics    {}", list(&self.topics))?;
-        if !self.topics.is_empty() {
-            writeln!(
-                f,
-                "            public: anyone can join them, and then sees this machine's addresses"
-            )?;
-        }
-        if !self.private_topics.is_empty() {
-            writeln!(f, "  private   {}", list(&self.private_topics))?;
-        }
-        writeln!(f, "  announced {}", self.announced)?;
-        writeln!(f, "  peers     none yet; see the log")?;
-        writeln!(f, "  upstream  {}", list(&self.upstreams))?;
-        writeln!(f, "  plugins   {}", list(&self.plugins))?;
-        writeln!(f, "  store     {} events in {}", self.events, self.data_dir)?;
-        writeln!(f, "ready")
     }
 }

@@ -12,7 +12,11 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::{
-    command_audit, data_commands::DataCommands, owner_commands, plugin_switch, reload::Reload,
+    command_audit,
+    command_errors::{refusal, stream_refusal},
+    data_commands::DataCommands,
+    owner_commands, plugin_switch,
+    reload::Reload,
     restore::RestoreService,
 };
 use crate::{
@@ -445,46 +449,6 @@ where
         }
     });
     Reply::Lines(lines.boxed())
-}
-
-fn stream_refusal(error: StreamError) -> CommandError {
-    let cause = match &error {
-        StreamError::Unknown(_) => CommandErrorKind::Unknown,
-        StreamError::Store(_) => CommandErrorKind::Failed,
-    };
-    CommandError::new(cause, error)
-}
-
-fn refusal(error: TopicError) -> CommandError {
-    let cause = match &error {
-        TopicError::NotJoined(_) => CommandErrorKind::Unknown,
-        TopicError::Invite | TopicError::BadLink | TopicError::Endpoint(_) => {
-            CommandErrorKind::Wrong
-        }
-        TopicError::Store(_) | TopicError::Secrets(_) | TopicError::SecretStays(_) => {
-            CommandErrorKind::Failed
-        }
-        TopicError::Configured(_)
-        | TopicError::Private(_)
-        | TopicError::NotPrivate(_)
-        | TopicError::NoLink(_)
-        | TopicError::NameTaken(_)
-        | TopicError::NameUsed(_)
-        | TopicError::NotAdmitted
-        | TopicError::Refused(_)
-        | TopicError::TooMany
-        | TopicError::TooManyVisits
-        | TopicError::NotForVisits(_)
-        | TopicError::CannotSync(_)
-        | TopicError::LeftByCommand(_)
-        | TopicError::AdminKeyHere
-        | TopicError::SecretHere
-        | TopicError::SecretAway
-        | TopicError::AdminKeyOfBefore(_)
-        | TopicError::Left
-        | TopicError::Stopping => CommandErrorKind::Refused,
-    };
-    CommandError::new(cause, error)
 }
 
 #[cfg(test)]

@@ -113,6 +113,7 @@ const LIBRARIES: &[Library] = &[
             "restore a list",
             "another signer",
             "inbox",
+            "access rules",
             "activity",
             "keyboard",
             "foreign page",

@@ -253,6 +253,22 @@ await check("inbox", async () => {
     await third.stop();
 });
 
+await check("access rules", async () => {
+    const closed = await new Gateway("closed", `access = { read = "authenticated", write = "list", pubkeys = ["${getPublicKey(mine)}"] }`).start();
+    const own = await tab(profile, await closed.run("open", "--print"), mine);
+    await press(own, "Publish a test note");
+    await sees(own, "Read back, as your client would");
+    await own.goto(`${closed.page}#/topics/global`);
+    await sees(own, "A test note");
+    await sees(own, "Known peers");
+    await own.reload();
+    await sees(own, "The relay refused to show notes");
+    await press(own, "Authenticate");
+    await sees(own, "A test note");
+    await own.close();
+    await closed.stop();
+});
+
 await check("activity", async () => {
     await go(page, "Activity");
     await sees(page, /^[1-9]\d* from clients/);

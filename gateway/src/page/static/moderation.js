@@ -41,7 +41,7 @@ export function moderation({ refresh }) {
         const shown = target.key ? identifier("npub", target.key) : target.event ? identifier("note", target.event) : code(target.address ?? "");
         const unban = button("Unban", async () => {
             await command("unban", target);
-            toast("The ban is lifted.");
+            toast("The ban is lifted. Deleted events can come back from neighbors.");
             await refresh();
         }, { about: shown.textContent ?? "" });
         return [shown, reason && h("bdi", {}, reason), unban];

@@ -3,7 +3,7 @@ import { clientUrl, command, ownerCommand } from "./api.js";
 import { fill, h, region } from "./dom.js";
 import { bech32, cut, moment, number, plural, short } from "./format.js";
 import { liveNotes, noteItem, whereabouts } from "./notes.js";
-import { Relay, signer } from "./relay.js";
+import { Relay, allowAuthentication, signer } from "./relay.js";
 import { badge, button, card, checkbox, code, columns, confirm, copyable, dialog, field, form, messageOf, muted, notice, p, row, stack, table, time, toast } from "./widgets.js";
 
 /** Each lookup asks the neighbors, so only this many notes get one unasked. */
@@ -56,6 +56,7 @@ async function signAndPublish(owner, event, relays = []) {
     if (key !== owner.pubkey) throw new Error(`Your extension has the key ${short(bech32("npub", key))}. Switch it to ${short(owner.npub)}.`);
     const signed = await window.nostr.signEvent(event);
     const connection = new AbortController();
+    allowAuthentication();
     await new Relay(undefined, connection.signal).publish(signed).finally(() => connection.abort());
     return signed;
 }

@@ -45,7 +45,7 @@ export function refused({ overview }) {
         all.map(({ at, id, author, kind, verified, source, ...rest }) => [
             time(at),
             why(rest),
-            author ? [identifier("npub", author), !verified && muted("not verified")] : "unknown",
+            author ? [identifier("npub", author), !verified && muted("signature not checked")] : "unknown",
             [id && identifier("note", id), kind !== null && muted(KINDS[kind] ?? `kind ${kind}`)],
             h("bdi", {}, source),
         ]), ""));
@@ -83,7 +83,7 @@ export function refused({ overview }) {
     return {
         title: "Refused events",
         content: [
-            p("Why an event was not stored. The gateway keeps who sent it and the reason, but not its text. An author that is “not verified” is only what the sender claimed."),
+            p("Why an event was not stored. The gateway keeps who sent it and the reason, but not its text. If it was refused before its signature was checked, the author is only what the sender claimed."),
             card("Search", form(fields, "Search", find), summary.element, list.element),
         ],
         update(latest) {

@@ -6,6 +6,13 @@ const ANSWER_MS = 15_000;
 
 /** @typedef {{event: (event: NostrEvent) => void, stored?: () => void, closed?: (reason: string) => void}} Listener */
 
+/** Once the user has asked for it, all connections authenticate when the relay demands it. */
+let mayAuthenticate = false;
+
+export function allowAuthentication() {
+    mayAuthenticate = window.nostr !== undefined;
+}
+
 /** A websocket that opens again when it is lost, and renews its subscriptions. */
 export class Relay {
     /** @type {WebSocket | undefined} */
@@ -15,6 +22,8 @@ export class Relay {
     /** @type {Map<string, {message: unknown[], answer: (accepted: boolean, reason: string) => void}>} */
     #unanswered = new Map();
     #challenge = "";
+    #hasTried = false;
+    #isAuthenticating = false;
     #next = 0;
     #url;
 
@@ -32,17 +41,15 @@ export class Relay {
     #connect(signal) {
         if (signal.aborted) return;
         const socket = new WebSocket(this.#url, sessionKey() ? [`session-key.${sessionKey()}`] : []);
-        socket.onopen = () => {
-            this.#renew();
-            for (const { message } of this.#unanswered.values()) this.#send(message);
-        };
+        socket.onopen = () => this.#repeat();
         socket.onmessage = ({ data }) => this.#receive(JSON.parse(data));
         socket.onclose = () => setTimeout(() => this.#connect(signal), RECONNECT_MS);
         this.#socket = socket;
     }
 
-    #renew() {
+    #repeat() {
         for (const [id, { filter }] of this.#subscriptions) this.#send(["REQ", id, filter]);
+        for (const { message } of this.#unanswered.values()) this.#send(message);
     }
 
     /** @param {unknown[]} message */
@@ -53,11 +60,20 @@ export class Relay {
     /** @param {any[]} message */
     #receive([type, id, first, second]) {
         const listener = this.#subscriptions.get(id)?.listener;
+        const reason = type === "CLOSED" ? first : type === "OK" ? second : "";
+        if (reason.startsWith("auth-required:") && mayAuthenticate) {
+            if (this.#isAuthenticating) return;
+            if (!this.#hasTried) {
+                // If it fails, the repeated messages bring the refusal back.
+                this.authenticate().catch(() => this.#repeat());
+                return;
+            }
+        }
         if (type === "EVENT") listener?.event(first);
         else if (type === "EOSE") listener?.stored?.();
         else if (type === "CLOSED") listener?.closed?.(first);
         else if (type === "OK") this.#unanswered.get(id)?.answer(first, second);
-        else if (type === "AUTH") this.#challenge = id;
+        else if (type === "AUTH") [this.#challenge, this.#hasTried] = [id, false];
     }
 
     /**
@@ -95,8 +111,14 @@ export class Relay {
     async authenticate() {
         const tags = [["relay", this.#url], ["challenge", this.#challenge]];
         const event = { kind: 22242, created_at: Math.floor(Date.now() / 1000), tags, content: "" };
-        await this.publish(await signer().signEvent(event), "AUTH");
-        this.#renew();
+        this.#hasTried = this.#isAuthenticating = true;
+        try {
+            await this.publish(await signer().signEvent(event), "AUTH");
+        } finally {
+            this.#isAuthenticating = false;
+        }
+        allowAuthentication();
+        this.#repeat();
     }
 }
 

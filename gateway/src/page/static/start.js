@@ -4,7 +4,7 @@ import { fill, h, region } from "./dom.js";
 import { liveNotes, whereabouts } from "./notes.js";
 import { addOwnerForm } from "./owners.js";
 import { qrCode } from "./pictures.js";
-import { Relay } from "./relay.js";
+import { Relay, allowAuthentication } from "./relay.js";
 import { card, choices, columns, configFile, copyable, facts, form, identifier, link, muted, notice, p, signInNotice, stack, topicLink } from "./widgets.js";
 
 /** @type {[string, string][]} */
@@ -67,6 +67,7 @@ function testNote({ overview, signal }) {
     async function run(topic, connections) {
         const { event } = await request("test-note");
         const began = performance.now();
+        /** @type {Promise<string>} */
         const arrived = new Promise((resolve) => {
             new Relay(topic, connections).subscribe({ ids: [event.id] }, { event: () => resolve(""), closed: resolve });
             setTimeout(resolve, 15_000, "no answer");
@@ -74,7 +75,7 @@ function testNote({ overview, signal }) {
         const remark = await new Relay(topic, connections).publish(event);
         step("Stored", topic !== undefined && [" in ", topicLink(topic)], remark ? ` (${remark}).` : ".");
         const problem = await arrived;
-        step(problem ? `It could not be read back: ${problem}.` : `Read back, as your client would, after ${Math.ceil(performance.now() - began)} ms.`);
+        step(problem ? `It could not be read back: ${problem}.${problem.startsWith("auth") ? " This needs a browser extension that signs." : ""}` : `Read back, as your client would, after ${Math.ceil(performance.now() - began)} ms.`);
         if (overview.role !== "operator") return;
         const places = step("Asking the neighbors…");
         for (let attempt = 0; attempt < 5 && !signal.aborted; attempt++) {
@@ -88,6 +89,7 @@ function testNote({ overview, signal }) {
     const publish = form([label], "Publish a test note", ({ topic }) => {
         const connections = new AbortController();
         fill(steps);
+        allowAuthentication();
         return run(topic, connections.signal).finally(() => connections.abort());
     });
     return {
@@ -116,10 +118,11 @@ function phone(overview, isLoopback) {
     return h("details", { open: !isClosed && !!url },
         h("summary", {}, isClosed ? "Needs a setting first" : "Its URL and QR code"),
         isClosed && [
-            p("Only this machine can connect now. Add this to ", configFile(overview), ", restart the gateway, and sign in again:"),
+            p("Only this machine can connect now. Add this to ", configFile(overview), " (create it if it is missing), restart the gateway, and sign in again:"),
             h("pre", {}, settings),
             notice("warn", "Everyone on your network can then read public topics and publish. A firewall must let the port through."),
         ],
+        url && isClosed && p("After the restart, this works:"),
         url ? [copyable(url, "URL for phones"), picture] : p("Use this machine's address on your network instead of 127.0.0.1."),
-        url?.startsWith("ws:") && muted("The phone must be on the same network. Use an app: web clients need a wss:// address. Private topics stay hidden from it, unless your key is among their readers in the configuration."));
+        url?.startsWith("ws:") && muted("The phone must be on the same network. Use an app: web clients need a wss:// address. Private topics stay hidden from it, unless your key is in the readers of a [[private_topic]] in the configuration."));
 }

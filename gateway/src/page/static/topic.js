@@ -5,10 +5,12 @@ import { plural, short } from "./format.js";
 import { liveNotes } from "./notes.js";
 import { network, qrCode } from "./pictures.js";
 import { stateOf } from "./topics.js";
-import { button, card, code, columns, configFile, confirm, copyable, dialog, link, muted, notice, p, row, signInNotice, stack, table, toast } from "./widgets.js";
+import { button, card, code, columns, configFile, confirm, copyable, dialog, facts, link, muted, notice, p, row, signInNotice, stack, table, toast } from "./widgets.js";
 
 /** @type {Record<string, string>} */
 const FOUND_BY = { dht: "DHT", mdns: "local network", configured: "link or setting", remembered: "known before", incoming: "it found us" };
+/** @type {Record<string, string>} */
+const METHODS = { dht_lookup: "DHT search", dht_publish: "DHT record", mdns: "Local network", configured: "Links, settings", remembered: "Known peers", invite: "Invite", members: "Members" };
 
 /** @type {(title: string, text: string, what: string, advice: Child) => Promise<void>} */
 async function share(title, text, what, advice) {
@@ -26,7 +28,7 @@ export function topic(context) {
 
     /** @type {(once: boolean) => Promise<void>} */
     const invite = async (once) => share(`Invite to ${name}`, (await command("topic_invite", { name, once })).invite, "invite",
-        notice("warn", `An invite is a secret. ${once ? "The first gateway that uses it" : "Every gateway that has it"} can read this topic, with its past.`));
+        notice("warn", `An invite is a secret. ${once ? "The first gateway that uses it" : "Every gateway that has it"} can read this topic, with its past. It does not expire.`));
     const showLink = async () => share(`Link to ${name}`, (await command("topic_link", { name })).link, "link",
         p("The link leads another gateway straight to this one. It can contain this machine's addresses."));
 
@@ -61,6 +63,10 @@ export function topic(context) {
             path ? `${path === "relay" ? "by iroh relay" : "direct"}, ${rtt_ms || "under 1"} ms` : "opening",
         ]),
         `No other gateway has been found yet. ${joined.private ? "Invite one." : "Join this topic on another one, or give it the link."}`));
+    const search = region((/** @type {string[][]} */ attempts) => attempts.length > 0 && [
+        facts(attempts.map(([method, outcome]) => [METHODS[method] ?? method, outcome])),
+        muted(code("nostr-gateway doctor"), " checks the network."),
+    ]);
     return {
         title: name,
         content: [
@@ -75,14 +81,16 @@ export function topic(context) {
                             p("Apps on this machine can read this topic, but web sites cannot. To allow the site of your client, add it to ", configFile(overview), ", and restart the gateway:"),
                             h("pre", {}, '[relay]\ntrusted_origins = ["https://client.example.org"]')),
                         isOperator ? actions.element : signInNotice("invite others or leave")),
-                    card("Neighbors", picture.element, peers.element)),
+                    card("Neighbors", picture.element, peers.element, search.element)),
                 card("Live notes", liveNotes(context, { topic: name }))),
         ],
         async update({ status }) {
             state.show(status?.topics.find((other) => other.name === name) ?? joined);
-            /** @type {{peers: Peer[], private?: PrivateTopic}} */
+            /** @type {{peers: Peer[], private?: PrivateTopic, topic?: {steps?: Record<string, {error: string | null, result: string | null}>}}} */
             const reply = await (isOperator ? command("topic_show", { name }) : command("peers"));
             const here = reply.peers.filter((peer) => Object.hasOwn(peer.topics, name));
+            const attempts = Object.entries(here.length ? {} : reply.topic?.steps ?? {});
+            search.show(attempts.map(([method, { error, result }]) => [method, error ?? result ?? "trying"]));
             actions.show(reply.private ?? null);
             picture.show(here.map(({ id, path }) => ({ id, path, topics: {} })));
             peers.show(here.map((peer) => ({ ...peer, rtt_ms: Math.round(peer.rtt_ms ?? 0) })));

@@ -29,7 +29,8 @@ export function topics({ overview, refresh }) {
     /** @type {(name: string, fields: object) => Promise<void>} */
     async function enter(name, fields) {
         const reply = await command(name, fields);
-        toast(reply.already ? `Already in ${reply.name}.` : `Joined ${reply.name}.`);
+        const isLink = "topic" in fields && /^ngwlink/i.test(String(fields.topic));
+        toast(isLink ? `Connecting to the link's gateway in ${reply.name}.` : reply.already ? `Already in ${reply.name}.` : `Joined ${reply.name}.`);
         await refresh();
         location.hash = `#/topics/${encodeURIComponent(reply.name)}`;
     }

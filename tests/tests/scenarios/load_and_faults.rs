@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    DHT_TESTNET, GATEWAY, among_few,
+    DHT_TESTNET, GATEWAY, among_few, any,
     interop::{MEETING, stock_node},
     malformed_peers::Peer,
     protocol_node::requests,
@@ -474,6 +474,7 @@ async fn a_frozen_neighbor_is_dropped_before_it_blocks_gossip() {
 /// A connection that is being dialed takes three seconds to close.
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_while_a_silent_peer_is_dialed_logs_no_error() {
+    let _place = any().await;
     let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let id = iroh::SecretKey::from_bytes(&[7; 32]).public();
     let peers = format!(r#"["{id}@{}"]"#, silent.local_addr().unwrap());

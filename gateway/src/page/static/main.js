@@ -11,8 +11,8 @@ import { topic } from "./topic.js";
 import { topics } from "./topics.js";
 import { button, code, messageOf, notice, signInNotice } from "./widgets.js";
 
-const UPDATE_MS = 3000;
-const COSTLY_UPDATE_EVERY = 4;
+const UPDATE_MS = 5000;
+const COSTLY_UPDATE_EVERY = 3;
 const TIMEOUT_MS = 10_000;
 
 /** @type {{path: string, name: string, open: (context: Context) => View, needsSession?: string}[]} */

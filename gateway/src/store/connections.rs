@@ -9,7 +9,7 @@ use super::{
     open::{self, OpenError},
     sqlite,
     tag_keys::tag_keys,
-    write::deletion_requests,
+    write::{deletion_requests, page_cache::PageCache},
 };
 use crate::protocol::Event;
 
@@ -30,11 +30,7 @@ pub(super) fn open(path: &Path) -> Result<(Connection, Vec<Connection>), OpenErr
     // The writer syncs the log itself after each commit (`wal_sync::WalSync`).
     write.pragma_update(None, "synchronous", "NORMAL").map_err(failed)?;
     sqlite::flush_checkpoints(&write).map_err(failed)?;
-    // 4 MB, for pages that consecutive commits change. The kernel caches the others, and a larger cache saved
-    // no CPU time. Released when nothing is written for a while.
-    write.pragma_update(None, "cache_size", -4_000).map_err(failed)?;
-    // A large commit may hold 8 MB of changed pages, because those that spill to the log are often written twice.
-    write.pragma_update(None, "cache_spill", -8_000).map_err(failed)?;
+    PageCache::configure(&write).map_err(failed)?;
     write.pragma_update(None, "journal_size_limit", 16 << 20).map_err(failed)?;
     maintenance::shrink_at_start(&write).map_err(failed)?;
     // The checkpoint thread does it.

@@ -3,7 +3,6 @@
 pub(super) mod bloom;
 pub(super) mod newest;
 pub(super) mod recent_log;
-pub(super) mod release;
 pub(super) mod topic_versions;
 
 use std::{

@@ -12,7 +12,7 @@ use crate::pipeline::Origin;
 
 /// Maximum number of writes per commit. In a large store each event changes a few pages that no other event
 /// of the group changes, so larger groups save less and less.
-const MAX_GROUP: usize = 2_048;
+pub(super) const MAX_GROUP: usize = 2_048;
 /// The same for groups of imported events only, for which no client waits.
 const MAX_IMPORTED: usize = 8_192;
 /// Maximum time for which such a group grows, because other writes wait for it and the search index falls

@@ -8,6 +8,7 @@ pub(super) mod group_commit;
 pub(super) mod last_event;
 pub(super) mod name_ids;
 pub(super) mod outage;
+pub(super) mod page_cache;
 pub(super) mod queue;
 pub(super) mod remove;
 pub(super) mod tag_batch;

@@ -1,9 +1,6 @@
 //! The writer thread: takes commands from the queue, commits them in groups and reports the results.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 use super::{
     commit::{WriteResult, Writer},
@@ -11,6 +8,7 @@ use super::{
     group_commit::GroupCommit,
     name_ids::NameIds,
     outage::{Cause, Failing, Outage},
+    page_cache::PageCache,
     queue::{Answer, WriteCommand},
     tag_batch::TagBatch,
     wal_batch::WalBatcher,
@@ -19,14 +17,10 @@ use super::{
 use crate::{
     metrics::Metrics,
     pipeline::{StoreError, WriteOutcome},
-    store::memory::{MemoryIndex, recent_log::RecentLog, release, topic_versions::ChangeTracker},
+    store::memory::{MemoryIndex, recent_log::RecentLog, topic_versions::ChangeTracker},
 };
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use rusqlite::{Connection, config::DbConfig};
-
-/// After this many commands, and this long without any, the writer releases memory.
-const SHRINK_AFTER_WRITES: usize = 4_096;
-const IDLE_SHRINK_AFTER: Duration = Duration::from_secs(2);
 
 /// What the writer shares with the rest of the store.
 pub(in crate::store) struct Shared {
@@ -61,13 +55,14 @@ pub(in crate::store) fn run(
             WalBatcher::off()
         },
     };
-    let (mut group, mut since_rest, mut groups) = (Vec::new(), 0, GroupCommit::default());
+    let (mut group, mut groups) = (Vec::new(), GroupCommit::default());
+    let mut cache = PageCache::default();
     let mut outage = Outage::new(&shared.failing);
     if !space.recover(&connection) {
         outage.failed(Cause::DiskFull, &LITTLE_SPACE);
     }
     loop {
-        let received = next(queue, &connection, &mut since_rest, outage.next_attempt());
+        let received = next(queue, &connection, &mut cache, outage.next_attempt());
         if outage.next_attempt().is_some_and(|attempt| Instant::now() >= attempt) {
             // First, because `recover` copies no log that is in doubt. `store` reports a failure.
             let _ = disk.recover_after_failure(&mut connection);
@@ -97,7 +92,7 @@ pub(in crate::store) fn run(
         if !outage.is_disk_full() {
             let more = |group: &[WriteCommand]| groups.extend(queue, group);
             let stored = writer.store(&mut connection, disk, shared, &mut group, more);
-            since_rest += group.len();
+            cache.committed(&connection, group.len());
             match stored {
                 Ok(outcomes) => {
                     outage.end();
@@ -156,18 +151,15 @@ pub(in crate::store) fn run(
 fn next(
     queue: &Receiver<WriteCommand>,
     connection: &Connection,
-    since_rest: &mut usize,
+    cache: &mut PageCache,
     attempt: Option<Instant>,
 ) -> Result<WriteCommand, RecvTimeoutError> {
     if let Some(attempt) = attempt {
         return queue.recv_deadline(attempt);
     }
-    if *since_rest >= SHRINK_AFTER_WRITES {
-        match queue.recv_timeout(IDLE_SHRINK_AFTER) {
-            Err(RecvTimeoutError::Timeout) => {
-                *since_rest = 0;
-                release::release_memory(connection);
-            }
+    if let Some(delay) = cache.release_delay() {
+        match queue.recv_timeout(delay) {
+            Err(RecvTimeoutError::Timeout) => cache.release(connection),
             received => return received,
         }
     }

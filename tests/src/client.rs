@@ -340,8 +340,11 @@ impl RawClient {
 
     /// The ids of stored events, in the order received. Closes the subscription afterwards.
     pub async fn stored_ids(&mut self, filters: &[Value]) -> Vec<String> {
-        let stored = self.req("stored", filters).await;
-        self.send(&json!(["CLOSE", "stored"])).await;
+        // A new id each time: live events or a CLOSED of the last subscription may still be on their way.
+        static QUERIES: AtomicUsize = AtomicUsize::new(0);
+        let subscription = format!("stored {}", QUERIES.fetch_add(1, Ordering::Relaxed));
+        let stored = self.req(&subscription, filters).await;
+        self.send(&json!(["CLOSE", subscription])).await;
         stored.iter().map(|event| event["id"].as_str().unwrap().to_owned()).collect()
     }
 

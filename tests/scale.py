@@ -1,16 +1,19 @@
 #!/usr/bin/env python3
-"""Measures memory and disk space while events pass through a gateway (Linux).
+"""Measures memory, disk space and startup time of a gateway with many events (Linux).
 
     tests/scale.py GATEWAY notes 20000000 100000    # imports notes by 3,000 authors, max_events = 100000
     tests/scale.py GATEWAY wraps 2000000 1000       # imports gift wraps, each by a new key
     tests/scale.py GATEWAY publish 50000            # 4 clients publish, with 64 events in flight each
+    tests/scale.py GATEWAY start 3000000 10000000   # the time until the port is open, with so many notes stored
 """
 
 import hashlib
 import itertools
 import json
 import random
+import socket
 import sqlite3
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -71,20 +74,36 @@ def measure(pid: int, data: Path) -> str:
 
 
 @contextmanager
-def started(gateway: str, settings: str) -> Iterator[tuple[list[str], int, Path, str]]:
-    """Runs a new gateway. Yields the start of its commands, its process id, its data directory and its URL."""
+def configured(gateway: str, settings: str) -> Iterator[tuple[list[str], Path]]:
+    """Yields the start of the commands of a new gateway, and its data directory."""
     with tempfile.TemporaryDirectory() as folder:
         config, data = Path(folder, "config.toml"), Path(folder, "data")
         config.write_text(CONFIG + settings)
-        command = [gateway, "--config", str(config), "--data-dir", str(data)]
-        with subprocess.Popen([*command, "run"], stdout=subprocess.PIPE, text=True, env={"RUST_LOG": "warn"}) as run:
-            try:
-                assert run.stdout
-                summary = "".join(itertools.takewhile(lambda line: not line.startswith("ready"), run.stdout))
-                url = next(word for word in summary.split() if word.startswith("ws://"))
-                yield command, run.pid, data, url
-            finally:
-                run.terminate()
+        yield [gateway, "--config", str(config), "--data-dir", str(data)], data
+
+
+@contextmanager
+def started(gateway: str, settings: str) -> Iterator[tuple[list[str], int, Path, str]]:
+    """Runs a new gateway. Yields the start of its commands, its process id, its data directory and its URL."""
+    with (
+        configured(gateway, settings) as (command, data),
+        subprocess.Popen([*command, "run"], stdout=subprocess.PIPE, text=True, env={"RUST_LOG": "warn"}) as run,
+    ):
+        try:
+            assert run.stdout
+            summary = "".join(itertools.takewhile(lambda line: not line.startswith("ready"), run.stdout))
+            url = next(word for word in summary.split() if word.startswith("ws://"))
+            yield command, run.pid, data, url
+        finally:
+            run.terminate()
+
+
+def import_events(command: list[str], lines: Iterator[bytes]) -> bool:
+    """Returns whether all were stored. Retention refuses those that it would remove at once."""
+    with subprocess.Popen([*command, "import", "--no-topics", "-"], stdin=subprocess.PIPE) as importing:
+        assert importing.stdin
+        importing.stdin.writelines(lines)
+    return importing.returncode == 0
 
 
 def retain(gateway: str, shape: str, count: int, max_events: int) -> None:
@@ -92,9 +111,7 @@ def retain(gateway: str, shape: str, count: int, max_events: int) -> None:
     with started(gateway, settings) as (command, pid, data, _):
         lines = events(shape, count)
         for done in range(0, count, STEP):
-            with subprocess.Popen([*command, "import", "--no-topics", "-"], stdin=subprocess.PIPE) as importing:
-                assert importing.stdin
-                importing.stdin.writelines(itertools.islice(lines, STEP))
+            import_events(command, itertools.islice(lines, STEP))
             print(f"after {min(done + STEP, count)}: {measure(pid, data)}", flush=True)
             if done == 0 or done + STEP >= count:
                 time.sleep(40)
@@ -112,11 +129,44 @@ def publish(gateway: str, count: int) -> None:
         print(f"10 s later: {measure(pid, data)}")
 
 
+def time_to_port(command: list[str]) -> float:
+    """Starts a gateway, and returns the seconds until it answers on its port."""
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        address = unused.getsockname()
+    settings = {"RUST_LOG": "warn", "NOSTR_GATEWAY_RELAY__LISTEN": f"127.0.0.1:{address[1]}"}
+    begin = time.monotonic()
+    with subprocess.Popen([*command, "run"], stdout=subprocess.DEVNULL, env=settings) as run:
+        try:
+            while run.poll() is None:
+                with socket.socket() as client:
+                    if client.connect_ex(address) == 0:
+                        client.sendall(b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+                        assert client.recv(5) == b"HTTP/"
+                        return time.monotonic() - begin
+                time.sleep(0.002)
+            sys.exit("the gateway did not start")
+        finally:
+            run.terminate()
+
+
+def start(gateway: str, counts: list[int]) -> None:
+    with configured(gateway, "") as (command, data):
+        lines = events("notes", counts[-1])
+        for stored, count in itertools.pairwise([0, *counts]):
+            if not import_events(command, itertools.islice(lines, count - stored)):
+                sys.exit("not all events were stored")
+            times = [time_to_port(command) for _ in range(5)]
+            size = (data / "gateway.db").stat().st_size / 1e9
+            print(f"{count} events, {size:.1f} GB: {statistics.median(times):.2f} s, at most {max(times):.2f} s")
+
+
 if __name__ == "__main__":
     match sys.argv[1:]:
         case [gateway, "notes" | "wraps" as shape, count, max_events]:
             retain(gateway, shape, int(count), int(max_events))
         case [gateway, "publish", count]:
             publish(gateway, int(count))
+        case [gateway, "start", *counts] if counts:
+            start(gateway, sorted(map(int, counts)))
         case _:
             sys.exit(__doc__)

@@ -62,7 +62,7 @@ fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
             data_dir.display()
         ));
     }
-    // Without a running gateway, the lock keeps one from starting and migrating the database meanwhile.
+    // Without a running gateway, the lock keeps one from starting and migrating the database.
     let _lock = match DataDir::open(data_dir) {
         Ok(locked) => Some(locked),
         Err(DataDirError::InUse(_)) => None,

@@ -23,8 +23,8 @@ use crate::{clock::unix_now, gossip::topics::registry::TopicRegistry};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Twice the keep-alive interval.
 const SILENT_AFTER: Duration = Duration::from_secs(4);
-/// A silent neighbor is disconnected when gossip has sent this many bytes meanwhile, to all peers together:
-/// iroh-gossip does not tell for whom they were. At twice as much for one peer, its flow control window would
+/// A silent neighbor is disconnected when gossip has sent this many bytes since then, to all peers together:
+/// iroh-gossip does not count them by peer. At twice as much for one peer, its flow control window would
 /// be full, and gossip would block for all others.
 const MAX_BACKLOG: u64 = 512 << 10;
 /// Time for the topics to learn that closed connections have ended, before their peers are dialed again.

@@ -69,12 +69,11 @@ async fn the_blocklist_rejects_by_patterns_and_mute_lists() {
         events::note(&bob, &format!("note {n}"))
     })
     .await;
-    refused(&gateway, "blocked: a word is on a mute list", |n| {
-        events::note(&carol, &format!("CASINO {n}"))
-    })
-    .await;
+    // Each worker has its own instance of the plugin. After the refresh interval, all know the list.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     let tagged = |tag: [&str; 2]| events::event(&carol, 1, "x", &[&tag], now);
     for (event, reason) in [
+        (events::note(&carol, "CASINO"), "a word is on a mute list"),
         (tagged(["t", "Ads"]), "a hashtag is on a mute list"),
         (tagged(["e", &thread.id.to_hex()]), "its thread is on a mute list"),
         (thread.clone(), "this event is on a mute list"),

@@ -98,7 +98,7 @@ impl Child {
         let mut open = self.output.open.subscribe();
         loop {
             let has_ended = *open.borrow_and_update() == 0;
-            if let Some(line) = self.output.stdout_line(*seen) {
+            if let Some(line) = self.stdout().into_iter().nth(*seen) {
                 *seen += 1;
                 return Some(line);
             }
@@ -197,11 +197,6 @@ impl Output {
             self.open.send_modify(|_| {});
         }
         self.open.send_modify(|open| *open -= 1);
-    }
-
-    fn stdout_line(&self, number: usize) -> Option<String> {
-        let lines = self.lines.lock().unwrap();
-        lines.iter().filter(|l| !l.is_stderr).nth(number).map(|l| l.text.clone())
     }
 
     fn lines(&self, is_stderr: bool) -> Vec<String> {

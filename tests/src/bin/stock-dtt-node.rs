@@ -72,8 +72,6 @@ async fn main() -> anyhow::Result<()> {
             Ok(Event::NeighborUp(id)) => println!("up {id}"),
             Ok(Event::NeighborDown(id)) => println!("down {id}"),
             Ok(Event::Lagged) => println!("lagged"),
-            // The tracker buffers 64 messages. The type of its error is private.
-            Err(error) if error.to_string().contains("lagged") => println!("lagged"),
             Err(error) => anyhow::bail!("the topic ended: {error:?}"),
         }
     }

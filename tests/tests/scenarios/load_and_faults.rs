@@ -61,39 +61,28 @@ pub async fn a_gossip_only_node_receives_all_fitting_events_under_load() {
         gateway.wait_for_neighbors("meeting", 1, MEETING).await;
     }
 
-    // The node's buffer of 64 messages overflows if the machine stalls it for a tenth of a second. It says
-    // so, and only then may it miss events.
-    best_of_three(async || {
-        let lengths = [100, 300, 900, 2_000, 3_500, 6_000];
-        let all: Vec<Vec<Event>> = (0..gateways.len())
-            .map(|gateway| {
-                let keys = Keys::generate();
-                let note = |n: usize| {
-                    let text = format!("{gateway} {n} {}", "x".repeat(lengths[n % lengths.len()]));
-                    events::note(&keys, &text)
-                };
-                (0..300).map(note).collect()
-            })
-            .collect();
-        let mut missing: HashSet<String> = (all.iter().flatten().map(events::json))
-            .filter(|json| json.len() <= 4_000)
-            .map(|json| format!("received {json}"))
-            .collect();
-        assert!(missing.len() > 1_000);
-        let mut seen = node.stdout().len();
-        let publishing = gateways.iter().zip(&all);
-        join_all(publishing.map(|(gateway, events)| publish_at_once(gateway, "meeting", events)))
-            .await;
-        let (deadline, mut has_lagged) = (tokio::time::Instant::now() + SOON, false);
-        while !missing.is_empty() {
-            let Some(line) = node.next_stdout_line(&mut seen, deadline).await else {
-                assert!(has_lagged, "the stock node did not get {} events", missing.len());
-                return Err(format!("the stock node lagged, and missed {} events", missing.len()));
+    let lengths = [100, 300, 900, 2_000, 3_500, 6_000];
+    let all: Vec<Vec<Event>> = (0..gateways.len())
+        .map(|gateway| {
+            let keys = Keys::generate();
+            let note = |n: usize| {
+                let text = format!("{gateway} {n} {}", "x".repeat(lengths[n % lengths.len()]));
+                events::note(&keys, &text)
             };
-            has_lagged |= line == "lagged";
-            missing.remove(&line);
-        }
-        Ok(())
+            (0..300).map(note).collect()
+        })
+        .collect();
+    let publishing = gateways.iter().zip(&all);
+    join_all(publishing.map(|(gateway, events)| publish_at_once(gateway, "meeting", events))).await;
+    let fitting: HashSet<String> = (all.iter().flatten().map(events::json))
+        .filter(|json| json.len() <= 4_000)
+        .map(|json| format!("received {json}"))
+        .collect();
+    assert!(fitting.len() > 1_000);
+    poll_until("the stock node has seen all events that fit", SOON, async || {
+        let seen: HashSet<String> = node.stdout().into_iter().collect();
+        let missing = fitting.iter().filter(|line| !seen.contains(*line)).count();
+        (missing == 0).then_some(())
     })
     .await;
     // The load was high enough that gateways announced ids.

@@ -24,8 +24,16 @@ struct Arguments {
     bind: std::net::SocketAddr,
 }
 
+fn main() -> anyhow::Result<()> {
+    // The node stands for another machine, so it should not wait for a core behind the gateways. Threads
+    // inherit the priority. Only root may raise it.
+    #[cfg(unix)]
+    let _ = rustix::process::setpriority_process(None, -20);
+    run()
+}
+
 #[tokio::main]
-async fn main() -> anyhow::Result<()> {
+async fn run() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
     let arguments = Arguments::parse();
     let secret_key = SecretKey::generate();
@@ -64,15 +72,22 @@ async fn main() -> anyhow::Result<()> {
             sender.broadcast(line.into_bytes()).await.unwrap();
         }
     });
+    // The tracker buffers 64 messages. A pipe fills sooner, so the receiving loop must not write to it.
+    let (output, lines) = std::sync::mpsc::channel::<String>();
+    std::thread::spawn(move || lines.iter().for_each(|line| println!("{line}")));
     loop {
-        match receiver.next().await {
+        output.send(match receiver.next().await {
             Ok(Event::Received(message)) => {
-                println!("received {}", String::from_utf8_lossy(&message.content));
+                format!("received {}", String::from_utf8_lossy(&message.content))
             }
-            Ok(Event::NeighborUp(id)) => println!("up {id}"),
-            Ok(Event::NeighborDown(id)) => println!("down {id}"),
-            Ok(Event::Lagged) => println!("lagged"),
-            Err(error) => anyhow::bail!("the topic ended: {error:?}"),
-        }
+            Ok(Event::NeighborUp(id)) => format!("up {id}"),
+            Ok(Event::NeighborDown(id)) => format!("down {id}"),
+            Ok(Event::Lagged) => "lagged".to_owned(),
+            Err(error) => {
+                // Returning would wait for the next line of standard input.
+                eprintln!("the topic ended: {error:?}");
+                std::process::exit(1);
+            }
+        })?;
     }
 }

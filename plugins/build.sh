@@ -2,10 +2,10 @@
 # Builds the shipped plugins and the test fixtures as WebAssembly components.
 #
 #   plugins/build.sh           builds them and writes NAME/NAME.wasm and NAME/NAME.wasm.sha256
-#   plugins/build.sh --check   builds them elsewhere and compares with what is committed
+#   plugins/build.sh --check   builds them into a temporary folder and compares with the committed files
 #
 # Exit code: 0 done, 1 a build failed or a component differs, 2 wrong usage,
-# 3 this machine cannot build them (or, with --check, not in the way that gives the same bytes).
+# 3 this machine cannot build them (or, with --check, cannot build them reproducibly).
 set -euo pipefail
 
 plugins=(blocklist rate-limit web-of-trust topic-router rotate-by-age fixtures fixtures-store fixtures-topics)
@@ -31,7 +31,7 @@ version=$(rustc --version | cut -d' ' -f2)
 
 build=(cargo build --release --locked --target "$target")
 if [ -d "$sysroot/lib/rustlib/src/rust/library/std" ]; then
-  # Unstable, and the only way to bytes that do not depend on how the toolchain was packaged.
+  # `-Zbuild-std` is unstable, but the only way to make the output independent of toolchain packaging.
   export RUSTC_BOOTSTRAP=1
   build+=(-Zbuild-std=std,panic_abort)
   reproducible=$([ "$version" = "$committed_by" ] && echo yes || true)
@@ -53,7 +53,7 @@ flags=(
   "--remap-path-prefix=$sysroot/lib/rustlib/src/rust=/rust"
 )
 
-# The tool that makes components runs here, not in the guest: it gets no flags of ours.
+# componentize runs on the host, so it is built without the flags above.
 cargo build --locked --package componentize
 for plugin in "${plugins[@]}"; do build+=(--package "$plugin"); done
 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}") "${build[@]}"

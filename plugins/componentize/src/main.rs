@@ -1,5 +1,5 @@
-//! `componentize CORE.wasm COMPONENT.wasm`: makes a component of a core module that was built with
-//! the SDK, and validates it. The module carries its world in a custom section.
+//! `componentize CORE.wasm COMPONENT.wasm`: converts a core module built with the SDK into a component
+//! and validates it. The module carries its world in a custom section.
 
 use std::{error::Error, fs, path::PathBuf, process::ExitCode};
 
@@ -27,7 +27,7 @@ fn main() -> ExitCode {
 fn encode(module: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
     let mut encoder = ComponentEncoder::default();
     encoder.validate(true);
-    // `{:#}` keeps the causes, which name the import or export that does not fit.
+    // `{:#}` includes the error's causes, which name the mismatched import or export.
     encoder.module(module).map_err(|error| format!("{error:#}"))?;
     Ok(encoder.encode().map_err(|error| format!("{error:#}"))?)
 }

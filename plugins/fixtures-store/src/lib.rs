@@ -1,4 +1,4 @@
-//! Uses `kv` and `lookup` as the event's content says, and says what came of it.
+//! Test fixture that calls `kv` and `lookup` as the event's content directs, and rejects with the result.
 
 use nostr_gateway_plugin::{
     Context, Event, EventFilter, Verdict, export_event_filter, kv, lookup, lookup::Query,
@@ -95,7 +95,7 @@ fn lookup_error(error: lookup::Error) -> &'static str {
     error.name()
 }
 
-/// Keys until the quota is full.
+/// Writes keys until the quota is full.
 fn fill() -> String {
     for n in 0.. {
         if let Err(error) = kv::set(&format!("key{n}"), &[1; 100], None) {
@@ -105,7 +105,7 @@ fn fill() -> String {
     String::new()
 }
 
-/// Ever new keys, whatever becomes of them.
+/// Writes new keys forever, even when the writes fail.
 fn flood() -> ! {
     let mut n = 0_u64;
     loop {
@@ -117,7 +117,7 @@ fn flood() -> ! {
     }
 }
 
-/// The same question again and again.
+/// Repeats the same lookup `times` times and counts successes and failures.
 fn asks(key: &str, times: i64) -> String {
     let (mut answered, mut refused) = (0, 0);
     for _ in 0..times {

@@ -1,4 +1,4 @@
-//! Routes by the event's content and lets topics be visited by their names.
+//! Test fixture that routes events by their content and allows visits by topic name.
 
 use nostr_gateway_plugin::{Context, Event, export_topic_policy, log, topics::TopicPolicy};
 

@@ -1,8 +1,8 @@
-//! The allocator of plugins. Every text of an event is memory of its own that is taken before a call and given
-//! back in it: here that costs a few instructions, where the standard library's allocator searches.
+//! The global allocator for plugins. Each string of an event is allocated before a call and freed during it.
+//! That takes a few instructions here, whereas the standard library's allocator searches for a block.
 //!
-//! Blocks of up to [`LARGEST`] bytes come from lists of free ones, a list for each size, and return to them.
-//! What a list once had it keeps. Larger blocks are the standard library's.
+//! Blocks of up to [`LARGEST`] bytes use segregated free lists, one per size class. Their memory is reused
+//! within that class and never released. Larger blocks come from the standard library's allocator.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -10,11 +10,11 @@ use std::{
     ptr,
 };
 
-/// Sizes and addresses of blocks are multiples of it, in bytes.
+/// Granularity of block sizes and addresses, in bytes.
 const STEP: usize = 16;
-/// The largest block of a list, in bytes.
+/// The largest size class, in bytes.
 const LARGEST: usize = 1_024;
-/// What is taken at once and cut into blocks, in bytes.
+/// Size of the slabs that are split into blocks, in bytes.
 const SLAB: usize = 8 * 1_024;
 
 #[cfg(target_family = "wasm")]
@@ -22,18 +22,18 @@ const SLAB: usize = 8 * 1_024;
 static ALLOCATOR: Allocator = Allocator::new();
 
 struct Allocator {
-    /// The first free block of each size, in steps.
+    /// The head of each free list, indexed by block size in steps.
     free: [Cell<*mut Free>; LARGEST / STEP + 1],
-    /// What is left of the last slab, and how many bytes.
+    /// Start and length in bytes of the unused part of the current slab.
     rest: Cell<(*mut u8, usize)>,
 }
 
-/// What stands in a free block.
+/// The list node stored in a free block.
 struct Free {
     next: *mut Free,
 }
 
-// SAFETY: a component of this SDK has one thread.
+// SAFETY: components built with this SDK are single-threaded.
 unsafe impl Sync for Allocator {}
 
 impl Allocator {
@@ -44,34 +44,34 @@ impl Allocator {
         }
     }
 
-    /// How many steps a block of this layout has; `None` where no list has such blocks.
+    /// Returns the block size for `layout` in steps, or `None` if no size class fits it.
     #[inline]
     fn steps(layout: Layout) -> Option<usize> {
         let listed = layout.size() <= LARGEST && layout.align() <= STEP;
         listed.then(|| layout.size().div_ceil(STEP))
     }
 
-    /// A block that was in no list yet; null when there is no memory.
+    /// Splits a new block off the current slab, or off a new one. Returns null when out of memory.
     #[cold]
     fn cut(&self, steps: usize) -> *mut u8 {
         let size = steps * STEP;
         let (mut block, mut left) = self.rest.get();
         if left < size {
-            // SAFETY: the size is not zero, and the alignment a power of two.
+            // SAFETY: the size is not zero, and the alignment is a power of two.
             block = unsafe { System.alloc(Layout::from_size_align_unchecked(SLAB, STEP)) };
             if block.is_null() {
                 return block;
             }
             left = SLAB;
         }
-        // SAFETY: so much is left of the slab.
+        // SAFETY: at least `size` bytes of the slab remain.
         self.rest.set((unsafe { block.add(size) }, left - size));
         block
     }
 }
 
-// SAFETY: a block is in the list of its size or in use, never both, and starts at a multiple of `STEP`. It has
-// room for a pointer: nobody asks for no bytes.
+// SAFETY: a block is either in its free list or in use, never both, and is aligned to `STEP`. It is large
+// enough for a pointer, because `GlobalAlloc` forbids zero-sized allocations.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -181,7 +181,7 @@ mod tests {
         let first = unsafe { allocator.alloc(layout) };
         let second = unsafe { allocator.alloc(layout) };
         unsafe { allocator.dealloc(first, layout) };
-        // The same size, in steps.
+        // Same size class as `layout`.
         let other = Layout::from_size_align(50, 8).unwrap();
         assert_eq!(unsafe { allocator.alloc(other) }, first);
         assert_ne!(unsafe { allocator.alloc(other) }, second);

@@ -1,4 +1,4 @@
-//! The `[config]` table of the manifest. Needs the capability `config`.
+//! Reads the `[config]` table of the manifest. Requires the `config` capability.
 
 mod table;
 
@@ -6,25 +6,25 @@ use serde::de::DeserializeOwned;
 
 use crate::host::config::get;
 
-/// The value under a top-level key; `None` when the operator did not set it.
+/// Returns the value of a top-level key, or `None` if the operator did not set it.
 ///
 /// # Errors
-/// When the value does not have the wanted type. The text names the key, ready to be returned from
+/// Fails if the value is not a valid `T`. The message names the key and can be returned directly from
 /// [`crate::EventFilter::init`].
 pub fn optional<T: DeserializeOwned>(key: &str) -> Result<Option<T>, String> {
     get(key).map(|json| parse(key, &json)).transpose()
 }
 
-/// The same for a key that must be set.
+/// Returns the value of a top-level key that must be set.
 ///
 /// # Errors
-/// Also when the key is absent.
+/// Fails like [`optional`], and also if the key is missing.
 pub fn required<T: DeserializeOwned>(key: &str) -> Result<T, String> {
     optional(key)?.ok_or_else(|| missing(key))
 }
 
-/// The whole table as a struct, one field for each key. Keys that the struct has no field for are not
-/// seen: the host gives values by key, so refusing them is the schema's business.
+/// Deserializes the whole table into a struct with one field per key. Unknown keys are ignored, because
+/// the host only returns values by key. Use the plugin's schema to reject them.
 ///
 /// ```
 /// #[derive(serde::Deserialize)]
@@ -48,7 +48,7 @@ pub fn required<T: DeserializeOwned>(key: &str) -> Result<T, String> {
 /// ```
 ///
 /// # Errors
-/// When a value does not have the type of its field, or one without a default is absent. The text
+/// Fails if a value does not match its field's type, or a field without a default is missing. The message
 /// names the key.
 pub fn all<T: DeserializeOwned>() -> Result<T, String> {
     T::deserialize(table::Table).map_err(|error| error.0)
@@ -64,7 +64,7 @@ fn parse<T: DeserializeOwned>(key: &str, json: &str) -> Result<T, String> {
 
 fn wrong(key: &str, error: &serde_json::Error) -> String {
     let text = error.to_string();
-    // The position is one in our JSON text; the operator wrote TOML.
+    // Drop the position: it refers to the host's JSON, not to the TOML that the operator wrote.
     let text = text.find(" at line ").map_or(text.as_str(), |end| &text[..end]);
     format!("config.{key}: {text}")
 }

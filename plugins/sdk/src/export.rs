@@ -1,15 +1,15 @@
-//! From an [`EventFilter`](crate::EventFilter) to what the component exports.
+//! Connects an [`EventFilter`](crate::EventFilter) to the component's exports.
 
 /// Exports a type that implements [`EventFilter`](crate::EventFilter) as the component's filter.
-/// Once per crate.
+/// Invoke it once per crate.
 ///
-/// It also writes the message of a panic to the gateway's log, so the manifest must list the
-/// capability `log`.
+/// It also installs a hook that writes panic messages to the gateway's log, so the manifest must list the
+/// `log` capability.
 #[macro_export]
 macro_rules! export_event_filter {
     ($filter:ty) => {
-        // Other linkers do not take the names of a component's exports. Elsewhere, in tests, it is
-        // enough that the type fits.
+        // Native linkers reject the export names of a component, so native builds (tests) only check
+        // that the type implements the trait.
         #[cfg(not(target_family = "wasm"))]
         const _: fn() -> Result<$filter, String> = <$filter as $crate::EventFilter>::init;
 
@@ -53,7 +53,7 @@ pub mod __private {
         topics::bindings::exports::nostr_gateway::plugin::routing::Guest as TopicsGuest,
     };
 
-    /// Where the exported functions find the plugin, of whatever world.
+    /// Holds the plugin instance for the exported functions of any world.
     pub struct Exported<P>(RefCell<Option<P>>);
 
     impl<P> Exported<P> {
@@ -62,7 +62,7 @@ pub mod __private {
             Self(RefCell::new(None))
         }
 
-        /// Makes the plugin. From here on the message and place of a panic are logged.
+        /// Installs a panic hook that logs the message and location, then creates the plugin.
         pub fn init(&self, init: impl FnOnce() -> Result<P, String>) -> Result<(), String> {
             std::panic::set_hook(Box::new(|info| crate::log::error(&info.to_string())));
             *self.0.borrow_mut() = Some(init()?);

@@ -1,5 +1,5 @@
-//! Where the host's functions come from: in a component they are imports, in native tests
-//! [`crate::testing`] plays the host.
+//! The host functions. A component imports them; in native tests,
+//! [`crate::testing`] provides a mock.
 
 #[cfg(target_family = "wasm")]
 pub use crate::bindings::nostr_gateway::plugin::{clock, config, kv, log, lookup};

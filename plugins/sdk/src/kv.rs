@@ -1,4 +1,4 @@
-//! What a plugin remembers, in all its instances and after a restart. Needs the capability `kv`.
+//! Key-value storage, shared by a plugin's instances and kept across restarts. Requires the `kv` capability.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -7,24 +7,24 @@ use crate::host::kv;
 #[doc(inline)]
 pub use crate::bindings::nostr_gateway::plugin::kv::Error;
 
-/// The value under a key; `None` when there is none, or not any more.
+/// Returns the value of a key, or `None` if the key is missing or has expired.
 pub fn get(key: &str) -> Option<Vec<u8>> {
     kv::get(key)
 }
 
-/// Puts a value under a key. It goes after `ttl` seconds, or stays until it is deleted.
+/// Sets the value of a key. It expires after `ttl` seconds; without a `ttl`, it stays until deleted.
 ///
 /// # Errors
-/// When the quota has no room for it, or it is too long.
+/// Fails if the write would exceed the quota, the key is empty, or the key or value is too long.
 pub fn set(key: &str, value: &[u8], ttl: Option<u64>) -> Result<(), Error> {
     kv::set(key, value, ttl)
 }
 
-/// Does what [`set`] does if the value is still `expected` (`None`: there is none), and says whether it was.
-/// Between [`get`] and this, another instance may have changed it: then read and try again.
+/// Like [`set`], but writes only if the value is still `expected` (`None`: absent). Returns whether it wrote.
+/// On `false`, another instance may have changed the value since [`get`]: read it again and retry.
 ///
 /// # Errors
-/// As [`set`].
+/// Same as [`set`].
 pub fn compare_and_set(
     key: &str,
     expected: Option<&[u8]>,
@@ -34,21 +34,21 @@ pub fn compare_and_set(
     kv::compare_and_set(key, expected, value, ttl)
 }
 
-/// Removes a key. Says whether there was one.
+/// Removes a key. Returns whether it existed.
 pub fn delete(key: &str) -> bool {
     kv::delete(key)
 }
 
-/// Adds to the number under a key and returns the sum. It begins at 0; its `ttl`, in seconds, counts
-/// from then on, so that it counts within a span of time.
+/// Adds `by` to a counter and returns the new value. A new counter starts at 0 and expires after `ttl`
+/// seconds. Later calls keep that expiry, so the counter covers a fixed time window.
 ///
 /// # Errors
-/// When something else stands there, or the quota has no room for one more key.
+/// Fails if the existing value is not a counter, and otherwise like [`set`].
 pub fn increment(key: &str, by: i64, ttl: Option<u64>) -> Result<i64, Error> {
     kv::increment(key, by, ttl)
 }
 
-/// The value that [`set_json`] stored. `None` also when something else stands there.
+/// Returns a value stored by [`set_json`], or `None` if it is missing or is not a valid `T`.
 pub fn get_json<T: DeserializeOwned>(key: &str) -> Option<T> {
     serde_json::from_slice(&get(key)?).ok()
 }
@@ -56,7 +56,7 @@ pub fn get_json<T: DeserializeOwned>(key: &str) -> Option<T> {
 /// Stores a value as JSON.
 ///
 /// # Errors
-/// As [`set`]; also when the value has no JSON form, which counts as its size being wrong.
+/// Same as [`set`]. A value that cannot be serialized as JSON is reported as [`Error::Size`].
 pub fn set_json(key: &str, value: &impl Serialize, ttl: Option<u64>) -> Result<(), Error> {
     let json = serde_json::to_vec(value).map_err(|_| Error::Size)?;
     set(key, &json, ttl)

@@ -1,8 +1,8 @@
 //! Write plugins for nostr-gateway in Rust.
 //!
-//! Implement [`EventFilter`], name the type in [`export_event_filter!`], build the crate as a
-//! `cdylib` for `wasm32-unknown-unknown` and make a component of it: `nostr-gateway plugin new` and
-//! `plugin build` do that. `docs/writing-plugins.md` walks through it, and [`testing`] runs plugins in
+//! Implement [`EventFilter`], pass the type to [`export_event_filter!`], build the crate as a
+//! `cdylib` for `wasm32-unknown-unknown` and convert it into a component. `nostr-gateway plugin new` and
+//! `plugin build` automate this. See `docs/writing-plugins.md` for a tutorial. [`testing`] runs plugins in
 //! ordinary tests.
 //!
 //! ```
@@ -61,22 +61,22 @@ pub use bindings::nostr_gateway::plugin::types::{
     Context, Direction, Event, Origin, OriginKind, Verdict,
 };
 
-/// An event filter: one instance of it lives in each worker thread of the gateway.
+/// An event filter. Each worker thread of the gateway has its own instance.
 pub trait EventFilter: Sized + 'static {
-    /// Reads the configuration and gets ready.
+    /// Creates an instance from the configuration.
     ///
     /// # Errors
-    /// The text tells the operator what is wrong. The plugin then does not run, and events in its
-    /// scope are refused or passed as its manifest says.
+    /// Return a message for the operator. The plugin then does not run, and events in its
+    /// scope are rejected or accepted as its manifest specifies.
     fn init() -> Result<Self, String>;
 
-    /// Decides about one event, within the time and memory of the manifest. Memory kept between
-    /// calls is a cache: other threads have instances of their own, and one that panicked is
-    /// replaced by a new one.
+    /// Returns the verdict for one event, within the manifest's time and memory limits. Treat state kept
+    /// between calls as a cache: other threads have their own instances, and an instance that panics is
+    /// replaced.
     fn evaluate(&mut self, event: Event, context: Context) -> Verdict;
 }
 
-/// The gateway's clock, in seconds since the Unix epoch. Needs the capability `clock`.
+/// Returns the gateway's time in seconds since the Unix epoch. Requires the `clock` capability.
 pub fn now() -> u64 {
     host::clock::now()
 }

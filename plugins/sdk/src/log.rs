@@ -1,28 +1,28 @@
-//! Lines in the gateway's log. Need the capability `log`.
+//! Writes to the gateway's log. Requires the `log` capability.
 
 use crate::{bindings::nostr_gateway::plugin::log::Level, host::log::write};
 
-/// For whoever debugs this plugin.
+/// Logs a message at trace level, for detailed debugging.
 pub fn trace(message: &str) {
     write(Level::Trace, message);
 }
 
-/// For whoever debugs this plugin.
+/// Logs a message at debug level, for debugging the plugin.
 pub fn debug(message: &str) {
     write(Level::Debug, message);
 }
 
-/// What an operator may want to know.
+/// Logs a message at info level, for information that is useful to the operator.
 pub fn info(message: &str) {
     write(Level::Info, message);
 }
 
-/// What an operator should look at.
+/// Logs a message at warn level, for problems that the operator should investigate.
 pub fn warn(message: &str) {
     write(Level::Warn, message);
 }
 
-/// What keeps the plugin from doing its work.
+/// Logs a message at error level, for failures that keep the plugin from working.
 pub fn error(message: &str) {
     write(Level::Error, message);
 }

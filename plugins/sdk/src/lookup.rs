@@ -1,65 +1,65 @@
-//! Questions to the gateway's store. Need the capability `lookup`. What they may cost is limited:
-//! keep what was learned for a while.
+//! Queries the gateway's event store. Requires the `lookup` capability. Queries have a cost limit,
+//! so cache their results for a while.
 
 use crate::{Event, host::lookup};
 
 #[doc(inline)]
 pub use crate::bindings::nostr_gateway::plugin::lookup::{Author, Error, Query};
 
-/// What is held of an author.
+/// Returns a summary of an author's stored events.
 ///
 /// # Errors
-/// When the key is none, or the limit of cost is reached.
+/// Fails if the public key is invalid or the cost limit is reached.
 pub fn author(pubkey: &str) -> Result<Author, Error> {
     lookup::get_author(pubkey)
 }
 
-/// How many events match; counting stops at `most`.
+/// Counts the stored events that match `query`, up to `most`.
 ///
 /// # Errors
-/// When a key is none, the query names too many, or the limit of cost is reached.
+/// Fails if a public key is invalid, the query has over 100 authors or kinds, or the cost limit is reached.
 pub fn count(query: &Query, most: u32) -> Result<u32, Error> {
     lookup::count(query, most)
 }
 
-/// Whether one author follows another, by the newest list that is held.
+/// Returns whether the newest stored follow list of `pubkey` contains `whom`.
 ///
 /// # Errors
-/// When a key is none, or the limit of cost is reached.
+/// Fails if a public key is invalid or the cost limit is reached.
 pub fn follows(pubkey: &str, whom: &str) -> Result<bool, Error> {
     lookup::follows(pubkey, whom)
 }
 
-/// Whom an author follows, by the newest list that is held; at most `most`.
+/// Returns up to `most` public keys from an author's newest stored follow list.
 ///
 /// # Errors
-/// When the key is none, or the limit of cost is reached.
+/// Fails if the public key is invalid or the cost limit is reached.
 pub fn list_follows(pubkey: &str, most: u32) -> Result<Vec<String>, Error> {
     lookup::list_follows(pubkey, most)
 }
 
-/// The tags of the newest event of an author and a kind that is held; at most `most`. The kind is one
-/// of which each author has one event alone: 0, 3, or from 10000 to 19999.
+/// Returns up to `most` tags of an author's newest stored event of `kind`. The kind must be
+/// replaceable: 0, 3, or 10000 to 19999.
 ///
 /// # Errors
-/// When the key is none, the kind is another, or the limit of cost is reached.
+/// Fails if the public key is invalid, the kind is not replaceable, or the cost limit is reached.
 pub fn list_tags(pubkey: &str, kind: u16, most: u32) -> Result<Vec<Vec<String>>, Error> {
     lookup::list_tags(pubkey, kind, most)
 }
 
-/// When the gateway first stored an event of an author, in Unix seconds by its own clock. `None` for an
-/// unknown author; 0 if that was before the gateway recorded such times.
+/// Returns when the gateway first stored an event by an author, in Unix seconds by its own clock.
+/// Returns `None` for an unknown author, and 0 if that was before the gateway recorded such times.
 ///
 /// # Errors
-/// When the key is invalid, or the limit of cost is reached.
+/// Fails if the public key is invalid or the cost limit is reached.
 pub fn first_seen(pubkey: &str) -> Result<Option<u64>, Error> {
     lookup::first_seen(pubkey)
 }
 
-/// The stored event with this id.
+/// Returns the stored event with this id, if any.
 ///
 /// # Errors
-/// When the id is invalid, or the limit of cost is reached.
+/// Fails if the id is invalid or the cost limit is reached.
 pub fn event(id: &str) -> Result<Option<Event>, Error> {
     lookup::get_event(id)
 }

@@ -1,4 +1,4 @@
-//! Rotation policies: when a private topic gets a new secret, and who is left out.
+//! Rotation policies decide when a private topic gets a new secret and which members are excluded.
 
 #[doc(hidden)]
 pub mod bindings {
@@ -21,20 +21,20 @@ pub use bindings::exports::nostr_gateway::plugin::rotation::{Decision, Member, P
 
 /// A rotation policy.
 pub trait SecretRotation: Sized + 'static {
-    /// Reads the configuration and gets ready.
+    /// Creates an instance from the configuration.
     ///
     /// # Errors
-    /// The text tells the operator what is wrong. The plugin then does not run.
+    /// Return a message for the operator. The plugin then does not run.
     fn init() -> Result<Self, String>;
 
-    /// Decides about one topic. Memory kept between calls is a cache.
+    /// Decides whether to rotate a topic's secret. Treat state kept between calls as a cache.
     fn decide(&mut self, topic: Topic) -> Decision;
 }
 
-/// Exports a type that implements [`SecretRotation`] as the component's policy. Once per crate.
+/// Exports a type that implements [`SecretRotation`] as the component's policy. Invoke it once per crate.
 ///
-/// It also writes the message of a panic to the gateway's log, so the manifest must list the
-/// capability `log`.
+/// It also installs a hook that writes panic messages to the gateway's log, so the manifest must list the
+/// `log` capability.
 #[macro_export]
 macro_rules! export_secret_rotation {
     ($policy:ty) => {

@@ -1,9 +1,8 @@
 //! Runs plugins in ordinary tests: natively, without a gateway and without WebAssembly.
 //!
-//! A [`Gateway`] plays the host: it has a configuration, a clock that stands still, a memory for
-//! `kv`, and a store for `lookup`. What limits a call in the real gateway — its time, its memory, the
-//! cost of questions — does not exist here; `nostr-gateway plugin test` runs the component with all of
-//! that.
+//! [`Gateway`] is a mock host with a configuration, a manually advanced clock, in-memory storage for
+//! `kv`, and an event store for `lookup`. It does not enforce the real gateway's limits on time, memory
+//! and lookup cost. Use `nostr-gateway plugin test` to run the component under those limits.
 //!
 //! ```
 //! use nostr_gateway_plugin::{Context, Event, EventFilter, Verdict, config, testing};
@@ -48,10 +47,10 @@ pub use running::Running;
 use crate::{Event, EventFilter, rotation::SecretRotation, topics::TopicPolicy};
 use host::State;
 
-/// Where the clock stands at first.
+/// The initial time of the mock clock.
 const NOW: u64 = 1_700_000_000;
 
-/// A host for plugins. Cheap to clone; clones are the same one.
+/// A mock host for plugins. Clones are cheap and share the same state.
 #[derive(Clone)]
 pub struct Gateway(Rc<RefCell<State>>);
 
@@ -62,17 +61,17 @@ impl Default for Gateway {
 }
 
 impl Gateway {
-    /// One with an empty configuration, an empty store and all capabilities.
+    /// Creates a host with an empty configuration, an empty store and all capabilities.
     pub fn new() -> Self {
         Self(Rc::new(RefCell::new(State::new(NOW))))
     }
 
-    /// One with the `[config]` of a manifest, the capabilities that it lists, optional ones too, and its limits for `kv`.
-    /// The path is relative to the crate's folder, as Cargo runs tests there. To use a capability that
-    /// is not listed panics.
+    /// Creates a host with a manifest's `[config]`, capabilities (including optional ones) and `kv` limits.
+    /// The path is relative to the crate's folder, where Cargo runs tests. Using a capability that the
+    /// manifest does not list panics.
     ///
     /// # Panics
-    /// When the file cannot be read or understood.
+    /// Panics if the file cannot be read or parsed.
     pub fn of(manifest: impl AsRef<Path>) -> Self {
         let gateway = Self::new();
         let path = manifest.as_ref();
@@ -82,10 +81,10 @@ impl Gateway {
         gateway
     }
 
-    /// Sets a key of the configuration.
+    /// Sets a configuration key.
     ///
     /// # Panics
-    /// When the value has no JSON form.
+    /// Panics if the value cannot be serialized as JSON.
     #[must_use]
     pub fn with_config(self, key: &str, value: impl Serialize) -> Self {
         let json = serde_json::to_string(&value).expect("a value with a JSON form");
@@ -93,78 +92,78 @@ impl Gateway {
         self
     }
 
-    /// Takes a key out of the configuration.
+    /// Removes a configuration key.
     #[must_use]
     pub fn without_config(self, key: &str) -> Self {
         self.0.borrow_mut().config.remove(key);
         self
     }
 
-    /// Puts events into the store, for `lookup`.
+    /// Adds events to the store that `lookup` queries.
     #[must_use]
     pub fn with_events<'a>(self, events: impl IntoIterator<Item = &'a Event>) -> Self {
         events.into_iter().for_each(|event| self.hold(event));
         self
     }
 
-    /// Puts an event into the store, for `lookup`. Of kinds 0, 3 and 10000 to 19999 the newest of an
-    /// author stays.
+    /// Adds an event to the store that `lookup` queries. For replaceable kinds (0, 3 and 10000 to 19999),
+    /// only each author's newest event is kept.
     pub fn hold(&self, event: &Event) {
         let now = self.now();
         self.0.borrow_mut().store.hold(event, now);
     }
 
-    /// Sets the clock, in seconds since the Unix epoch. It stands at 1700000000 at first.
+    /// Sets the clock, in seconds since the Unix epoch. The initial time is 1700000000.
     pub fn set_now(&self, now: u64) {
         self.0.borrow_mut().now = now;
     }
 
-    /// Moves the clock on.
+    /// Advances the clock.
     pub fn pass(&self, seconds: u64) {
         self.0.borrow_mut().now += seconds;
     }
 
-    /// Where the clock stands.
+    /// Returns the clock's current time.
     pub fn now(&self) -> u64 {
         self.0.borrow().now
     }
 
-    /// What the plugin wrote to the log so far, each line after its level: `info: ready`.
+    /// Returns the lines logged so far, each prefixed with its level: `info: ready`.
     pub fn log(&self) -> Vec<String> {
         self.0.borrow().log.clone()
     }
 
-    /// What stands under a key of `kv`.
+    /// Returns the value of a `kv` key.
     pub fn remembered(&self, key: &str) -> Option<Vec<u8>> {
         let state = &mut *self.0.borrow_mut();
         state.memory.get(key, state.now)
     }
 
-    /// Makes an instance of an event filter.
+    /// Creates an instance of an event filter.
     ///
     /// # Errors
-    /// What its `init` says.
+    /// Returns the error from the plugin's `init`.
     pub fn start<F: EventFilter>(&self) -> Result<Running<F>, String> {
         Running::start(self, F::init)
     }
 
-    /// Makes an instance of a topic policy.
+    /// Creates an instance of a topic policy.
     ///
     /// # Errors
-    /// What its `init` says.
+    /// Returns the error from the plugin's `init`.
     pub fn start_topic_policy<P: TopicPolicy>(&self) -> Result<Running<P>, String> {
         Running::start(self, P::init)
     }
 
-    /// Makes an instance of a rotation policy.
+    /// Creates an instance of a rotation policy.
     ///
     /// # Errors
-    /// What its `init` says.
+    /// Returns the error from the plugin's `init`.
     pub fn start_secret_rotation<P: SecretRotation>(&self) -> Result<Running<P>, String> {
         Running::start(self, P::init)
     }
 
-    /// Calls something that asks the host, with this one as host.
+    /// Runs `call` with this gateway as the host.
     pub fn run<T>(&self, call: impl FnOnce() -> T) -> T {
         host::with(&self.0, call)
     }

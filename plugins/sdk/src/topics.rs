@@ -1,5 +1,5 @@
-//! Topic policies: which topics an event goes to, and which may be joined because somebody visits
-//! them.
+//! Topic policies decide which topics an event is routed to, and which topics the gateway may join when a
+//! client visits their URL.
 
 use crate::{Context, Event};
 
@@ -25,23 +25,23 @@ pub mod bindings {
 
 /// A topic policy.
 pub trait TopicPolicy: Sized + 'static {
-    /// Reads the configuration and gets ready.
+    /// Creates an instance from the configuration.
     ///
     /// # Errors
-    /// The text tells the operator what is wrong. The plugin then does not run.
+    /// Return a message for the operator. The plugin then does not run.
     fn init() -> Result<Self, String>;
 
-    /// The topics for an event; `None` leaves that to others. Memory kept between calls is a cache.
+    /// Returns an event's topics, or `None` to abstain. Treat state kept between calls as a cache.
     fn topics(&mut self, event: Event, context: Context) -> Option<Vec<String>>;
 
-    /// Whether a topic may be joined because somebody comes to its URL.
+    /// Returns whether the gateway may join a topic when a client visits its URL.
     fn may_visit(&mut self, topic: String) -> bool;
 }
 
-/// Exports a type that implements [`TopicPolicy`] as the component's policy. Once per crate.
+/// Exports a type that implements [`TopicPolicy`] as the component's policy. Invoke it once per crate.
 ///
-/// It also writes the message of a panic to the gateway's log, so the manifest must list the
-/// capability `log`.
+/// It also installs a hook that writes panic messages to the gateway's log, so the manifest must list the
+/// `log` capability.
 #[macro_export]
 macro_rules! export_topic_policy {
     ($policy:ty) => {

@@ -1,5 +1,5 @@
-//! The table as serde sees it. The host gives a value for a name and does not list the names, so the
-//! names come from the struct.
+//! A serde deserializer for the `[config]` table. The host returns values by key but cannot list the keys,
+//! so they come from the struct's field names.
 
 use std::{fmt, slice::Iter};
 
@@ -11,7 +11,7 @@ use serde::{
 use super::{missing, wrong};
 use crate::host::config::get;
 
-/// What is wrong, as a sentence for the operator.
+/// An error message for the operator.
 #[derive(Debug)]
 pub struct Error(pub String);
 
@@ -59,7 +59,7 @@ impl<'de> Deserializer<'de> for Table {
 
 struct Fields {
     left: Iter<'static, &'static str>,
-    /// The key whose value comes next, and that value.
+    /// The current key and its value as JSON.
     now: Option<(&'static str, String)>,
 }
 
@@ -77,7 +77,7 @@ impl<'de> MapAccess<'de> for Fields {
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
         let (key, json) = self.now.take().expect("serde asks for the key first");
-        // Read as a stream: nothing of the value may borrow from this text.
+        // Use a reader, because the value must not borrow from this local string.
         let mut json = serde_json::Deserializer::from_reader(json.as_bytes());
         seed.deserialize(&mut json).map_err(|error| Error(wrong(key, &error)))
     }

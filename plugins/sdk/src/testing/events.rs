@@ -1,4 +1,4 @@
-//! Events for tests: made here, or read from the files that `nostr-gateway plugin test` reads.
+//! Builds test events, or reads them from files in the format of `nostr-gateway plugin test`.
 
 use std::{fs, path::Path};
 
@@ -7,25 +7,25 @@ use serde::Deserialize;
 use super::NOW;
 use crate::{Context, Direction, Event, Origin, OriginKind};
 
-/// Where clients are unless something else is said.
+/// The default client address.
 const ADDRESS: &str = "127.0.0.1";
 
-/// An event and what is known of its arrival.
+/// An event and its context, read from one line of a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Line {
-    /// Its number in the file; the first is 1.
+    /// The line number, starting at 1.
     pub number: usize,
     pub event: Event,
     pub context: Context,
 }
 
-/// A made-up public key, another one for each number.
+/// Returns a fake public key that is distinct for each number.
 pub fn author(number: u8) -> String {
     format!("{number:02x}").repeat(32)
 }
 
-/// A note, kind 1, by [`author`] 1, made at 1700000000. Nobody signed it: its id and signature are
-/// made up. Change what the test needs otherwise.
+/// Returns a kind 1 note by [`author`] 1, created at 1700000000. Its id and signature are
+/// placeholders. Override any fields that the test needs.
 pub fn note(content: &str) -> Event {
     Event {
         id: "00".repeat(32),
@@ -38,16 +38,16 @@ pub fn note(content: &str) -> Event {
     }
 }
 
-/// An event from JSON. What is left out is as in [`note`]. Neither id nor signature is checked.
+/// Parses a JSON event without verifying it. Missing fields default as in [`note`], except that the id is 1.
 ///
 /// # Errors
-/// When the text is no event.
+/// Fails if the text cannot be parsed as an event.
 pub fn event(json: &str) -> Result<Event, String> {
     let fields: Fields = serde_json::from_str(json).map_err(|error| error.to_string())?;
     Ok(fields.event(1))
 }
 
-/// What a client's event comes with that is in no topic.
+/// Returns the default context: an inbound event from a client, in no topic.
 pub(super) fn context() -> Context {
     Context {
         direction: Direction::In,
@@ -59,12 +59,12 @@ pub(super) fn context() -> Context {
     }
 }
 
-/// Reads a file with an event in each line, as JSON. A line can also be an object with the event under
-/// `event` and more about its arrival: `direction`, `origin`, `from` (the topic that brought it, or the
-/// name of the stream), `topics`, `authenticated`, `address`, `at`.
+/// Reads a file with one JSON event per line. A line can also be an object with the event under `event`
+/// and these context fields: `direction`, `origin`, `from` (the source topic or the
+/// stream's name), `topics`, `authenticated`, `address`, `at`.
 ///
 /// # Panics
-/// When the file cannot be read or a line not understood; the text names both.
+/// Panics if the file cannot be read or a line cannot be parsed. The message names the file and line.
 pub fn lines(path: impl AsRef<Path>) -> Vec<Line> {
     let path = path.as_ref();
     let text =
@@ -102,7 +102,7 @@ struct Fields {
 }
 
 impl Fields {
-    /// Without an id of its own it gets one from its number, so that ids differ.
+    /// Builds the event. A missing id is derived from the line number, so that ids are distinct.
     fn event(self, number: usize) -> Event {
         let usual = note("");
         Event {

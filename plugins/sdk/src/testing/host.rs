@@ -1,5 +1,5 @@
-//! The host's functions, answered by the [`Gateway`](super::Gateway) that is at work on this thread.
-//! Without one, each thread has an empty one of its own.
+//! Mock host functions, served by the [`Gateway`](super::Gateway) that is active on this thread.
+//! If none is active, each thread uses its own, initially empty state.
 
 use std::{
     cell::RefCell,
@@ -9,14 +9,14 @@ use std::{
 
 use super::{NOW, memory::Memory, store::Store};
 
-/// All that a host has.
+/// The state of a mock host.
 pub struct State {
     pub config: BTreeMap<String, String>,
     pub now: u64,
     pub log: Vec<String>,
     pub memory: Memory,
     pub store: Store,
-    /// What the manifest lists; nothing when there is no manifest, and then everything is allowed.
+    /// The capabilities listed in the manifest. `None` means there is no manifest, and allows all.
     pub capabilities: Option<BTreeSet<String>>,
 }
 
@@ -38,7 +38,7 @@ thread_local! {
         RefCell::new(Rc::new(RefCell::new(State::new(NOW))));
 }
 
-/// Calls something with this host. The one before is back afterwards, also after a panic.
+/// Runs `call` with this host. Restores the previous host afterwards, even after a panic.
 pub fn with<T>(state: &Rc<RefCell<State>>, call: impl FnOnce() -> T) -> T {
     struct Back(Rc<RefCell<State>>);
 

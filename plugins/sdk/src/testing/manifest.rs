@@ -1,4 +1,4 @@
-//! What a native test uses of `plugin.toml`. Whether the rest of it is right, the gateway tells.
+//! The parts of `plugin.toml` that native tests use. Only the real gateway validates the rest.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -41,7 +41,7 @@ impl Manifest {
     }
 }
 
-/// As the host hands it to plugins: dates are texts.
+/// Converts TOML to JSON as the host does: dates become strings.
 fn json(value: toml::Value) -> serde_json::Value {
     match value {
         toml::Value::String(text) => text.into(),

@@ -1,4 +1,4 @@
-//! `kv` in memory, with the host's rules for sizes, times and the quota.
+//! In-memory `kv` with the host's rules for sizes, expiry and the quota.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::kv::Error;
 
 const MAX_KEY_BYTES: usize = 256;
 const MAX_VALUE_BYTES: usize = 64 * 1024;
-/// What a key counts for beside itself and its value.
+/// Quota overhead per entry, in addition to the lengths of its key and value.
 const BYTES_OF_A_KEY: u64 = 64;
 
 pub struct Memory {
@@ -92,7 +92,7 @@ impl Memory {
         let old = self.entries.get(key).map(|entry| cost(key, &entry.value));
         let after = before - old.unwrap_or(0) + cost(key, &value);
         let is_new = old.is_none();
-        // What there is may shrink, even where a smaller quota has no room for it.
+        // An existing entry may always shrink, even if usage exceeds a lowered quota.
         let grows = is_new || after > before;
         if grows && (after > self.max_bytes || is_new && self.entries.len() as u64 >= self.max_keys)
         {

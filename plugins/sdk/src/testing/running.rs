@@ -1,4 +1,4 @@
-//! One living plugin, and what it is asked.
+//! A running plugin instance and the methods that call it.
 
 use std::path::Path;
 
@@ -9,14 +9,14 @@ use crate::{
     topics::TopicPolicy,
 };
 
-/// An instance of a plugin, as one worker thread of a gateway has it. Another one of the same
-/// [`Gateway`] is another thread's: it shares configuration, clock, `kv` and store.
+/// A plugin instance, like the one in a gateway's worker thread. Instances of the same [`Gateway`]
+/// model separate threads: they share its configuration, clock, `kv` and store.
 pub struct Running<P> {
     gateway: Gateway,
     plugin: P,
     init: fn() -> Result<P, String>,
-    /// What the plugin is told of the events that follow: at first that a client published them, who
-    /// has not authenticated, and that they are in no topic. `received_at` is always the clock's.
+    /// The context passed with subsequent events. Defaults to an unauthenticated client and no topics.
+    /// `received_at` is always taken from the clock.
     pub context: Context,
 }
 
@@ -29,17 +29,17 @@ impl<P> Running<P> {
         Ok(Self { gateway: gateway.clone(), plugin, init, context: events::context() })
     }
 
-    /// Replaces the instance by a new one, as the host may do at any time: what it had in memory is
-    /// gone, what is in `kv` is not.
+    /// Replaces the instance with a new one, as the host may do at any time. In-memory state is lost;
+    /// `kv` is kept.
     ///
     /// # Errors
-    /// What its `init` says.
+    /// Returns the error from the plugin's `init`.
     pub fn restart(&mut self) -> Result<(), String> {
         self.plugin = self.gateway.run(self.init)?;
         Ok(())
     }
 
-    /// The plugin itself.
+    /// Returns the plugin instance.
     pub fn plugin(&mut self) -> &mut P {
         &mut self.plugin
     }
@@ -50,18 +50,18 @@ impl<P> Running<P> {
 }
 
 impl<F: EventFilter> Running<F> {
-    /// Asks about an event.
+    /// Returns the filter's verdict for an event.
     pub fn evaluate(&mut self, event: &Event) -> Verdict {
         let context = self.context_now();
         let plugin = &mut self.plugin;
         self.gateway.run(|| plugin.evaluate(event.clone(), context))
     }
 
-    /// Asks about every line of a file of events, with the context that stands there and the clock at
-    /// its time. What is accepted is in the store from then on.
+    /// Evaluates each line of an event file with that line's context, and sets the clock to its time.
+    /// Accepted events are added to the store.
     ///
     /// # Panics
-    /// When the file cannot be understood; the text names file and line.
+    /// Panics if the file cannot be read or parsed. The message names the file and line.
     pub fn evaluate_all(&mut self, path: impl AsRef<Path>) -> Vec<Verdict> {
         let one = |line: events::Line| {
             self.gateway.set_now(line.context.received_at);
@@ -77,14 +77,14 @@ impl<F: EventFilter> Running<F> {
 }
 
 impl<P: TopicPolicy> Running<P> {
-    /// Asks to which topics an event goes.
+    /// Returns the topics that the policy chooses for an event.
     pub fn topics(&mut self, event: &Event) -> Option<Vec<String>> {
         let context = self.context_now();
         let plugin = &mut self.plugin;
         self.gateway.run(|| plugin.topics(event.clone(), context))
     }
 
-    /// Asks whether a topic may be joined because somebody visits it.
+    /// Returns whether the policy allows joining a topic when a client visits it.
     pub fn may_visit(&mut self, topic: &str) -> bool {
         let plugin = &mut self.plugin;
         self.gateway.run(|| plugin.may_visit(topic.to_owned()))
@@ -92,7 +92,7 @@ impl<P: TopicPolicy> Running<P> {
 }
 
 impl<P: SecretRotation> Running<P> {
-    /// Asks about a private topic.
+    /// Returns the policy's rotation decision for a private topic.
     pub fn decide(&mut self, topic: Topic) -> Decision {
         let plugin = &mut self.plugin;
         self.gateway.run(|| plugin.decide(topic))

@@ -1,4 +1,4 @@
-//! `lookup` over the events that a test gives. Nothing is too expensive here.
+//! Implements `lookup` over the events that a test provides, without a cost limit.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ impl Store {
             return;
         }
         if is_replaceable(event.kind) {
-            // The newest stays; of equally old ones the lower id (NIP-01).
+            // Keep the newest event; the lower id breaks ties (NIP-01).
             let place = |event: &Event| (event.created_at, std::cmp::Reverse(event.id.clone()));
             if self.newest(&event.pubkey, event.kind).is_some_and(|held| place(held) > place(event))
             {
@@ -102,7 +102,7 @@ impl Store {
     }
 }
 
-/// Of these kinds one event is held of each author (NIP-01).
+/// Returns whether only the newest event of this kind is stored per author (NIP-01).
 fn is_replaceable(kind: u16) -> bool {
     matches!(kind, PROFILE | FOLLOWS | 10_000..20_000)
 }

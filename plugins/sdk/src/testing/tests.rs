@@ -1,7 +1,7 @@
 use super::*;
 use crate::{Context, Verdict, kv, log, lookup, now};
 
-/// Counts the notes of each author, and lets nobody in whom root does not follow.
+/// Counts each author's notes. Shadow-rejects authors unless they are authenticated or `root` follows them.
 struct Guard {
     root: String,
     seen: u32,
@@ -55,7 +55,7 @@ fn a_plugin_has_all_that_the_host_offers() {
     assert_eq!(guard.evaluate(&by(1)), Verdict::Reject("that is note 3 of 5".to_owned()));
     assert_eq!(gateway.remembered(&format!("notes/{}", author(1))), Some(b"3".to_vec()));
 
-    // A new instance knows what is in kv, and nothing else. Another shares it.
+    // Only `kv` survives a restart, and all instances share it.
     guard.restart().unwrap();
     assert_eq!(guard.evaluate(&by(1)), Verdict::Reject("that is note 4 of 1".to_owned()));
     let mut other = gateway.start::<Guard>().unwrap();
@@ -63,7 +63,7 @@ fn a_plugin_has_all_that_the_host_offers() {
     gateway.pass(60);
     assert_eq!(other.evaluate(&by(1)), Verdict::Accept);
 
-    // A newer list counts, an older one does not.
+    // A newer follow list replaces the stored one; an older one is ignored.
     gateway.hold(&follows(9, &[2], 20));
     gateway.hold(&follows(9, &[1], 15));
     assert_eq!(other.evaluate(&by(1)), Verdict::ShadowReject);

@@ -1,9 +1,9 @@
-//! Public keys and event ids, as they stand in events and in the configuration.
+//! Parses public keys and event ids from hex, and stores them in sets.
 
-/// The 32 bytes of a public key or an event id, big-endian: so they are compared in four steps.
+/// A public key or event id as four big-endian words, so that a comparison takes at most four steps.
 pub type Key = [u64; 4];
 
-/// What each byte is worth as a hexadecimal digit of either case; more than 15 when it is none.
+/// The value of each byte as a hexadecimal digit of either case, or 16 if it is not one.
 const WORTH: [u8; 256] = {
     let mut worth = [0x10; 256];
     let mut digit = 0;
@@ -15,7 +15,7 @@ const WORTH: [u8; 256] = {
     worth
 };
 
-/// 64 hexadecimal digits of either case.
+/// Parses 64 hexadecimal digits of either case.
 pub fn parse(text: &str) -> Option<Key> {
     let digits: &[u8; 64] = text.as_bytes().try_into().ok()?;
     let (mut key, mut all) = ([0; 4], 0);
@@ -29,8 +29,8 @@ pub fn parse(text: &str) -> Option<Key> {
     (all < 16).then_some(key)
 }
 
-/// A set of keys. They are in their order and not hashed: people choose keys, and nobody shall choose
-/// some that make asking for one take long.
+/// A set of keys. Sorted instead of hashed, because an attacker could choose keys that collide and make
+/// lookups slow.
 #[derive(Default)]
 pub struct Keys(Vec<Key>);
 
@@ -57,10 +57,10 @@ impl FromIterator<Key> for Keys {
     }
 }
 
-/// Those under a key of the configuration.
+/// Parses the public keys of the setting `key`.
 ///
 /// # Errors
-/// Names the entry that is none.
+/// The message names the invalid entry.
 pub fn listed<'a>(
     key: &'a str,
     texts: &'a [String],

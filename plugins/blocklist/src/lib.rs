@@ -1,5 +1,5 @@
-//! Refuses events of listed authors, events whose content has a listed word or fits a pattern, and
-//! what the public mute lists of some people name.
+//! Refuses events by author, word or pattern, and events that match the public mute lists of configured
+//! users.
 
 mod keys;
 mod mutes;
@@ -14,7 +14,7 @@ use nostr_gateway_plugin::{
 use mutes::{MOST_TAGS, MUTE_LIST, Mutes};
 use rules::Rules;
 
-/// Seconds after which a mute list is read again.
+/// Default interval between reloads of a mute list, in seconds.
 const REFRESH_S: u64 = 30;
 
 struct Blocklist {
@@ -47,7 +47,7 @@ impl EventFilter for Blocklist {
     }
 }
 
-/// The newest mute list of an author.
+/// Returns the tags of an author's newest mute list.
 fn tags_of(author: &str) -> Result<Vec<Vec<String>>, lookup::Error> {
     lookup::list_tags(author, MUTE_LIST, MOST_TAGS)
 }

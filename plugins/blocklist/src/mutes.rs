@@ -1,5 +1,5 @@
-//! The public part of mute lists (NIP-51, kind 10000): authors, words, hashtags and threads. They
-//! are read from the store, one after the other, and again after a while.
+//! Applies the public part of mute lists (NIP-51, kind 10000): authors, words, hashtags and threads. The
+//! lists are loaded from the store and reloaded periodically, one at a time.
 
 use std::{collections::HashSet, fmt};
 
@@ -13,39 +13,39 @@ use crate::{
 /// The kind of mute lists.
 pub const MUTE_LIST: u16 = 10_000;
 
-/// The most lists, and of each list the most entries and the most words: a word costs a search through
-/// the content.
+/// Limits on the lists, and on the entries and words of each. Words have a lower limit, because they are
+/// searched for in the content.
 const MOST_LISTS: usize = 20;
 pub const MOST_TAGS: u32 = 5_000;
 const MOST_WORDS: usize = 200;
 
-/// Seconds after which a list is read that was just published: it is stored by then.
+/// Seconds to wait before loading a newly published list, so that it has reached the store.
 const STORED_S: u64 = 1;
 
-/// A deletion request (NIP-09) names events without being part of their thread.
+/// A deletion request (NIP-09) refers to events without being part of their thread.
 const DELETION: u16 = 5;
 
-/// The mute lists of some people.
+/// The mute lists of the configured users.
 pub struct Mutes {
     lists: Vec<List>,
-    /// Seconds between two readings of a list.
+    /// Seconds between reloads of a list.
     refresh: u64,
 }
 
 struct List {
-    /// Whose it is; what they publish themselves is never muted, so that they can unmute.
+    /// The list's author. Their own events are never muted, so that they can always update the list.
     owner: Key,
-    /// The same in lowercase digits.
+    /// `owner` in lowercase hex.
     written: String,
     muted: Muted,
-    /// When it is read again.
+    /// Time of the next reload.
     due: u64,
 }
 
 #[derive(Default)]
 struct Muted {
     authors: Keys,
-    /// Events, and so the threads they are in.
+    /// Muted events. Their threads are muted, too.
     events: Keys,
     /// In lower case.
     hashtags: HashSet<String>,
@@ -53,10 +53,10 @@ struct Muted {
 }
 
 impl Mutes {
-    /// Of the lists of these authors, read every so many seconds. Nothing is read yet.
+    /// Creates empty lists for `owners`, to be reloaded every `refresh` seconds.
     ///
     /// # Errors
-    /// The text names the entry that is wrong.
+    /// The message names the invalid entry.
     pub fn new(owners: &[String], refresh: u64) -> Result<Self, String> {
         if owners.len() > MOST_LISTS {
             return Err(format!("config.mute_lists: want at most {MOST_LISTS}"));
@@ -73,10 +73,10 @@ impl Mutes {
         self.lists.is_empty()
     }
 
-    /// Reads all lists at the start.
+    /// Loads all lists at startup.
     ///
     /// # Errors
-    /// When the plugin may not read them.
+    /// If the `lookup` capability is not granted.
     pub fn read_all(
         &mut self,
         tags_of: impl Fn(&str) -> Result<Vec<Vec<String>>, Error>,
@@ -85,7 +85,7 @@ impl Mutes {
             match tags_of(&list.written) {
                 Ok(tags) => list.muted = Muted::of(&tags),
                 Err(Error::Unavailable) => {
-                    return Err("config.mute_lists wants the capability lookup; to allow that: \
+                    return Err("config.mute_lists needs the lookup capability; to grant it: \
                                 nostr-gateway plugin enable blocklist --grant lookup"
                         .to_owned());
                 }
@@ -95,7 +95,7 @@ impl Mutes {
         Ok(())
     }
 
-    /// Reads one list again, if one is due.
+    /// Reloads the most overdue list, if any is due.
     pub fn refresh(&mut self, now: u64, tags_of: impl Fn(&str) -> Result<Vec<Vec<String>>, Error>) {
         let (refresh, lists) = (self.refresh, self.lists.iter_mut());
         let Some(list) = lists.filter(|list| list.due <= now).min_by_key(|list| list.due) else {
@@ -108,8 +108,8 @@ impl Mutes {
         }
     }
 
-    /// A list that comes by is read when it is stored, if that is what becomes of it: it may be older
-    /// than the one that is held.
+    /// Schedules a reload if the event is one of the mute lists. The event is not used directly, because it
+    /// may not get stored, or may be older than the stored list.
     pub fn heard(&mut self, event: &Event, now: u64) {
         if event.kind != MUTE_LIST || self.lists.is_empty() {
             return;
@@ -120,7 +120,7 @@ impl Mutes {
         }
     }
 
-    /// Why an event is refused, if it is.
+    /// Returns the reason for refusing an event, if any.
     pub fn refuse(&self, event: &Event) -> Option<&'static str> {
         if self.lists.is_empty() {
             return None;
@@ -154,7 +154,7 @@ impl Mutes {
                     }
                 }
                 "e" if has_events && event.kind != DELETION && is_muted(value) => {
-                    return Some("its thread is on a mute list");
+                    return Some("this thread is on a mute list");
                 }
                 _ => {}
             }
@@ -171,7 +171,7 @@ impl Muted {
                 _ => None,
             })
         };
-        // An empty one would be in every content.
+        // An empty word would match any content.
         let words = values("word").filter(|word| !word.trim().is_empty()).take(MOST_WORDS);
         let hashtags = values("t").filter(|hashtag| !hashtag.is_empty());
         Self {
@@ -184,7 +184,7 @@ impl Muted {
 }
 
 fn unread(owner: &str, error: Error) {
-    log::warn(&format!("the mute list of {owner} cannot be read: {}", error.name()));
+    log::warn(&format!("cannot read the mute list of {owner}: {}", error.name()));
 }
 
 impl fmt::Display for Mutes {
@@ -258,7 +258,7 @@ pub mod tests {
         assert_eq!(refused(&note(carol, "a CASINO")), "a word is on a mute list");
         assert_eq!(refused(&event(carol, 1, "", &[&["t", "ads"]])), "a hashtag is on a mute list");
         let reply: &[&[&str]] = &[&["e", &thread, "", "root"]];
-        assert_eq!(refused(&event(carol, 1, "", reply)), "its thread is on a mute list");
+        assert_eq!(refused(&event(carol, 1, "", reply)), "this thread is on a mute list");
         let itself = Event { id: thread.clone(), ..note(carol, "") };
         assert_eq!(refused(&itself), "this event is on a mute list");
         for passes in [
@@ -291,7 +291,7 @@ pub mod tests {
         mutes.heard(&event(BOB, MUTE_LIST, "", &[]), 1_070);
         mutes.heard(&note(ALICE, ""), 1_070);
         mutes.refresh(1_071, read);
-        assert_eq!(asked.get(), 2, "that was no list of hers");
+        assert_eq!(asked.get(), 2, "neither event is the owner's mute list");
         mutes.heard(&event(ALICE, MUTE_LIST, "", &[]), 1_080);
         mutes.refresh(1_080, read);
         assert_eq!(asked.get(), 2, "it is not stored yet");

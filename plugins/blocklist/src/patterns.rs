@@ -1,8 +1,8 @@
-//! Regular expressions for the content, all in one pass.
+//! Matches all regular expressions against the content in one pass.
 //!
-//! They become one automaton whose states are made when a content first leads to them. Its time is
-//! linear in the content, and how many states are made for one content is bounded: a pattern must not
-//! become a way to hold up the gateway.
+//! The patterns are compiled into one lazy DFA, which creates its states on demand. Matching takes linear
+//! time, and the number of states per search is bounded, so that a pattern cannot be used to stall the
+//! gateway.
 
 use regex_automata::{
     Anchored, Input,
@@ -11,18 +11,18 @@ use regex_automata::{
     util::syntax,
 };
 
-/// The most patterns, and the longest one in bytes.
+/// Maximum number of patterns, and maximum length of each in bytes.
 const MOST: usize = 50;
 const BYTES: usize = 500;
 
-/// How large all of them may become: the automaton as it is written, and its states. Bytes.
+/// Size limits for all patterns together: the compiled NFA, and the cache of DFA states.
 const PROGRAM_BYTES: usize = 4 << 20;
 const CACHE_BYTES: usize = 1 << 20;
 
-/// How much of a content they see, in bytes.
+/// Only this many bytes at the start of the content are searched.
 const SEARCHED_BYTES: usize = 8 * 1024;
 
-/// Patterns, compiled.
+/// The compiled patterns.
 pub struct Patterns(Option<Compiled>);
 
 struct Compiled {
@@ -33,7 +33,7 @@ struct Compiled {
 
 impl Patterns {
     /// # Errors
-    /// The text names the pattern that is wrong.
+    /// The message names the invalid pattern.
     pub fn new(texts: &[String]) -> Result<Self, String> {
         if texts.is_empty() {
             return Ok(Self(None));
@@ -49,12 +49,12 @@ impl Patterns {
         Ok(Self(Some(Compiled { count: texts.len(), automaton, cache })))
     }
 
-    /// Whether one of them fits somewhere in a content; `None` when that would cost too much.
+    /// Returns whether any pattern matches the content, or `None` if the search is too expensive.
     pub fn fit(&mut self, content: &str) -> Option<bool> {
         let Some(Compiled { automaton, cache, .. }) = &mut self.0 else { return Some(false) };
         let content = &content[..content.floor_char_boundary(SEARCHED_BYTES)];
         fits(automaton, cache, content).or_else(|| {
-            // The states of other contents were in the way.
+            // States from earlier searches may have filled the cache, so retry with an empty one.
             cache.reset(automaton);
             fits(automaton, cache, content)
         })
@@ -65,7 +65,7 @@ impl Patterns {
     }
 }
 
-/// `None` when there is no room for the states that it takes.
+/// Runs one search. Returns `None` if the state cache is full.
 fn fits(automaton: &DFA, cache: &mut Cache, content: &str) -> Option<bool> {
     let input = Input::new(content).anchored(Anchored::No).earliest(true);
     automaton.try_search_fwd(cache, &input).ok().map(|found| found.is_some())
@@ -77,7 +77,7 @@ fn check(text: &str) -> Result<(), String> {
     }
     let (automaton, mut cache) = compiled(&[text.to_owned()])?;
     match fits(&automaton, &mut cache, "") {
-        Some(true) => Err("it fits an empty text, and so would refuse every event".to_owned()),
+        Some(true) => Err("it matches an empty string, so it could refuse every event".to_owned()),
         _ => Ok(()),
     }
 }
@@ -86,7 +86,7 @@ fn compiled(texts: &[String]) -> Result<(DFA, Cache), String> {
     let texts: Vec<_> = texts.iter().map(|text| ascii_boundaries(text)).collect();
     let config = DFA::config()
         .cache_capacity(CACHE_BYTES)
-        // What does not fit at once is not tried for long.
+        // Fail when the cache is full, instead of clearing it and continuing.
         .minimum_cache_clear_count(Some(0));
     let automaton = DFA::builder()
         .configure(config)
@@ -106,7 +106,7 @@ fn compiled(texts: &[String]) -> Result<(DFA, Cache), String> {
     Ok((automaton, cache))
 }
 
-/// Word boundaries are those of ASCII: the automaton has no others.
+/// Rewrites `\b` and `\B` as ASCII word boundaries, because the DFA does not support Unicode ones.
 fn ascii_boundaries(pattern: &str) -> String {
     let mut text = String::with_capacity(pattern.len());
     let mut rest = pattern.chars().peekable();
@@ -176,7 +176,7 @@ mod tests {
         let error = |texts: &[&str]| patterns(texts).err().unwrap();
         assert_eq!(
             error(&["a", "x*"]),
-            "config.patterns[1]: it fits an empty text, and so would refuse every event"
+            "config.patterns[1]: it matches an empty string, so it could refuse every event"
         );
         assert!(error(&["(a"]).starts_with("config.patterns[0]: "), "{}", error(&["(a"]));
         assert!(
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(patterns.fit(&ordinary.repeat(80)), Some(false));
     }
 
-    /// Contents made to lead to ever new states of a pattern that has many.
+    /// Uses content that keeps creating new states for a pattern with a very large DFA.
     #[test]
     fn no_content_takes_more_room_than_there_is() {
         let mut patterns = patterns(&["a[ab]{14}[^ab]"]).unwrap();

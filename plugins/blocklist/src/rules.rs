@@ -1,4 +1,4 @@
-//! What the operator lists, without the gateway.
+//! Matches events against the configured authors, words and patterns. Makes no host calls.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::{
     words::{self, Words},
 };
 
-/// Whom and what to refuse.
+/// The authors, words and patterns to refuse.
 pub struct Rules {
     authors: Keys,
     words: Words,
@@ -18,11 +18,11 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// `authors` are public keys of 64 hexadecimal digits; `words` are looked for anywhere in the
-    /// content, whatever their case; `patterns` are regular expressions for the content.
+    /// Compiles the rules. `authors` are public keys of 64 hexadecimal digits. `words` match anywhere in the
+    /// content, ignoring case. `patterns` are regular expressions for the content.
     ///
     /// # Errors
-    /// The text names the entry that is wrong.
+    /// The message names the invalid entry.
     pub fn new(authors: &[String], words: &[String], patterns: &[String]) -> Result<Self, String> {
         let authors = keys::listed("authors", authors).collect::<Result<_, _>>()?;
         if let Some(index) = words.iter().position(|word| word.trim().is_empty()) {
@@ -32,7 +32,7 @@ impl Rules {
         Ok(Self { authors, words, patterns: Patterns::new(patterns)? })
     }
 
-    /// Why an event is refused, if it is.
+    /// Returns the reason for refusing an event, if any.
     pub fn refuse(&mut self, event: &Event) -> Option<&'static str> {
         let by_author =
             || keys::parse(&event.pubkey).is_some_and(|key| self.authors.contains(&key));
@@ -44,9 +44,9 @@ impl Rules {
         }
         match self.patterns.fit(&event.content) {
             Some(false) => None,
-            Some(true) => Some("a pattern on the blocklist fits"),
-            // Whoever makes such contents knows the patterns.
-            None => Some("this content is too costly to look through"),
+            Some(true) => Some("the content matches a blocked pattern"),
+            // Refused, because such content is crafted against the patterns.
+            None => Some("this content is too expensive to check"),
         }
     }
 }
@@ -97,7 +97,7 @@ mod tests {
     fn patterns_fit_the_content() {
         let mut rules = rules(&[], &[], &["f[o0]+"]).unwrap();
         let refused = rules.refuse(&note(BOB, "a f0o"));
-        assert_eq!(refused, Some("a pattern on the blocklist fits"));
+        assert_eq!(refused, Some("the content matches a blocked pattern"));
         assert_eq!(rules.refuse(&note(BOB, "oof")), None);
     }
 

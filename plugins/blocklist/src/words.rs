@@ -1,43 +1,43 @@
-//! Words in a text, whatever their case, all looked for in one pass.
+//! Searches a text for many words in one pass, ignoring case.
 //!
-//! The pass goes by pairs of bytes and passes over what no word can end in (Wu and Manber, "A fast
-//! algorithm for multi-pattern searching", 1994): the longer the shortest word, the less of the text
-//! is looked at.
+//! Uses the Wu-Manber algorithm with blocks of two bytes ("A fast algorithm for multi-pattern searching",
+//! 1994). It skips positions where no word can end, so the longer the shortest word, the less of the text
+//! it reads.
 
 use std::borrow::Cow;
 
-/// Pairs of bytes fall into so many slots; those of one slot are not told apart.
+/// Size of the shift table. Byte pairs that hash to the same slot are treated alike.
 const SLOTS: usize = 4_096;
 
-/// Of a longer word, only the beginning is gone by.
+/// The shift table uses at most this many leading bytes of a word.
 const LONGEST_WINDOW: usize = 64;
 
 /// A set of words.
 #[derive(Default)]
 pub struct Words {
-    /// In lower case, with two bytes or more.
+    /// Lowercase words of two or more bytes.
     long: Vec<Box<[u8]>>,
-    /// In lower case, of one byte each.
+    /// Lowercase words of one byte.
     short: Vec<u8>,
-    /// The bytes of each long word that are gone by: all of the shortest one.
+    /// Window length: that of the shortest long word, at most `LONGEST_WINDOW`.
     window: usize,
-    /// How many bytes further a window may end that ended with a pair in this slot; 0 when a word
-    /// may stand there. Empty without long words.
+    /// The shift table: how far to advance a window whose last pair hashes to this slot. 0 means that a word
+    /// may match. Empty if there are no long words.
     steps: Vec<u8>,
-    /// The slots with which windows of long words end, in their order, and which word it is.
+    /// For each long word, the slot of the last pair in its window and its index in `long`. Sorted.
     ends: Vec<(u16, u32)>,
 }
 
-/// A text as [`Words::are_in`] takes it.
+/// Prepares a text for [`Words::are_in`].
 ///
-/// Letters of ASCII may stay as they are. In other texts even those may come from others: the sign
-/// for Kelvin becomes a k.
+/// ASCII text is not copied, because the search ignores ASCII case. Other text is lowercased as a whole,
+/// which can also produce ASCII letters: the Kelvin sign becomes `k`.
 pub fn lowered(text: &str) -> Cow<'_, str> {
     if text.is_ascii() { Cow::Borrowed(text) } else { Cow::Owned(text.to_lowercase()) }
 }
 
 impl Words {
-    /// None of them may be empty.
+    /// Builds the search tables. Empty words are ignored.
     pub fn new<'a>(words: impl IntoIterator<Item = &'a str>) -> Self {
         let (mut long, mut short) = (Vec::<Box<[u8]>>::new(), Vec::new());
         for word in words {
@@ -74,7 +74,7 @@ impl Words {
         self.long.len() + self.short.len()
     }
 
-    /// Whether one of them stands anywhere in a text that is [`lowered`].
+    /// Returns whether any word occurs in `text`, which must come from [`lowered`].
     pub fn are_in(&self, text: &str) -> bool {
         let text = text.as_bytes();
         let has = |byte: &u8| self.short.contains(&byte.to_ascii_lowercase());
@@ -83,7 +83,7 @@ impl Words {
 
     fn has_long(&self, text: &[u8]) -> bool {
         let Ok(steps) = <&[u8; SLOTS]>::try_from(self.steps.as_slice()) else { return false };
-        // Where the last pair of a window begins.
+        // Offset of the window's last pair.
         let mut at = self.window - 2;
         while let Some(&[first, second]) = text.get(at..at + 2) {
             let slot = slot(first, second);
@@ -100,7 +100,7 @@ impl Words {
         false
     }
 
-    /// Whether a text begins with one of those whose windows end in this slot.
+    /// Returns whether `text` starts with one of the words whose window ends in `slot`.
     fn stands_at(&self, text: &[u8], slot: usize) -> bool {
         let first = self.ends.partition_point(|(of, _)| usize::from(*of) < slot);
         let here = self.ends[first..].iter().take_while(|(of, _)| usize::from(*of) == slot);
@@ -109,7 +109,7 @@ impl Words {
     }
 }
 
-/// Letters of both cases fall into the same slot.
+/// Hashes a pair of bytes, ignoring ASCII case.
 fn slot(first: u8, second: u8) -> usize {
     (usize::from(first | 0x20) << 5 ^ usize::from(second | 0x20)) % SLOTS
 }
@@ -151,7 +151,7 @@ mod tests {
         assert!(!found(&["ä"], "a¤") && !found(&["日本"], "日木"));
     }
 
-    /// Against the plain way, on texts and words of few letters, so that much is found and much nearly.
+    /// Compares with a naive search. The small alphabet produces many matches and near misses.
     #[test]
     fn the_same_are_found_as_by_looking_for_each() {
         let mut seed = 1_u64;

@@ -1,63 +1,61 @@
-//! A bucket of tokens, as one number: the moment at which it is full again (GCRA). Every event moves
-//! it on by the time in which one token comes back; one that would move it further than the whole
-//! bucket takes is refused, and moves nothing.
+//! A token bucket, stored as one number: the time at which it is full again (GCRA). Each event advances
+//! that time by the refill interval of one token. An event that would exceed the bucket's capacity is
+//! refused and changes nothing.
 
 use serde::Deserialize;
 
-/// How many events, and how many at once.
+/// A sustained rate and a burst size.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limit {
-    /// Events a minute, above 0.
+    /// Events per minute; above 0.
     pub per_minute: f64,
-    /// Events at once, after a while without any; at least 1.
+    /// Events allowed in a burst when the bucket is full; at least 1.
     pub burst: u32,
 }
 
-/// How much is in a bucket once an event was let through.
+/// The state of a bucket after an event was accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Filling {
     /// When it is full again, in milliseconds since the Unix epoch.
     pub full_at: u64,
-    /// The same in seconds from now: until then it must be remembered.
+    /// Seconds until `full_at`. The state must be stored for that long.
     pub ttl: u64,
 }
 
 impl Limit {
-    /// Milliseconds in which one token comes back.
+    /// Returns the time to refill one token, in milliseconds.
     fn interval(&self) -> u64 {
-        // At least one: a rate above 1000 a second is none. The type saturates.
+        // At least 1 ms, which caps the rate at 1000 per second. The cast saturates.
         ((60_000.0 / self.per_minute) as u64).max(1)
     }
 
     /// # Errors
-    /// When it limits nothing or lets nothing through.
+    /// If the rate or the burst is out of range.
     pub fn check(&self) -> Result<(), String> {
         if !(self.per_minute.is_finite() && self.per_minute > 0.0) {
             return Err("per_minute: want a number above 0".to_owned());
         }
-        // A day for each event, all of a burst within ten years: the sums below stay far from their
-        // ends.
+        // At most a day per token and a million tokens, so the arithmetic in `take` cannot overflow.
         if self.burst == 0 || self.burst > 1_000_000 {
             return Err("burst: want a whole number from 1 to 1000000".to_owned());
         }
         if self.interval() > 86_400_000 {
-            return Err("per_minute: want at least one a day, which is 0.0007".to_owned());
+            return Err("per_minute: want at least 0.0007 (one event a day)".to_owned());
         }
         Ok(())
     }
 
-    /// Takes a token at `now`, in seconds since the Unix epoch. `full_at` is what was remembered.
+    /// Takes a token at `now`, in seconds since the Unix epoch. `full_at` is the stored state, if any.
     ///
     /// # Errors
-    /// In how many seconds there is one, when there is none.
+    /// If the bucket is empty: the seconds until the next token.
     pub fn take(&self, full_at: Option<u64>, now: u64) -> Result<Filling, u64> {
         let now = now.saturating_mul(1_000);
         let (interval, burst) = (self.interval(), u64::from(self.burst));
-        // The clock shows seconds: what comes back within one is there at once.
+        // The clock counts whole seconds, so the bucket holds at least one second's worth of tokens.
         let whole = (interval * burst).max(1_000);
-        // Never further off than an empty bucket is: the clock may have been set back, or the limit
-        // been another.
+        // Treat the bucket as empty at worst: the clock may have been set back, or the limit changed.
         let full_at = full_at.unwrap_or(0).clamp(now, now + whole);
         let next = full_at + interval;
         match next.checked_sub(now + whole) {
@@ -74,7 +72,7 @@ mod tests {
     const LIMIT: Limit = Limit { per_minute: 30.0, burst: 5 };
     const NOW: u64 = 1_700_000_000;
 
-    /// How many of so many events pass within a second.
+    /// Sends `events` events in the same second, and returns how many pass.
     fn passed(limit: Limit, full_at: &mut Option<u64>, now: u64, events: usize) -> usize {
         let one = |_: &usize| match limit.take(*full_at, now) {
             Ok(filling) => {
@@ -93,11 +91,11 @@ mod tests {
         assert_eq!(LIMIT.take(full_at, NOW), Err(2));
         assert_eq!(passed(LIMIT, &mut full_at, NOW + 1, 100), 0);
         assert_eq!(passed(LIMIT, &mut full_at, NOW + 2, 100), 1);
-        // One every two seconds, and no more for asking more often.
+        // One event passes every two seconds, however many are sent.
         let minute: usize =
             (3..=62).map(|second| passed(LIMIT, &mut full_at, NOW + second, 100)).sum();
         assert_eq!(minute, 30);
-        // After a pause it is full, and no fuller.
+        // After a pause, the bucket is full but does not exceed the burst.
         assert_eq!(passed(LIMIT, &mut full_at, NOW + 10_000, 100), 5);
     }
 
@@ -107,7 +105,7 @@ mod tests {
         assert_eq!(first, Filling { full_at: NOW * 1_000 + 2_000, ttl: 2 });
         let second = LIMIT.take(Some(first.full_at), NOW).unwrap();
         assert_eq!(second.ttl, 4);
-        // Forgotten then, it is as full as it was.
+        // Once the bucket is full, expiry of its state makes no difference.
         assert_eq!(LIMIT.take(Some(first.full_at), NOW + 2), LIMIT.take(None, NOW + 2));
     }
 

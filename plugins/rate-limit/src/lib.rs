@@ -1,4 +1,4 @@
-//! Limits how often an author may publish, and how often an address may, with room for a burst.
+//! Limits how often each author and each IP address may publish, allowing for bursts.
 
 mod bucket;
 mod rules;
@@ -11,7 +11,7 @@ use rules::{Charge, Rules, Settings};
 
 struct RateLimit {
     rules: Rules,
-    /// It was told that there is no room for more.
+    /// Whether the warning about a full key-value store has been logged.
     is_full: bool,
 }
 
@@ -33,12 +33,10 @@ impl EventFilter for RateLimit {
         };
         for charge in charges {
             match pay(charge) {
-                // Without room, whoever is new is not counted. The limits of the others hold.
+                // The store is full, so new authors and addresses are not counted. Existing limits hold.
                 Ok(false) if !self.is_full => {
                     self.is_full = true;
-                    log::warn(
-                        "too many authors and addresses at once: raise limits.kv_keys, kv_bytes",
-                    );
+                    log::warn("kv is full, so new senders pass; raise limits.kv_keys and kv_bytes");
                 }
                 Ok(_) => {}
                 Err(text) => return Verdict::Reject(text),
@@ -48,13 +46,13 @@ impl EventFilter for RateLimit {
     }
 }
 
-/// Remembers a charge; false when there is no room for it.
+/// Stores a charge. Returns `false` if the key-value store is full.
 fn pay(mut charge: Charge) -> Result<bool, String> {
     loop {
         let Charge { key, held, value, ttl, .. } = &charge;
         match kv::compare_and_set(key, held.as_deref(), value, Some(*ttl)) {
             Ok(true) => return Ok(true),
-            // Another thread let an event through meanwhile.
+            // Another thread changed the bucket in the meantime, so recompute the charge.
             Ok(false) => {
                 let held = kv::get(key);
                 charge = charge.again(held)?;

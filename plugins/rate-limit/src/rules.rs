@@ -1,4 +1,4 @@
-//! Who is counted under what, without the gateway.
+//! Decides which buckets an event is charged to. Makes no host calls.
 
 use std::{collections::HashSet, net::IpAddr};
 
@@ -6,7 +6,7 @@ use nostr_gateway_plugin::{Context, Event};
 
 use crate::bucket::Limit;
 
-/// The digits of a public key that stand in a key: enough that nobody finds another with the same.
+/// Hex digits of a public key used in a kv key: enough that finding another key with them is infeasible.
 const DIGITS: usize = 32;
 
 /// `[config]`.
@@ -17,7 +17,7 @@ pub struct Settings {
     pub exempt_authors: Vec<String>,
 }
 
-/// Whom to limit, and how.
+/// The validated limits and exemptions.
 pub struct Rules {
     per_author: Option<Limit>,
     per_address: Option<Limit>,
@@ -25,14 +25,14 @@ pub struct Rules {
     exempt_authors: HashSet<String>,
 }
 
-/// What is to be remembered of an event that is let through, in place of what was `held`.
+/// The bucket update for an accepted event: `value` replaces `held` under `key`.
 pub struct Charge<'a> {
     pub key: String,
     pub held: Option<Vec<u8>>,
     pub value: Vec<u8>,
     pub ttl: u64,
     limit: &'a Limit,
-    /// Whom it limits, as the sender is told.
+    /// How the refusal names the bucket: "this author" or "this address".
     of: &'static str,
     now: u64,
 }
@@ -48,16 +48,16 @@ impl<'a> Charge<'a> {
         let full_at =
             held.as_deref().and_then(|value| Some(u64::from_be_bytes(value.try_into().ok()?)));
         let filling = limit.take(full_at, now).map_err(|wait| {
-            format!("rate-limited: too many events of {of}; try again in {wait} s")
+            format!("rate-limited: too many events from {of}; try again in {wait} s")
         })?;
         let value = filling.full_at.to_be_bytes().to_vec();
         Ok(Self { key, held, value, ttl: filling.ttl, limit, of, now })
     }
 
-    /// The same when something else is held by now.
+    /// Recomputes the charge after the stored value has changed to `held`.
     ///
     /// # Errors
-    /// What the sender is told, when there were too many meanwhile.
+    /// The refusal message, if the bucket has become empty.
     pub fn again(self, held: Option<Vec<u8>>) -> Result<Self, String> {
         Self::new(self.limit, self.of, self.key, held, self.now)
     }
@@ -65,7 +65,7 @@ impl<'a> Charge<'a> {
 
 impl Rules {
     /// # Errors
-    /// The text names the setting that is wrong.
+    /// The message names the invalid setting.
     pub fn new(settings: Settings) -> Result<Self, String> {
         let Settings { per_author, per_address, exempt_kinds, exempt_authors } = settings;
         for (name, limit) in [("per_author", &per_author), ("per_address", &per_address)] {
@@ -88,10 +88,10 @@ impl Rules {
         })
     }
 
-    /// What an event costs. `held` is what is remembered under a key.
+    /// Computes the bucket updates for an event. `held` reads the stored value of a key.
     ///
     /// # Errors
-    /// What the sender is told, when there were too many.
+    /// The refusal message, if a bucket is empty.
     pub fn charges(
         &self,
         event: &Event,
@@ -108,7 +108,7 @@ impl Rules {
             (self.per_author.as_ref().zip(author), "this author"),
         ];
         let mut charges = Vec::new();
-        // Nothing is charged for what another limit refuses.
+        // Check both limits first, so that an event refused by one is not charged to the other.
         for (limit, of) in limits {
             let Some((limit, key)) = limit else { continue };
             let held = held(&key);
@@ -118,7 +118,7 @@ impl Rules {
     }
 }
 
-/// An address of IPv4, and of IPv6 the network of 64 bits: whoever has one of its addresses has all.
+/// Returns the kv key of an address. IPv6 is counted per /64, because one user controls the whole network.
 fn key_of_address(text: &str) -> Option<String> {
     match text.parse().ok()? {
         IpAddr::V4(address) => Some(format!("4{address}")),
@@ -161,7 +161,7 @@ mod tests {
         }
     }
 
-    /// Rules with a memory.
+    /// Rules with an in-memory key-value store.
     struct Limited {
         rules: Rules,
         held: RefCell<HashMap<String, Vec<u8>>>,
@@ -189,7 +189,7 @@ mod tests {
             Ok(())
         }
 
-        /// How many of twenty events of this author and address pass.
+        /// Sends twenty events from this author and address, and returns how many pass.
         fn pass(&self, pubkey: &str, address: Option<&str>) -> usize {
             let (event, context) = (event(pubkey, 1), from(address));
             (0..20).filter(|_| self.ask(&event, &context).is_ok()).count()
@@ -205,11 +205,11 @@ mod tests {
         assert_eq!(limited.pass(&bob, here), 2, "what is left of the address's five");
         assert_eq!(limited.pass(&carol, here), 0);
         let told = limited.ask(&event(&carol, 1), &from(here)).unwrap_err();
-        assert_eq!(told, "rate-limited: too many events of this address; try again in 60 s");
-        assert_eq!(limited.pass(&carol, Some("192.0.2.2")), 3, "for the refused nobody paid");
+        assert_eq!(told, "rate-limited: too many events from this address; try again in 60 s");
+        assert_eq!(limited.pass(&carol, Some("192.0.2.2")), 3, "refused events are not charged");
         let told = limited.ask(&event(&carol, 1), &from(Some("192.0.2.2"))).unwrap_err();
-        assert_eq!(told, "rate-limited: too many events of this author; try again in 60 s");
-        assert_eq!(limited.pass(&alice, None), 0, "by whatever way they come");
+        assert_eq!(told, "rate-limited: too many events from this author; try again in 60 s");
+        assert_eq!(limited.pass(&alice, None), 0, "the author's limit applies to every origin");
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
         let again = charge().again(Some(others.clone())).unwrap();
         assert!(again.held.as_ref() == Some(&others) && again.value > others);
         let told = charge().again(Some(again.value)).err().unwrap();
-        assert_eq!(told, "rate-limited: too many events of this author; try again in 60 s");
+        assert_eq!(told, "rate-limited: too many events from this author; try again in 60 s");
     }
 
     #[test]

@@ -1,17 +1,17 @@
-//! Gives private topics a new secret when theirs is old, and leaves out who was not seen for long.
+//! Rotates the secrets of private topics by age, and can exclude inactive members.
 
 use nostr_gateway_plugin::{
     config, export_secret_rotation, log,
     rotation::{Decision, Plan, SecretRotation, Topic},
 };
 
-/// 30 days, and 10 minutes.
+/// Defaults, in seconds: 30 days and 10 minutes.
 const MAX_AGE: u64 = 30 * 24 * 3_600;
 const GRACE: u32 = 600;
 
 struct RotateByAge {
     max_age: u64,
-    /// 0 for never.
+    /// In seconds; 0 disables exclusion.
     drop_unseen_after: u64,
     grace: u32,
 }
@@ -35,15 +35,15 @@ impl SecretRotation for RotateByAge {
         }
         let exclude = self.unseen(&topic);
         if !exclude.is_empty() {
-            log::info(&format!("leaving out {} unseen members", exclude.len()));
+            log::info(&format!("excluding {} inactive members", exclude.len()));
         }
         Decision::Rotate(Plan { grace: self.grace, exclude })
     }
 }
 
 impl RotateByAge {
-    /// Members that were neither seen nor put on the roster for long. Of one that was never seen and
-    /// has no date nobody knows how long that is.
+    /// Returns the members that were neither seen nor added to the roster within `drop_unseen_after`. A
+    /// member with neither timestamp stays, because the length of its absence is unknown.
     fn unseen(&self, topic: &Topic) -> Vec<String> {
         if self.drop_unseen_after == 0 {
             return Vec::new();
@@ -115,7 +115,7 @@ mod tests {
         let mut plugin = gateway.start_secret_rotation::<RotateByAge>().unwrap();
         let without = Plan { grace: GRACE, exclude: vec!["gone".to_owned()] };
         assert_eq!(plugin.decide(topic(100_000_000 - 5)), Decision::Rotate(without));
-        assert_eq!(gateway.log(), ["info: leaving out 1 unseen members"]);
+        assert_eq!(gateway.log(), ["info: excluding 1 inactive members"]);
 
         let refused = |key, value: i64| {
             let gateway = Gateway::new().with_config(key, value);

@@ -1,4 +1,4 @@
-//! Says to which topics events go, by rules about their kind, author and tags.
+//! Routes events to topics by rules on their kind, author and tags.
 
 mod rules;
 

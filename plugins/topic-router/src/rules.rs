@@ -1,4 +1,4 @@
-//! The rules themselves, without the gateway.
+//! Validates and matches the routing rules. Makes no host calls.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -8,10 +8,10 @@ use std::{
 use nostr_gateway_plugin::Event;
 use serde::Deserialize;
 
-/// The most topics of a route, as the host has it.
+/// The host's limit on the topics of a route.
 const MOST_TOPICS: usize = 64;
 
-/// The longest name of a topic, in bytes.
+/// Maximum length of a topic name, in bytes.
 const NAME_BYTES: usize = 128;
 
 /// `[config]`.
@@ -24,7 +24,7 @@ pub struct Settings {
     pub visits: Option<Vec<String>>,
 }
 
-/// Which of the rules that fit count.
+/// Which of the matching rules apply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
@@ -33,23 +33,23 @@ pub enum Mode {
     First,
 }
 
-/// One rule as it is written: all of its conditions must hold, and of each one entry.
+/// A rule as configured. All of its conditions must match; within a list, one entry is enough.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Rule {
-    /// Values by the tag's name; none mean that there is such a tag.
+    /// Accepted values by tag name. An empty list only requires the tag to be present.
     tags: BTreeMap<String, Vec<String>>,
     kinds: Vec<u16>,
     authors: Vec<String>,
     topics: Vec<String>,
 }
 
-/// Where events go.
+/// The validated routing rules.
 pub struct Rules {
     rules: Vec<Condition>,
     mode: Mode,
     otherwise: Option<Vec<String>>,
-    /// What routing chose stays, too.
+    /// Whether events also keep their usual topics.
     keep: bool,
     /// Topics that may be joined by a visit; all when `None`.
     visits: Option<HashSet<String>>,
@@ -65,7 +65,7 @@ struct Condition {
 
 impl Rules {
     /// # Errors
-    /// The text names the setting that is wrong.
+    /// The message names the invalid setting.
     pub fn new(settings: Settings) -> Result<Self, String> {
         let Settings { rules, mode, otherwise, keep, visits } = settings;
         for (index, name) in otherwise.iter().flatten().enumerate() {
@@ -80,7 +80,7 @@ impl Rules {
         Ok(Self { rules, mode, otherwise, keep, visits })
     }
 
-    /// The topics of an event for which `usual` ones were chosen; `None` leaves it at those.
+    /// Chooses the topics of an event, given its `usual` ones. `None` leaves them unchanged.
     pub fn topics(&self, event: &Event, usual: Vec<String>) -> Option<Vec<String>> {
         let mut fitting = self.rules.iter().filter(|rule| rule.fits(event)).peekable();
         let mut chosen: Vec<&String> = match (fitting.peek(), self.mode) {
@@ -104,10 +104,10 @@ impl Rules {
 }
 
 impl Rule {
-    /// The text stands after the rule's place.
+    /// Validates the rule. The caller prefixes the error with `config.rules[N]`.
     fn check(&self) -> Result<(), String> {
         if self.tags.is_empty() && self.kinds.is_empty() && self.authors.is_empty() {
-            return Err(": want tags, kinds or authors; for all others there is else".to_owned());
+            return Err(": want tags, kinds or authors; use else for all other events".to_owned());
         }
         if self.topics.len() > MOST_TOPICS {
             return Err(format!(".topics: want at most {MOST_TOPICS}"));
@@ -126,7 +126,7 @@ impl Rule {
     }
 }
 
-/// What the host takes for a topic's name; another would make each call fail.
+/// Applies the host's rules for topic names, because returning an invalid name would fail every call.
 fn check_name(name: &str) -> Result<(), String> {
     if name.is_empty()
         || name.len() > NAME_BYTES
@@ -135,7 +135,7 @@ fn check_name(name: &str) -> Result<(), String> {
     {
         return Err(format!(
             "want the name of a topic: 1 to {NAME_BYTES} bytes, without control characters, and no \
-             white space at its ends"
+             leading or trailing whitespace"
         ));
     }
     Ok(())
@@ -171,7 +171,7 @@ impl Condition {
     }
 }
 
-/// Hashtags are the same in any case (NIP-24); other values are not.
+/// Normalizes a tag value for comparison. Only hashtags ignore case (NIP-24).
 fn comparable(name: &str, value: &str) -> String {
     if name == "t" { value.to_lowercase() } else { value.to_owned() }
 }

@@ -1,7 +1,7 @@
-//! The web itself: whom the roots follow, and whom those follow, by the lists in the store.
+//! Builds the web of trust from the follow lists in the store, up to two hops from the roots.
 //!
-//! A list costs a question to the store, and a web may want thousands of them: as many as there is time
-//! for at the start, and then some with each event. Meanwhile the web before this one counts.
+//! Each list takes one store lookup, and a web may need thousands. So the build is incremental: a large batch
+//! at startup, then a small one with each event. The previous web stays in use until the new one is complete.
 
 use std::collections::VecDeque;
 
@@ -12,64 +12,64 @@ use crate::{
     members::{Draft, Members},
 };
 
-/// A list of follows (NIP-02).
+/// The kind of follow lists (NIP-02).
 const FOLLOWS: u16 = 3;
 
-/// How many of a list are read.
+/// Maximum follows read from one list.
 const MOST_FOLLOWS: u32 = 10_000;
 
-/// How many follows are read at the start, and with one event. A follow takes a microsecond or two; what
-/// the store may be asked for is bounded as well.
+/// Batch sizes in follows, at startup and per event. A follow takes 1 to 2 microseconds, and the host also
+/// limits the cost of lookups per call.
 const AT_START: usize = 100_000;
 const WITH_EVENT: usize = 1_500;
-/// How many lists with one event.
+/// Maximum lists read per event.
 const LISTS_WITH_EVENT: usize = 8;
 
-/// Seconds after which whom the roots follow is read again: whoever runs the gateway is one of them.
+/// Seconds between reloads of the roots' lists. Short, because the operator is one of the roots.
 const ROOTS_S: u64 = 30;
-/// Seconds after which a list is read that was just published: it is stored by then.
+/// Seconds to wait before loading a newly published list, so that it has reached the store.
 const STORED_S: u64 = 1;
 
-/// How far a web reaches.
+/// The settings for building a web.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reach {
     pub roots: Vec<Key>,
-    /// 1 is whom the roots follow, 2 also whom those follow.
+    /// 1 includes the authors that the roots follow; 2 also the authors that those follow.
     pub hops: u8,
-    /// How many roots or followed ones have to follow an author at two hops.
+    /// How many authors at one hop must follow an author at two hops.
     pub min_followers: u16,
-    /// How many authors are counted.
+    /// Maximum number of authors.
     pub most: usize,
-    /// Seconds after which everything is read again.
+    /// Seconds between rebuilds.
     pub refresh: u64,
 }
 
-/// A web, and the next one.
+/// The current web, and the build of its successor.
 pub struct Web {
     reach: Reach,
-    /// `None` until everything was read once.
+    /// `None` until the first build is complete.
     members: Option<Members>,
     build: Option<Build>,
-    /// When everything is read again.
+    /// Time of the next rebuild.
     due: u64,
-    /// When the roots' lists are read again, and the one that is next.
+    /// Time of the next reload of the roots' lists, and the index of the next root to reload.
     roots_due: u64,
     next_root: usize,
-    /// What the operator may want to know.
+    /// A pending log message about the first build.
     news: Option<String>,
 }
 
-/// A web half read.
+/// A build in progress.
 struct Build {
     draft: Draft,
-    /// Whose lists are to be read, with whether they are roots. Those come first.
+    /// Authors whose lists are still to be read, and whether each is a root. Roots come first.
     waiting: VecDeque<(Key, bool)>,
-    /// Lists that were there, and those too long to be read.
+    /// The number of non-empty lists read, and of lists skipped as too long.
     lists: usize,
     too_long: usize,
 }
 
-/// No more can be read now.
+/// A lookup failed; the build continues in a later call.
 struct Pause;
 
 impl Web {
@@ -78,29 +78,29 @@ impl Web {
         Self { reach, members, build, due: 0, roots_due: 0, next_root: 0, news }
     }
 
-    /// What the operator may want to know, once.
+    /// Takes the pending log message, if any.
     pub fn news(&mut self) -> Option<String> {
         self.news.take()
     }
 
-    /// Whether there is anybody to begin with.
+    /// Returns whether any roots are configured.
     pub fn is_configured(&self) -> bool {
         !self.reach.roots.is_empty()
     }
 
-    /// Whether an author is in it; `None` while that is not known.
+    /// Returns whether an author is in the web, or `None` until the first build is complete.
     pub fn has(&self, author: &str) -> Option<bool> {
         let members = self.members.as_ref()?;
         Some(key::parse(author).is_some_and(|key| members.has(key::short(&key))))
     }
 
-    /// Reads at the start as much as there is time for.
+    /// Starts the first build and reads the startup batch.
     pub fn begin(&mut self, now: u64, follows: impl Fn(&str, u32) -> Result<Vec<String>, Error>) {
         self.build = Some(Build::new(&self.reach));
         self.read(now, AT_START, usize::MAX, follows);
     }
 
-    /// Reads some more, if there is anything to be read.
+    /// Does one event's share of the work: advances a rebuild or reloads one root's list, if either is due.
     pub fn go_on(&mut self, now: u64, follows: impl Fn(&str, u32) -> Result<Vec<String>, Error>) {
         if self.build.is_none() && now >= self.due {
             self.build = Some(Build::new(&self.reach));
@@ -139,15 +139,16 @@ impl Web {
         let is_cut = draft.is_cut;
         let members = draft.finish(self.reach.min_followers);
         if self.members.is_none() {
-            let mut news = format!("{} authors are in the web, by {lists} lists", members.len());
+            let mut news =
+                format!("{} authors are in the web, from {lists} follow lists", members.len());
             if too_long > 0 {
-                news.push_str(&format!("; {too_long} lists are too long"));
+                news.push_str(&format!("; {too_long} lists were skipped as too long"));
             }
             if is_cut {
-                news.push_str("; there are more than config.max_authors");
+                news.push_str("; config.max_authors was reached");
             }
             if lists == 0 {
-                news.push_str("; no list of follows of a root is held");
+                news.push_str("; no root has a stored follow list");
             }
             self.news = Some(news);
         }
@@ -156,7 +157,7 @@ impl Web {
         self.due = now + if lists == 0 { ROOTS_S } else { self.reach.refresh };
     }
 
-    /// Whom a root follows by now: one root with each event. Whom the new ones follow takes longer.
+    /// Adds the new follows of the next root. Their own follows need a rebuild, which this schedules.
     fn look_at_a_root(
         &mut self,
         now: u64,
@@ -175,7 +176,7 @@ impl Web {
         }
     }
 
-    /// A list of a root that comes by is read when it is stored, if that is what becomes of it.
+    /// Schedules a reload if the event is a root's follow list. It only takes effect if it gets stored.
     pub fn heard(&mut self, event: &Event, now: u64) {
         if event.kind == FOLLOWS
             && key::parse(&event.pubkey).is_some_and(|author| self.reach.roots.contains(&author))
@@ -195,8 +196,8 @@ impl Build {
         Self { draft, waiting, lists: 0, too_long: 0 }
     }
 
-    /// Reads the next list, and says how long it is; `None` when all were read. The first of a call has
-    /// all that the call may cost: what is too dear for that always will be.
+    /// Reads the next list and returns its cost in follows, or `None` if all were read. The first lookup of a
+    /// call has the whole budget, so a list that is too expensive then is skipped instead of retried.
     fn next(
         &mut self,
         reach: &Reach,
@@ -222,7 +223,7 @@ impl Build {
                 self.waiting.push_back((followed, false));
             }
         }
-        // An empty one is no work, but a question.
+        // Even a short or empty list costs a lookup.
         Ok(Some(list.len().max(50)))
     }
 }
@@ -237,12 +238,12 @@ mod tests {
     use super::*;
     use crate::rules::tests::event;
 
-    /// A store of lists of follows.
+    /// A mock store of follow lists.
     #[derive(Default)]
     struct Lists {
         of: RefCell<HashMap<String, Vec<String>>>,
         asked: Cell<usize>,
-        /// How many questions may be asked until it says that it is enough.
+        /// Lookups left before `Error::Cost` is returned.
         left: Cell<usize>,
     }
 
@@ -303,7 +304,7 @@ mod tests {
         let few = Reach { most: 5, ..reach(2, 1) };
         let mut web = built(few, &lists);
         assert_eq!(known(&web), [1, 2, 10, 11, 20]);
-        let news = "5 authors are in the web, by 4 lists; there are more than config.max_authors";
+        let news = "5 authors are in the web, from 4 follow lists; config.max_authors was reached";
         assert_eq!((web.news().as_deref(), web.news()), (Some(news), None));
     }
 
@@ -331,7 +332,7 @@ mod tests {
         assert_eq!(web.build.as_ref().map(|build| build.too_long), Some(1));
         lists.left.set(usize::MAX);
         web.go_on(1_001, ask);
-        assert_eq!(known(&web), [1, 2, 10, 11, 21, 22], "without whom 1 follows");
+        assert_eq!(known(&web), [1, 2, 10, 11, 21, 22], "the list of root 1 is skipped");
     }
 
     #[test]
@@ -366,7 +367,7 @@ mod tests {
         web.go_on(1_600, ask);
         assert_eq!(known(&web), [1, 2, 10, 11, 20, 21]);
 
-        // A new follow of a root counts soon, and of those whom that one follows.
+        // A root's new follow takes effect quickly, followed by that author's own follows.
         lists.set(2, &[12]);
         lists.set(12, &[40]);
         web.go_on(1_629, ask);
@@ -378,7 +379,7 @@ mod tests {
         web.go_on(1_631, ask);
         assert_eq!(known(&web), [1, 2, 10, 11, 12, 20, 21, 40]);
 
-        // Without hearing of it, within half a minute.
+        // If this instance does not see the event, the change takes effect within half a minute.
         lists.set(1, &[10, 11, 13]);
         for now in [1_650, 1_661, 1_662] {
             web.go_on(now, ask);

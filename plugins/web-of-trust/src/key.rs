@@ -3,10 +3,10 @@
 /// A public key.
 pub type Key = [u8; 32];
 
-/// What of a key is kept: half of it, which nobody can find another key for.
+/// The first half of a key, which is all that the web stores. Finding another key with it is infeasible.
 pub type Short = u128;
 
-/// 64 hexadecimal digits of either case.
+/// Parses 64 hexadecimal digits of either case.
 pub fn parse(text: &str) -> Option<Key> {
     let digits: &[u8; 64] = text.as_bytes().try_into().ok()?;
     let digit = |byte: u8| char::from(byte).to_digit(16);
@@ -17,7 +17,7 @@ pub fn parse(text: &str) -> Option<Key> {
     Some(key)
 }
 
-/// As the host wants it.
+/// Formats a key as lowercase hex, as the host expects.
 pub fn written(key: &Key) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let digit = |four: u8| char::from(DIGITS[usize::from(four)]);

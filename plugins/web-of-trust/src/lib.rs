@@ -1,5 +1,5 @@
-//! Lets in authors whom some roots follow, or those whom they follow; others are refused, shadowed or
-//! have to do work first.
+//! Accepts authors within one or two follow hops of trusted keys, the roots. Events from other authors are
+//! rejected, shadow-rejected or need proof of work.
 
 mod build;
 mod key;
@@ -37,7 +37,7 @@ impl EventFilter for WebOfTrust {
         let mut plugin = Self { rules, web: Web::new(reach) };
         match plugin.web.is_configured() {
             true => plugin.web.begin(now(), lookup::list_follows),
-            false => log::warn("config.roots names nobody: every event passes"),
+            false => log::warn("config.roots is empty; every event passes"),
         }
         plugin.tell();
         Ok(plugin)

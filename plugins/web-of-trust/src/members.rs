@@ -1,22 +1,22 @@
-//! Who is in the web.
+//! The set of authors in the web of trust.
 
 use std::collections::HashMap;
 
 use crate::key::Short;
 
-/// One who is followed by a root, or is one: however many others follow them, they are in.
+/// The follower count given to roots and the authors that they follow, so that they meet any minimum.
 const SURE: u16 = u16::MAX;
 
-/// Authors, and how many of those that count follow each.
+/// The authors found during a build, with the number of followers that each has at one hop.
 #[derive(Default)]
 pub struct Draft {
     followers: HashMap<Short, u16>,
-    /// More were followed than there was room for.
+    /// Whether authors were left out because of the size limit.
     pub is_cut: bool,
 }
 
 impl Draft {
-    /// Says whether they were not in it.
+    /// Adds a root, or an author that a root follows. Returns whether the author was newly added.
     pub fn add_sure(&mut self, key: Short, most: usize) -> bool {
         if self.followers.len() >= most && !self.followers.contains_key(&key) {
             self.is_cut = true;
@@ -25,7 +25,7 @@ impl Draft {
         self.followers.insert(key, SURE).is_none()
     }
 
-    /// Somebody who counts follows them.
+    /// Counts one follow by an author at one hop.
     pub fn add_followed(&mut self, key: Short, most: usize) {
         if let Some(count) = self.followers.get_mut(&key) {
             *count = count.saturating_add(1);
@@ -36,7 +36,7 @@ impl Draft {
         }
     }
 
-    /// Those with followers enough.
+    /// Returns the authors with at least `min_followers` followers.
     pub fn finish(self, min_followers: u16) -> Members {
         let enough = self.followers.into_iter().filter(|(_, count)| *count >= min_followers);
         let mut sorted: Vec<Short> = enough.map(|(key, _)| key).collect();
@@ -57,7 +57,7 @@ impl Members {
         self.sorted.binary_search(&key).is_ok()
     }
 
-    /// Adds some, between two times that all are looked for. Says whether there were new ones.
+    /// Adds authors between two rebuilds. Returns whether any were new.
     pub fn add(&mut self, keys: impl Iterator<Item = Short>) -> bool {
         let mut new: Vec<_> = keys.filter(|key| !self.has(*key)).collect();
         if new.is_empty() {

@@ -1,4 +1,4 @@
-//! What becomes of whom, without the gateway.
+//! Validates the settings and decides the verdict for an event. Makes no host calls.
 
 use std::collections::HashSet;
 
@@ -7,9 +7,9 @@ use serde::Deserialize;
 
 use crate::{build::Reach, key, work};
 
-/// What passes whoever sent it, unless configured otherwise: profiles, lists of follows and of relays,
-/// of which the web is made; requests to delete and to vanish, which may be about what came when the
-/// author was in the web; and gift wraps, whose keys are made for one event.
+/// Kinds accepted from any author by default: profiles, follow lists and relay lists, which the web grows
+/// from; requests to delete and to vanish, which may concern events from when the author was in the web; and
+/// gift wraps, which are signed with single-use keys.
 const EXEMPT_KINDS: &[u16] = &[0, 3, 5, 62, 1_059, 10_002];
 
 const MOST_ROOTS: usize = 16;
@@ -32,17 +32,17 @@ pub struct Settings {
     pub reason: Option<String>,
 }
 
-/// What becomes of an event by somebody who is not in the web.
+/// The action for events from authors outside the web.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Unknown {
     Reject,
     ShadowReject,
-    /// It passes when it shows work (NIP-13).
+    /// Accepts events with enough proof of work (NIP-13).
     ProofOfWork,
 }
 
-/// What becomes of it while the web is being read.
+/// The action for events until the first build of the web is complete.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnUnready {
@@ -50,7 +50,7 @@ pub enum OnUnready {
     Refuse,
 }
 
-/// Decides by what is known of the author.
+/// Decides on an event by whether its author is in the web.
 #[derive(Debug)]
 pub struct Rules {
     exempt_kinds: HashSet<u16>,
@@ -62,7 +62,7 @@ pub struct Rules {
 
 impl Settings {
     /// # Errors
-    /// The text names the setting that is wrong.
+    /// The message names the invalid setting.
     pub fn check(self) -> Result<(Rules, Reach), String> {
         let wrong = |setting: &str, want: &str| Err(format!("config.{setting}: want {want}"));
         if self.roots.len() > MOST_ROOTS {
@@ -97,10 +97,10 @@ impl Settings {
             on_unready: self.on_unready.unwrap_or(OnUnready::Pass),
             reason: match (self.reason, self.unknown) {
                 (Some(reason), _) => reason,
-                (None, Some(Unknown::ProofOfWork)) => format!(
-                    "pow: {work_bits} bits of work are wanted of authors whom nobody here knows"
-                ),
-                (None, _) => "restricted: nobody here knows this author".to_owned(),
+                (None, Some(Unknown::ProofOfWork)) => {
+                    format!("pow: {work_bits} bits of work are required outside the web of trust")
+                }
+                (None, _) => "restricted: this author is not in the web of trust".to_owned(),
             },
             work_bits,
         };
@@ -109,7 +109,7 @@ impl Settings {
 }
 
 impl Rules {
-    /// `is_known` is whether the author is in the web, `None` while it is being read.
+    /// Returns the verdict. `is_known` is whether the author is in the web, or `None` during the first build.
     pub fn judge(&self, event: &Event, is_known: Option<bool>) -> Verdict {
         let has_worked =
             || self.unknown == Unknown::ProofOfWork && work::shown(event) >= self.work_bits;
@@ -117,7 +117,7 @@ impl Rules {
             (Some(true), _) | (None, OnUnready::Pass) => Verdict::Accept,
             _ if self.exempt_kinds.contains(&event.kind) || has_worked() => Verdict::Accept,
             (None, OnUnready::Refuse) => Verdict::Reject(
-                "error: whom people here follow is still being read; try again soon".to_owned(),
+                "error: the web of trust is still loading; try again soon".to_owned(),
             ),
             (Some(false), _) if self.unknown == Unknown::ShadowReject => Verdict::ShadowReject,
             (Some(false), _) => Verdict::Reject(self.reason.clone()),
@@ -154,7 +154,8 @@ pub mod tests {
     fn the_known_pass_and_the_unknown_do_not() {
         let (rules, _) = settings().check().unwrap();
         assert_eq!(rules.judge(&note(), Some(true)), Verdict::Accept);
-        let refused = Verdict::Reject("restricted: nobody here knows this author".to_owned());
+        let refused =
+            Verdict::Reject("restricted: this author is not in the web of trust".to_owned());
         assert_eq!(rules.judge(&note(), Some(false)), refused);
         assert_eq!(rules.judge(&note(), None), Verdict::Accept);
         for kind in EXEMPT_KINDS {
@@ -187,7 +188,7 @@ pub mod tests {
         let worked = event("", 1, &[&["nonce", "7", "4"]]);
         assert_eq!(rules.judge(&worked, Some(false)), Verdict::Accept);
         assert_eq!(rules.judge(&worked, None), Verdict::Accept);
-        let told = "pow: 4 bits of work are wanted of authors whom nobody here knows";
+        let told = "pow: 4 bits of work are required outside the web of trust";
         assert_eq!(rules.judge(&note(), Some(false)), Verdict::Reject(told.to_owned()));
         let less = event("", 1, &[&["nonce", "7", "3"]]);
         assert!(matches!(rules.judge(&less, Some(false)), Verdict::Reject(_)));

@@ -2,8 +2,8 @@
 
 use nostr_gateway_plugin::Event;
 
-/// How many bits of work an event shows: the leading zeros of its id, but no more than it committed to
-/// in its `nonce` tag. What it found by chance beyond that is no work, and without a commitment none is.
+/// Returns an event's difficulty: the leading zero bits of its id, capped at the target in its `nonce` tag.
+/// Zeros beyond the target are luck and do not count. Without a target, the difficulty is 0.
 pub fn shown(event: &Event) -> u32 {
     let committed = event.tags.iter().find_map(|tag| match tag.as_slice() {
         [name, _, target, ..] if name == "nonce" => target.parse::<u32>().ok(),

@@ -51,7 +51,7 @@ async fn the_blocklist_rejects_by_patterns_and_mute_lists() {
     gateway.command(&["plugin", "enable", "blocklist", "--grant", "lookup"]).await.assert_success();
 
     let mut client = at(&gateway).await;
-    let by_pattern = (false, "blocked: a pattern on the blocklist fits".to_owned());
+    let by_pattern = (false, "blocked: the content matches a blocked pattern".to_owned());
     assert_eq!(client.publish(&events::note(&carol, "get FREE \n sats")).await, by_pattern);
     assert_eq!(client.publish(&events::note(&carol, "GM")).await, by_pattern);
     for passes in ["GM all", "freesats"] {
@@ -75,7 +75,7 @@ async fn the_blocklist_rejects_by_patterns_and_mute_lists() {
     for (event, reason) in [
         (events::note(&carol, "CASINO"), "a word is on a mute list"),
         (tagged(["t", "Ads"]), "a hashtag is on a mute list"),
-        (tagged(["e", &thread.id.to_hex()]), "its thread is on a mute list"),
+        (tagged(["e", &thread.id.to_hex()]), "this thread is on a mute list"),
         (thread.clone(), "this event is on a mute list"),
     ] {
         let expected = (false, format!("blocked: {reason}"));
@@ -145,8 +145,8 @@ async fn the_rate_limit_counts_authors_and_addresses() {
     let _place = any().await;
     let gateway = limited(3, 5).start().await;
     let [alice, bob, carol, dave] = [(); 4].map(|()| Keys::generate());
-    let author = "rate-limited: too many events of this author";
-    let address = "rate-limited: too many events of this address";
+    let author = "rate-limited: too many events from this author";
+    let address = "rate-limited: too many events from this address";
     assert_eq!(pass(&gateway, &alice, "203.0.113.1").await, (3, author.to_owned()));
     assert_eq!(pass(&gateway, &alice, "203.0.113.2").await, (0, author.to_owned()));
     assert_eq!(pass(&gateway, &bob, "203.0.113.1").await, (2, address.to_owned()));

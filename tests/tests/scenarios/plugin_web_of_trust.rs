@@ -11,7 +11,7 @@ use crate::{GATEWAY, among_few};
 /// Timeout for changes that the gateway detects by itself, on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
 
-const UNKNOWN: &str = "restricted: nobody here knows this author";
+const UNKNOWN: &str = "restricted: this author is not in the web of trust";
 
 /// A gateway with the plugin and these roots.
 fn trusting(roots: &[&Keys], more: &str) -> GatewayBuilder {
@@ -100,7 +100,7 @@ async fn web_of_trust_admits_followed_authors() {
     let gateway = gateway
         .restart_with(|b| b.install_shipped_plugin("web-of-trust", &roots, &["lookup"]))
         .await;
-    let told = "pow: 8 bits of work are wanted of authors whom nobody here knows";
+    let told = "pow: 8 bits of work are required outside the web of trust";
     for keys in [&friend, &far] {
         assert_eq!(may_write(&gateway, keys).await, (false, told.to_owned()));
     }

@@ -420,7 +420,7 @@ async fn a_plugin_excludes_inactive_members() {
     })
     .await;
     let without_c = epoch(&a).await;
-    a.log_line(SOON, |line| line.contains("leaving out 1 unseen members")).await;
+    a.log_line(SOON, |line| line.contains("excluding 1 inactive members")).await;
 
     // B was seen all the time, and still has access.
     poll_until("B follows", SOON, async || (epoch(&b).await >= without_c).then_some(())).await;

@@ -4,6 +4,9 @@
 
 use serde::Deserialize;
 
+/// Threads check events in a different order than they arrived, by less than this many milliseconds.
+const MAX_SKEW: u64 = 60_000;
+
 /// A sustained rate and a burst size.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -14,7 +17,7 @@ pub struct Limit {
     pub burst: u32,
 }
 
-/// The state of a bucket after an event was accepted.
+/// The state of a bucket that is not full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Filling {
     /// When it is full again, in milliseconds since the Unix epoch.
@@ -28,6 +31,20 @@ impl Limit {
     fn interval(&self) -> u64 {
         // At least 1 ms, which caps the rate at 1000 per second. The cast saturates.
         ((60_000.0 / self.per_minute) as u64).max(1)
+    }
+
+    /// Returns the time to refill an empty bucket, in milliseconds.
+    fn refill_time(&self) -> u64 {
+        // The clock counts whole seconds, so the bucket holds at least one second's worth of tokens.
+        (self.interval() * u64::from(self.burst)).max(1_000)
+    }
+
+    /// Returns an empty bucket if `full_at` is too late for this limit: the clock was set back, or the limit
+    /// raised. Unless it is stored, the sender stays refused until about `full_at`.
+    pub fn corrected(&self, full_at: u64, now: u64) -> Option<Filling> {
+        let latest = now.saturating_mul(1_000) + self.refill_time();
+        let ttl = self.refill_time().div_ceil(1_000);
+        (full_at > latest + MAX_SKEW).then_some(Filling { full_at: latest, ttl })
     }
 
     /// # Errors
@@ -52,9 +69,7 @@ impl Limit {
     /// If the bucket is empty: the seconds until the next token.
     pub fn take(&self, full_at: Option<u64>, now: u64) -> Result<Filling, u64> {
         let now = now.saturating_mul(1_000);
-        let (interval, burst) = (self.interval(), u64::from(self.burst));
-        // The clock counts whole seconds, so the bucket holds at least one second's worth of tokens.
-        let whole = (interval * burst).max(1_000);
+        let (interval, whole) = (self.interval(), self.refill_time());
         // Treat the bucket as empty at worst: the clock may have been set back, or the limit changed.
         let full_at = full_at.unwrap_or(0).clamp(now, now + whole);
         let next = full_at + interval;

@@ -27,7 +27,8 @@ impl EventFilter for RateLimit {
     }
 
     fn evaluate(&mut self, event: Event, context: Context) -> Verdict {
-        let charges = match self.rules.charges(&event, &context, kv::get) {
+        let held = |key: &str| read(&self.rules, key, context.received_at);
+        let charges = match self.rules.charges(&event, &context, held) {
             Ok(charges) => charges,
             Err(text) => return Verdict::Reject(text),
         };
@@ -44,6 +45,17 @@ impl EventFilter for RateLimit {
         }
         Verdict::Accept
     }
+}
+
+/// Reads a bucket, and corrects it in the store if it would stay empty for too long.
+fn read(rules: &Rules, key: &str, now: u64) -> Option<Vec<u8>> {
+    let held = kv::get(key)?;
+    if let Some(empty) = rules.corrected(key, &held, now) {
+        // If this fails, the next event tries again.
+        let _ =
+            kv::compare_and_set(key, Some(&held), &empty.full_at.to_be_bytes(), Some(empty.ttl));
+    }
+    Some(held)
 }
 
 /// Stores a charge. Returns `false` if the key-value store is full.
@@ -63,3 +75,26 @@ fn pay(mut charge: Charge) -> Result<bool, String> {
 }
 
 export_event_filter!(RateLimit);
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use nostr_gateway_plugin::testing::{Gateway, note};
+
+    use super::*;
+
+    #[test]
+    fn a_sender_waits_only_as_long_as_told_after_the_clock_was_set_back() {
+        let limit = BTreeMap::from([("per_minute", 30), ("burst", 1)]);
+        let gateway = Gateway::new().with_config("per_author", limit);
+        let mut plugin = gateway.start::<RateLimit>().unwrap();
+        assert_eq!(plugin.evaluate(&note("first")), Verdict::Accept);
+        gateway.set_now(gateway.now() - 86_400);
+        let refusal = "rate-limited: too many events from this author; try again in 2 s";
+        assert_eq!(plugin.evaluate(&note("early")), Verdict::Reject(refusal.to_owned()));
+        gateway.pass(2);
+        assert_eq!(plugin.evaluate(&note("in time")), Verdict::Accept);
+        assert_eq!(plugin.evaluate(&note("early")), Verdict::Reject(refusal.to_owned()));
+    }
+}

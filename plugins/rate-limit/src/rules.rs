@@ -4,7 +4,7 @@ use std::{collections::HashSet, net::IpAddr};
 
 use nostr_gateway_plugin::{Context, Event};
 
-use crate::bucket::Limit;
+use crate::bucket::{Filling, Limit};
 
 /// Hex digits of a public key used in a kv key: enough that finding another key with them is infeasible.
 const DIGITS: usize = 32;
@@ -45,9 +45,7 @@ impl<'a> Charge<'a> {
         held: Option<Vec<u8>>,
         now: u64,
     ) -> Result<Self, String> {
-        let full_at =
-            held.as_deref().and_then(|value| Some(u64::from_be_bytes(value.try_into().ok()?)));
-        let filling = limit.take(full_at, now).map_err(|wait| {
+        let filling = limit.take(held.as_deref().and_then(full_at), now).map_err(|wait| {
             format!("rate-limited: too many events from {of}; try again in {wait} s")
         })?;
         let value = filling.full_at.to_be_bytes().to_vec();
@@ -88,6 +86,12 @@ impl Rules {
         })
     }
 
+    /// Applies [`Limit::corrected`] to the stored value of a key.
+    pub fn corrected(&self, key: &str, held: &[u8], now: u64) -> Option<Filling> {
+        let limit = if key.starts_with('a') { self.per_author } else { self.per_address };
+        limit?.corrected(full_at(held)?, now)
+    }
+
     /// Computes the bucket updates for an event. `held` reads the stored value of a key.
     ///
     /// # Errors
@@ -116,6 +120,11 @@ impl Rules {
         }
         Ok(charges)
     }
+}
+
+/// Decodes a stored value.
+fn full_at(value: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(value.try_into().ok()?))
 }
 
 /// Returns the kv key of an address. IPv6 is counted per /64, because one user controls the whole network.

@@ -107,7 +107,7 @@ impl Gateway {
     }
 
     /// Adds an event to the store that `lookup` queries. For replaceable kinds (0, 3 and 10000 to 19999),
-    /// only each author's newest event is kept.
+    /// only each author's newest event is kept. An id is stored once, so give each [`note`] its own.
     pub fn hold(&self, event: &Event) {
         let now = self.now();
         self.0.borrow_mut().store.hold(event, now);

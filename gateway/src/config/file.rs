@@ -6,13 +6,23 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use figment::{
-    providers::{Format, Toml},
-    value::Dict,
-};
-use toml_edit::{ImDocument, Item, TableLike, Value};
+use figment::{providers::Format, value::Dict};
+use serde::de::DeserializeOwned;
+use toml_edit::{Document, Item, TableLike, Value};
 
 use super::errors::ConfigError;
+
+/// TOML for figment, whose own provider would bring a second, older parser.
+pub(super) struct Toml;
+
+impl Format for Toml {
+    type Error = toml_edit::de::Error;
+    const NAME: &'static str = "TOML";
+
+    fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Self::Error> {
+        toml_edit::de::from_str(text)
+    }
+}
 
 /// A file that is valid TOML.
 #[derive(Debug, Clone)]
@@ -40,14 +50,22 @@ impl File {
 
     fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let place = || path.display().to_string();
-        let document = ImDocument::parse(text).map_err(|error| {
-            let (line, column) = position(text, error.span().map_or(0, |span| span.start));
-            // The parser puts what it found and what it expected on separate lines.
-            let message = error.message().trim().lines().collect::<Vec<_>>().join("; ");
+        let document = Document::parse(text).map_err(|error| {
+            let span = error.span().unwrap_or_default();
+            let (line, column) = position(text, span.start);
+            let message = match (error.message(), text.get(span)) {
+                ("duplicate key", Some(key)) => format!("duplicate key `{key}`"),
+                // Usually an address or a version.
+                ("invalid float, expected nothing", _) => "text must be in quotes".to_owned(),
+                (message, _) => message.to_owned(),
+            };
             ConfigError::new(format!("{}:{line}:{column}", place()), format!("not TOML: {message}"))
         })?;
-        let mut lines = BTreeMap::new();
-        walk_table(document.as_table(), "", text, &mut lines);
+        let mut offsets = BTreeMap::new();
+        walk_table(document.as_table(), "", &mut offsets);
+        let breaks: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+        let line = |offset| breaks.partition_point(|line_break| *line_break < offset) + 1;
+        let lines = offsets.into_iter().map(|(key, offset)| (key, line(offset))).collect();
         let tree = Toml::from_str::<Dict>(text)
             .map_err(|error| ConfigError::new(place(), format!("not TOML: {}", error.message())))?;
         Ok(Self { path: path.to_owned(), tree, lines })
@@ -64,45 +82,41 @@ pub(super) fn ancestors(key: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(key), |key| key.rfind(['.', '[']).map(|end| &key[..end]))
 }
 
-fn walk_table(
-    table: &dyn TableLike,
-    prefix: &str,
-    text: &str,
-    lines: &mut BTreeMap<String, usize>,
-) {
+/// Records the byte offset of each key and element.
+fn walk_table(table: &dyn TableLike, prefix: &str, offsets: &mut BTreeMap<String, usize>) {
     for (name, item) in table.iter() {
         let path = if prefix.is_empty() { name.to_owned() } else { format!("{prefix}.{name}") };
         // An implicit table ([a.b] without [a]) has no position.
         if let Some(span) = table.key(name).and_then(toml_edit::Key::span).or_else(|| item.span()) {
-            lines.insert(path.clone(), position(text, span.start).0);
+            offsets.insert(path.clone(), span.start);
         }
         match item {
             Item::ArrayOfTables(tables) => {
                 for (index, table) in tables.iter().enumerate() {
                     let path = format!("{path}[{index}]");
                     if let Some(span) = table.span() {
-                        lines.insert(path.clone(), position(text, span.start).0);
+                        offsets.insert(path.clone(), span.start);
                     }
-                    walk_table(table, &path, text, lines);
+                    walk_table(table, &path, offsets);
                 }
             }
-            Item::Table(table) => walk_table(table, &path, text, lines),
-            Item::Value(value) => walk_value(value, &path, text, lines),
+            Item::Table(table) => walk_table(table, &path, offsets),
+            Item::Value(value) => walk_value(value, &path, offsets),
             Item::None => {}
         }
     }
 }
 
-fn walk_value(value: &Value, path: &str, text: &str, lines: &mut BTreeMap<String, usize>) {
+fn walk_value(value: &Value, path: &str, offsets: &mut BTreeMap<String, usize>) {
     match value {
-        Value::InlineTable(table) => walk_table(table, path, text, lines),
+        Value::InlineTable(table) => walk_table(table, path, offsets),
         Value::Array(list) => {
             for (index, element) in list.iter().enumerate() {
                 let path = format!("{path}[{index}]");
                 if let Some(span) = element.span() {
-                    lines.insert(path.clone(), position(text, span.start).0);
+                    offsets.insert(path.clone(), span.start);
                 }
-                walk_value(element, &path, text, lines);
+                walk_value(element, &path, offsets);
             }
         }
         _ => {}

@@ -5,14 +5,14 @@ use std::{collections::BTreeSet, ffi::OsString, path::PathBuf};
 
 use figment::{
     Figment, Metadata, Profile, Provider,
-    providers::{Format, Toml},
+    providers::Format,
     value::{Dict, Map, Value},
 };
 
 use super::{
     Flags,
     errors::ConfigError,
-    file::File,
+    file::{File, Toml},
     keys::{self, Form},
     provenance::{ENVIRONMENT, FILE, FLAG, FOLLOWS},
     suggestion::closest,

@@ -126,8 +126,7 @@ fn the_examples_in_default_toml_are_valid() {
 }
 
 fn toml_value(text: &str) -> figment::value::Value {
-    use figment::providers::{Format, Toml};
-    Toml::from_str::<figment::value::Dict>(text).unwrap().into()
+    toml_edit::de::from_str::<figment::value::Dict>(text).unwrap().into()
 }
 
 #[test]
@@ -594,16 +593,16 @@ fn variables_and_flags_are_named_in_errors() {
 fn toml_errors_have_line_and_column() {
     refused(
         "[relay]\nlisten = 127.0.0.1:4869\n",
-        "config.toml:2:15: not TOML: expected newline, `#`",
+        "config.toml:2:15: not TOML: text must be in quotes",
     );
     refused(
         "[relay]\nname = \"a\"\nname = \"b\"\n",
-        "config.toml:3:1: not TOML: duplicate key `name` in table `relay`",
+        "config.toml:3:1: not TOML: duplicate key `name`",
     );
-    refused("[relay\n", "config.toml:1:7: not TOML: invalid table header; expected `.`, `]`");
+    refused("[relay\n", "config.toml:1:7: not TOML: unclosed table, expected `]`");
     refused(
         "[relay]\nmax_limit = 99999999999999999999\n",
-        "config.toml:2:13: not TOML: number too large to fit in target type",
+        "config.toml:2:13: not TOML: integer number overflowed",
     );
 }
 

@@ -5,12 +5,12 @@ mod low_watermark;
 pub mod ok_message;
 mod queue;
 mod selection;
+mod status;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use serde::Serialize;
 use tokio::{
     sync::{broadcast, watch},
     time::{Instant, sleep, sleep_until},
@@ -34,6 +34,7 @@ use crate::{
 use ok_message::{OkAction, PublishRefusal};
 use queue::{PublishPause, PublishQueue, QueueAction, QueuedEvent};
 pub use selection::PublishSelection;
+pub use status::PublishStatus;
 
 /// Log entries read at a time.
 const PAGE: usize = 500;
@@ -69,52 +70,6 @@ pub struct RelayPublisherConfig {
     pub gate: Arc<EgressPolicy>,
     pub ephemerals: broadcast::Receiver<EphemeralEvent>,
     pub metrics: Arc<Metrics>,
-}
-
-/// Status of publishing to a relay.
-#[derive(Debug, Clone, Serialize)]
-pub struct PublishStatus {
-    /// `away` (not connected), `idle` (everything is answered), `sending`, `slower` (rate-limited), `paused`
-    /// (the relay refuses everything, or answers nothing) or `waiting` (for a failing plugin).
-    pub state: &'static str,
-    pub reason: Option<Arc<str>>,
-    /// Events that the relay accepted, and that it already had.
-    pub sent: u64,
-    pub known: u64,
-    pub refused: BTreeMap<&'static str, u64>,
-    /// Log entries that are not done.
-    pub waiting: u64,
-    /// How long the oldest of them has been pending, in seconds, as of [`Self::brought_up_to_date`].
-    pub lag_s: u64,
-    /// Since when it has been pending.
-    #[serde(skip)]
-    oldest: Option<Instant>,
-    /// The log position up to which everything is done.
-    pub cursor: Seq,
-}
-
-impl Default for PublishStatus {
-    fn default() -> Self {
-        Self {
-            state: "away",
-            reason: None,
-            sent: 0,
-            known: 0,
-            refused: BTreeMap::new(),
-            waiting: 0,
-            lag_s: 0,
-            oldest: None,
-            cursor: 0,
-        }
-    }
-}
-
-impl PublishStatus {
-    /// Updates what changes with time alone.
-    pub fn brought_up_to_date(mut self) -> Self {
-        self.lag_s = self.oldest.map_or(0, |since| since.elapsed().as_secs());
-        self
-    }
 }
 
 /// Publishes to one relay of one stream.

@@ -138,13 +138,13 @@ fn parse_message(text: &str, max_filters: usize) -> Result<ClientMessage, Reason
     match verb.as_str() {
         "EVENT" => Ok(ClientMessage::Event(sole_event("EVENT", rest)?)),
         "REQ" => {
-            let (subscription, filters) = question(Verb::Req, rest, max_filters)?;
+            let (subscription, filters) = parse_query(Verb::Req, rest, max_filters)?;
             Ok(ClientMessage::Req { subscription, filters })
         }
         "CLOSE" => Ok(ClientMessage::Close { subscription: sole_id("CLOSE", rest)? }),
         "AUTH" => Ok(ClientMessage::Auth(sole_event("AUTH", rest)?)),
         "COUNT" => {
-            let (subscription, filters) = question(Verb::Count, rest, max_filters)?;
+            let (subscription, filters) = parse_query(Verb::Count, rest, max_filters)?;
             Ok(ClientMessage::Count { subscription, filters })
         }
         "NEG-OPEN" => {
@@ -193,7 +193,7 @@ fn sole_id(verb: &str, rest: &[&RawValue]) -> Result<String, Reason> {
 }
 
 /// Parses the subscription id and the filters of REQ and COUNT.
-fn question(
+fn parse_query(
     verb: Verb,
     rest: &[&RawValue],
     max_filters: usize,

@@ -111,20 +111,20 @@ pub fn message(input: &[u8]) {
             ClientMessage::Req { subscription, filters }
             | ClientMessage::Count { subscription, filters },
         ) => {
-            comes_back(&subscription);
+            assert_id_round_trips(&subscription);
             assert!((1..=MAX_FILTERS).contains(&filters.len()));
             filters.iter().for_each(is_stable);
         }
         Ok(ClientMessage::Close { subscription } | ClientMessage::NegClose { subscription }) => {
-            comes_back(&subscription);
+            assert_id_round_trips(&subscription);
         }
         Ok(ClientMessage::NegOpen { subscription, filters, message }) => {
-            comes_back(&subscription);
+            assert_id_round_trips(&subscription);
             assert!((1..=MAX_FILTERS).contains(&filters.len()));
-            is_sent_back(&subscription, &message, text);
+            assert_message_round_trips(&subscription, &message, text);
         }
         Ok(ClientMessage::NegMessage { subscription, message }) => {
-            is_sent_back(&subscription, &message, text);
+            assert_message_round_trips(&subscription, &message, text);
         }
         Err(error) => {
             let answer = error.answer();
@@ -140,7 +140,7 @@ pub fn message(input: &[u8]) {
 }
 
 /// Answers must contain the client's subscription id unchanged.
-fn comes_back(id: &str) {
+fn assert_id_round_trips(id: &str) {
     assert!((1..=MAX_SUBSCRIPTION_ID).contains(&id.chars().count()));
     match relay_message::parse(&client_message::closed(id, &Reason::error("\"why\""))) {
         Some(RelayMessage::Closed { subscription, reason }) => {
@@ -154,7 +154,7 @@ fn comes_back(id: &str) {
     }
 }
 
-fn is_sent_back(id: &str, bytes: &[u8], text: &str) {
+fn assert_message_round_trips(id: &str, bytes: &[u8], text: &str) {
     assert!(!bytes.is_empty() && 2 * bytes.len() < text.len());
     match relay_message::parse(&client_message::neg_message(id, bytes)) {
         Some(RelayMessage::NegMessage { subscription, message }) => {

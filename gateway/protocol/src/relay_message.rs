@@ -72,7 +72,7 @@ pub fn parse(text: &str) -> Option<RelayMessage<'_>> {
         },
         "EOSE" => RelayMessage::Eose {
             subscription: word(1)?,
-            complete: parts.get(2).is_some_and(|hints| says_finish(hints)),
+            complete: parts.get(2).is_some_and(|hints| has_finish_hint(hints)),
         },
         "CLOSED" => RelayMessage::Closed { subscription: word(1)?, reason: words(2) },
         "NOTICE" => RelayMessage::Notice(words(1)),
@@ -97,7 +97,7 @@ fn plain_event(text: &str) -> Option<(&str, &str)> {
     (is_plain && event.starts_with('{')).then_some((subscription, event))
 }
 
-fn says_finish(hints: &RawValue) -> bool {
+fn has_finish_hint(hints: &RawValue) -> bool {
     let hints: Option<Vec<serde_json::Value>> = serde_json::from_str(hints.get()).ok();
     hints.is_some_and(|hints| hints.iter().any(|hint| hint == "finish"))
 }

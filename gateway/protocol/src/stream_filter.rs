@@ -9,7 +9,7 @@ use super::{
 /// Whether the event belongs to a stream with this filter. This includes requests to delete (NIP-09) or to
 /// vanish (NIP-62) that may affect matching events. Otherwise these would stay on the other side.
 pub fn belongs_to(filter: &Filter, event: &Event) -> bool {
-    filter.matches(event) || acts_on_such(filter, event)
+    filter.matches(event) || may_affect_matches(filter, event)
 }
 
 /// An additional filter for the relay: it selects requests that may delete what `filter` matches.
@@ -32,29 +32,30 @@ pub fn deletion_filter(filter: &Filter) -> Option<Filter> {
     Some(requests)
 }
 
-fn acts_on_such(filter: &Filter, event: &Event) -> bool {
+fn may_affect_matches(filter: &Filter, event: &Event) -> bool {
     // Both affect only older events of the same author.
     let is_possible = filter.since.is_none_or(|since| event.created_at >= since)
         && filter.authors.as_ref().is_none_or(|authors| authors.contains(&event.pubkey));
     match event.kind {
         VANISH => is_possible,
-        DELETION => is_possible && may_delete_such(filter, event),
+        DELETION => is_possible && may_delete_matches(filter, event),
         _ => false,
     }
 }
 
 /// Whether a deletion request may affect events that the filter matches, judging by ids and kinds. If the
 /// request does not tell, it may.
-fn may_delete_such(filter: &Filter, event: &Event) -> bool {
+fn may_delete_matches(filter: &Filter, event: &Event) -> bool {
     if let Some(ids) = &filter.ids {
         return event.tag_values("e").any(|id| ids.iter().any(|known| known.to_string() == id));
     }
     let Some(kinds) = &filter.kinds else { return true };
     let of_addresses = event.tag_values("a").filter_map(|address| address.split(':').next());
-    let told: Vec<&str> = event.tag_values("k").chain(of_addresses).collect();
+    let named_kinds: Vec<&str> = event.tag_values("k").chain(of_addresses).collect();
     let names_more =
         event.tag_values("e").next().is_some() && event.tag_values("k").next().is_none();
-    names_more || told.iter().any(|kind| kind.parse().is_ok_and(|kind: u16| kinds.contains(&kind)))
+    names_more
+        || named_kinds.iter().any(|kind| kind.parse().is_ok_and(|kind: u16| kinds.contains(&kind)))
 }
 
 #[cfg(test)]

@@ -205,13 +205,13 @@ fn test_multicast_loopback() -> io::Result<()> {
     socket.join_multicast_v4(&MDNS_GROUP, &Ipv4Addr::UNSPECIFIED)?;
     socket.set_multicast_loop_v4(true)?;
     socket.set_read_timeout(Some(MULTICAST_TIMEOUT))?;
-    let said = rand::random::<[u8; 16]>();
-    socket.send_to(&said, (MDNS_GROUP, socket.local_addr()?.port()))?;
-    let mut heard = [0; 64];
+    let payload = rand::random::<[u8; 16]>();
+    socket.send_to(&payload, (MDNS_GROUP, socket.local_addr()?.port()))?;
+    let mut buffer = [0; 64];
     // Skip a few messages of other programs on the same port.
     for _ in 0..16 {
-        let length = socket.recv(&mut heard)?;
-        if heard[..length] == said {
+        let length = socket.recv(&mut buffer)?;
+        if buffer[..length] == payload {
             return Ok(());
         }
     }

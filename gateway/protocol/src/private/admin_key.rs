@@ -19,7 +19,7 @@ pub const PREFIX: &str = "ngwadmin1";
 const KIND: &str = "ngwadmin";
 const VERSION: u8 = 1;
 
-/// The admin's key of a topic. Whoever has it decides about the members. Zeroed when dropped.
+/// The admin's key of a topic. Its holder controls the membership. Zeroed when dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AdminKey {
     pub name: TopicName,

@@ -62,7 +62,7 @@ impl Rebroadcaster {
     pub async fn send(&self, event: Arc<Event>) {
         let Some(queue) = &self.queue else { return };
         // A closed queue means that the topic has ended. That is no loss.
-        if timeout(WAIT, queue.send(told(event))).await.is_err() {
+        if timeout(WAIT, queue.send(to_outgoing(event))).await.is_err() {
             self.state.frame_dropped(FULL);
         }
     }
@@ -71,13 +71,13 @@ impl Rebroadcaster {
     /// we stop reading.
     pub fn try_send(&self, event: Arc<Event>) {
         let Some(queue) = &self.queue else { return };
-        if let Err(TrySendError::Full(_)) = queue.try_send(told(event)) {
+        if let Err(TrySendError::Full(_)) = queue.try_send(to_outgoing(event)) {
             self.state.frame_dropped(FULL);
         }
     }
 }
 
-fn told(event: Arc<Event>) -> Outgoing {
+fn to_outgoing(event: Arc<Event>) -> Outgoing {
     Outgoing { event, is_ephemeral: false, is_for_replicas: false, since: Instant::now() }
 }
 

@@ -104,7 +104,7 @@ impl SendQueue {
         self.frames.is_empty() && self.whole_too.is_empty()
     }
 
-    /// Whether there are so many events that it pays to collect more.
+    /// Whether the event rate is high enough for batching to pay off.
     pub(super) fn is_loaded(&self) -> bool {
         self.load.is_high
     }
@@ -181,7 +181,10 @@ impl SendQueue {
     /// Removes the frame that [`Self::next`] returned, because it was sent.
     pub fn sent(&mut self, now: Instant) {
         self.pop();
-        self.pace.took(now, if self.line == QueueKind::WholeToo { GOSSIP_ONLY_COST } else { 1.0 });
+        self.pace.record_sent(
+            now,
+            if self.line == QueueKind::WholeToo { GOSSIP_ONLY_COST } else { 1.0 },
+        );
     }
 
     /// Removes that frame from its queue.
@@ -257,7 +260,7 @@ impl FrameRate {
         now + Duration::from_secs_f64(over / FRAMES_PER_S)
     }
 
-    fn took(&mut self, now: Instant, frames: f64) {
+    fn record_sent(&mut self, now: Instant, frames: f64) {
         self.drain(now);
         self.level += frames;
     }
@@ -361,7 +364,7 @@ pub mod tests {
         let mut now = start;
         for _ in 0..(BURST as usize + 500) {
             now = pace.next(now);
-            pace.took(now, 1.0);
+            pace.record_sent(now, 1.0);
         }
         let took = now - start;
         assert!(

@@ -8,7 +8,7 @@ use crate::gossip::GossipError;
 
 /// Parses one entry of `discovery.peers`: an endpoint id, or `ID@IP:PORT`.
 pub fn parse(text: &str) -> Result<EndpointAddr, GossipError> {
-    let wrong = |what: &str| GossipError::Setting {
+    let setting_error = |what: &str| GossipError::Setting {
         setting: "discovery.peers",
         reason: format!("{text:?}: {what}; write an endpoint id, or ID@IP:PORT"),
     };
@@ -16,13 +16,13 @@ pub fn parse(text: &str) -> Result<EndpointAddr, GossipError> {
         Some((id, address)) => (id, Some(address)),
         None => (text, None),
     };
-    let id: EndpointId = id.parse().map_err(|_| wrong("not an endpoint id"))?;
+    let id: EndpointId = id.parse().map_err(|_| setting_error("not an endpoint id"))?;
     match address {
         None => Ok(EndpointAddr::new(id)),
         Some(address) => {
             let address: SocketAddr = address
                 .parse()
-                .map_err(|_| wrong("expected an IP address and a port after the @"))?;
+                .map_err(|_| setting_error("expected an IP address and a port after the @"))?;
             Ok(EndpointAddr::new(id).with_ip_addr(address))
         }
     }

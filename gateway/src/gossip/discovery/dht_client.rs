@@ -114,7 +114,7 @@ async fn build(
     ready: &watch::Sender<Result<AsyncDht, String>>,
 ) {
     let mut pause = MIN_BACKOFF;
-    let mut told = false;
+    let mut has_warned = false;
     loop {
         match attempt(names.clone()).await {
             Ok((client, bootstrap)) => {
@@ -133,7 +133,7 @@ async fn build(
                 }
             }
             Err(reason) => {
-                match std::mem::replace(&mut told, true) {
+                match std::mem::replace(&mut has_warned, true) {
                     false => {
                         tracing::warn!(reason, "Mainline DHT not available yet; retrying");
                     }

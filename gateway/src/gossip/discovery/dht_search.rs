@@ -48,8 +48,8 @@ impl<'a> DhtSearch<'a> {
         let Discovery { state, config, .. } = self.discovery;
         let mut failed = 0;
         loop {
-            let (neighbors, unchanged_for) = self.situation();
-            if rounds::should_look(neighbors, unchanged_for, &mut rand::rng()) {
+            let (neighbors, unchanged_for) = self.neighbor_status();
+            if rounds::should_look_up(neighbors, unchanged_for, &mut rand::rng()) {
                 failed = if self.look_up().await { 0 } else { failed + 1 };
             }
             self.round_ended.notify_one();
@@ -67,7 +67,7 @@ impl<'a> DhtSearch<'a> {
     /// Reads the slots and joins peers. Returns whether the DHT has answered.
     async fn look_up(&self) -> bool {
         let (started_at, minute) = (Instant::now(), unix_minute());
-        let (neighbors, unchanged_for) = self.situation();
+        let (neighbors, unchanged_for) = self.neighbor_status();
         let choice = Mutex::new(RoundSelection::default());
         let slots = Slot::to_read(minute, rounds::is_idle(neighbors, unchanged_for));
         let usual = async {
@@ -124,7 +124,7 @@ impl<'a> DhtSearch<'a> {
 
     async fn read(&self, slot: Slot, choice: &Mutex<RoundSelection>) -> Option<SlotContents> {
         let join = |record: &PeerAdvertisement| {
-            if choice.lock().should_join_publisher(record.publisher, self.situation().0) {
+            if choice.lock().should_join_publisher(record.publisher, self.neighbor_status().0) {
                 self.discovery.join([record.publisher], FoundBy::Dht);
             }
         };
@@ -135,7 +135,7 @@ impl<'a> DhtSearch<'a> {
         let republish = Duration::from_secs(self.discovery.config.republish_s);
         loop {
             self.round_ended.notified().await;
-            let (neighbors, unchanged_for) = self.situation();
+            let (neighbors, unchanged_for) = self.neighbor_status();
             let situation = (neighbors, rounds::is_idle(neighbors, unchanged_for));
             let now = Instant::now().into();
             let due = self.published.lock().due(situation, unix_minute(), republish, now);
@@ -180,7 +180,7 @@ impl<'a> DhtSearch<'a> {
     }
 
     /// The number of live neighbors, and how long nothing has changed.
-    fn situation(&self) -> (usize, Duration) {
+    fn neighbor_status(&self) -> (usize, Duration) {
         let state = &self.discovery.state;
         (state.live_neighbors().len(), state.search.unchanged_for())
     }

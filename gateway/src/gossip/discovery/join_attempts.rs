@@ -25,7 +25,7 @@ pub struct JoinAttempts {
     step: DiscoveryMethod,
     limit: Duration,
     in_flight: Option<Attempt>,
-    has_told: bool,
+    has_reported: bool,
 }
 
 struct Attempt {
@@ -41,7 +41,7 @@ struct Attempt {
 
 impl Attempt {
     /// Counts the asked peers that are neighbors now.
-    fn came(&self, neighbors: &[EndpointId]) -> usize {
+    fn count_connected(&self, neighbors: &[EndpointId]) -> usize {
         let is_asked =
             |peer: &&EndpointId| self.asked.contains(*peer) || self.earlier.contains(*peer);
         neighbors.iter().filter(is_asked).count()
@@ -51,7 +51,7 @@ impl Attempt {
 impl JoinAttempts {
     /// `limit` is the timeout of one attempt (`discovery.timeout_ms`).
     pub const fn new(step: DiscoveryMethod, limit: Duration) -> Self {
-        Self { step, limit, in_flight: None, has_told: false }
+        Self { step, limit, in_flight: None, has_reported: false }
     }
 
     /// Records which peers the method asks to join, and what it chose from. A round that finds no peer to ask
@@ -64,7 +64,7 @@ impl JoinAttempts {
             let room = MAX_TRACKED_PEERS.saturating_sub(attempt.asked.len());
             attempt.asked.extend(asked.iter().take(room));
         } else if asked.is_empty() {
-            if !self.has_told || state.neighbors().is_empty() {
+            if !self.has_reported || state.neighbors().is_empty() {
                 self.report(state, started_at, Ok(format!("{chosen_from}asked no peers")));
             }
         } else {
@@ -99,10 +99,10 @@ impl JoinAttempts {
         let mut count = state.count();
         let mut over = pin!(sleep_until((attempt.started_at + self.limit).into()));
         let mut is_over = false;
-        let came = loop {
-            let came = attempt.came(&state.neighbors());
-            if came > 0 || is_over {
-                break came;
+        let connected = loop {
+            let connected = attempt.count_connected(&state.neighbors());
+            if connected > 0 || is_over {
+                break connected;
             }
             tokio::select! {
                 () = &mut over, if !attempt.given_up => is_over = true,
@@ -111,10 +111,10 @@ impl JoinAttempts {
         };
         let (started_at, asked) = (attempt.started_at, attempt.asked.len());
         let text = format!("{}asked {asked}", attempt.chosen_from);
-        let result = match (came, attempt.given_up) {
+        let result = match (connected, attempt.given_up) {
             (0, _) => Err(format!("{text}, none connected within {} ms", self.limit.as_millis())),
-            (came, false) => Ok(format!("{text}, {came} connected")),
-            (came, true) => Ok(format!("{text}, {came} connected late")),
+            (connected, false) => Ok(format!("{text}, {connected} connected")),
+            (connected, true) => Ok(format!("{text}, {connected} connected late")),
         };
         match result {
             Err(_) => attempt.given_up = true,
@@ -124,7 +124,7 @@ impl JoinAttempts {
     }
 
     fn report(&mut self, state: &TopicState, started_at: Instant, result: Result<String, String>) {
-        self.has_told = true;
+        self.has_reported = true;
         state.step(self.step, started_at, result);
     }
 }
@@ -146,7 +146,7 @@ mod tests {
         TopicState::new(TopicName::new("t").unwrap(), Arc::<Metrics>::default())
     }
 
-    fn told(state: &TopicState) -> Option<MethodStatus> {
+    fn method_status(state: &TopicState) -> Option<MethodStatus> {
         state.status(JoinSource::Command, 7).steps.get(&DiscoveryMethod::Configured).cloned()
     }
 
@@ -159,7 +159,7 @@ mod tests {
         let (state, [a, b, stranger]) = (state(), peers());
         let mut asking = JoinAttempts::new(DiscoveryMethod::Configured, Duration::from_secs(60));
         asking.record_join(&state, "", &[a]);
-        assert!(told(&state).is_none(), "a request alone is no result");
+        assert!(method_status(&state).is_none(), "a request alone is no result");
         let comes = async {
             tokio::time::sleep(Duration::from_millis(30)).await;
             state.up(stranger);
@@ -169,12 +169,12 @@ mod tests {
         // Peers that are asked later belong to the same attempt.
         asking.record_join(&state, "", &[b]);
         tokio::join!(comes, asking.finished(&state));
-        let result = told(&state).unwrap();
+        let result = method_status(&state).unwrap();
         assert!(result.ok && (60..60_000).contains(&result.took_ms), "{result:?}");
         assert_eq!((result.attempts, result.result.as_str()), (1, "asked 2, 1 connected"));
         assert!(asking.finished(&state).now_or_never().is_none(), "no attempt is in flight");
         asking.record_join(&state, "", &[]);
-        assert_eq!(told(&state).unwrap().attempts, 1, "all are neighbors");
+        assert_eq!(method_status(&state).unwrap().attempts, 1, "all are neighbors");
     }
 
     #[tokio::test]
@@ -186,22 +186,22 @@ mod tests {
         asking.record_join(&state, "found 1, ", &[a]);
         // An interrupted wait does not end the attempt.
         asking.wait_recording(&state, tokio::time::sleep(LIMIT / 4)).await;
-        assert!(told(&state).is_none() || started_at.elapsed() >= LIMIT);
+        assert!(method_status(&state).is_none() || started_at.elapsed() >= LIMIT);
         let is_told = async {
-            while told(&state).is_none() {
+            while method_status(&state).is_none() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         let ending = asking.wait_recording(&state, is_told);
         tokio::time::timeout(Duration::from_secs(30), ending).await.expect("the attempt times out");
-        let result = told(&state).unwrap();
+        let result = method_status(&state).unwrap();
         assert!(!result.ok && result.took_ms >= LIMIT.as_millis() as u64, "{result:?}");
         let text = "found 1, asked 1, none connected within 80 ms";
         assert_eq!((result.result.as_str(), result.error.as_deref()), (text, Some(text)));
         assert_eq!((result.attempts, result.failures), (1, 1));
         state.down(stranger);
         asking.record_join(&state, "found 0, ", &[]);
-        let result = told(&state).unwrap();
+        let result = method_status(&state).unwrap();
         assert!(result.ok && result.result == "found 0, asked no peers", "{result:?}");
     }
 
@@ -212,14 +212,14 @@ mod tests {
             let mut asking = JoinAttempts::new(DiscoveryMethod::Configured, LIMIT);
             asking.record_join(&state, "", &[a]);
             asking.finished(&state).await;
-            assert!(!told(&state).unwrap().ok);
+            assert!(!method_status(&state).unwrap().ok);
             assert!(asking.finished(&state).now_or_never().is_none(), "a failure is reported once");
             if asks_another {
                 asking.record_join(&state, "", &[b]);
             }
             state.up(a);
             asking.finished(&state).await;
-            let result = told(&state).unwrap();
+            let result = method_status(&state).unwrap();
             assert!(result.ok && (result.attempts, result.failures) == (2, 1), "{result:?}");
             let text =
                 if asks_another { "asked 1, 1 connected" } else { "asked 1, 1 connected late" };

@@ -99,7 +99,7 @@ async fn listen(id: EndpointId, service: &str, lookup: &Restartable, seen: &Seen
             };
             let listening = async {
                 while let Some(event) = events.next().await {
-                    note(seen, event);
+                    record_event(seen, event);
                 }
             };
             tokio::join!(first_queries, listening);
@@ -113,7 +113,7 @@ async fn listen(id: EndpointId, service: &str, lookup: &Restartable, seen: &Seen
     sleep(RETRY_DELAY).await;
 }
 
-fn note(seen: &SeenPeers, event: DiscoveryEvent) {
+fn record_event(seen: &SeenPeers, event: DiscoveryEvent) {
     seen.send_modify(|peers| match (peers, event) {
         (Ok(peers), DiscoveryEvent::Discovered { endpoint_info, .. }) if peers.len() < MAX_SEEN => {
             peers.insert(endpoint_info.endpoint_id);

@@ -63,7 +63,7 @@ pub fn is_idle(neighbors: usize, unchanged_for: Duration) -> bool {
 }
 
 /// Whether this round reads the DHT. A topic that keeps its few neighbors probably has no more members.
-pub fn should_look(neighbors: usize, unchanged_for: Duration, random: &mut impl Rng) -> bool {
+pub fn should_look_up(neighbors: usize, unchanged_for: Duration, random: &mut impl Rng) -> bool {
     let needs_more = neighbors == 0 || (neighbors < LOW_NEIGHBORS && unchanged_for < LONG);
     needs_more || random.random_ratio(1, EXPLORE_ONE_IN)
 }
@@ -152,7 +152,7 @@ mod tests {
         let mut lookups_in_the_second_hour = |neighbors| {
             let (mut time, mut lookups) = (Duration::from_secs(3_600), 0);
             while time < Duration::from_secs(7_200) {
-                lookups += u32::from(should_look(neighbors, time, random));
+                lookups += u32::from(should_look_up(neighbors, time, random));
                 time += backed_off_delay(neighbors, time);
             }
             lookups

@@ -41,11 +41,11 @@ impl SavedPeerMethod {
     async fn join_saved_peers(&self) {
         let (remembered, state) = (&self.remembered, &self.state);
         let started_at = Instant::now();
-        let mut has_told = false;
+        let mut has_reported = false;
         if let Err(error) = remembered.load_saved().await {
             tracing::warn!(%error, "cannot read saved peers");
             state.step(DiscoveryMethod::Remembered, started_at, Err(error.to_string()));
-            has_told = true;
+            has_reported = true;
         }
         let mut asked = DialHistory::default();
         let limit = Duration::from_millis(self.config.timeout_ms);
@@ -59,11 +59,11 @@ impl SavedPeerMethod {
             if state.live_neighbors().len() < rounds::LOW_NEIGHBORS {
                 let due = asked.due(remembered.candidates(), &neighbors);
                 // Later, an empty list only means that all were asked a short while ago.
-                if (!due.is_empty() || !has_told)
+                if (!due.is_empty() || !has_reported)
                     && let Some(due) =
                         request_join(self.id, state, &self.join, due, FoundBy::Remembered)
                 {
-                    has_told = true;
+                    has_reported = true;
                     asked.record(&due);
                     asking.record_join(state, "", &due);
                 }

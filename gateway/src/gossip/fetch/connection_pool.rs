@@ -36,7 +36,7 @@ pub struct ConnectionPool {
     net: Arc<StackHandle>,
     kept: Mutex<HashMap<EndpointId, PoolState>>,
     /// The newest connection that each peer opened, and when.
-    came: Mutex<HashMap<EndpointId, (WeakConnectionHandle, Instant)>>,
+    inbound: Mutex<HashMap<EndpointId, (WeakConnectionHandle, Instant)>>,
     opened: mpsc::Sender<OutboundConnection>,
 }
 
@@ -78,16 +78,16 @@ impl ConnectionPool {
     /// The receiver gets every connection that we open, so that the server can serve the peer's requests.
     pub fn new(net: Arc<StackHandle>) -> (Self, mpsc::Receiver<OutboundConnection>) {
         let (opened, queue) = mpsc::channel(SERVE_QUEUE_LEN);
-        (Self { net, kept: Mutex::default(), came: Mutex::default(), opened }, queue)
+        (Self { net, kept: Mutex::default(), inbound: Mutex::default(), opened }, queue)
     }
 
     /// Records a connection that a peer opened.
     pub fn add_inbound(&self, connection: &Connection) {
-        let mut came = self.came.lock();
-        if came.len() >= MAX_TRACKED_INBOUND {
-            came.retain(|_, (connection, _)| open(connection).is_some());
+        let mut inbound = self.inbound.lock();
+        if inbound.len() >= MAX_TRACKED_INBOUND {
+            inbound.retain(|_, (connection, _)| open(connection).is_some());
         }
-        came.insert(connection.remote_id(), (connection.weak_handle(), Instant::now()));
+        inbound.insert(connection.remote_id(), (connection.weak_handle(), Instant::now()));
     }
 
     /// Returns an open connection to a peer, or connects.
@@ -128,7 +128,7 @@ impl ConnectionPool {
 
     /// Returns the newest connection that the peer opened, if it is still open.
     fn find_inbound(&self, peer: &EndpointId) -> Option<(Connection, Instant)> {
-        self.came.lock().get(peer).and_then(|(connection, at)| Some((open(connection)?, *at)))
+        self.inbound.lock().get(peer).and_then(|(connection, at)| Some((open(connection)?, *at)))
     }
 
     fn listen(&self, connection: Connection) -> Held {

@@ -180,7 +180,7 @@ impl AnnouncementFetcher {
                 .await?;
         let wanted = request.ids.into_iter().collect();
         let mut pieces = pin!(request::pieces(stream, wanted, self.max_event_bytes));
-        let mut came = 0;
+        let mut received = 0;
         loop {
             tokio::select! {
                 Some((id, outcome)) = answer.events.next(), if !answer.events.is_empty() => {
@@ -188,7 +188,7 @@ impl AnnouncementFetcher {
                 }
                 piece = pieces.next(), if answer.events.len() < MAX_IN_PIPELINE => match piece {
                     Some(Ok(ResponseItem::Event(event))) => {
-                        came += 1;
+                        received += 1;
                         answer.bytes += event.json().len();
                         answer.events.push(self.submit(event, peer).boxed());
                     }
@@ -198,7 +198,7 @@ impl AnnouncementFetcher {
                     Some(Ok(ResponseItem::End(rest))) => {
                         // This peer has discarded them; others may still have them.
                         rest.gone.iter().for_each(|(_, id)| job.exclude_peer_for(*id));
-                        return Ok(came);
+                        return Ok(received);
                     }
                     Some(Err(error)) => {
                         if error.is_violation() {
@@ -207,7 +207,7 @@ impl AnnouncementFetcher {
                         }
                         return Err(error.to_string());
                     }
-                    None => return Ok(came),
+                    None => return Ok(received),
                 },
             }
         }

@@ -223,7 +223,7 @@ impl Shared {
             Ok(Ok(wire::PRIVATE)) => self.private(connection, turns, &mut send, &mut receive).await,
             Ok(Ok(kind)) => self.public(from, kind, &mut send, &mut receive).await,
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(slow()),
+            Err(_) => Err(timeout_error()),
         };
         match result {
             Ok(Served::Yes) => {
@@ -257,7 +257,8 @@ impl Shared {
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<Served, WireError> {
-        let topic = timeout(REQUEST, wire::read_topic(receive)).await.map_err(|_| slow())??;
+        let topic =
+            timeout(REQUEST, wire::read_topic(receive)).await.map_err(|_| timeout_error())??;
         let is_ours = self.joined.contains(topic.as_str());
         self.request(from, kind, &topic, is_ours, send, receive).await?;
         Ok(Served::Yes)
@@ -285,14 +286,15 @@ impl Shared {
             };
         let name = &private_topic.topic().name;
         let mut kind = [0];
-        match timeout(REQUEST, receive.read(&mut kind)).await.map_err(|_| slow())? {
+        match timeout(REQUEST, receive.read(&mut kind)).await.map_err(|_| timeout_error())? {
             Ok(Some(1)) => {}
             // The peer wanted only the handshake.
             Ok(_) => return Ok(Served::Yes),
             Err(error) => return Err(WireError::Io(io::Error::other(error))),
         }
         let kind = wire::read_type(&mut &kind[..]).await?;
-        let topic = timeout(REQUEST, wire::read_topic(receive)).await.map_err(|_| slow())??;
+        let topic =
+            timeout(REQUEST, wire::read_topic(receive)).await.map_err(|_| timeout_error())??;
         if kind == wire::PRIVATE || topic != *name {
             return Err(WireError::Malformed("the topic is not that of the stream"));
         }
@@ -325,7 +327,7 @@ impl Shared {
             kind => {
                 let turns = if kind == wire::TAKE { &turns.takes } else { &turns.fetches };
                 let answer = self.answer((peer, turns), kind, topic, is_ours, send, receive);
-                timeout(REQUEST, answer).await.unwrap_or_else(|_| Err(slow()))
+                timeout(REQUEST, answer).await.unwrap_or_else(|_| Err(timeout_error()))
             }
         }
     }
@@ -347,7 +349,7 @@ impl Shared {
         // Looking up missing events has a cost, too.
         self.trust.record_bytes(peer, TransferDirection::Out, ids.len() * ID_COST);
         let mut rest = ResponseEnd::default();
-        if taken && !is_ours && self.sync_context.left_lately(topic) {
+        if taken && !is_ours && self.sync_context.recently_left(topic) {
             // We offered these events before we left. An empty response would look like a violation.
             return Err(WireError::Io(io::ErrorKind::NotConnected.into()));
         }
@@ -447,7 +449,7 @@ impl Shared {
         mut seen: Seq,
     ) -> Result<(), WireError> {
         let deadline = Instant::now() + WAIT;
-        let mut looks = MAX_STORE_READS;
+        let mut reads_left = MAX_STORE_READS;
         loop {
             let missing: HashSet<_> =
                 ids.iter().filter(|id| !answer.sent.contains(*id)).copied().collect();
@@ -463,10 +465,10 @@ impl Shared {
             let newest = *head.borrow_and_update();
             let Some(entries) = self.reader.recent_log_after(seen) else {
                 // The log in memory does not go back far enough: read the store, but only a few times.
-                if looks == 0 {
+                if reads_left == 0 {
                     return Ok(());
                 }
-                looks -= 1;
+                reads_left -= 1;
                 seen = newest;
                 let missing: Vec<_> = missing.into_iter().collect();
                 self.send_known(answer, topic, &missing, CHUNK).await?;
@@ -502,6 +504,6 @@ enum Served {
     Unknown,
 }
 
-fn slow() -> WireError {
+fn timeout_error() -> WireError {
     WireError::Io(io::ErrorKind::TimedOut.into())
 }

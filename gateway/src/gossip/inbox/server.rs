@@ -39,7 +39,7 @@ const MIN_RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after a gift wrap that brought nothing new, or an offer that lacks the demanded work.
 const PENALTY: Duration = Duration::from_secs(1);
-/// So many end a connection, because one proof of work admits the same gift wrap again and again.
+/// Closes the connection at this count, because one proof of work admits the same gift wrap repeatedly.
 const MAX_USELESS_WRAPS: u8 = 3;
 /// Gift wraps are backdated by up to two days (NIP-59), and retried for seven.
 const MAX_AGE_S: u64 = 10 * 86_400;

@@ -182,11 +182,12 @@ fn pkarr_relay(url: &str) -> Result<Option<Url>, GossipError> {
     if url.is_empty() {
         return Ok(None);
     }
-    let wrong = |reason| GossipError::Setting { setting: "endpoint.pkarr_relay", reason };
-    let url: Url = url.parse().map_err(|error| wrong(format!("{url:?} is not a URL ({error})")))?;
+    let setting_error = |reason| GossipError::Setting { setting: "endpoint.pkarr_relay", reason };
+    let url: Url =
+        url.parse().map_err(|error| setting_error(format!("{url:?} is not a URL ({error})")))?;
     // The packets go to BASE/KEY: a URL that cannot be a base would fail at every request.
     if !matches!(url.scheme(), "http" | "https") {
-        return Err(wrong(format!("{url}: expected an http or https URL")));
+        return Err(setting_error(format!("{url}: expected an http or https URL")));
     }
     Ok(Some(url))
 }

@@ -2,7 +2,7 @@
 //!
 //! Closing waits for the answer of each peer, for three seconds or more if one is being dialed and does not
 //! exist. The gateway does not wait that long when it stops or gives up on an inbox. That is no fault: its
-//! peers were told.
+//! peers were notified.
 
 use std::fmt;
 

@@ -19,8 +19,8 @@ use crate::gossip::discovery::dht_client::DhtHandle;
 
 /// Interval between two probes of the router.
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
-/// Time to tell the router that the port is not needed any more.
-const GOODBYE: Duration = Duration::from_millis(200);
+/// Time for the release request to reach the router.
+const RELEASE_DELAY: Duration = Duration::from_millis(200);
 /// An address beyond the router, from the range for documentation (RFC 5737), so that it belongs to no host.
 const OUTSIDE: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
 
@@ -38,26 +38,26 @@ impl PortMapping {
     pub async fn run(self, token: CancellationToken) {
         let mut client = Client::default();
         token.run_until_cancelled(self.renew_loop(&mut client)).await;
-        give_back(&client).await;
+        release_mapping(&client).await;
     }
 
     async fn renew_loop(&self, client: &mut Client) {
         let (mut outside, mut stacks) = (client.watch_external_address(), self.net.subscribe());
-        let (mut told, mut here) = (None, local_address());
+        let (mut published, mut here) = (None, local_address());
         // The DHT is asked only once per interval. Sooner, it would repeat its last answer.
         let (mut seen, mut is_due) = (ExternalAddress::default(), true);
         loop {
-            let is_renumbered = is_due && seen.is_elsewhere(self.seen_at().await, told);
+            let is_renumbered = is_due && seen.has_changed(self.seen_at().await, published);
             if moved(&mut here, local_address()) || is_renumbered {
                 // The port mapper would keep the old mapping for an hour or more.
-                give_back(client).await;
+                release_mapping(client).await;
                 *client = Client::default();
                 outside = client.watch_external_address();
             }
             let bound = stacks.borrow_and_update().endpoint.bound_sockets();
             let now = outside.borrow_and_update().map(SocketAddr::V4);
-            self.update_addresses(told, now).await;
-            told = now;
+            self.update_addresses(published, now).await;
+            published = now;
             // The port mapper remembers the result of a probe for ten minutes. It renews a mapping with a
             // protocol that it remembers, otherwise by UPnP alone. So it has to probe regularly.
             let _ = client.probe().await;
@@ -104,10 +104,10 @@ impl PortMapping {
     }
 }
 
-async fn give_back(client: &Client) {
+async fn release_mapping(client: &Client) {
     if client.watch_external_address().borrow().is_some() {
         client.deactivate();
-        sleep(GOODBYE).await;
+        sleep(RELEASE_DELAY).await;
     }
 }
 
@@ -128,7 +128,7 @@ struct ExternalAddress {
 impl ExternalAddress {
     /// Whether the router's public address has changed: the DHT saw us at the address of the mapping before,
     /// and sees another one now. Behind two routers, it never sees the address of the nearer one's mapping.
-    fn is_elsewhere(&mut self, now: Option<Ipv4Addr>, forwarded: Option<SocketAddr>) -> bool {
+    fn has_changed(&mut self, now: Option<Ipv4Addr>, forwarded: Option<SocketAddr>) -> bool {
         let Some(now) = now else { return false };
         if self.last.replace(now) != Some(now) {
             return false;
@@ -162,10 +162,11 @@ mod tests {
     fn a_new_public_address_is_detected_after_two_reports() {
         let [old, new] = [[203, 0, 113, 1], [203, 0, 113, 2]].map(Ipv4Addr::from);
         // A single wrong report does not count.
-        let looks = [None, Some(old), Some(old), Some(new), Some(old), None, Some(new), Some(new)];
+        let observations =
+            [None, Some(old), Some(old), Some(new), Some(old), None, Some(new), Some(new)];
         let asked = |forwarded: Option<SocketAddr>| {
             let mut seen = ExternalAddress::default();
-            looks.map(|now| seen.is_elsewhere(now, forwarded))
+            observations.map(|now| seen.has_changed(now, forwarded))
         };
         let forwarded = Some(SocketAddr::from((old, 4_433)));
         assert_eq!(asked(forwarded), [false, false, false, false, false, false, false, true]);

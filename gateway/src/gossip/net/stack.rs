@@ -211,7 +211,7 @@ impl StackSupervisor {
             if self.router().is_shutdown() || self.net.endpoint().is_closed() {
                 self.health.router_ended();
             }
-            let Some(trouble) = self.health.problem().or_else(|| self.displaced()) else {
+            let Some(problem) = self.health.problem().or_else(|| self.displaced()) else {
                 if tried.is_some_and(|at| at.elapsed() > BACKOFF_RESET_AFTER) {
                     (pause, tried) = (MIN_BACKOFF, None);
                 }
@@ -224,8 +224,8 @@ impl StackSupervisor {
                 pause = (pause * 2).min(MAX_BACKOFF);
             }
             tried = Some(Instant::now());
-            tracing::error!("{trouble}; recreating the endpoint");
-            self.metrics.rebuilds.get_or_create(&CauseLabels { cause: trouble }).inc();
+            tracing::error!("{problem}; recreating the endpoint");
+            self.metrics.rebuilds.get_or_create(&CauseLabels { cause: problem }).inc();
             match self.rebuild().await {
                 Ok(()) => tracing::info!("endpoint recreated; rejoining all topics"),
                 Err(error) => tracing::error!(%error, "cannot recreate the endpoint yet; retrying"),

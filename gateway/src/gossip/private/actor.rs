@@ -41,7 +41,7 @@ use crate::{
 /// With fewer neighbors than this in the newest swarm, the actor looks for members.
 const LOW_NEIGHBORS: usize = 4;
 /// Delays between search rounds: at first, alone, with few neighbors, with enough.
-const AT_FIRST: Duration = Duration::from_millis(250);
+const INITIAL_ROUND_DELAY: Duration = Duration::from_millis(250);
 const ALONE: Duration = Duration::from_secs(2);
 const WITH_FEW: Duration = Duration::from_secs(10);
 const WITH_ENOUGH: Duration = Duration::from_secs(60);
@@ -100,8 +100,8 @@ impl PrivateTopicActor {
         let limit = Duration::from_millis(parts.config.timeout_ms);
         let mut inviting = JoinAttempts::new(DiscoveryMethod::Invite, limit);
         let mut asking = JoinAttempts::new(DiscoveryMethod::Members, limit);
-        let mut looks = 0;
-        let mut look_at = Instant::now();
+        let mut rounds_done = 0;
+        let mut next_round_at = Instant::now();
         // Handle the epochs that ended while the gateway was not running.
         let mut no_tick_before = tick(private_topic, false).await;
         let (mut no_renewal_before, mut save_at) = (Instant::now() + RENEW_DELAY, Instant::now());
@@ -124,8 +124,10 @@ impl PrivateTopicActor {
                 });
             }
             // Only the first round shows which members need a handshake.
-            let is_through = looks > 0 && meetings.is_empty() && inbound.is_empty();
-            if rotating.as_ref().is_some_and(|(_, since)| is_through || since.elapsed() > ROTATING)
+            let handshakes_done = rounds_done > 0 && meetings.is_empty() && inbound.is_empty();
+            if rotating
+                .as_ref()
+                .is_some_and(|(_, since)| handshakes_done || since.elapsed() > ROTATING)
             {
                 rotating = None;
             }
@@ -142,12 +144,12 @@ impl PrivateTopicActor {
                         let shown = parts.state.busy(Activity::Rotation);
                         rotating = Some((shown, Instant::now()));
                     }
-                    looks = 0;
-                    look_at = Instant::now();
+                    rounds_done = 0;
+                    next_round_at = Instant::now();
                 }
                 () = parts.state.search.restarted(restarts) => {
                     restarts = parts.state.search.restarts();
-                    (looks, look_at) = (0, Instant::now());
+                    (rounds_done, next_round_at) = (0, Instant::now());
                     no_renewal_before = Instant::now() + RENEW_DELAY;
                 }
                 () = private_topic.near.notified() => inbound.push_update(parts.state.neighbors()),
@@ -176,23 +178,23 @@ impl PrivateTopicActor {
                 () = sleep_until(ends) => {
                     no_tick_before = tick(private_topic, Instant::now() >= no_renewal_before).await;
                 }
-                () = sleep_until(look_at) => {
+                () = sleep_until(next_round_at) => {
                     let neighbors = newest_neighbors(&swarms);
                     let pause = match neighbors.len() {
-                        _ if looks < INITIAL_ROUNDS => AT_FIRST * (looks + 1),
+                        _ if rounds_done < INITIAL_ROUNDS => INITIAL_ROUND_DELAY * (rounds_done + 1),
                         0 => rounds::backed_off_delay(0, parts.state.search.unchanged_for()).max(ALONE),
                         few if few < LOW_NEIGHBORS => WITH_FEW,
                         _ => WITH_ENOUGH,
                     };
-                    looks += 1;
-                    look_at = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
+                    rounds_done += 1;
+                    next_round_at = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
                     if neighbors.len() < LOW_NEIGHBORS {
                         let members = members(private_topic);
                         let is_new = |peer: &EndpointId| !neighbors.contains(peer);
                         let named = self.first.iter().filter(|peer| !members.contains(peer));
-                        let named = some_of(named.copied().filter(is_new).collect());
+                        let named = sample_peers(named.copied().filter(is_new).collect());
                         let chosen = members.iter().copied().filter(is_new).collect();
-                        let chosen = some_of(chosen);
+                        let chosen = sample_peers(chosen);
                         // Until a member admits us, only the peers of the invite are known.
                         if !self.first.is_empty() && (members.is_empty() || !named.is_empty()) {
                             named.iter().for_each(|peer| parts.state.found(*peer, FoundBy::Invite));
@@ -323,7 +325,7 @@ fn newest_neighbors(swarms: &Swarms) -> Vec<EndpointId> {
 }
 
 /// Selects a few peers at random, so that none is preferred because of its id.
-fn some_of(peers: Vec<EndpointId>) -> Vec<EndpointId> {
+fn sample_peers(peers: Vec<EndpointId>) -> Vec<EndpointId> {
     let mut keyed: Vec<_> = peers.into_iter().map(|peer| (rand::random::<u64>(), peer)).collect();
     keyed.sort_unstable_by_key(|(key, _)| *key);
     keyed.into_iter().map(|(_, peer)| peer).take(MEMBERS_PER_ROUND).collect()

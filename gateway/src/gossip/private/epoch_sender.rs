@@ -47,7 +47,7 @@ impl EpochChannel {
 #[cfg(test)]
 impl EpochChannel {
     /// Waits for the current subscription, but sends to another `FrameSink`.
-    pub async fn speak_by(
+    pub async fn send_via(
         &self,
         outbound: &mut TopicSender,
         frame_sink: &impl crate::gossip::broadcast::sender::FrameSink,
@@ -111,19 +111,19 @@ pub async fn run(
         tokio::select! {
             () = token.cancelled() => return,
             changed = places.changed() => if changed.is_err() { return },
-            () = speak_in(&mut outbound, place) => {}
+            () = send_to_swarm(&mut outbound, place) => {}
         }
     }
 }
 
 /// Sends events to one swarm. Never returns.
-async fn speak_in(outbound: &mut TopicSender, place: Option<PublishTarget>) {
+async fn send_to_swarm(outbound: &mut TopicSender, place: Option<PublishTarget>) {
     let Some(PublishTarget { line, state, seal }) = place else { return pending().await };
     outbound.switch_epoch(state, seal);
     let mut ways = line.sender.subscribe();
     loop {
         let way = ways.borrow_and_update().clone();
-        let speaking = async {
+        let sending = async {
             if let Some(EpochSubscription { number, sender }) = &way {
                 let ended = outbound.run(sender).await;
                 line.ended.send_replace(Some((*number, ended)));
@@ -134,7 +134,7 @@ async fn speak_in(outbound: &mut TopicSender, place: Option<PublishTarget>) {
         tokio::select! {
             // The channel stays open, because `line` holds its sender.
             _ = ways.changed() => {}
-            () = speaking => {}
+            () = sending => {}
         }
     }
 }

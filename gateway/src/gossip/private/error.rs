@@ -2,7 +2,7 @@
 
 use crate::pipeline::{SecretError, StoreError};
 
-/// Why a change failed. Nothing of it was sent to anybody.
+/// Why a change failed. Nothing of it was sent to any peer.
 #[derive(Debug, thiserror::Error)]
 pub enum PrivateTopicError {
     #[error(transparent)]

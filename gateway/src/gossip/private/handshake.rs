@@ -223,8 +223,8 @@ impl Handshake<'_> {
             match self.read(MAX_MESSAGE_BYTES).await? {
                 Message::Proof(proof) => return Ok(proof),
                 Message::Admissions(admissions) => {
-                    let told = Input::Told { peer: self.peer, admissions };
-                    self.private_topic.step(told).await?;
+                    let input = Input::Told { peer: self.peer, admissions };
+                    self.private_topic.step(input).await?;
                 }
                 // The peer received a newer roster during the handshake.
                 Message::Handover(handover) => {

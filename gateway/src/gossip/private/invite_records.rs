@@ -34,7 +34,7 @@ use crate::{
 const MAX_INVITES: usize = 16;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Records are published again after so many minutes, and after each rotation.
+/// Interval for republishing records. Each rotation republishes them too.
 const REPUBLISH_MINUTES: u64 = rounds::MAX_DELAY.as_secs() / 60;
 
 pub struct InviteRecords {

@@ -77,7 +77,7 @@ impl Membership {
         let (secrets, store) = (self.secrets.clone(), self.store.clone());
         match persistence::restore(me, kept, secrets, store, now).await {
             Ok((epochs, keep)) => {
-                self.enter_private(self.circle_of(epochs, keep)).await;
+                self.enter_private(self.new_private_topic(epochs, keep)).await;
                 Ok(())
             }
             Err(RestoreFailure { reason, may_pass }) => {
@@ -98,14 +98,14 @@ impl Membership {
             for name in self.failed.retryable() {
                 let own = self.clone();
                 // Run this to completion, even if the gateway stops meanwhile.
-                let _ = self.run_to_completion(async move { own.try_again(&name).await }).await;
+                let _ = self.run_to_completion(async move { own.retry_restore(&name).await }).await;
             }
             pause = (pause * 2).min(LONGEST_TRY);
         }
     }
 
     /// The caller holds the lock.
-    async fn try_again(&self, name: &TopicName) -> Result<(), TopicError> {
+    async fn retry_restore(&self, name: &TopicName) -> Result<(), TopicError> {
         // The topic may have been left or rejoined meanwhile.
         if self.launcher.tasks.token().is_cancelled() || !self.failed.retryable().contains(name) {
             return Ok(());
@@ -128,10 +128,10 @@ impl Membership {
     pub async fn create_private(self: &Arc<Self>, name: TopicName) -> Result<(), TopicError> {
         let own = self.clone();
         self.run_to_completion(async move {
-            own.may_enter(&name, None).await?;
+            own.check_joinable(&name, None).await?;
             let (epochs, _) = with_moment(|moment| Epochs::create(own.me(), name.clone(), moment));
-            let keep = own.keep_for(&epochs, Vec::new());
-            let private_topic = own.circle_of(epochs, keep);
+            let keep = own.new_persistence(&epochs, Vec::new());
+            let private_topic = own.new_private_topic(epochs, keep);
             private_topic.save().await?;
             tracing::info!(topic = %name, "created a private topic");
             own.enter_private(private_topic).await;
@@ -157,15 +157,15 @@ impl Membership {
             {
                 return Ok(Joining::Already);
             }
-            own.may_enter(name, Some(&invite.topic.admin)).await?;
+            own.check_joinable(name, Some(&invite.topic.admin)).await?;
             let (epochs, _) = Epochs::accept(own.me(), &invite);
             let peers = invite.peers.iter().flat_map(Peer::entries).collect();
-            let keep = own.keep_for(&epochs, peers);
+            let keep = own.new_persistence(&epochs, peers);
             if keep.may_overwrite_admin_key().await? {
                 own.remember(&epochs, &keep).await?;
                 return Err(TopicError::AdminKeyOfBefore(name.clone()));
             }
-            let private_topic = own.circle_of(epochs, keep);
+            let private_topic = own.new_private_topic(epochs, keep);
             private_topic.save().await?;
             tracing::info!(topic = %name, "joining a private topic by an invite");
             own.enter_private(private_topic).await;
@@ -321,18 +321,18 @@ impl Membership {
         self.private_registry.me()
     }
 
-    fn keep_for(&self, epochs: &Epochs, peers: Vec<String>) -> TopicPersistence {
+    fn new_persistence(&self, epochs: &Epochs, peers: Vec<String>) -> TopicPersistence {
         let topic = epochs.topic().clone();
         TopicPersistence::new(self.secrets.clone(), self.store.clone(), topic, unix_now(), peers)
     }
 
-    fn circle_of(&self, epochs: Epochs, keep: TopicPersistence) -> Arc<PrivateTopic> {
+    fn new_private_topic(&self, epochs: Epochs, keep: TopicPersistence) -> Arc<PrivateTopic> {
         let (max_age, tasks) = (self.launcher.max_roster_age_s, self.launcher.tasks.clone());
         PrivateTopic::new(self.me(), epochs, keep, max_age, tasks)
     }
 
     /// Checks whether a private topic of this name may be joined. `admin` is the admin's public key.
-    async fn may_enter(
+    async fn check_joinable(
         &self,
         name: &TopicName,
         admin: Option<&[u8; 32]>,

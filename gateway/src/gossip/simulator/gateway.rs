@@ -119,7 +119,11 @@ impl World {
         if number != here.look {
             return;
         }
-        if rounds::should_look(here.neighbors.len(), self.now - here.changed_at, &mut self.random) {
+        if rounds::should_look_up(
+            here.neighbors.len(),
+            self.now - here.changed_at,
+            &mut self.random,
+        ) {
             let (after, minute) = (self.dht_time(), self.unix() / 60);
             self.plan(node, after, SimEvent::Looked { number, minute });
         } else {

@@ -204,7 +204,7 @@ impl SyncContext {
     }
 
     /// Whether we left the topic so recently that peers may not know it yet.
-    pub fn left_lately(&self, topic: &TopicName) -> bool {
+    pub fn recently_left(&self, topic: &TopicName) -> bool {
         let left = self.left.lock();
         left.get(topic).is_some_and(|at| at.elapsed() < RECENTLY_LEFT_FOR)
     }

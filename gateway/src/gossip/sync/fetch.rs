@@ -66,7 +66,7 @@ type Submitted = (Arc<str>, Outcome);
 type Refused = (Arc<str>, Prefix);
 
 /// Counts the result of one event. Returns the event if the store must record it as refused.
-fn note((json, outcome): Submitted, pulled: &mut FetchTotals) -> Option<Refused> {
+fn count_outcome((json, outcome): Submitted, pulled: &mut FetchTotals) -> Option<Refused> {
     match outcome {
         Outcome::Stored(_) | Outcome::Joined(_) => pulled.gained += 1,
         Outcome::Refused(reason) | Outcome::Forged(reason) => match reason.prefix {
@@ -92,17 +92,17 @@ struct RequestResult {
 }
 
 /// Receives the result of each request.
-type Told<'a> = &'a (dyn Fn(&FetchTotals) + Sync);
+type ResultCallback<'a> = &'a (dyn Fn(&FetchTotals) + Sync);
 
 /// The result of one request so far. Dropping this reports it, however the request ended.
-struct Tally<'a> {
+struct ReportGuard<'a> {
     pulled: FetchTotals,
-    told: Told<'a>,
+    on_result: ResultCallback<'a>,
 }
 
-impl Drop for Tally<'_> {
+impl Drop for ReportGuard<'_> {
     fn drop(&mut self) {
-        (self.told)(&self.pulled);
+        (self.on_result)(&self.pulled);
     }
 }
 
@@ -111,23 +111,24 @@ struct FetchSession<'a> {
     topic_sync: &'a TopicSyncState,
     peer: EndpointId,
     part: TopicPart,
-    told: Told<'a>,
+    on_result: ResultCallback<'a>,
     /// Cancelled when a request fails, to end the others.
     stop: CancellationToken,
 }
 
 impl SyncContext {
-    /// Fetches events of a topic that a peer offered. `told` receives the result of each request, even of a
-    /// failed one.
+    /// Fetches events of a topic that a peer offered. `on_result` receives the result of each request, even
+    /// of a failed one.
     pub async fn fetch(
         &self,
         topic_sync: &TopicSyncState,
         peer: EndpointId,
         part: TopicPart,
         ids: Vec<EventId>,
-        told: Told<'_>,
+        on_result: ResultCallback<'_>,
     ) -> Result<FetchTotals, SyncError> {
-        let pull = FetchSession { topic_sync, peer, part, told, stop: CancellationToken::new() };
+        let pull =
+            FetchSession { topic_sync, peer, part, on_result, stop: CancellationToken::new() };
         let mut sum = FetchTotals::default();
         let mut queue = ids.into_iter();
         let mut busy = Vec::new();
@@ -214,7 +215,7 @@ impl SyncContext {
         pull: &FetchSession<'_>,
         ids: Vec<EventId>,
     ) -> Result<RequestResult, SyncError> {
-        let FetchSession { topic_sync, peer, part, told, ref stop } = *pull;
+        let FetchSession { topic_sync, peer, part, on_result, ref stop } = *pull;
         let start = &self.start;
         let until = Instant::now() + REQUEST_TIMEOUT;
         let connection = start.connections.connect(peer).await.map_err(SyncError::Broken)?;
@@ -227,15 +228,15 @@ impl SyncContext {
         let mut pieces = pin!(request::pieces(answer, missing.clone(), start.max_event_bytes));
         let mut submissions = FuturesUnordered::new();
         let (mut taken, mut refused, mut bytes) = (RequestResult::default(), Vec::new(), 0);
-        let mut tally = Tally { pulled: FetchTotals::default(), told };
+        let mut guard = ReportGuard { pulled: FetchTotals::default(), on_result };
         // There is no timeout for the whole request: events in the pipeline count, however it ends.
         let (mut late, mut stopped) = (pin!(sleep_until(until)), pin!(stop.cancelled()));
         let mut ended = loop {
             tokio::select! {
-                () = &mut late => break Err(slow()),
+                () = &mut late => break Err(timeout_error()),
                 () = &mut stopped => break Err(std::io::Error::from(std::io::ErrorKind::Interrupted).into()),
                 Some(done) = submissions.next(), if !submissions.is_empty() => {
-                    refused.extend(note(done, &mut tally.pulled));
+                    refused.extend(count_outcome(done, &mut guard.pulled));
                     if refused.len() >= REFUSED {
                         self.record_refused(topic_sync, peer, std::mem::take(&mut refused)).await;
                     }
@@ -243,7 +244,7 @@ impl SyncContext {
                 piece = pieces.next(), if submissions.len() < MAX_IN_PIPELINE => match piece {
                     Some(Ok(ResponseItem::Event(event))) => {
                         missing.remove(&event.id);
-                        tally.pulled.fetched += 1;
+                        guard.pulled.fetched += 1;
                         bytes += event.json().len();
                         start.trust.record_bytes(peer, TransferDirection::In, event.json().len());
                         submissions.push(self.submit(topic_sync, peer, event));
@@ -259,11 +260,11 @@ impl SyncContext {
         };
         let leaving = async {
             while let Some(done) = submissions.next().await {
-                refused.extend(note(done, &mut tally.pulled));
+                refused.extend(count_outcome(done, &mut guard.pulled));
             }
         };
         if timeout_at(until.max(Instant::now() + CANCEL_GRACE), leaving).await.is_err() {
-            ended = Err(slow());
+            ended = Err(timeout_error());
         }
         self.bytes("events in", bytes);
         self.record_refused(topic_sync, peer, refused).await;
@@ -271,7 +272,7 @@ impl SyncContext {
             Ok(rest) => rest,
             // Events received before the error count.
             Err(error) => {
-                taken.pulled = tally.pulled;
+                taken.pulled = guard.pulled;
                 taken.broken = Some(error.into());
                 return Ok(taken);
             }
@@ -280,18 +281,18 @@ impl SyncContext {
             missing.remove(id);
         }
         topic_sync.add_peer_discards(peer, part, &rest.gone);
-        tally.pulled.gone = rest.gone.len();
+        guard.pulled.gone = rest.gone.len();
         if rest.cut {
             taken.again = missing.into_iter().collect();
         } else if !missing.is_empty() {
-            tally.pulled.lost += missing.len();
+            guard.pulled.lost += missing.len();
             if missing.len() >= FEW && missing.len() * 2 > request.ids.len() {
                 start.trust.report_violation(peer, "promise");
                 let failure = "the peer did not send the events it offered".to_owned();
                 taken.broken = Some(SyncError::Broken(failure));
             }
         }
-        taken.pulled = tally.pulled;
+        taken.pulled = guard.pulled;
         Ok(taken)
     }
 
@@ -306,10 +307,10 @@ impl SyncContext {
         let origin = Origin::Sync { topic, peer: peer_id(&peer) };
         // The event is moved into the pipeline, and copied only for a rebroadcast.
         let json = event.json().clone();
-        let told =
+        let to_rebroadcast =
             topic_sync.rebroadcaster.should_rebroadcast_synced(&event).then(|| event.clone());
         let outcome = self.start.ingest.submit(Candidate { event, origin, target }).await;
-        if let Some(event) = told
+        if let Some(event) = to_rebroadcast
             && matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_))
         {
             topic_sync.rebroadcaster.try_send(event.into());
@@ -362,6 +363,6 @@ impl SyncContext {
     }
 }
 
-fn slow() -> WireError {
+fn timeout_error() -> WireError {
     std::io::Error::from(std::io::ErrorKind::TimedOut).into()
 }

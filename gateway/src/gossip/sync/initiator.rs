@@ -138,9 +138,9 @@ impl SyncContext {
             let _ = talk.send.finish();
             return Ok(report);
         }
-        for ((part, here), there) in TopicPart::ALL.into_iter().zip(spans).zip(other) {
-            let from = here.from.max(there.from);
-            let mut until = here.until.min(there.until);
+        for ((part, local_span), remote_span) in TopicPart::ALL.into_iter().zip(spans).zip(other) {
+            let from = local_span.from.max(remote_span.from);
+            let mut until = local_span.until.min(remote_span.until);
             while from <= until {
                 let reached =
                     talk.range(topic_sync, peer, part, Span { from, until }, &mut report).await?;
@@ -264,11 +264,11 @@ impl InitiatorSession<'_> {
     ) -> Result<FetchTotals, SyncError> {
         let sync_context = self.sync_context;
         let gained = self.gained;
-        let told = |pulled: &FetchTotals| {
+        let on_result = |pulled: &FetchTotals| {
             gained.add(pulled.gained);
             topic_sync.update_watchers(peer, |p| p.fetched += pulled.fetched);
         };
-        let mut pull = pin!(sync_context.fetch(topic_sync, peer, part, found.need, &told));
+        let mut pull = pin!(sync_context.fetch(topic_sync, peer, part, found.need, &on_result));
         if !found.have.is_empty() {
             let mut settle = pin!(self.settle(&found.have));
             tokio::select! {

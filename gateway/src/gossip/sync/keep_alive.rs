@@ -16,8 +16,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// The first error of the fetch or the frames.
 pub async fn with_keep_alive<S, T, E>(
     pull: impl Future<Output = Result<T, E>>,
-    talk: &mut S,
-    mut say: impl for<'a> FnMut(&'a mut S) -> BoxFuture<'a, Result<(), E>>,
+    stream: &mut S,
+    mut send_frame: impl for<'a> FnMut(&'a mut S) -> BoxFuture<'a, Result<(), E>>,
 ) -> Result<T, E> {
     let over = CancellationToken::new();
     let pulling = async {
@@ -25,13 +25,13 @@ pub async fn with_keep_alive<S, T, E>(
         over.cancel();
         Ok(pulled)
     };
-    let saying = async {
+    let sending = async {
         while over.run_until_cancelled(sleep(KEEP_ALIVE)).await.is_some() {
-            say(talk).await?;
+            send_frame(stream).await?;
         }
         Ok(())
     };
-    let (pulled, ()) = tokio::try_join!(pulling, saying)?;
+    let (pulled, ()) = tokio::try_join!(pulling, sending)?;
     Ok(pulled)
 }
 
@@ -52,30 +52,30 @@ mod tests {
             ended.set(Some(begin.elapsed()));
             Ok::<_, ()>("pulled")
         };
-        let mut said = 0;
-        fn slowly(said: &mut usize) -> BoxFuture<'_, Result<(), ()>> {
-            *said += 1;
+        let mut sent = 0;
+        fn slowly(sent: &mut usize) -> BoxFuture<'_, Result<(), ()>> {
+            *sent += 1;
             sleep(6 * KEEP_ALIVE).map(Ok).boxed()
         }
-        assert_eq!(with_keep_alive(pull, &mut said, slowly).await, Ok("pulled"));
+        assert_eq!(with_keep_alive(pull, &mut sent, slowly).await, Ok("pulled"));
         assert!(ended.get().unwrap() < 3 * KEEP_ALIVE);
-        assert_eq!((said, begin.elapsed() / 7 >= KEEP_ALIVE), (1, true), "one whole frame");
+        assert_eq!((sent, begin.elapsed() / 7 >= KEEP_ALIVE), (1, true), "one whole frame");
     }
 
     #[tokio::test(start_paused = true)]
     async fn keep_alive_frames_repeat_until_the_fetch_or_the_connection_ends() {
         let pull =
             |parts: u32| sleep(KEEP_ALIVE * parts + KEEP_ALIVE / 2).map(|()| Ok::<_, u32>(()));
-        fn say(said: &mut u32) -> BoxFuture<'_, Result<(), u32>> {
-            *said += 1;
-            std::future::ready(if *said > 3 { Err(*said) } else { Ok(()) }).boxed()
+        fn send_frame(sent: &mut u32) -> BoxFuture<'_, Result<(), u32>> {
+            *sent += 1;
+            std::future::ready(if *sent > 3 { Err(*sent) } else { Ok(()) }).boxed()
         }
-        let mut said = 0;
-        assert_eq!(with_keep_alive(pull(3), &mut said, say).await, Ok(()));
-        assert_eq!(said, 3);
-        assert_eq!(with_keep_alive(pull(3), &mut said, say).await, Err(4));
+        let mut sent = 0;
+        assert_eq!(with_keep_alive(pull(3), &mut sent, send_frame).await, Ok(()));
+        assert_eq!(sent, 3);
+        assert_eq!(with_keep_alive(pull(3), &mut sent, send_frame).await, Err(4));
         assert_eq!(
-            with_keep_alive(std::future::ready(Err(9)), &mut said, say).await,
+            with_keep_alive(std::future::ready(Err(9)), &mut sent, send_frame).await,
             Err::<(), _>(9)
         );
     }

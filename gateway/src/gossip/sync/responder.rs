@@ -288,8 +288,8 @@ impl ResponderSession<'_> {
         offered.sort_unstable();
         offered.dedup();
         let sync_context = self.sync_context;
-        let told = |pulled: &FetchTotals| gained.add(pulled.gained);
-        let pull = sync_context.fetch(topic_sync, peer, part, offered, &told);
+        let on_result = |pulled: &FetchTotals| gained.add(pulled.gained);
+        let pull = sync_context.fetch(topic_sync, peer, part, offered, &on_result);
         let pulled =
             with_keep_alive(pull, self, |talk| talk.write(&Frame::Pulling).boxed()).await?;
         sync_context.events("fetched", pulled.fetched);

@@ -204,23 +204,24 @@ impl TopicSyncState {
             if neighbors.contains(&peer) { MAX_PEER_DISCARDS } else { MAX_NON_NEIGHBOR_DISCARDS };
         let mut kept = self.kept();
         let now = Instant::now();
-        kept.gone.retain(|_, there| now.duration_since(there.since) < DISCARDS_TTL);
+        kept.gone.retain(|_, discards| now.duration_since(discards.since) < DISCARDS_TTL);
         if kept.gone.len() >= GONE_PEERS && !kept.gone.contains_key(&peer) {
             let strangers = kept.gone.iter().filter(|(peer, _)| !neighbors.contains(*peer));
-            let oldest = strangers.min_by_key(|(_, there)| there.since).map(|(peer, _)| *peer);
+            let oldest =
+                strangers.min_by_key(|(_, discards)| discards.since).map(|(peer, _)| *peer);
             let Some(oldest) = oldest else { return };
             kept.gone.remove(&oldest);
         }
-        let there = kept
+        let discards = kept
             .gone
             .entry(peer)
             .or_insert_with(|| PeerDiscards { since: now, ids: BTreeSet::new() });
-        there.ids.extend(gone.iter().map(|(at, id)| (part, *at, *id)));
-        while there.ids.len() > max {
+        discards.ids.extend(gone.iter().map(|(at, id)| (part, *at, *id)));
+        while discards.ids.len() > max {
             let rest = (TopicPart::Rest, 0, EventId([0; 32]))..;
-            let oldest = there.ids.range(rest).next().or_else(|| there.ids.first()).copied();
+            let oldest = discards.ids.range(rest).next().or_else(|| discards.ids.first()).copied();
             let Some(oldest) = oldest else { break };
-            there.ids.remove(&oldest);
+            discards.ids.remove(&oldest);
         }
     }
 
@@ -237,9 +238,9 @@ impl TopicSyncState {
         let kept = self.kept();
         let (first, last) = (EventId([0; 32]), EventId([0xff; 32]));
         let range = (part, span.from, first)..=(part, span.until, last);
-        let there = kept.gone.get(&peer);
-        there.map_or_else(Vec::new, |there| {
-            there.ids.range(range).map(|(_, at, id)| (*at, *id)).collect()
+        let discards = kept.gone.get(&peer);
+        discards.map_or_else(Vec::new, |discards| {
+            discards.ids.range(range).map(|(_, at, id)| (*at, *id)).collect()
         })
     }
 
@@ -334,8 +335,8 @@ impl TopicSyncState {
     pub fn gone_at(&self, peer: EndpointId, ids: &[EventId]) -> Vec<(u64, EventId)> {
         let wanted: HashSet<_> = ids.iter().collect();
         let kept = self.kept();
-        let there = kept.gone.get(&peer).into_iter().flat_map(|there| &there.ids);
-        there.filter(|(_, _, id)| wanted.contains(id)).map(|(_, at, id)| (*at, *id)).collect()
+        let discards = kept.gone.get(&peer).into_iter().flat_map(|discards| &discards.ids);
+        discards.filter(|(_, _, id)| wanted.contains(id)).map(|(_, at, id)| (*at, *id)).collect()
     }
 }
 

@@ -223,7 +223,7 @@ async fn a_reconciliation_ends_when_the_topic_is_left() {
     let over = timeout(Duration::from_secs(30), wire::read(&mut receive)).await.expect("it ends");
     assert!(!matches!(over, Ok(Some(_))), "{over:?}");
     assert!(progress.borrow().finished);
-    assert!(sync_context.left_lately(&topic));
+    assert!(sync_context.recently_left(&topic));
     endpoint.close().await;
     a.stop().await;
 }

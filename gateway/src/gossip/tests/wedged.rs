@@ -57,7 +57,7 @@ async fn a_gossip_instance_that_accepts_no_messages_is_replaced() {
         tasks.spawn("voice", async move {
             let _stays = (queue, join);
             state.up(iroh::SecretKey::from_bytes(&[number; 32]).public());
-            line.speak_by(&mut outbound, &Stuck).await;
+            line.send_via(&mut outbound, &Stuck).await;
         });
     }
     assert_eq!(a.gossip.trouble(), None);

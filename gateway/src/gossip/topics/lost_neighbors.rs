@@ -16,7 +16,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
 /// By then, all connections to a lost neighbor have timed out. A peer that is still connected has left the
 /// topic on purpose.
 const LEAVE_GRACE: Duration = Duration::from_secs(10);
-/// Former neighbors tracked per topic. So many are never lost at once.
+/// Former neighbors tracked per topic. More than are ever lost at once.
 const MAX_LOST: usize = 64;
 
 /// The former neighbors of one topic. Only decides; the caller provides time, randomness and connection

@@ -45,9 +45,9 @@ impl TopicRegistry {
         self.lock().values().cloned().collect()
     }
 
-    /// Calls `look` for each topic. Holds the lock, so that none is added or removed meanwhile.
-    pub fn each(&self, look: impl FnMut(&TopicEntry)) {
-        self.lock().values().for_each(look);
+    /// Calls `visit` for each topic. Holds the lock, so that none is added or removed meanwhile.
+    pub fn each(&self, visit: impl FnMut(&TopicEntry)) {
+        self.lock().values().for_each(visit);
     }
 
     pub fn len(&self) -> usize {

@@ -93,7 +93,7 @@ pub struct TopicState {
     /// The number of neighbors. Wakes tasks that wait for the first one, or for the loss of the last.
     count: watch::Sender<usize>,
     /// Wakes the task that reconciles with neighbors.
-    stirred: Notify,
+    sync_trigger: Notify,
     /// The events that any task of the topic is fetching.
     pub claims: Claims,
     pub search: Search,
@@ -120,7 +120,7 @@ struct TopicStateInner {
     begun: BTreeSet<DiscoveryMethod>,
     steps: BTreeMap<DiscoveryMethod, MethodStatus>,
     /// How many neighbors each method found.
-    came_by: BTreeMap<FoundBy, u64>,
+    found_counts: BTreeMap<FoundBy, u64>,
     /// New neighbors since [`TopicState::wait_for_sync_trigger`] last returned.
     arrived: Vec<EndpointId>,
     /// Gossip messages were missed since then.
@@ -139,7 +139,7 @@ impl TopicState {
             joining_since: Instant::now(),
             known: Mutex::default(),
             count: watch::Sender::new(0),
-            stirred: Notify::new(),
+            sync_trigger: Notify::new(),
             claims: Claims::default(),
             search: Search::default(),
             metrics,
@@ -218,7 +218,7 @@ impl TopicState {
         known.miss(&before);
         let new: Vec<_> = known.neighbors.difference(&before).copied().collect();
         for peer in new {
-            self.came(&mut known, &peer);
+            self.count_found(&mut known, &peer);
             known.arrive(peer);
         }
         self.publish(known);
@@ -274,7 +274,7 @@ impl TopicState {
             return;
         }
         known.arrive(peer);
-        let found_by = self.came(&mut known, &peer);
+        let found_by = self.count_found(&mut known, &peer);
         if known.first_neighbor.is_none() {
             let took = self.joining_since.elapsed();
             known.first_neighbor = Some(took);
@@ -291,9 +291,9 @@ impl TopicState {
     }
 
     /// Counts a new neighbor for the method that found it.
-    fn came(&self, known: &mut TopicStateInner, peer: &EndpointId) -> FoundBy {
+    fn count_found(&self, known: &mut TopicStateInner, peer: &EndpointId) -> FoundBy {
         let found_by = known.source(peer);
-        *known.came_by.entry(found_by).or_default() += 1;
+        *known.found_counts.entry(found_by).or_default() += 1;
         self.metrics.neighbors_found.get_or_create(&FoundByLabels { by: found_by.name() }).inc();
         found_by
     }
@@ -349,14 +349,14 @@ impl TopicState {
     /// Records that gossip messages were missed.
     pub fn lagged(&self) {
         self.known().lagged = true;
-        self.stirred.notify_one();
+        self.sync_trigger.notify_one();
     }
 
     /// Waits until there are new neighbors or missed messages. Returns the new neighbors, and whether
     /// messages were missed. For a single caller; cancel safe.
     pub async fn wait_for_sync_trigger(&self) -> (Vec<EndpointId>, bool) {
         loop {
-            let told = self.stirred.notified();
+            let notified = self.sync_trigger.notified();
             {
                 let mut known = self.known();
                 let arrived = std::mem::take(&mut known.arrived);
@@ -365,7 +365,7 @@ impl TopicState {
                     return (arrived, lagged);
                 }
             }
-            told.await;
+            notified.await;
         }
     }
 
@@ -473,7 +473,7 @@ impl TopicState {
             known.left_alone = Some(Instant::now());
         }
         if !known.arrived.is_empty() {
-            self.stirred.notify_one();
+            self.sync_trigger.notify_one();
         }
         let count = known.neighbors.len();
         if self.count.send_if_modified(|old| std::mem::replace(old, count) != count) {
@@ -494,7 +494,7 @@ impl TopicState {
 impl TopicStateInner {
     fn phase(&self, joining_since: Instant) -> TopicPhase {
         let cut_off = self.left_alone.is_some_and(|at| at.elapsed() < CUT_OFF);
-        let has_looked =
+        let has_searched =
             !self.steps.is_empty() && self.begun.iter().all(|step| self.steps.contains_key(step));
         match () {
             () if self.failure.is_some() => TopicPhase::Failed,
@@ -503,7 +503,7 @@ impl TopicStateInner {
             () if !self.neighbors.is_empty() && self.syncs > 0 => TopicPhase::Syncing,
             () if !self.neighbors.is_empty() => TopicPhase::Joined,
             () if cut_off => TopicPhase::Disconnected,
-            () if !has_looked && joining_since.elapsed() < DISCOVERING => TopicPhase::Discovering,
+            () if !has_searched && joining_since.elapsed() < DISCOVERING => TopicPhase::Discovering,
             () => TopicPhase::Alone,
         }
     }
@@ -511,8 +511,8 @@ impl TopicStateInner {
     fn steps(&self) -> BTreeMap<DiscoveryMethod, MethodStatus> {
         let mut steps = self.steps.clone();
         for (step, result) in &mut steps {
-            let came = step.finds().and_then(|by| self.came_by.get(&by));
-            result.neighbors = came.copied().unwrap_or(0);
+            let count = step.finds().and_then(|by| self.found_counts.get(&by));
+            result.neighbors = count.copied().unwrap_or(0);
         }
         steps
     }

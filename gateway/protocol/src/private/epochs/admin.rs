@@ -280,7 +280,7 @@ impl Epochs {
     }
 
     /// Repeats the actions of our rosters that lost against those of another gateway of the admin.
-    pub(super) fn repeat_lost_wishes(
+    pub(super) fn repeat_lost_actions(
         &mut self,
         old: &Chain,
         moment: &mut StepContext<'_>,
@@ -300,7 +300,7 @@ impl Epochs {
             }
             return;
         }
-        self.leave_out_again(&left_out, voided, old, moment, out);
+        self.repeat_exclusions(&left_out, voided, old, moment, out);
         // This roster may still lose against another one.
         let hash = self.roster().map_or(RosterHash::NONE, Roster::hash);
         for wish in left_out {
@@ -308,7 +308,7 @@ impl Epochs {
         }
     }
 
-    fn leave_out_again(
+    fn repeat_exclusions(
         &mut self,
         wishes: &[AdminAction],
         voided: bool,

@@ -167,7 +167,7 @@ impl Epochs {
             self.admit_checked(admission, Source::Member);
         }
         if let Some(old) = old {
-            self.repeat_lost_wishes(&old, moment, out);
+            self.repeat_lost_actions(&old, moment, out);
         }
     }
 }

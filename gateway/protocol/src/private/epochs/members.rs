@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Epochs, Output, Refusal};
 use crate::private::{MAX_MEMBERS, MemberId, admission::Admission, roster::Uses};
 
-/// Who presents an admission.
+/// The source of an admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     /// The endpoint that it admits.
@@ -35,7 +35,7 @@ impl Epochs {
             })
     }
 
-    pub(super) fn told(
+    pub(super) fn on_admissions(
         &mut self,
         peer: MemberId,
         list: &[Admission],

@@ -315,7 +315,7 @@ impl Epochs {
             Input::Received { peer, handover } => {
                 self.on_handover(peer, *handover, moment, &mut rest)
             }
-            Input::Told { peer, admissions } => self.told(peer, &admissions, &mut rest),
+            Input::Told { peer, admissions } => self.on_admissions(peer, &admissions, &mut rest),
             Input::Tick => false,
         };
         let changed = self.expire(moment.now) | changed;

@@ -16,7 +16,7 @@ impl Membership {
     /// When there are too many. Those before the limit are joined.
     pub async fn join_configured(self: &Arc<Self>, topics: &[TopicName]) -> Result<(), TopicError> {
         let (own, topics) = (self.clone(), topics.to_vec());
-        self.run_to_completion(async move { own.join_those(topics).await }).await
+        self.run_to_completion(async move { own.join_configured_now(topics).await }).await
     }
 
     /// Leaves the topics that were joined only because of the configuration, and are not in `topics`.
@@ -28,11 +28,11 @@ impl Membership {
         topics: &[TopicName],
     ) -> Result<(), TopicError> {
         let (own, topics) = (self.clone(), topics.to_vec());
-        self.run_to_completion(async move { own.leave_others(&topics).await }).await
+        self.run_to_completion(async move { own.leave_unconfigured_now(&topics).await }).await
     }
 
     /// The caller holds the lock for changes.
-    async fn join_those(&self, topics: Vec<TopicName>) -> Result<(), TopicError> {
+    async fn join_configured_now(&self, topics: Vec<TopicName>) -> Result<(), TopicError> {
         let how = JoinSource::Config;
         for name in topics {
             if self.private.contains(&name) {
@@ -58,7 +58,7 @@ impl Membership {
     }
 
     /// The caller holds the lock for changes.
-    async fn leave_others(&self, topics: &[TopicName]) -> Result<(), TopicError> {
+    async fn leave_unconfigured_now(&self, topics: &[TopicName]) -> Result<(), TopicError> {
         let mut gone = self.swarms.all();
         gone.retain(|swarm| {
             swarm.how == JoinSource::Config && !topics.contains(swarm.state.name())

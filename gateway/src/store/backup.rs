@@ -104,7 +104,7 @@ pub fn write<N>(
         None => BackupError::GivenUp,
     })?;
     drop(source);
-    let (kept, said) = others()?;
+    let (kept, extra) = others()?;
     put_files(&mut copy, &kept).map_err(uncopied)?;
     copy.close().map_err(|(_, error)| uncopied(error))?;
     sqlite::flush(&draft.file).map_err(unwritten)?;
@@ -114,7 +114,7 @@ pub fn write<N>(
         _ => unwritten(error),
     })?;
     sqlite::flush_folder(directory).map_err(unwritten)?;
-    Ok((Copied { events, bytes }, said))
+    Ok((Copied { events, bytes }, extra))
 }
 
 /// Gives the finished file its name without replacing another one.
@@ -156,7 +156,7 @@ const NOTE: (&str, &str) = ("backup-", ".draft");
 impl PartialFile {
     fn begin(data_dir: &Path, directory: &Path, file: &Path) -> Result<Self, BackupError> {
         let unwritten = |error| BackupError::Write { path: file.to_owned(), error };
-        remove_left(data_dir, directory, file)?;
+        remove_stale_drafts(data_dir, directory, file)?;
         let mut prefix = OsString::from(".");
         prefix.push(file.file_name().unwrap_or_default());
         prefix.push(".");
@@ -185,7 +185,7 @@ impl Note {
 
 /// Deletes partial files in this folder that killed backups of this data directory have left. Skips other
 /// folders, because an unreachable network share would block.
-fn remove_left(data_dir: &Path, directory: &Path, file: &Path) -> Result<(), BackupError> {
+fn remove_stale_drafts(data_dir: &Path, directory: &Path, file: &Path) -> Result<(), BackupError> {
     let (prefix, suffix) = NOTE;
     for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -363,10 +363,10 @@ fn check_version(file: &Path, source: &Connection) -> Result<(), BackupError> {
 
 /// Reads the files from the copy and drops their table there. `None` if one is damaged.
 fn take_files(copy: &Connection) -> rusqlite::Result<Option<Vec<BackupFile>>> {
-    let there: Option<i64> = copy
+    let table_exists: Option<i64> = copy
         .query_row("SELECT 1 FROM sqlite_master WHERE name = ?1", [TABLE], |row| row.get(0))
         .optional()?;
-    if there.is_none() {
+    if table_exists.is_none() {
         return Ok(Some(Vec::new()));
     }
     let kept = {

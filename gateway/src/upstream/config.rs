@@ -124,7 +124,7 @@ impl Direction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum History {
     All,
-    /// Events created in the last so many seconds.
+    /// Events that are at most this many seconds old.
     Seconds(u64),
     None,
 }
@@ -157,7 +157,7 @@ impl FromStr for History {
     type Err = HistoryError;
 
     fn from_str(text: &str) -> Result<Self, HistoryError> {
-        let wrong = || HistoryError(text.chars().take(40).collect());
+        let invalid = || HistoryError(text.chars().take(40).collect());
         match text {
             "all" => return Ok(Self::All),
             "none" => return Ok(Self::None),
@@ -166,12 +166,12 @@ impl FromStr for History {
         let (number, unit) = UNITS
             .iter()
             .find_map(|(unit, seconds)| Some((text.strip_suffix(unit)?, *seconds)))
-            .ok_or_else(wrong)?;
+            .ok_or_else(invalid)?;
         // Digits only: `parse()` would accept a plus sign.
         let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
-        let number: u64 = number.parse().ok().filter(|_| is_number).ok_or_else(wrong)?;
+        let number: u64 = number.parse().ok().filter(|_| is_number).ok_or_else(invalid)?;
         let seconds = number.checked_mul(unit).filter(|s| (1..=MAX_SECONDS).contains(s));
-        seconds.map(Self::Seconds).ok_or_else(wrong)
+        seconds.map(Self::Seconds).ok_or_else(invalid)
     }
 }
 

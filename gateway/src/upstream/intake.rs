@@ -112,7 +112,7 @@ struct ForgedEventCounter(AtomicU64);
 
 /// Above this weight of forged events, the relay is given up.
 const MOST_FORGED: u64 = 1_000;
-/// One valid event outweighs so many forged ones.
+/// One valid event outweighs this many forged ones.
 const VALID_EVENT_WEIGHT: u64 = 10;
 
 impl ForgedEventCounter {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::protocol::EventId;
 
-/// The set holds at least so many events, and at most twice as many.
+/// The set holds at least this many events, and at most twice as many.
 const MIN_CAPACITY: usize = 65_536;
 /// All entries are dropped after this time, because a plugin may have learned to decide differently.
 const TTL: Duration = Duration::from_secs(86_400);
@@ -60,7 +60,7 @@ impl RefusedEvents {
     }
 
     /// `None` if there are newer rules.
-    fn at<T>(&self, rules: u64, look: impl FnOnce(&mut State) -> T) -> Option<T> {
+    fn at<T>(&self, rules: u64, callback: impl FnOnce(&mut State) -> T) -> Option<T> {
         let mut state = self.state.lock();
         if state.rules > rules {
             return None;
@@ -69,7 +69,7 @@ impl RefusedEvents {
             let (young, old) = Default::default();
             *state = State { rules, since: Instant::now(), young, old };
         }
-        Some(look(&mut state))
+        Some(callback(&mut state))
     }
 }
 

@@ -230,7 +230,7 @@ impl RelayStatusTracker {
         self.with(|now| now.error = None);
     }
 
-    pub fn event_came(&self) {
+    pub fn record_event(&self) {
         let mut now = self.now.lock();
         now.last_event_at = Some(unix_now());
     }

@@ -67,11 +67,11 @@ pub struct Stream {
 #[derive(Default)]
 struct State {
     relays: Vec<ConfiguredRelay>,
-    trouble: Option<String>,
+    problem: Option<String>,
     /// Public key used to authenticate, as npub.
     key: Option<String>,
     /// Counts that are already in the metrics.
-    told: BTreeMap<&'static str, u64>,
+    reported: BTreeMap<&'static str, u64>,
 }
 
 /// A relay listed in the configuration.
@@ -144,7 +144,7 @@ impl StreamStatus {
         }
         Self {
             direction: config.direction,
-            trouble: state.trouble.clone(),
+            trouble: state.problem.clone(),
             key: state.key.clone(),
             received: past.received + sum(|relay| relay.received),
             new: past.new + sum(|relay| relay.new),
@@ -190,7 +190,7 @@ impl Stream {
         let refused = status.refused.values().sum();
         let mut state = self.state();
         for (outcome, now) in [("new", status.new), ("known", status.known), ("refused", refused)] {
-            let before = state.told.insert(outcome, now).unwrap_or_default();
+            let before = state.reported.insert(outcome, now).unwrap_or_default();
             let labels = StreamOutcomeLabels { stream: self.config.name.clone(), outcome };
             let received = self.setup.metrics.upstream_received.get_or_create(&labels);
             received.inc_by(now.saturating_sub(before));
@@ -229,13 +229,13 @@ impl Stream {
             drop(turn);
             match key {
                 Ok(key) => {
-                    self.state().trouble = None;
+                    self.state().problem = None;
                     return key;
                 }
                 Err(SecretError { reason: error, .. }) => {
-                    let trouble = format!("cannot load the key for authentication (auth): {error}");
-                    tracing::error!(stream = self.config.name, "{trouble}");
-                    self.state().trouble = Some(trouble);
+                    let problem = format!("cannot load the key for authentication (auth): {error}");
+                    tracing::error!(stream = self.config.name, "{problem}");
+                    self.state().problem = Some(problem);
                 }
             }
             sleep(KEY_RETRY_INTERVAL).await;
@@ -320,7 +320,7 @@ impl Stream {
 impl ConfiguredRelay {
     fn status(&self) -> ConfiguredRelayStatus {
         let up = self.up.as_ref();
-        let up = up.map(|up| up.lock().clone().brought_up_to_date());
+        let up = up.map(|up| up.lock().clone().with_current_lag());
         ConfiguredRelayStatus { down: self.relay.status(), up }
     }
 }

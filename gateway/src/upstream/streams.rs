@@ -424,8 +424,8 @@ impl Streams {
         paused.ok_or_else(|| StreamError::Unknown(name.to_owned()))
     }
 
-    fn with<T>(&self, name: &str, look: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.entries().iter_mut().find(|entry| entry.config.name == name).map(look)
+    fn with<T>(&self, name: &str, callback: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        self.entries().iter_mut().find(|entry| entry.config.name == name).map(callback)
     }
 
     fn entries(&self) -> parking_lot::MutexGuard<'_, Vec<Entry>> {

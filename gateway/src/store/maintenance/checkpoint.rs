@@ -108,7 +108,7 @@ impl Checkpointer {
             self.query_throttle.set_paused(false);
             let Err(error) = followed else { continue };
             self.on_disk.doubt_after(&error);
-            if disk_space::is_lacking(&error) {
+            if disk_space::is_out_of_space(&error) {
                 // The writer reports this and frees space.
                 tracing::debug!(%error, "cannot copy the write-ahead log into the database");
             } else {

@@ -209,9 +209,9 @@ impl Maintenance {
     }
 
     /// Pauses after a step, for twice its duration, so that a busy writer has more time for clients.
-    fn pause_after(&self, took: Duration) {
+    fn pause_after(&self, elapsed: Duration) {
         if !self.writes.backpressure.is_flood() {
-            let _ = self.stop.recv_timeout((took * 2).min(Duration::from_secs(1)));
+            let _ = self.stop.recv_timeout((elapsed * 2).min(Duration::from_secs(1)));
         }
     }
 
@@ -219,8 +219,8 @@ impl Maintenance {
     fn shrink_file(&self) -> Result<(), StoreError> {
         let max = self.size_limit.as_ref().map_or(u64::MAX, SizeLimit::max_bytes);
         let given_back =
-            vacuum::shrink(&self.database, &self.writes, self.least_free, max, |took| {
-                self.pause_after(took);
+            vacuum::shrink(&self.database, &self.writes, self.least_free, max, |elapsed| {
+                self.pause_after(elapsed);
                 !self.is_stopped()
             })?;
         if given_back > 0 {

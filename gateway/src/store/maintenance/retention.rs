@@ -29,7 +29,7 @@ impl Maintenance {
         let AppliedRule { removed, has_room } = selection::apply(self, rule)?;
         if has_room && rule.entry.removed_before.swap(0, Ordering::AcqRel) > 0 {
             let topic = Some(&*rule.config.topic).filter(|topic| !topic.is_empty());
-            self.let_in_again(topic, rule.cause)?;
+            self.readmit(topic, rule.cause)?;
         }
         if removed > 0 {
             tracing::info!(events = removed, cause = rule.cause, "removed by retention");
@@ -38,7 +38,7 @@ impl Maintenance {
     }
 
     /// Allows events again that retention removed from a topic, or from all, because there is space for them.
-    pub(super) fn let_in_again(
+    pub(super) fn readmit(
         &self,
         topic: Option<&str>,
         cause: &'static str,

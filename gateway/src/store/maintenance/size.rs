@@ -109,7 +109,7 @@ impl Maintenance {
             if used <= limit.max_bytes {
                 break;
             }
-            let step = self.remove_something(limit)?;
+            let step = self.evict_step(limit)?;
             removed += step;
             if step == 0 {
                 tracing::warn!(
@@ -124,7 +124,7 @@ impl Maintenance {
             for rule in limit.rules() {
                 rule.entry.removed_before.store(limit.tombstones_since, Ordering::Release);
             }
-            self.let_in_again(None, "size")?;
+            self.readmit(None, "size")?;
         }
         if cutoffs(limit) != before {
             self.save_cutoffs(cutoffs(limit))?;
@@ -136,7 +136,7 @@ impl Maintenance {
     }
 
     /// Runs one step. Returns the number of removed rows.
-    fn remove_something(&self, limit: &mut SizeLimit) -> Result<u64, StoreError> {
+    fn evict_step(&self, limit: &mut SizeLimit) -> Result<u64, StoreError> {
         let chunk = CHUNK as u64;
         // Ids of events that are refused anyway.
         let ordinary = SizeLimit::cutoff(&limit.ordinary);

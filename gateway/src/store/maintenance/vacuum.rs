@@ -58,7 +58,7 @@ fn can_shrink(connection: &Connection) -> rusqlite::Result<bool> {
 
 /// Whether enough is free to justify the writing. A database under retention frees and uses about the same
 /// amount and is not compacted.
-fn has_much_free(size: &FileSize, least: u64) -> bool {
+fn is_worth_shrinking(size: &FileSize, least: u64) -> bool {
     size.free >= least && size.free >= size.used() / 2
 }
 
@@ -78,7 +78,7 @@ pub(super) fn shrink(
     let before = file_size(connection)?;
     let enough = before.used() / 8;
     let is_too_large = before.pages > max && before.free > enough;
-    if !(is_too_large || has_much_free(&before, least)) || !can_shrink(connection)? {
+    if !(is_too_large || is_worth_shrinking(&before, least)) || !can_shrink(connection)? {
         return Ok(0);
     }
     loop {

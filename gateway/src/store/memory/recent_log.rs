@@ -256,8 +256,8 @@ mod tests {
 
     /// The topics in which the event is found; `None` if it is not found.
     fn topics(tail: &RecentLog, event: &Event) -> Option<Vec<&'static str>> {
-        let look = tail.read_guard();
-        let held = look.find(&event.id)?;
+        let guard = tail.read_guard();
+        let held = guard.find(&event.id)?;
         let is_in = |name: &&str| held.is_in(&TopicName::new(name).unwrap());
         Some(["x", "y", "z"].into_iter().filter(is_in).collect())
     }

@@ -30,9 +30,9 @@ impl Store {
         let is_private = self.is_private(&topic);
         let (mut found, mut unclear) = (Vec::new(), Vec::new());
         for ids in ids.chunks(LOOKUP_BATCH) {
-            let look = self.tail.read_guard();
+            let guard = self.tail.read_guard();
             for id in ids {
-                match look.find(id).filter(|held| held.is_in(&topic)) {
+                match guard.find(id).filter(|held| held.is_in(&topic)) {
                     Some(held) if is_private || !held.is_private() => {
                         found.push((held.row(), held.event().clone()));
                     }
@@ -59,9 +59,9 @@ impl Store {
     ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
         let (mut missing, mut unclear) = (Vec::new(), Vec::new());
         for ids in ids.chunks(LOOKUP_BATCH) {
-            let look = self.tail.read_guard();
+            let guard = self.tail.read_guard();
             for id in ids {
-                if look.find(id).is_some_and(|held| held.is_in(&topic)) {
+                if guard.find(id).is_some_and(|held| held.is_in(&topic)) {
                     continue;
                 }
                 if self.may_hold(id) { &mut unclear } else { &mut missing }.push(*id);
@@ -136,8 +136,8 @@ impl Store {
         id: &EventId,
         topics: &[TopicName],
     ) -> Option<(Presence, Seq)> {
-        let look = self.tail.read_guard();
-        let held = look.find(id)?;
+        let guard = self.tail.read_guard();
+        let held = guard.find(id)?;
         let is_known = topics.iter().all(|topic| held.is_in(topic));
         let presence = if is_known { Presence::Known } else { Presence::KnownElsewhere };
         Some((presence, held.row()))

@@ -152,12 +152,12 @@ impl Lookup for Store {
     fn is_followed(
         &self,
         author: &PublicKey,
-        whom: &PublicKey,
+        followee: &PublicKey,
         cost: &mut LookupBudget,
     ) -> Result<bool, LookupError> {
         self.run_lookup(|connection| {
             let list = self.newest(connection, author, FOLLOWS, cost)?;
-            Ok(list.is_some_and(|list| keys(&list).any(|key| key == *whom)))
+            Ok(list.is_some_and(|list| keys(&list).any(|key| key == *followee)))
         })
     }
 

@@ -44,7 +44,8 @@ impl BurstDetector {
         }
         let (source, author) = (&refusal.subject.source, refusal.subject.author);
         let cause = refusal.grounds.cause;
-        let is_same = |group: &&mut Group| group.cause == cause && is_one(&group.source, source);
+        let is_same =
+            |group: &&mut Group| group.cause == cause && shares_quota(&group.source, source);
         match self.groups.iter_mut().find(is_same) {
             Some(Group { authors, .. }) => {
                 if authors.len() >= MAX_PER_SOURCE
@@ -64,7 +65,7 @@ impl BurstDetector {
 }
 
 /// Whether two senders share a quota. Peer ids and the addresses of an IPv6 /64 cost nothing.
-fn is_one(a: &Source, b: &Source) -> bool {
+fn shares_quota(a: &Source, b: &Source) -> bool {
     let network = |address: &Ipv6Addr| address.to_bits() >> 64;
     match (a, b) {
         (Source::Client(IpAddr::V6(a)), Source::Client(IpAddr::V6(b))) => network(a) == network(b),

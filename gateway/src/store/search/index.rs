@@ -33,7 +33,7 @@ pub(super) struct Index {
     newest_part: Option<i64>,
     /// Whether new entries are merged at once, and the setting of the newest part.
     merges: bool,
-    merges_told: Option<bool>,
+    applied_merges: Option<bool>,
     text: String,
 }
 
@@ -49,7 +49,7 @@ impl Index {
         match Self::open_existing(path, instance, head) {
             Ok(Some(index)) => return Ok(index),
             Ok(None) => {}
-            Err(error) if is_damage(&error) => {
+            Err(error) if is_corruption(&error) => {
                 tracing::warn!(%error, "search index damaged; rebuilding it");
             }
             Err(error) => return Err(error),
@@ -75,7 +75,7 @@ impl Index {
             cursor,
             newest_part: None,
             merges: true,
-            merges_told: None,
+            applied_merges: None,
             text: String::new(),
         }
     }
@@ -140,7 +140,7 @@ impl Index {
         if self.newest_part != Some(part) {
             self.begin_part(part)?;
         }
-        if self.merges_told != Some(self.merges) {
+        if self.applied_merges != Some(self.merges) {
             self.configure_merging(part)?;
         }
         self.connection
@@ -152,9 +152,9 @@ impl Index {
     fn begin_part(&mut self, part: i64) -> rusqlite::Result<()> {
         // Restore normal merging, which later removals rely on. The process may restart after a burst.
         if let Some(before) = self.newest_part
-            && self.merges_told != Some(true)
+            && self.applied_merges != Some(true)
         {
-            self.tell(before, true)?;
+            self.write_merge_settings(before, true)?;
         }
         // The words are already normalized (`protocol/search_words.rs`); the tokenizer removes accents and
         // splits at spaces. Positions are stored (detail=full, the default), because phrases and bm25 need
@@ -166,7 +166,7 @@ impl Index {
              INSERT OR IGNORE INTO parts (part, merged) VALUES ({part}, 0);"
         ))?;
         self.newest_part = Some(part);
-        self.merges_told = None;
+        self.applied_merges = None;
         Ok(())
     }
 
@@ -174,12 +174,12 @@ impl Index {
     /// how many all at once. The first value of each pair below is FTS5's default. With it, the next
     /// transaction merges the segments of a burst.
     fn configure_merging(&mut self, part: i64) -> rusqlite::Result<()> {
-        self.tell(part, self.merges)?;
-        self.merges_told = Some(self.merges);
+        self.write_merge_settings(part, self.merges)?;
+        self.applied_merges = Some(self.merges);
         Ok(())
     }
 
-    fn tell(&self, part: i64, merges: bool) -> rusqlite::Result<()> {
+    fn write_merge_settings(&self, part: i64, merges: bool) -> rusqlite::Result<()> {
         let (little, all) = if merges { (4, 16) } else { (0, 64) };
         self.connection.execute_batch(&format!(
             "INSERT INTO part_{part} (part_{part}, rank) VALUES ('automerge', {little}); \
@@ -226,7 +226,7 @@ impl Index {
             Ok(value) => self.connection.execute_batch("COMMIT").map(|()| value),
             Err(error) => {
                 // The merge settings were rolled back, too.
-                self.merges_told = None;
+                self.applied_merges = None;
                 // Ignore a failed rollback and return the original error.
                 let _ = self.connection.execute_batch("ROLLBACK");
                 Err(error)
@@ -336,7 +336,7 @@ pub(super) fn reader(path: &Path) -> rusqlite::Result<Connection> {
 }
 
 /// Whether the file is no longer a database.
-pub(super) fn is_damage(error: &rusqlite::Error) -> bool {
+pub(super) fn is_corruption(error: &rusqlite::Error) -> bool {
     matches!(
         error.sqlite_error_code(),
         Some(rusqlite::ErrorCode::DatabaseCorrupt | rusqlite::ErrorCode::NotADatabase)

@@ -120,13 +120,13 @@ impl Indexer {
             let Err(failure) = followed else { continue };
             match &failure {
                 // The writer logs this.
-                Failure::Index(error) if disk_space::is_lacking(error) => {
+                Failure::Index(error) if disk_space::is_out_of_space(error) => {
                     tracing::debug!(%error, "no disk space for the search index");
                 }
                 _ => tracing::error!(error = %failure, "search indexing failed; retrying"),
             }
             if let Failure::Index(error) = &failure
-                && index::is_damage(error)
+                && index::is_corruption(error)
             {
                 tracing::warn!("search index damaged; rebuilding it");
                 if let Err(error) = index::remove_file(&path) {
@@ -186,7 +186,7 @@ impl Indexer {
         if far {
             tracing::info!(entries = head - first, "building the search index");
         }
-        let (mut told, mut is_flood) = (Instant::now(), false);
+        let (mut logged_at, mut is_flood) = (Instant::now(), false);
         while *cursor < head && !self.stop.is_set() {
             let entries = match self.follow.tail.after(*cursor) {
                 Some(entries) => entries,
@@ -209,8 +209,8 @@ impl Indexer {
                 index.drop_empty()?;
             }
             head = self.follow.tail.newest();
-            if far && told.elapsed() > Duration::from_secs(5) {
-                told = Instant::now();
+            if far && logged_at.elapsed() > Duration::from_secs(5) {
+                logged_at = Instant::now();
                 let share = (*cursor - first) * 100 / (head - first).max(1);
                 tracing::info!(percent = share, "building the search index");
             }
@@ -256,7 +256,7 @@ impl Indexer {
             Ok(rows.len() as u64)
         };
         let (answer, cleared) = crossbeam_channel::bounded(1);
-        let answer = Box::new(move |told| drop(answer.send(told)));
+        let answer = Box::new(move |reply| drop(answer.send(reply)));
         self.follow.writes.send(WriteCommand::Run(Box::new(clear), answer))?;
         self.clearing = Some(cleared);
         Ok(true)

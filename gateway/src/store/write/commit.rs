@@ -80,7 +80,7 @@ impl Writer<'_> {
                     let confined = deletion_requests::confine(&transaction, write)?;
                     let write = confined.as_ref().unwrap_or(write);
                     let committed = self.apply(&transaction, write, &mut commit.entries)?;
-                    deletion_requests::even_out(&transaction, write, committed)?;
+                    deletion_requests::equalize_timing(&transaction, write, committed)?;
                     if matches!(committed, WriteOutcome::New(_)) {
                         commit.last_events.add(write);
                     }

@@ -110,20 +110,20 @@ pub(in crate::store) fn confine(
 
 /// Writes something in this commit when a client sent a known or deleted event that it may not be allowed to
 /// read. Otherwise a faster OK than for a new event would reveal that it is known.
-pub(in crate::store) fn even_out(
+pub(in crate::store) fn equalize_timing(
     connection: &Connection,
     write: &Write,
     committed: WriteOutcome,
 ) -> rusqlite::Result<()> {
     let Origin::Client { viewer, .. } = &write.origin else { return Ok(()) };
-    let is_told = match committed {
+    let may_reveal = match committed {
         WriteOutcome::Duplicate => {
             viewer.may_read(&write.event) && write.event.kind != kinds::DELETION
         }
         WriteOutcome::Deleted => false,
         _ => true,
     };
-    if !is_told {
+    if !may_reveal {
         connection
             .prepare_cached(
                 "INSERT INTO state (name, value) VALUES ('hidden_duplicates', 1) \

@@ -31,7 +31,7 @@ const SLACK: u64 = 256 << 10;
 /// the search index.
 const GROWTH: u64 = 3;
 /// Free space is measured this often, because other programs use the disk, too.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the writer waits for locks: for a checkpoint here, and otherwise (as in `connections::open`).
 const COPY_TIMEOUT: Duration = Duration::from_millis(100);
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ pub(in crate::store) struct DiskSpace {
     reserve: u64,
     /// Estimated space for events since the last measurement.
     left: u64,
-    looked: Instant,
+    measured_at: Instant,
     /// Bytes of events since the last checkpoint, counted only on small file systems.
     uncopied: u64,
     on_disk: DurableSeq,
@@ -73,8 +73,8 @@ impl DiskSpace {
         let folder = database.parent().unwrap_or(Path::new("/")).to_owned();
         let (total, free) = space(&folder);
         let reserve = reserve_of(total);
-        let (file, looked) = (file.into(), Instant::now());
-        let space = Self { folder, file, reserve, left: 0, looked, uncopied: 0, on_disk };
+        let (file, measured_at) = (file.into(), Instant::now());
+        let space = Self { folder, file, reserve, left: 0, measured_at, uncopied: 0, on_disk };
         if free < reserve {
             space.release();
         }
@@ -84,8 +84,8 @@ impl DiskSpace {
     /// Whether events with this many bytes of JSON can be stored. Subtracts them from the estimate.
     pub fn has_room_for(&mut self, bytes: u64, connection: &Connection) -> bool {
         let needed = bytes.saturating_mul(GROWTH);
-        if self.left < needed || self.looked.elapsed() >= LOOK_INTERVAL {
-            self.look();
+        if self.left < needed || self.measured_at.elapsed() >= MEASURE_INTERVAL {
+            self.measure();
         }
         let has_room = self.left >= needed || self.make_room(needed, connection);
         self.left = self.left.saturating_sub(needed);
@@ -109,9 +109,9 @@ impl DiskSpace {
         }
     }
 
-    fn look(&mut self) {
+    fn measure(&mut self) {
         self.left = space(&self.folder).1.saturating_sub(self.reserve);
-        self.looked = Instant::now();
+        self.measured_at = Instant::now();
     }
 
     /// Fills the reserve and frees space for events, without deleting any. Returns whether there is enough
@@ -134,7 +134,7 @@ impl DiskSpace {
         }
         for _ in 0..SHRINK_STEPS {
             let is_whole = self.fill();
-            self.look();
+            self.measure();
             // Requires some extra space, or the disk would be full again at once.
             if is_whole && self.left >= needed.max(self.reserve / 2) {
                 return true;
@@ -230,7 +230,7 @@ impl DiskSpace {
 }
 
 /// Whether SQLite failed for lack of space.
-pub(in crate::store) fn is_lacking(error: &rusqlite::Error) -> bool {
+pub(in crate::store) fn is_out_of_space(error: &rusqlite::Error) -> bool {
     error.sqlite_error().is_some_and(|error| {
         // The second one means that the shared-memory file (`-shm`) cannot grow.
         error.code == ErrorCode::DiskFull || error.extended_code == ffi::SQLITE_IOERR_SHMSIZE

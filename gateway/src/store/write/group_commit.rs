@@ -77,7 +77,7 @@ impl GroupCommit {
     ) {
         let started_at = Instant::now();
         let mut in_flight = first.in_flight().unwrap_or(0);
-        let mut not_before = first.no_longer_than(self.not_before);
+        let mut not_before = first.cap_deadline(self.not_before);
         group.push(first);
         while group.len() < MAX_GROUP {
             let next = match queue.try_recv() {
@@ -98,7 +98,7 @@ impl GroupCommit {
                 }
             };
             in_flight = next.in_flight().unwrap_or(in_flight);
-            not_before = next.no_longer_than(not_before);
+            not_before = next.cap_deadline(not_before);
             group.push(next);
         }
         let now = Instant::now();
@@ -166,7 +166,7 @@ impl WriteCommand {
     }
 
     /// Limits the wait for the next commit interval if this is a client's event.
-    fn no_longer_than(&self, end: Instant) -> Instant {
+    fn cap_deadline(&self, end: Instant) -> Instant {
         match self {
             Self::Write(write) if matches!(write.origin, Origin::Client { .. }) => {
                 end.min(Instant::now() + MAX_CLIENT_WAIT)

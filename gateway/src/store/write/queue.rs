@@ -64,7 +64,7 @@ impl WriteQueue {
         order: impl FnOnce(Answer) -> WriteCommand,
     ) -> Result<u64, StoreError> {
         let (answer, result) = crossbeam_channel::bounded(1);
-        self.send(order(Box::new(move |told| drop(answer.send(told)))))?;
+        self.send(order(Box::new(move |reply| drop(answer.send(reply)))))?;
         result.recv().map_err(|_| StoreError("the store is closed".to_owned()))?
     }
 

@@ -178,7 +178,7 @@ struct Failure {
 impl From<Unsettled> for Failure {
     fn from(error: Unsettled) -> Self {
         let is_full = match &error {
-            Unsettled::Database(error) => disk_space::is_lacking(error),
+            Unsettled::Database(error) => disk_space::is_out_of_space(error),
             Unsettled::Disk(error) => disk_space::is_full(error),
         };
         let cause = if is_full { Cause::DiskFull } else { Cause::Failure };

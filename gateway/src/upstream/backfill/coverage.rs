@@ -15,7 +15,7 @@ use crate::{
     upstream::intake::IntakeResult,
 };
 
-/// Events may reach a relay so long after they were created, in seconds. The end of each complete span is
+/// Events may reach a relay this long after they were created, in seconds. The end of each complete span is
 /// therefore requested again.
 pub(super) const OVERLAP: u64 = 15 * 60;
 /// Spans that are saved. One slot is left for the start of the oldest one.
@@ -109,7 +109,7 @@ impl Coverage {
     pub fn cut(&mut self, times: &BTreeSet<u64>) {
         let mut cuts = std::mem::take(&mut self.cuts);
         cuts.extend(times.iter().map(|at| Span { from: *at, until: *at }));
-        self.cuts = taken_together(cuts);
+        self.cuts = coalesce(cuts);
         for cut in self.cuts.clone() {
             self.cut_out(cut);
         }
@@ -290,7 +290,7 @@ impl Pending {
 }
 
 /// Merges spans until there are at most [`MAX_INVALIDATED`], adding as little time as possible.
-fn taken_together(mut spans: Vec<Span>) -> Vec<Span> {
+fn coalesce(mut spans: Vec<Span>) -> Vec<Span> {
     spans.sort_unstable_by_key(|span| (span.from, span.until));
     while spans.len() > MAX_INVALIDATED {
         let gaps = spans.windows(2).map(|two| two[1].from.saturating_sub(two[0].until));

@@ -84,7 +84,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
         }
         let ids = self.unknown(ids).await?;
         self.waiting.extend(ids);
-        let at_once = self.with.link.limits().ids_at_once();
+        let at_once = self.with.link.limits().ids_per_request();
         while self.waiting.len() >= at_once {
             let batch = self.waiting.split_off(self.waiting.len() - at_once);
             self.batch(batch).await?;
@@ -139,7 +139,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
         self.not_given += requested - given;
         self.count();
         self.with.status_tracker.catch_up(|status| status.fetched += given);
-        self.failed.are_few()?;
+        self.failed.check_limit()?;
         self.with.check_junk()?;
         if self.not_given > self.given + MAX_UNDELIVERED {
             return Err(BackfillError::Compare(format!(

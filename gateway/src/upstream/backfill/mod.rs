@@ -37,7 +37,7 @@ use crate::{
     },
 };
 
-/// After a failed reconciliation, only paging is used for so long.
+/// After a failed reconciliation, only paging is used for this long.
 const NEGENTROPY_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 /// With more events that could not be stored, the backfill stops and is retried later.
 const MOST_FAILED: usize = 500;
@@ -168,7 +168,7 @@ impl<'a> Backfill<'a> {
                 Ok(reconcile::ReconcileOutcome::NotUseful) => {}
                 // This time by pages; the next backfill tries NIP-77 again.
                 Err(BackfillError::RateLimited(why)) => {
-                    self.trouble(format!("slowing down: {why}"));
+                    self.report_problem(format!("slowing down: {why}"));
                 }
                 Err(BackfillError::Compare(why)) => {
                     let (stream, url) = (&*self.source.stream, &*self.source.url);
@@ -179,7 +179,7 @@ impl<'a> Backfill<'a> {
                         "NIP-77 reconciliation failed; paging instead"
                     );
                     self.past.compared().not_before = Some(Instant::now() + NEGENTROPY_RETRY_AFTER);
-                    self.trouble(format!("NIP-77 reconciliation failed: {why}"));
+                    self.report_problem(format!("NIP-77 reconciliation failed: {why}"));
                 }
                 Err(error) => return Err(error),
             }
@@ -217,8 +217,8 @@ impl<'a> Backfill<'a> {
         IntakeBatch::new(self.source)
     }
 
-    fn trouble(&self, what: String) {
-        self.status_tracker.catch_up(|status| status.trouble = Some(what));
+    fn report_problem(&self, problem: String) {
+        self.status_tracker.catch_up(|status| status.trouble = Some(problem));
     }
 
     /// Reports a second of which the relay may have more events than it returns at once. Paging cannot split
@@ -261,12 +261,12 @@ impl Failed {
     }
 
     /// Fails if there are too many to continue.
-    fn are_few(&self) -> Result<(), BackfillError> {
-        if self.0.len() > MOST_FAILED { self.are_none() } else { Ok(()) }
+    fn check_limit(&self) -> Result<(), BackfillError> {
+        if self.0.len() > MOST_FAILED { self.check_empty() } else { Ok(()) }
     }
 
     /// Fails if there are any.
-    fn are_none(&self) -> Result<(), BackfillError> {
+    fn check_empty(&self) -> Result<(), BackfillError> {
         match self.0.len() {
             0 => Ok(()),
             count => Err(BackfillError::NotTaken(count)),
@@ -282,17 +282,17 @@ mod tests {
     fn a_few_failed_events_are_reported_only_at_the_end() {
         let mut failed = Failed::default();
         failed.note(&[(1, IntakeResult::Done)]);
-        assert!(failed.are_none().is_ok());
+        assert!(failed.check_empty().is_ok());
         failed.note(&[
             (1, IntakeResult::Failed(7)),
             (2, IntakeResult::Failed(7)),
             (2, IntakeResult::Failed(9)),
         ]);
-        assert!(failed.are_few().is_ok());
-        assert!(matches!(failed.are_none(), Err(BackfillError::NotTaken(3))));
+        assert!(failed.check_limit().is_ok());
+        assert!(matches!(failed.check_empty(), Err(BackfillError::NotTaken(3))));
         assert_eq!(failed.times(), BTreeSet::from([7, 9]));
         failed.note(&[(3, IntakeResult::Failed(1)); MOST_FAILED]);
-        assert!(matches!(failed.are_few(), Err(BackfillError::NotTaken(503))));
+        assert!(matches!(failed.check_limit(), Err(BackfillError::NotTaken(503))));
     }
 
     #[test]

@@ -31,7 +31,7 @@ const MAX_PAGE: u64 = 1_000;
 const MAX_CROWDED_PAGE: u64 = 8_000;
 /// How often to retry when the relay is rate-limiting.
 const MAX_RETRIES: u32 = 5;
-/// After so many pages in a row without an EOSE, paging fails.
+/// Paging fails after this many consecutive pages without an EOSE.
 const MAX_PAGES_WITHOUT_EOSE: u32 = 5;
 /// Total time that a relay may take for one page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -295,7 +295,7 @@ impl Backfill<'_> {
             ledger.cut(&failed.times());
             ledger.save(&*self.past.store).await;
         }
-        failed.are_none()
+        failed.check_empty()
     }
 }
 
@@ -332,7 +332,7 @@ impl GapPager<'_, '_> {
                     self.pending.ended(mark, None);
                     retries += 1;
                     let pause = Duration::from_secs(2_u64.pow(retries));
-                    self.with.trouble(format!("slowing down: {why}"));
+                    self.with.report_problem(format!("slowing down: {why}"));
                     self.flow.drain_while(sleep(pause)).await;
                     continue;
                 }
@@ -341,12 +341,12 @@ impl GapPager<'_, '_> {
             retries = 0;
             page.cut_seconds.iter().for_each(|second| self.with.crowded(*second));
             if let Some(problem) = page.problem {
-                self.with.trouble(problem.to_owned());
+                self.with.report_problem(problem.to_owned());
             }
             self.pending.ended(mark, Some(Span { from: page.reached, until: top }));
             top = top.min(page.reached.saturating_sub(1));
             self.settle().await;
-            self.failed.are_few()?;
+            self.failed.check_limit()?;
             self.with.check_junk()?;
             self.with.status_tracker.catch_up(|status| {
                 status.fetched += page.submitted;

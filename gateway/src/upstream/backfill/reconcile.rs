@@ -36,7 +36,7 @@ const MAX_SESSIONS: usize = 2;
 const MAX_IDS_IN_MEMORY: usize = if cfg!(test) { 2_000 } else { 250_000 };
 /// With fewer local ids, and nothing known about the relay, paging is better: it returns events at once.
 const MIN_IDS: usize = 100;
-/// A query that was reconciled as a whole, with at least so many ids, is not reconciled so again for a while.
+/// A query with at least this many ids is fully reconciled at most once per [`LARGE_SET_INTERVAL`].
 const LARGE_SET: usize = 100_000;
 const LARGE_SET_INTERVAL: Duration = Duration::from_secs(600);
 /// Sessions that may be added because the relay finds the sets too large.
@@ -121,7 +121,7 @@ impl Backfill<'_> {
         // Only the times of failed events are fetched again.
         ledger.cut(&failed.times());
         ledger.save(&*self.past.store).await;
-        failed.are_none().map(|()| ReconcileOutcome::Complete)
+        failed.check_empty().map(|()| ReconcileOutcome::Complete)
     }
 }
 
@@ -343,7 +343,7 @@ fn is_too_large(why: &str) -> bool {
     word == Some(Prefix::Blocked.as_str())
         || ["too many", "too big", "too large", "max", "limit"]
             .iter()
-            .any(|said| why.contains(said))
+            .any(|phrase| why.contains(phrase))
 }
 
 #[cfg(test)]

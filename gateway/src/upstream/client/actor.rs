@@ -44,8 +44,8 @@ const GOODBYE: Duration = Duration::from_secs(1);
 const MAX_BATCH: usize = 64;
 /// Bytes of commands that are combined into one write.
 const WRITE_AT_ONCE: usize = 64 * 1024;
-/// Published events without a waiting caller are dropped when there are more than so many published events,
-/// or more than so many bytes.
+/// Published events without a waiting caller are dropped when the number of published events, or their
+/// bytes, exceed these limits.
 const MAX_ABANDONED: usize = 1_024;
 const FORGOTTEN_BYTES: usize = 1 << 20;
 
@@ -178,9 +178,9 @@ impl ClientActor {
                 () = self.shared.token.cancelled() => return Ok(()),
                 () = self.shared.drops.notified() => {}
                 order = self.commands.recv(), if self.writing.is_none() && !self.alone => {
-                    self.take_orders(order)?;
+                    self.handle_commands(order)?;
                 }
-                () = waited(&mut self.stalled), if !read => self.read_on(),
+                () = waited(&mut self.stalled), if !read => self.resume_reading(),
                 (written, message) = wire(&mut self.socket, write, read) => {
                     if written.map_err(|error| ended(&error))? {
                         self.writing = None;
@@ -194,7 +194,7 @@ impl ClientActor {
         }
     }
 
-    fn take_orders(&mut self, first: Option<Command>) -> Step {
+    fn handle_commands(&mut self, first: Option<Command>) -> Step {
         let Some(first) = first else {
             self.alone = true;
             return Ok(());
@@ -295,7 +295,7 @@ impl ClientActor {
                 }
                 // The library answers pings with the next write or read.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
-                Some(Ok(Message::Binary(_))) => self.count(|tally| &tally.malformed)?,
+                Some(Ok(Message::Binary(_))) => self.count(|stats| &stats.malformed)?,
                 Some(Err(error)) => return Err(ended(&error)),
                 None => {
                     let text = "the relay dropped the connection";
@@ -323,14 +323,14 @@ impl ClientActor {
     }
 
     fn count_useful(&self) {
-        self.shared.tally.good.fetch_add(1, Ordering::Relaxed);
+        self.shared.message_stats.good.fetch_add(1, Ordering::Relaxed);
     }
 
     fn count(&self, of: impl Fn(&super::MessageStats) -> &AtomicU64) -> Step {
-        let tally = &self.shared.tally;
-        match tally.count(of(tally)) {
+        let message_stats = &self.shared.message_stats;
+        match message_stats.count(of(message_stats)) {
             None => Ok(()),
-            Some(wrong) => Err(RelayClientError::Misbehaved(wrong)),
+            Some(problem) => Err(RelayClientError::Misbehaved(problem)),
         }
     }
 }

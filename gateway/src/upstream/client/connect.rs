@@ -124,7 +124,7 @@ async fn look_up(
     options: &RelayClientOptions,
 ) -> Result<Vec<SocketAddr>, RelayClientError> {
     let failed = |error: io::Error| RelayClientError::Unreachable(error.to_string());
-    let permit = options.look_ups.clone().acquire_owned().await;
+    let permit = options.dns_permits.clone().acquire_owned().await;
     let found = tasks::blocking(move || {
         let _permit = permit;
         (name.as_str(), port).to_socket_addrs().map(Iterator::collect::<Vec<_>>)

@@ -8,8 +8,8 @@ use crate::{protocol::is_global, upstream::follow::relay_address::AddressRules};
 /// A relay's information document (NIP-11).
 pub fn relay_document(input: &[u8]) {
     let limits = parse(input);
-    assert!((1..=500).contains(&limits.ids_at_once()));
-    assert!((1..=4).contains(&limits.requests_at_once(4)));
+    assert!((1..=500).contains(&limits.ids_per_request()));
+    assert!((1..=4).contains(&limits.max_concurrent_requests(4)));
     assert!(limits.filter_bytes() >= 800 && limits.min_pow <= 256);
     assert!(limits.max_filters != Some(0) && limits.max_limit != Some(0));
     for text in [limits.name, limits.software].into_iter().flatten() {

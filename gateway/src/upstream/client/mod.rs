@@ -113,7 +113,7 @@ struct Shared {
     next: AtomicU64,
     /// The relay's last NOTICE, shortened and printable.
     notice: Mutex<Option<Arc<str>>>,
-    tally: MessageStats,
+    message_stats: MessageStats,
     traffic: Arc<Traffic>,
     stalls: Stalls,
     /// In bytes, see [`MAX_BUFFERED_BYTES`].
@@ -156,14 +156,14 @@ impl RelayClient {
         options: &RelayClientOptions,
         tasks: &Tasks,
     ) -> Result<Self, RelayClientError> {
-        Self::open_knowing(url, options, None, tasks).await
+        Self::open_with_limits(url, options, None, tasks).await
     }
 
     /// The same, with limits that an earlier connection learned.
     ///
     /// # Errors
     /// When there is no websocket connection in time.
-    pub async fn open_knowing(
+    pub async fn open_with_limits(
         url: &Url,
         options: &RelayClientOptions,
         known: Option<RemoteLimits>,
@@ -181,7 +181,7 @@ impl RelayClient {
             drops: Notify::new(),
             next: AtomicU64::new(1),
             notice: Mutex::default(),
-            tally: MessageStats::default(),
+            message_stats: MessageStats::default(),
             traffic,
             stalls: Stalls::default(),
             room: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
@@ -320,7 +320,7 @@ impl RelayClient {
     }
 
     pub fn stats(&self) -> RelayClientStats {
-        self.0.shared.tally.stats(&self.0.shared.traffic)
+        self.0.shared.message_stats.stats(&self.0.shared.traffic)
     }
 
     async fn send_command(&self, command: Command) -> Result<(), RelayClientError> {

@@ -58,14 +58,14 @@ impl NegSession {
             Some(Some(NegAnswer::Message(message))) => Ok(message),
             Some(Some(NegAnswer::Refused(reason))) => Err(NegError::Refused(reason)),
             Some(Some(NegAnswer::Notice(text))) => Err(NegError::Notice(text)),
-            Some(None) => Err(self.why_it_ended()),
+            Some(None) => Err(self.end_reason()),
             None => Err(NegError::Silent(after)),
         }
     }
 
     /// Called when there is no answer: the link has ended, or the relay ended the session before its previous
     /// answer was read.
-    fn why_it_ended(&self) -> NegError {
+    fn end_reason(&self) -> NegError {
         match self.link.0.ended.borrow().clone() {
             Some(why) => why.into(),
             None if self.link.is_closed() => RelayClientError::ClosedHere.into(),

@@ -64,7 +64,7 @@ impl RemoteLimits {
     }
 
     /// Ids per request, so that they fit into one message, and their events into one answer.
-    pub fn ids_at_once(&self) -> usize {
+    pub fn ids_per_request(&self) -> usize {
         let bytes = self.filter_bytes() / ID;
         let limit = self.max_limit.and_then(|max| usize::try_from(max).ok());
         bytes.min(limit.unwrap_or(IDS)).clamp(1, IDS)
@@ -72,7 +72,7 @@ impl RemoteLimits {
 
     /// Concurrent requests, at most as many as are wanted. More would wait for a free subscription until they
     /// time out.
-    pub fn requests_at_once(&self, wanted: usize) -> usize {
+    pub fn max_concurrent_requests(&self, wanted: usize) -> usize {
         self.max_subscriptions.map_or(wanted, |max| max.min(wanted)).max(1)
     }
 }
@@ -172,7 +172,8 @@ mod tests {
     #[test]
     fn ids_per_request_respect_the_limits_of_the_relay() {
         let of = |max_limit, max_message_length| {
-            RemoteLimits { max_limit, max_message_length, ..RemoteLimits::default() }.ids_at_once()
+            RemoteLimits { max_limit, max_message_length, ..RemoteLimits::default() }
+                .ids_per_request()
         };
         assert_eq!(of(None, None), 500);
         assert_eq!((of(Some(100), None), of(Some(10_000), None)), (100, 500));
@@ -182,7 +183,7 @@ mod tests {
     #[test]
     fn no_more_requests_are_open_than_a_relay_allows() {
         let of = |max_subscriptions| {
-            RemoteLimits { max_subscriptions, ..RemoteLimits::default() }.requests_at_once(4)
+            RemoteLimits { max_subscriptions, ..RemoteLimits::default() }.max_concurrent_requests(4)
         };
         assert_eq!([of(None), of(Some(1)), of(Some(3)), of(Some(20))], [4, 1, 3, 4]);
     }

@@ -26,7 +26,7 @@ pub struct RelayClientOptions {
     pub timeouts: Timeouts,
     pub(super) max_message: usize,
     pub(super) tls: TlsConnector,
-    pub(super) look_ups: Arc<Semaphore>,
+    pub(super) dns_permits: Arc<Semaphore>,
 }
 
 /// How long a relay may take.
@@ -66,7 +66,7 @@ impl RelayClientOptions {
             timeouts: Timeouts::default(),
             max_message: longest_event.max(MIN_MAX_MESSAGE),
             tls: tls(browsers_roots()),
-            look_ups: Arc::new(Semaphore::new(threads)),
+            dns_permits: Arc::new(Semaphore::new(threads)),
         }
     }
 

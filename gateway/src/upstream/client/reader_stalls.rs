@@ -39,7 +39,7 @@ impl Stalls {
         state.ended + state.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Waits for so long, not counting stalls. `None` on a timeout.
+    /// Waits up to `after`, not counting stalls. `None` on a timeout.
     pub async fn timeout<T>(&self, after: Duration, what: impl Future<Output = T>) -> Option<T> {
         let (started_at, before) = (Instant::now(), self.total());
         tokio::pin!(what);

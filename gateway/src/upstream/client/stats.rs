@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::counting_stream::Traffic;
 
-/// The link ends when useless messages exceed useful ones by so many.
+/// The link ends when useless messages exceed useful ones by this many.
 const MAX_USELESS: u64 = 500;
-/// So many messages for closed subscriptions count as one useless message: some are always in transit.
+/// This many messages for closed subscriptions count as one useless message: some are always in transit.
 const LATE: u64 = 64;
 
 #[derive(Debug, Default)]

@@ -677,8 +677,8 @@ async fn all_steps_of_connecting_share_one_timeout() {
     let url = format!("ws://localhost:{}", listener.local_addr().unwrap().port()).parse().unwrap();
     let mut options = options();
     options.timeouts.connect = STEP * 3 / 2;
-    let all = u32::try_from(options.look_ups.available_permits()).unwrap();
-    let permits = options.look_ups.clone().acquire_many_owned(all).await.unwrap();
+    let all = u32::try_from(options.dns_permits.available_permits()).unwrap();
+    let permits = options.dns_permits.clone().acquire_many_owned(all).await.unwrap();
     let tasks = Tasks::new();
     tasks.spawn("a slow lookup", async move {
         sleep(STEP).await;

@@ -133,22 +133,22 @@ impl FollowActor {
     async fn keep_up(&mut self) {
         self.restore().await;
         let read = self.source.read_all(&mut self.author_lists).await;
-        self.learnt(read).await;
+        self.handle_list_change(read).await;
         self.apply_plan().await;
-        let mut look = interval(CHECK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut health_check = interval(CHECK_INTERVAL);
+        health_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 () = self.source.grown() => {
                     sleep(BATCH_DELAY).await;
-                    let news = self.source.read_news(&mut self.author_lists).await;
-                    self.learnt(news).await;
+                    let news = self.source.read_new_entries(&mut self.author_lists).await;
+                    self.handle_list_change(news).await;
                 }
-                _ = look.tick() => self.check_relays(),
+                _ = health_check.tick() => self.check_relays(),
             }
             if self.pace.reads_all(self.now()) {
                 let read = self.source.read_all(&mut self.author_lists).await;
-                self.learnt(read).await;
+                self.handle_list_change(read).await;
             }
             if self.pace.is_due(self.now(), self.author_lists.without_relays().next().is_some()) {
                 self.make_plan().await;
@@ -182,7 +182,7 @@ impl FollowActor {
         }
     }
 
-    async fn learnt(&mut self, read: Result<ListChange, StoreError>) {
+    async fn handle_list_change(&mut self, read: Result<ListChange, StoreError>) {
         match read {
             Ok(ListChange::Nothing) => {}
             Ok(ListChange::Relays) => self.pace.changed(self.now()),
@@ -223,7 +223,7 @@ impl FollowActor {
             RelayHealth::Away(_) => 2,
             RelayHealth::Dead => 3,
         };
-        let health = self.healths.to_plan_by(now);
+        let health = self.healths.for_planner(now);
         let grades = health.iter().map(|(relay, health)| (relay.clone(), grade(health)));
         let grades: BTreeMap<_, u8> = grades.filter(|(_, grade)| *grade > 0).collect();
         if grades != self.grades {
@@ -236,7 +236,7 @@ impl FollowActor {
     }
 
     async fn make_plan(&mut self) {
-        let (authors, health) = (self.author_lists.lists(), self.healths.to_plan_by(self.now()));
+        let (authors, health) = (self.author_lists.lists(), self.healths.for_planner(self.now()));
         let (fallback, last_resort) = (self.fallback.clone(), self.discover.clone());
         let (limits, current) = (self.limits, std::mem::take(&mut self.plan));
         // Takes a while for thousands of authors.
@@ -280,40 +280,45 @@ impl FollowActor {
     }
 
     /// What to request from each relay.
-    fn wishes(&self) -> BTreeMap<RelayAddress, PlannedQuery> {
+    fn planned_queries(&self) -> BTreeMap<RelayAddress, PlannedQuery> {
         let roots: BTreeSet<PublicKey> = self.author_lists.roots().iter().copied().collect();
         let unknown: BTreeSet<PublicKey> = self.author_lists.without_relays().copied().collect();
-        let look_for_follows =
+        let needs_follows =
             self.author_lists.without_follows().next().is_some() || !unknown.is_disjoint(&roots);
-        let mut wishes = BTreeMap::new();
+        let mut planned_queries = BTreeMap::new();
         for relay in self.plan.relays.keys() {
             let notes = self.plan.asked_at(relay);
-            let follows = look_for_follows || !notes.is_disjoint(&roots);
+            let follows = needs_follows || !notes.is_disjoint(&roots);
             let lists = &(&notes | &unknown) - &roots;
-            wishes.insert(relay.clone(), PlannedQuery { notes, lists, follows });
+            planned_queries.insert(relay.clone(), PlannedQuery { notes, lists, follows });
         }
         for relay in &self.discovery {
-            let wish: &mut PlannedQuery = wishes.entry(relay.clone()).or_default();
-            wish.follows = true;
-            wish.lists = self.author_lists.authors() - &roots;
+            let planned_query: &mut PlannedQuery =
+                planned_queries.entry(relay.clone()).or_default();
+            planned_query.follows = true;
+            planned_query.lists = self.author_lists.authors() - &roots;
         }
-        wishes
+        planned_queries
     }
 
     /// Opens and closes relays, and updates their queries, as planned.
     async fn apply_plan(&mut self) {
-        let wishes = self.wishes();
+        let planned_queries = self.planned_queries();
         let now = unix_now();
-        for (relay, wish) in &wishes {
-            let changed = self.asked.entry(relay.clone()).or_default().regroup(wish, now);
+        for (relay, planned_query) in &planned_queries {
+            let changed = self.asked.entry(relay.clone()).or_default().regroup(planned_query, now);
             if changed || !self.open.contains_key(relay) {
                 self.unsaved.insert(relay.clone());
             }
         }
-        let closing: Vec<RelayAddress> =
-            self.open.keys().filter(|relay| !wishes.contains_key(*relay)).cloned().collect();
+        let closing: Vec<RelayAddress> = self
+            .open
+            .keys()
+            .filter(|relay| !planned_queries.contains_key(*relay))
+            .cloned()
+            .collect();
         self.unsaved.extend(closing.iter().cloned());
-        if !self.save(&wishes).await {
+        if !self.save(&planned_queries).await {
             // Nothing is requested that is not saved, and relays stay as they are.
             self.pace.changed(self.now() + SAVE_RETRY_DELAY);
             return;
@@ -324,7 +329,7 @@ impl FollowActor {
                 self.healths.closed(&relay);
             }
         }
-        for relay in wishes.into_keys() {
+        for relay in planned_queries.into_keys() {
             let Some(asked) = self.asked.get(&relay) else { continue };
             let demand = asked.demand(&self.start.config);
             match self.open.get(&relay) {
@@ -342,14 +347,14 @@ impl FollowActor {
         self.publish();
     }
 
-    async fn save(&mut self, wishes: &BTreeMap<RelayAddress, PlannedQuery>) -> bool {
+    async fn save(&mut self, planned_queries: &BTreeMap<RelayAddress, PlannedQuery>) -> bool {
         if self.unsaved.is_empty() {
             return true;
         }
         let relays: Vec<Arc<str>> = self.unsaved.iter().map(RelayAddress::shared).collect();
         let groups = self.unsaved.iter().flat_map(|relay| {
             let asked = self.asked.get(relay);
-            let is_open = wishes.contains_key(relay);
+            let is_open = planned_queries.contains_key(relay);
             asked.map(|asked| asked.saved(relay.as_str(), is_open)).unwrap_or_default()
         });
         let groups = groups.collect();

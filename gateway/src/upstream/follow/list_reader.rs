@@ -105,7 +105,7 @@ impl ListReader {
     ///
     /// # Errors
     /// When the store fails; lists that were read are used.
-    pub async fn read_news(
+    pub async fn read_new_entries(
         &mut self,
         author_lists: &mut AuthorLists,
     ) -> Result<ListChange, StoreError> {

@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{plan::RelayHealth, relay_address::RelayAddress};
 
-/// A relay that was never reached is given up after so long,
+/// A relay that was never reached is given up after this long.
 const NEVER_REACHED: Duration = Duration::from_secs(10 * 60);
-/// and one that was reached before after so long.
+/// A relay that was reached before is given up after this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(6 * 3_600);
 /// How long it is given up the first time; each further time twice as long, up to a day.
 const MIN_BACKOFF: Duration = Duration::from_secs(3_600);
 const MAX_BACKOFF: Duration = Duration::from_secs(24 * 3_600);
-/// With so many relays away and none reached, the network is considered down.
+/// With this many relays away and none reached, the network is considered down.
 const OFFLINE_THRESHOLD: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,7 @@ enum State {
         until: Duration,
     },
     /// No problem is known.
-    Untold,
+    Unknown,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,21 +43,21 @@ struct Record {
 pub struct Healths {
     records: BTreeMap<RelayAddress, Record>,
     /// When the network was last found to be down.
-    dark: Option<Duration>,
+    last_offline: Option<Duration>,
 }
 
 impl Healths {
     /// Records whether an open relay serves.
     pub fn seen(&mut self, relay: &RelayAddress, serves: bool, now: Duration) {
         let record = self.records.entry(relay.clone());
-        let record = record.or_insert(Record { state: State::Untold, given_up: 0 });
+        let record = record.or_insert(Record { state: State::Unknown, given_up: 0 });
         record.state = match (serves, record.state) {
             (true, _) => {
                 record.given_up = 0;
                 State::Reached
             }
             (false, State::Reached) => State::Away { since: now, before: true },
-            (false, State::Untold) => State::Away { since: now, before: false },
+            (false, State::Unknown) => State::Away { since: now, before: false },
             (false, state) => state,
         };
     }
@@ -67,12 +67,12 @@ impl Healths {
         if let Some(record) = self.records.get_mut(relay)
             && record.state == State::Reached
         {
-            record.state = State::Untold;
+            record.state = State::Unknown;
         }
     }
 
     /// Whether the network is down: several relays are away, and none is reached.
-    fn is_dark(&self) -> bool {
+    fn is_offline(&self) -> bool {
         let states = || self.records.values().map(|record| record.state);
         let away = states().filter(|state| matches!(state, State::Away { .. })).count();
         away >= OFFLINE_THRESHOLD && !states().any(|state| state == State::Reached)
@@ -81,23 +81,23 @@ impl Healths {
     /// Gives up relays that were away for too long, tries others again that were given up for long enough,
     /// and drops relays that are no longer needed.
     pub fn advance(&mut self, now: Duration, is_known: impl Fn(&RelayAddress) -> bool) {
-        if self.is_dark() {
-            self.dark = Some(now);
+        if self.is_offline() {
+            self.last_offline = Some(now);
         }
         // Only time counts in which the network was up.
-        let light = self.dark.unwrap_or_default();
+        let online_since = self.last_offline.unwrap_or_default();
         self.records.retain(|relay, record| {
             match record.state {
                 State::Away { since, before } => {
                     let max_wait = if before { GIVE_UP_AFTER } else { NEVER_REACHED };
-                    if now.saturating_sub(since.max(light)) >= max_wait {
+                    if now.saturating_sub(since.max(online_since)) >= max_wait {
                         let times = 1_u32 << record.given_up.min(5);
                         let pause = MIN_BACKOFF.saturating_mul(times).min(MAX_BACKOFF);
                         record.given_up += 1;
                         record.state = State::Dead { until: now + pause };
                     }
                 }
-                State::Dead { until } if until <= now => record.state = State::Untold,
+                State::Dead { until } if until <= now => record.state = State::Unknown,
                 _ => {}
             }
             is_known(relay)
@@ -105,9 +105,9 @@ impl Healths {
     }
 
     /// Health for the planner. While the network is down, substitutes would not be reached either.
-    pub fn to_plan_by(&self, now: Duration) -> BTreeMap<RelayAddress, RelayHealth> {
+    pub fn for_planner(&self, now: Duration) -> BTreeMap<RelayAddress, RelayHealth> {
         let mut health = self.now(now);
-        if self.is_dark() {
+        if self.is_offline() {
             health.retain(|_, health| *health == RelayHealth::Dead);
         }
         health
@@ -116,7 +116,7 @@ impl Healths {
     /// Current health. Relays without a record are left out.
     pub fn now(&self, now: Duration) -> BTreeMap<RelayAddress, RelayHealth> {
         let health = |state| match state {
-            State::Reached | State::Untold => RelayHealth::Good,
+            State::Reached | State::Unknown => RelayHealth::Good,
             State::Away { since, .. } => RelayHealth::Away(now.saturating_sub(since)),
             State::Dead { .. } => RelayHealth::Dead,
         };
@@ -124,7 +124,7 @@ impl Healths {
     }
 
     /// How long until a relay that was given up is tried again.
-    pub fn tried_again_in(&self, relay: &RelayAddress, now: Duration) -> Option<Duration> {
+    pub fn retry_in(&self, relay: &RelayAddress, now: Duration) -> Option<Duration> {
         match self.records.get(relay)?.state {
             State::Dead { until } => Some(until.saturating_sub(now)),
             _ => None,
@@ -170,7 +170,7 @@ mod tests {
             now += SECOND;
             healths.advance(now, |_| true);
             assert_eq!(health(&healths, now), Some(RelayHealth::Dead));
-            assert_eq!(healths.tried_again_in(&relay(), now), Some(hours * 3_600 * SECOND));
+            assert_eq!(healths.retry_in(&relay(), now), Some(hours * 3_600 * SECOND));
             now += hours * 3_600 * SECOND - SECOND;
             healths.advance(now, |_| true);
             assert_eq!(health(&healths, now), Some(RelayHealth::Dead));
@@ -182,7 +182,7 @@ mod tests {
         healths.seen(&relay(), false, now);
         now += GIVE_UP_AFTER;
         healths.advance(now, |_| true);
-        assert_eq!(healths.tried_again_in(&relay(), now), Some(MIN_BACKOFF), "it begins anew");
+        assert_eq!(healths.retry_in(&relay(), now), Some(MIN_BACKOFF), "it begins anew");
     }
 
     #[test]
@@ -211,12 +211,12 @@ mod tests {
         }
         let day = 24 * 3_600 * SECOND;
         healths.advance(day, |_| true);
-        assert!(healths.to_plan_by(day).is_empty());
+        assert!(healths.for_planner(day).is_empty());
         assert!(healths.now(day).values().all(|health| matches!(health, RelayHealth::Away(_))));
         // One returns. The others now have their full time.
         healths.seen(&relays[0], true, day);
         healths.advance(day + GIVE_UP_AFTER - SECOND, |_| true);
-        let health = healths.to_plan_by(day + GIVE_UP_AFTER - SECOND);
+        let health = healths.for_planner(day + GIVE_UP_AFTER - SECOND);
         let away = health.values().filter(|health| matches!(health, RelayHealth::Away(_)));
         assert_eq!(away.count(), 5);
         healths.advance(day + GIVE_UP_AFTER, |_| true);
@@ -235,7 +235,7 @@ mod tests {
         for relay in &relays[1..] {
             healths.seen(relay, false, 3 * day);
         }
-        assert!(healths.to_plan_by(3 * day).is_empty());
+        assert!(healths.for_planner(3 * day).is_empty());
     }
 
     #[test]

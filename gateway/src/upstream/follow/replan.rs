@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-/// A plan is due when there was no further change for so long,
+/// A plan is due after this long without a further change.
 const DEBOUNCE: Duration = Duration::from_secs(1);
-/// or when the first change is so old.
+/// Maximum delay between the first change and the plan.
 const MAX_DELAY: Duration = Duration::from_secs(10);
-/// On average, there is one plan in so long,
+/// Average interval between plans under constant changes.
 const PLAN_INTERVAL: Duration = Duration::from_secs(60);
-/// with bursts of so many, so that an author whose list changes all the time does not keep us reconnecting.
+/// Burst size of the rate limit on plans, which keeps a constantly changing list from causing reconnects.
 const BURST: u32 = 12;
-/// If relays are searched for lists, the first plan waits so long for missing ones.
+/// If relays are searched for lists, the first plan waits this long for missing ones.
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 /// How often all lists are read again, because bans and removals in the store are not announced.
 const READ_AGAIN: Duration = Duration::from_secs(3_600);
@@ -33,9 +33,9 @@ pub(super) struct ReplanSchedule {
 
 impl ReplanSchedule {
     /// The start counts as a change.
-    pub fn new(looks_for_lists: bool) -> Self {
+    pub fn new(discovers_lists: bool) -> Self {
         let changes = Some((Duration::ZERO, Duration::ZERO));
-        let (waits_for_lists, paid) = (looks_for_lists, Duration::ZERO);
+        let (waits_for_lists, paid) = (discovers_lists, Duration::ZERO);
         Self { changes, waits_for_lists, paid, next_read: READ_AGAIN }
     }
 

@@ -123,7 +123,7 @@ impl StatusInput<'_> {
             Some(RelayHealth::Away(time)) => Some(time.as_secs()),
             _ => None,
         };
-        let there = |relay: &RelayAddress| away(relay).is_none();
+        let is_reachable = |relay: &RelayAddress| away(relay).is_none();
         let count = |what: &dyn Fn(&AuthorAssignment) -> bool| {
             plan.authors.values().filter(|place| what(place)).count()
         };
@@ -131,9 +131,9 @@ impl StatusInput<'_> {
         FollowStatus {
             authors: author_lists.authors().len(),
             with_list: author_lists.authors().len() - author_lists.without_relays().count(),
-            at_home: count(&|place| place.homes.iter().any(there)),
+            at_home: count(&|place| place.homes.iter().any(is_reachable)),
             stood_in: count(&|place| !place.stand_ins.is_empty()),
-            nowhere: count(&|place| !place.homes.iter().chain(&place.stand_ins).any(there)),
+            nowhere: count(&|place| !place.homes.iter().chain(&place.stand_ins).any(is_reachable)),
             too_many: author_lists.too_many(),
             without_follows: author_lists.without_follows().take(MAX_NAMED).copied().collect(),
             relays: self.relays(&away),
@@ -205,7 +205,7 @@ impl StatusInput<'_> {
             authors: left.authors,
             without_home: left.without_home,
             why: why_left_out(left.why),
-            again_in_s: self.healths.tried_again_in(relay, self.now).map(|time| time.as_secs()),
+            again_in_s: self.healths.retry_in(relay, self.now).map(|time| time.as_secs()),
         });
         shown.collect()
     }

@@ -46,7 +46,7 @@ impl RateLimitBackoff {
     }
 
     /// The relay accepted something, which resets the backoff.
-    pub fn not_wanted(&self) {
+    pub fn reset(&self) {
         self.state().in_row = 0;
     }
 
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(started_at.elapsed().as_secs(), 1 + 2 + 4 + 8 + 16 + 32 + 32);
         let sent = rest.wait().await;
         assert!(!rest.backoff(sent));
-        rest.not_wanted();
+        rest.reset();
         let sent = rest.wait().await;
         assert!(rest.backoff(sent));
     }

@@ -196,13 +196,13 @@ impl From<BackfillError> for RelaySyncError {
 pub async fn run(
     parts: SyncServices,
     wanted: SyncRequest,
-    tally: SharedSyncCounts,
+    counts: SharedSyncCounts,
 ) -> Result<(), RelaySyncError> {
     let tasks = Tasks::new();
-    let result = on_link(&parts, &wanted, &tally, &tasks).await;
+    let result = on_link(&parts, &wanted, &counts, &tasks).await;
     tasks.stop(CLOSE_TIMEOUT).await;
     result?;
-    let stats = tally.stats();
+    let stats = counts.stats();
     match (stats.undecided + stats.undecided_there, stats.cut_seconds) {
         (0, 0) => Ok(()),
         (0, seconds) => Err(RelaySyncError::Cut { seconds }),
@@ -213,14 +213,14 @@ pub async fn run(
 async fn on_link(
     parts: &SyncServices,
     wanted: &SyncRequest,
-    tally: &SharedSyncCounts,
+    counts: &SharedSyncCounts,
     tasks: &Tasks,
 ) -> Result<(), RelaySyncError> {
     let link = RelayClient::open(&wanted.url, &parts.options, tasks).await;
     let url = || Box::new(wanted.url.clone());
     let link = link.map_err(|error| RelaySyncError::Unreachable { url: url(), error })?;
-    let source = source(parts, wanted, tally);
-    let run = SyncRun { parts, wanted, tally, link, source, rest: RateLimitBackoff::default() };
+    let source = source(parts, wanted, counts);
+    let run = SyncRun { parts, wanted, counts, link, source, rest: RateLimitBackoff::default() };
     // Relays must learn nothing about a private topic, not even its ids.
     if run.link.limits().negentropy && run.source.is_public() {
         match run.reconcile().await {
@@ -234,8 +234,8 @@ async fn on_link(
 }
 
 /// The relay, as a source of events like those of streams.
-fn source(parts: &SyncServices, wanted: &SyncRequest, tally: &SharedSyncCounts) -> IntakeSource {
-    let tally = tally.clone();
+fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts) -> IntakeSource {
+    let counts = counts.clone();
     IntakeSource {
         // The metrics count only the events of streams.
         intake: Intake::new(parts.ingest.clone(), Arc::default()),
@@ -249,7 +249,7 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, tally: &SharedSyncCounts) 
         },
         seen: SeenEvents::new(0),
         taken: Default::default(),
-        observer: Box::new(move |outcome| tally.record(outcome)),
+        observer: Box::new(move |outcome| counts.record(outcome)),
         refusals: Arc::new(RefusedEvents::new()),
         private: parts.private.clone(),
         pace: EventRateLimit::new(0),
@@ -260,7 +260,7 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, tally: &SharedSyncCounts) 
 struct SyncRun<'r> {
     parts: &'r SyncServices,
     wanted: &'r SyncRequest,
-    tally: &'r SharedSyncCounts,
+    counts: &'r SharedSyncCounts,
     link: RelayClient,
     source: IntakeSource,
     /// Backoff when the relay is rate-limiting.
@@ -282,7 +282,7 @@ impl SyncRun<'_> {
         }
         let have = if self.wanted.up { have } else { Vec::new() };
         {
-            let mut stats = self.tally.change();
+            let mut stats = self.counts.change();
             stats.missing_there = have.len() as u64;
             if self.wanted.down {
                 stats.missing_here = need.len() as u64;

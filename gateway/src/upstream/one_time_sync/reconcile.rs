@@ -47,7 +47,7 @@ impl SyncRun<'_> {
             };
             tokio::try_join!(reconciling, collecting)?;
         }
-        let mut stats = self.tally.change();
+        let mut stats = self.counts.change();
         (stats.by, stats.here) = (Some("negentropy"), here);
         Ok(all)
     }
@@ -62,30 +62,30 @@ impl SyncRun<'_> {
             }
         }
         {
-            let mut stats = self.tally.change();
+            let mut stats = self.counts.change();
             (stats.by, stats.here) = (Some("paging"), here.len() as u64);
         }
-        let (mut flow, mut there) = (IntakeBatch::new(&self.source), HashSet::new());
-        let paged = self.pages(&mut flow, &mut there).await;
+        let (mut flow, mut remote_ids) = (IntakeBatch::new(&self.source), HashSet::new());
+        let paged = self.pages(&mut flow, &mut remote_ids).await;
         // Events in flight count, however paging ended.
         flow.drain().await;
         paged?;
-        here.retain(|id| !there.remove(id));
-        let need = if self.wanted.dry_run { there.into_iter().collect() } else { Vec::new() };
+        here.retain(|id| !remote_ids.remove(id));
+        let need = if self.wanted.dry_run { remote_ids.into_iter().collect() } else { Vec::new() };
         Ok(Difference { have: here, need })
     }
 
     async fn pages(
         &self,
         flow: &mut IntakeBatch<'_>,
-        there: &mut HashSet<EventId>,
+        remote_ids: &mut HashSet<EventId>,
     ) -> Result<(), RelaySyncError> {
         let is_stored = self.wanted.down && !self.wanted.dry_run;
         for filter in fitting(&self.link, &self.wanted.filter)? {
             let mut pager = Pager::new(&self.link, &filter, self.span());
             loop {
                 let sent = flow.drain_while(self.rest.wait()).await;
-                let takes = |event: &Event| there.insert(event.id) && is_stored;
+                let takes = |event: &Event| remote_ids.insert(event.id) && is_stored;
                 let page = match pager.next_page(flow, 0, takes).await {
                     Err(BackfillError::Refused(why)) => {
                         self.handle_rate_limit(sent, why)?;
@@ -93,12 +93,12 @@ impl SyncRun<'_> {
                     }
                     page => page?,
                 };
-                self.rest.not_wanted();
-                self.tally.change().cut_seconds += page.cut_seconds.len() as u64;
+                self.rest.reset();
+                self.counts.change().cut_seconds += page.cut_seconds.len() as u64;
                 // The observer has counted them.
                 flow.take_settled();
                 self.check_forged()?;
-                if there.len() > MAX_EVENTS {
+                if remote_ids.len() > MAX_EVENTS {
                     return Err(RelaySyncError::TooMany);
                 }
                 if page.is_last {

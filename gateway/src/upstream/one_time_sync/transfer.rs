@@ -27,16 +27,16 @@ const MAX_UNACKED: usize = 32;
 /// How often an event is sent if the relay fails on it, and the delay in between.
 const TRIES: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// If the relay refuses so many events before accepting one, the sync ends.
+/// If the relay refuses this many events before accepting one, the sync ends.
 const REFUSALS: u64 = 20;
 
 impl SyncRun<'_> {
     /// Fetches events by their ids. Does not wait for events that the relay announced but does not send.
     pub(super) async fn fetch(&self, ids: Vec<EventId>) -> Result<(), RelaySyncError> {
         let chunks: Vec<_> =
-            ids.chunks(self.link.limits().ids_at_once()).map(<[EventId]>::to_vec).collect();
+            ids.chunks(self.link.limits().ids_per_request()).map(<[EventId]>::to_vec).collect();
         let fetched = stream::iter(chunks).map(|ids| self.fetch_some(ids));
-        let at_once = self.link.limits().requests_at_once(REQUESTS);
+        let at_once = self.link.limits().max_concurrent_requests(REQUESTS);
         fetched.buffer_unordered(at_once).try_collect::<Vec<()>>().await.map(drop)
     }
 
@@ -52,7 +52,7 @@ impl SyncRun<'_> {
         // Events in flight count, however the request ended.
         flow.drain().await;
         fetched?;
-        self.rest.not_wanted();
+        self.rest.reset();
         self.check_forged()
     }
 
@@ -110,7 +110,7 @@ impl SyncRun<'_> {
             kinds::barred_from_public_topics(event, now).is_some()
                 || self.link.limits().refusal_of_expiring(event).is_some()
         });
-        self.tally.change().stayed += stay.len() as u64;
+        self.counts.change().stayed += stay.len() as u64;
         Ok(leave.into_iter().map(Arc::new).collect())
     }
 
@@ -120,13 +120,13 @@ impl SyncRun<'_> {
         let stays =
             |reason| reason == LocalReason::Personal || self.wanted.filter.authors.is_none();
         if self.wanted.topic.is_none() && LocalReason::of_log_name(&origin).is_some_and(stays) {
-            self.tally.change().stayed += 1;
+            self.counts.change().stayed += 1;
             return Ok(());
         }
         let topics = self.wanted.topic.iter().cloned().collect();
         let asked = self.parts.gate.check(&event, &SYNC_NAME.into(), topics, &origin).await;
         if let Err(stays) = asked {
-            let mut stats = self.tally.change();
+            let mut stats = self.counts.change();
             stats.stayed += 1;
             if let Withheld::Because(reason) = stays
                 && reason.prefix == Prefix::Error
@@ -142,15 +142,15 @@ impl SyncRun<'_> {
             let ack = match self.link.publish(&event).await {
                 Ok(ack) => ack,
                 Err(error @ RelayClientError::Unanswered(_)) => {
-                    self.tally.change().undecided_there += 1;
+                    self.counts.change().undecided_there += 1;
                     return self.not_taken(error.to_string());
                 }
                 Err(error) => return Err(error.into()),
             };
             match ok_message::read(ack.accepted, &ack.message) {
                 OkAction::Taken | OkAction::Known => {
-                    self.rest.not_wanted();
-                    self.tally.change().sent += 1;
+                    self.rest.reset();
+                    self.counts.change().sent += 1;
                     return Ok(());
                 }
                 OkAction::Slower if self.rest.backoff(sent) => {}
@@ -160,7 +160,7 @@ impl SyncRun<'_> {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 OkAction::Again => {
-                    self.tally.change().undecided_there += 1;
+                    self.counts.change().undecided_there += 1;
                     return self.not_taken(ack.message);
                 }
                 OkAction::Refused(_) => return self.not_taken(ack.message),
@@ -170,7 +170,7 @@ impl SyncRun<'_> {
 
     /// Counts an event that the relay did not accept.
     fn not_taken(&self, why: String) -> Result<(), RelaySyncError> {
-        let mut stats = self.tally.change();
+        let mut stats = self.counts.change();
         stats.not_taken += 1;
         if stats.sent == 0 && stats.not_taken >= REFUSALS {
             return Err(RelaySyncError::RefusesAll(why));

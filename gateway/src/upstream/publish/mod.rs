@@ -86,7 +86,7 @@ struct RelayPublisher {
     receipts: Arc<Mutex<Vec<Receipt>>>,
     /// When the next event may be sent, if the rate is limited.
     pace: Instant,
-    told: PublishStatus,
+    reported: PublishStatus,
 }
 
 /// Outcome of an event that was to be sent.
@@ -126,7 +126,7 @@ impl RelayPublisherConfig {
             dropped: Vec::new(),
             receipts: Arc::default(),
             pace: Instant::now(),
-            told: PublishStatus::default(),
+            reported: PublishStatus::default(),
             start: self,
         };
         up.send_loop(&status, &token).await;
@@ -188,7 +188,7 @@ impl RelayPublisher {
                     continue;
                 }
             };
-            self.tell(link.is_some(), status);
+            self.report_status(link.is_some(), status);
             let is_dirty = self.publish_queue.watermark().position() != self.cursor.seq;
             let read_on = !failed && self.publish_queue.has_room();
             tokio::select! {
@@ -379,11 +379,11 @@ impl RelayPublisher {
             SendOutcome::Failed(_) => self.publish_queue.not_sent(seq, at.0 + RETRY_DELAY),
         }
         if self.publish_queue.rest() != before.as_ref() {
-            self.tell_of_rest(at.0);
+            self.log_pause(at.0);
         }
     }
 
-    fn tell_of_rest(&self, now: Instant) {
+    fn log_pause(&self, now: Instant) {
         let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
         let pause_s = |until: &Instant| until.duration_since(now).as_secs();
         match self.publish_queue.rest() {
@@ -430,7 +430,7 @@ impl RelayPublisher {
     }
 
     /// Updates the status and the metrics.
-    fn tell(&mut self, is_connected: bool, status: &Mutex<PublishStatus>) {
+    fn report_status(&mut self, is_connected: bool, status: &Mutex<PublishStatus>) {
         let (watermark, sent) = (self.publish_queue.watermark(), &self.publish_queue.sent);
         let unread = self.head.borrow().saturating_sub(watermark.read());
         let (state, reason) = match self.publish_queue.rest() {
@@ -452,7 +452,7 @@ impl RelayPublisher {
             oldest: watermark.oldest(),
             cursor: watermark.position(),
         };
-        let before = std::mem::replace(&mut self.told, now.clone());
+        let before = std::mem::replace(&mut self.reported, now.clone());
         let count = |outcome, new: u64, old: u64| {
             if new > old {
                 let stream = self.start.choice.stream.to_string();

@@ -20,7 +20,7 @@ pub struct PublishStatus {
     pub refused: BTreeMap<&'static str, u64>,
     /// Log entries that are not done.
     pub waiting: u64,
-    /// How long the oldest of them has been pending, in seconds, as of [`Self::brought_up_to_date`].
+    /// How long the oldest of them has been pending, in seconds, as of [`Self::with_current_lag`].
     pub lag_s: u64,
     /// Since when it has been pending.
     #[serde(skip)]
@@ -47,7 +47,7 @@ impl Default for PublishStatus {
 
 impl PublishStatus {
     /// Updates what changes with time alone.
-    pub fn brought_up_to_date(mut self) -> Self {
+    pub fn with_current_lag(mut self) -> Self {
         self.lag_s = self.oldest.map_or(0, |since| since.elapsed().as_secs());
         self
     }

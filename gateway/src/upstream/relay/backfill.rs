@@ -44,7 +44,7 @@ impl UpstreamRelay {
         let mut failures = 0;
         let mut is_busy = false;
         // Completion is logged once for each time that there was something to fetch.
-        let mut is_told = false;
+        let mut is_logged = false;
         loop {
             let wanted = demand.borrow_and_update().wanted.clone();
             self.past.retain(&wanted);
@@ -60,9 +60,9 @@ impl UpstreamRelay {
                 status.done = wanted.len() - todo.len();
             });
             if todo.is_empty() {
-                if !is_told && !wanted.is_empty() {
-                    self.tell_complete();
-                    is_told = true;
+                if !is_logged && !wanted.is_empty() {
+                    self.report_complete();
+                    is_logged = true;
                 }
                 is_busy = false;
                 signals.set_idle(true);
@@ -89,7 +89,7 @@ impl UpstreamRelay {
                 signals.set_fetched_at(unix_now());
             }
             signals.set_idle(false);
-            is_told &= todo.iter().all(|wanted| signals.not_live().contains(&wanted.part));
+            is_logged &= todo.iter().all(|wanted| signals.not_live().contains(&wanted.part));
             let catch_up = Backfill {
                 link,
                 source: &self.source,
@@ -126,25 +126,25 @@ impl UpstreamRelay {
                         .min(MAX_BACKOFF);
                     again = Instant::now() + pause;
                     later.insert(next.part);
-                    self.tell_failed(&error, pause);
+                    self.report_failure(&error, pause);
                 }
             }
         }
     }
 
-    fn tell_complete(&self) {
+    fn report_complete(&self) {
         let (stream, url) = (&*self.source.stream, &*self.source.url);
-        let mut told = None;
+        let mut summary = None;
         self.status_tracker.catch_up(|status| {
             status.completed_at = Some(unix_now());
-            told = Some((status.way.unwrap_or("nothing"), status.fetched));
+            summary = Some((status.way.unwrap_or("nothing"), status.fetched));
         });
-        if let Some((way, fetched)) = told {
+        if let Some((way, fetched)) = summary {
             tracing::info!(stream, url, way, fetched, "backfill complete");
         }
     }
 
-    fn tell_failed(&self, error: &BackfillError, pause: Duration) {
+    fn report_failure(&self, error: &BackfillError, pause: Duration) {
         let (stream, url) = (&*self.source.stream, &*self.source.url);
         let (why, pause_s) = (error.to_string(), pause.as_secs());
         tracing::warn!(stream, url, why, pause_s, "backfill failed; retrying");

@@ -5,13 +5,13 @@ use std::time::Duration;
 /// The first delay after a failure; each further one is twice as long.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
-/// A connection that worked and lasted so long resets the backoff.
+/// A connection that worked and lasted this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// The longest delay after connections that worked but did not last, as when a relay restarts...
 const LONGEST_RESTART: Duration = Duration::from_secs(3);
-/// ... but after so many in a row, the delay grows as for an unreachable relay.
+/// ... but after this many in a row, the delay grows as for an unreachable relay.
 const RESTARTS: u32 = 60;
-/// After so many, reconnects are no longer logged.
+/// After this many, reconnects are no longer logged.
 const FLAPPING_AFTER: u32 = 5;
 /// Delay after a relay was disconnected for sending too much that is useless.
 const MISBEHAVED: Duration = Duration::from_secs(60);
@@ -21,7 +21,7 @@ const MISBEHAVED: Duration = Duration::from_secs(60);
 pub(super) enum AttemptOutcome {
     /// No connection, or none that answered anything. The relay may have said how long to wait.
     Failed { retry_after: Option<Duration> },
-    /// The relay answered, and the connection lasted so long.
+    /// The relay answered, and the connection lasted this long.
     Worked(Duration),
     /// We closed the connection because of what the relay sent.
     Misbehaved,

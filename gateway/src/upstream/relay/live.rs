@@ -39,9 +39,9 @@ const CHECKPOINT: Duration = Duration::from_secs(240);
 /// The first delay after the relay closed a subscription; doubled after each further time.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
-/// A sole subscription also requests events from so long before the backfill started, in seconds.
+/// A sole subscription also requests events from this long before the backfill started, in seconds.
 const OVERLAP: u64 = 60;
-/// A subscription that was open so long resets the backoff.
+/// A subscription that was open this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// One live subscription.
@@ -122,8 +122,8 @@ impl LiveSubscriptions<'_> {
                 // The backfill uses the only subscription first.
                 self.flow.drain_while(self.signals.idle()).await;
                 // A short second backfill, because the subscription may return too few of the new events.
-                let took = unix_now().saturating_sub(self.signals.fetched_at());
-                if took > OVERLAP {
+                let elapsed = unix_now().saturating_sub(self.signals.fetched_at());
+                if elapsed > OVERLAP {
                     let parts: Vec<QueryPartId> =
                         demand.borrow().wanted.iter().map(|wanted| wanted.part).collect();
                     self.signals.missed(parts);
@@ -213,7 +213,7 @@ impl LiveSubscriptions<'_> {
         }
         match item {
             Item::Event(event) => {
-                self.relay.status_tracker.event_came();
+                self.relay.status_tracker.record_event();
                 let open = &self.open[at];
                 // Some relays never send an EOSE.
                 let is_new = open.is_live

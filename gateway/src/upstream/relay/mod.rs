@@ -191,12 +191,12 @@ impl UpstreamRelay {
         };
         let mut pauses = ReconnectBackoff::default();
         // Further failures are not logged as warnings until an attempt succeeds.
-        let mut is_told = false;
+        let mut has_warned = false;
         loop {
             let known = self.known_limits();
             // Boxed, so that an open connection does not reserve memory for connecting.
             let opened =
-                Box::pin(RelayClient::open_knowing(&parsed, &self.options, known, &self.tasks))
+                Box::pin(RelayClient::open_with_limits(&parsed, &self.options, known, &self.tasks))
                     .await;
             let (why, ending) = match opened {
                 Ok(link) => {
@@ -205,7 +205,7 @@ impl UpstreamRelay {
                         tracing::debug!(stream, url, "connected to relay");
                     } else {
                         tracing::info!(stream, url, "connected to relay");
-                        is_told = false;
+                        has_warned = false;
                     }
                     self.connected(&link).await
                 }
@@ -218,26 +218,26 @@ impl UpstreamRelay {
                 }
             };
             let is_lost = !matches!(ending, AttemptOutcome::Failed { .. });
-            let was_restless = pauses.is_flapping();
+            let was_flapping = pauses.is_flapping();
             let pause = pauses.after(ending, rand::random());
             let pause_s = pause.as_secs_f64().ceil();
             let why = why.to_string();
-            if is_lost && pauses.is_flapping() && !was_restless {
+            if is_lost && pauses.is_flapping() && !was_flapping {
                 let text = "relay connection is unstable; not logging further reconnects until \
                             it is stable";
                 tracing::warn!(stream, url, why, pause_s, "{text}");
-                is_told = true;
+                has_warned = true;
             } else if is_lost && pauses.is_flapping() {
                 tracing::debug!(stream, url, why, pause_s, "relay disconnected again");
             } else if is_lost {
                 tracing::warn!(stream, url, why, pause_s, "relay disconnected; reconnecting");
-                is_told = true;
-            } else if is_told {
+                has_warned = true;
+            } else if has_warned {
                 tracing::debug!(stream, url, why, pause_s, "still cannot reach relay");
             } else {
                 let text = "cannot reach relay; retrying with growing delays";
                 tracing::warn!(stream, url, why, pause_s, "{text}");
-                is_told = true;
+                has_warned = true;
             }
             self.status_tracker.set_unreachable(why, pauses.failures());
             sleep(pause).await;

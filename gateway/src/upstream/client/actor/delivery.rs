@@ -50,7 +50,7 @@ impl ClientActor {
     }
 
     /// Reads on, and extends all timeouts by the time in which nothing was read.
-    pub(super) fn read_on(&mut self) {
+    pub(super) fn resume_reading(&mut self) {
         self.stalled = None;
         let lasted = self.shared.stalls.end();
         self.last_read = Instant::now();

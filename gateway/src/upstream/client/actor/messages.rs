@@ -27,14 +27,14 @@ const CHALLENGES: u64 = 4;
 impl ClientActor {
     pub(super) fn handle_message(&mut self, text: &str) -> Step {
         let Some(message) = relay_message::parse(text) else {
-            return self.count(|tally| &tally.malformed);
+            return self.count(|stats| &stats.malformed);
         };
         match message {
             RelayMessage::Event { subscription, event } => match event {
                 Ok(event) => self.event(&subscription, *event, text.len()),
                 Err(error) => {
                     tracing::debug!(%error, "an upstream relay sent a malformed event");
-                    self.count(|tally| &tally.malformed)
+                    self.count(|stats| &stats.malformed)
                 }
             },
             RelayMessage::Eose { subscription, complete } => {
@@ -50,25 +50,25 @@ impl ClientActor {
             RelayMessage::Auth(challenge) => {
                 self.challenges += 1;
                 if self.challenges > CHALLENGES {
-                    self.count(|tally| &tally.unasked)?;
+                    self.count(|stats| &stats.unasked)?;
                 }
                 self.auth.challenged(&challenge);
                 self.authenticate()
             }
             RelayMessage::Notice(text) => self.notice(&text),
-            RelayMessage::Other => self.count(|tally| &tally.unasked),
+            RelayMessage::Other => self.count(|stats| &stats.unasked),
         }
     }
 
     fn event(&mut self, subscription: &str, event: Event, bytes: usize) -> Step {
         let Some(open) = self.find(subscription)? else { return Ok(()) };
         let Kind::Request { filters, queue, dropped } = &open.opening.kind else {
-            return self.count(|tally| &tally.unasked);
+            return self.count(|stats| &stats.unasked);
         };
         open.answered = true;
         if !filters.iter().any(|filter| filter.matches(&event)) {
             dropped.fetch_add(1, Ordering::Relaxed);
-            return self.count(|tally| &tally.mismatched);
+            return self.count(|stats| &stats.mismatched);
         }
         let queue = queue.clone();
         self.count_useful();
@@ -79,11 +79,11 @@ impl ClientActor {
     fn item(&mut self, subscription: &str, item: Item) -> Step {
         let Some(open) = self.find(subscription)? else { return Ok(()) };
         let Kind::Request { queue, .. } = &open.opening.kind else {
-            return self.count(|tally| &tally.unasked);
+            return self.count(|stats| &stats.unasked);
         };
         if std::mem::replace(&mut open.eose, true) {
             // A second EOSE counts like an unknown id.
-            return self.count(|tally| &tally.unasked);
+            return self.count(|stats| &stats.unasked);
         }
         let queue = queue.clone();
         open.answered = true;
@@ -100,7 +100,7 @@ impl ClientActor {
         if !open.again && wants_auth(&reason) {
             let again = ResendTarget::Subscription(key);
             if self.auth.is_demanded(again) {
-                return self.count(|tally| &tally.unasked);
+                return self.count(|stats| &stats.unasked);
             }
             let until = Instant::now() + self.timeouts.answer;
             return match self.auth.demanded(again, reason, until) {
@@ -135,7 +135,7 @@ impl ClientActor {
             self.count_useful();
             return Ok(());
         }
-        self.count(|tally| &tally.unasked)
+        self.count(|stats| &stats.unasked)
     }
 
     fn ok(&mut self, id: EventId, accepted: bool, message: &str) -> Step {
@@ -149,13 +149,13 @@ impl ClientActor {
         }
         // This includes late answers, whose callers have given up.
         let Some(published) = self.published.get_mut(&id) else {
-            return self.count(|tally| &tally.late);
+            return self.count(|stats| &stats.late);
         };
         let mut message = sanitize(message);
         if !accepted && !published.again && wants_auth(&message) {
             let again = ResendTarget::Event(id);
             if self.auth.is_demanded(again) {
-                return self.count(|tally| &tally.unasked);
+                return self.count(|stats| &stats.unasked);
             }
             let until = Instant::now() + self.timeouts.answer;
             match self.auth.demanded(again, message, until) {
@@ -226,7 +226,7 @@ impl ClientActor {
             open.notice.get_or_insert_with(|| (due, text.clone()));
         }
         *self.shared.notice.lock() = Some(text.into());
-        self.count(|tally| &tally.notices)
+        self.count(|stats| &stats.notices)
     }
 
     /// The request for a subscription id. If there is none, counts the message and returns `None`.
@@ -236,9 +236,9 @@ impl ClientActor {
             Some(key) if self.open.contains_key(&key) => return Ok(self.open.get_mut(&key)),
             // Messages for closed subscriptions may still be in transit.
             Some(key) if key < self.shared.next.load(Ordering::Relaxed) => {
-                self.count(|tally| &tally.late)?;
+                self.count(|stats| &stats.late)?;
             }
-            _ => self.count(|tally| &tally.unasked)?,
+            _ => self.count(|stats| &stats.unasked)?,
         }
         Ok(None)
     }

@@ -41,7 +41,7 @@ impl ClientActor {
         }
         let overdue = self.auth.overdue(now);
         self.refuse(overdue, "the relay sent no challenge, or no answer to our authentication")?;
-        self.take_notices_for_answers(now)?;
+        self.treat_notices_as_answers(now)?;
         match self.pinged {
             Some(at) if at + answer <= now => {
                 Err(RelayClientError::Slow { what: "sign of life", after: silence + answer })
@@ -54,7 +54,7 @@ impl ClientActor {
         }
     }
 
-    fn take_notices_for_answers(&mut self, now: Instant) -> Step {
+    fn treat_notices_as_answers(&mut self, now: Instant) -> Step {
         for open in self.open.values_mut() {
             // The NOTICE was about something else.
             open.notice.take_if(|_| open.answered);

@@ -30,11 +30,11 @@ pub struct Limits {
     pub per_author: usize,
     /// Relays of one host, whatever their ports and paths.
     pub per_host: usize,
-    /// A relay that would only be an additional one for its authors is opened for at least so many.
+    /// Minimum number of authors for opening a relay that only adds redundancy for them.
     pub worth_a_second: usize,
-    /// After so long, other relays from the authors' lists substitute an unreachable one,
+    /// Delay before other relays from the authors' lists substitute an unreachable one.
     pub stand_in_after: Duration,
-    /// and after so long a fallback relay does.
+    /// Delay before a fallback relay substitutes an unreachable one.
     pub fall_back_after: Duration,
 }
 
@@ -57,7 +57,7 @@ pub enum RelayHealth {
     /// Connected, or no problem is known.
     #[default]
     Good,
-    /// Unreachable for so long, and still tried.
+    /// Unreachable for this long, and still tried.
     Away(Duration),
     /// Given up for now.
     Dead,

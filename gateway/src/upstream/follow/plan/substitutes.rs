@@ -135,8 +135,8 @@ impl SubstitutePlanner<'_> {
     fn room(&self, plan: &Plan) -> usize {
         let limits = self.situation.limits;
         let kept_free = self.situation.fallback.len().min(limits.per_author);
-        let there = plan.relays.keys().filter(|relay| self.serves(relay)).count();
-        limits.relays.saturating_sub(kept_free + there)
+        let serving = plan.relays.keys().filter(|relay| self.serves(relay)).count();
+        limits.relays.saturating_sub(kept_free + serving)
     }
 
     /// The relay that most of the waiting authors list. Between equal ones, it is one of the current plan,

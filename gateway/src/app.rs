@@ -50,7 +50,7 @@ use restore::{Prepared, RestoreReceiver, RestoreService};
 /// Time limit for each step of the shutdown.
 const STEP: Duration = Duration::from_secs(5);
 
-fn late(what: &str) {
+fn warn_stop_timeout(what: &str) {
     tracing::warn!("{what} did not stop in time");
 }
 
@@ -204,7 +204,7 @@ impl App {
         let reload = Reload::new(sources, running, parts);
         upstreams.spawn("configuration", reload.clone().watch(upstreams.token().clone()));
 
-        let trouble = {
+        let health_problem = {
             let (store, gossip) = (store.clone(), gossip.clone());
             move || store.trouble().or_else(|| gossip.trouble())
         };
@@ -259,7 +259,7 @@ impl App {
             streams: streams.clone(),
             reload: reload.clone(),
             plugins: plugins.clone(),
-            trouble: Box::new(trouble.clone()),
+            health_problem: Box::new(health_problem.clone()),
             secrets,
             counted: Default::default(),
         };
@@ -277,7 +277,7 @@ impl App {
                 }
             }),
             control: Arc::new(commands),
-            trouble: Box::new(trouble.clone()),
+            health_problem: Box::new(health_problem.clone()),
         });
         let page = config.relay.page.then(|| -> Box<dyn Homepage> {
             let rates = Arc::new(RateHistory::default());
@@ -329,13 +329,15 @@ impl App {
             private,
             own_urls,
             metrics,
-            trouble: Box::new(trouble.clone()),
+            health_problem: Box::new(health_problem.clone()),
         };
         let listener = Listener { sockets, relay: Arc::new(relay) };
         clients.spawn("listener", listener.run(clients.clone()));
         let serving = format!("listening on ws://{}", banner.relay);
-        clients
-            .spawn("service", service_manager::report(serving, trouble, clients.token().clone()));
+        clients.spawn(
+            "service",
+            service_manager::report(serving, health_problem, clients.token().clone()),
+        );
 
         Ok(Self {
             local,
@@ -373,7 +375,7 @@ impl App {
     }
 
     /// Waits for a backup that will replace the data. The gateway must then stop and start again.
-    pub async fn restore_asked(&mut self) -> Prepared {
+    pub async fn restore_requested(&mut self) -> Prepared {
         self.asked.backup().await
     }
 
@@ -384,16 +386,16 @@ impl App {
         // Must come first: clients must not wait for slow plugin programs until their time limit ends.
         self.local.plugins.close();
         if !self.clients.stop(STEP).await {
-            late("client connections");
+            warn_stop_timeout("client connections");
         }
         let (tended, ended) = tokio::join!(self.upstreams.stop(STEP), self.streams.stop());
         if !tended || !ended {
-            late("upstream streams");
+            warn_stop_timeout("upstream streams");
         }
         self.gossip.shutdown().await;
         self.local.stop_pipeline().await;
         if !self.background.stop(STEP).await {
-            late("background tasks");
+            warn_stop_timeout("background tasks");
         }
         self.local.stop_store().await;
         self.data_dir

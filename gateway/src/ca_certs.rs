@@ -12,11 +12,11 @@ pub async fn read(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     if file.as_os_str().is_empty() {
         return Ok(Vec::new());
     }
-    let wrong = |reason: String| format!("{}: {reason}", file.display());
-    let pem = tokio::fs::read(file).await.map_err(|error| wrong(error.to_string()))?;
+    let invalid = |reason: String| format!("{}: {reason}", file.display());
+    let pem = tokio::fs::read(file).await.map_err(|error| invalid(error.to_string()))?;
     let found = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
-    match found.map_err(|error| wrong(error.to_string()))? {
-        none if none.is_empty() => Err(wrong("it contains no PEM certificate".to_owned())),
+    match found.map_err(|error| invalid(error.to_string()))? {
+        none if none.is_empty() => Err(invalid("it contains no PEM certificate".to_owned())),
         found => Ok(found),
     }
 }

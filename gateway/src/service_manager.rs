@@ -36,10 +36,10 @@ fn watchdog_timeout() -> Option<Duration> {
 }
 
 /// Reports that the gateway is ready. Then feeds the watchdog and updates the status line until the token is
-/// cancelled. A `trouble` such as a full disk is only shown, because a restart would not end it.
+/// cancelled. A `health_problem` such as a full disk is only shown, because a restart would not end it.
 pub async fn report(
     serving: String,
-    trouble: impl Fn() -> Option<&'static str>,
+    health_problem: impl Fn() -> Option<&'static str>,
     token: CancellationToken,
 ) {
     if !is_listening() {
@@ -55,7 +55,7 @@ pub async fn report(
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while token.run_until_cancelled(ticks.tick()).await.is_some() {
-        notify(&format!("WATCHDOG=1\nSTATUS={}", trouble().unwrap_or(&serving).trim_end()));
+        notify(&format!("WATCHDOG=1\nSTATUS={}", health_problem().unwrap_or(&serving).trim_end()));
     }
 }
 

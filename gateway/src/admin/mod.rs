@@ -31,7 +31,7 @@ pub struct Admin {
     pub measure: Box<dyn Fn() + Send + Sync>,
     pub control: Arc<dyn Control>,
     /// The current problem that `/health` reports, if any.
-    pub trouble: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
+    pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
 }
 
 /// At this limit, a new connection closes the longest idle one, so that `/health` stays available.
@@ -106,11 +106,11 @@ impl Admin {
             "/metrics" => {
                 (self.measure)();
                 self.metrics.system.measure_process();
-                self.metrics.healthy.set((self.trouble)().is_none().into());
+                self.metrics.healthy.set((self.health_problem)().is_none().into());
                 let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
                 http::whole(StatusCode::OK, kind, self.metrics.render())
             }
-            "/health" => match (self.trouble)() {
+            "/health" => match (self.health_problem)() {
                 None => http::text(StatusCode::OK, "ok\n"),
                 Some(why) => http::text(StatusCode::SERVICE_UNAVAILABLE, why),
             },

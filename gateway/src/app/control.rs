@@ -64,7 +64,7 @@ pub(super) struct Commands {
     pub reload: Arc<Reload>,
     pub plugins: Arc<PluginChain>,
     /// The problem that currently keeps the gateway from working, if there is one.
-    pub trouble: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
+    pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
     pub secrets: Arc<dyn SecretStore>,
     pub counted: tokio::sync::Mutex<Option<Counted>>,
 }
@@ -73,7 +73,7 @@ pub(super) struct Commands {
 pub(super) struct Counted {
     events: u64,
     at: Instant,
-    took: Duration,
+    duration: Duration,
 }
 
 /// Counting may use at most 1/20 of the time, because any web page can request the status, as often as it
@@ -221,8 +221,8 @@ impl Commands {
             Command::PluginShow { id } => self.plugin(id).await?,
             Command::PluginLook { folder } => {
                 let plugins = self.plugins.clone();
-                let looked = tasks::blocking(move || plugins.rescan(folder)).await;
-                if !looked.unwrap_or_default() {
+                let rescanned = tasks::blocking(move || plugins.rescan(folder)).await;
+                if !rescanned.unwrap_or_default() {
                     let why = "the gateway does not watch the plugins folder; restart the gateway";
                     return Err(CommandError::new(CommandErrorKind::Failed, why));
                 }
@@ -273,12 +273,12 @@ impl Commands {
         Ok(match (reply, brings) {
             (Reply::Lines(lines), Some((url, since))) => {
                 let streams = self.streams.clone();
-                let told = lines.inspect(move |line| {
+                let lines = lines.inspect(move |line| {
                     if matches!(line, Line::Done(_)) {
                         streams.synced(&url, since);
                     }
                 });
-                Reply::Lines(told.boxed())
+                Reply::Lines(lines.boxed())
             }
             (reply, _) => reply,
         })
@@ -299,7 +299,7 @@ impl Commands {
             "version": env!("CARGO_PKG_VERSION"),
             "pid": std::process::id(),
             "uptime_s": self.started.elapsed().as_secs(),
-            "trouble": (self.trouble)().map(str::trim_end),
+            "trouble": (self.health_problem)().map(str::trim_end),
             "data_dir": self.data_dir.display().to_string(),
             "relay": self.relay,
             "relay_url": self.relay_url,
@@ -334,14 +334,14 @@ impl Commands {
     async fn events(&self) -> Result<u64, CommandError> {
         let mut last = self.counted.lock().await;
         if let Some(last) = &*last
-            && last.at.elapsed() < last.took * COUNTING
+            && last.at.elapsed() < last.duration * COUNTING
         {
             return Ok(last.events);
         }
         let started_at = Instant::now();
         let events = self.store.count_events().await;
         let events = events.map_err(|error| CommandError::new(CommandErrorKind::Failed, error))?;
-        *last = Some(Counted { events, at: Instant::now(), took: started_at.elapsed() });
+        *last = Some(Counted { events, at: Instant::now(), duration: started_at.elapsed() });
         Ok(events)
     }
 

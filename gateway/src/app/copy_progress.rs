@@ -18,28 +18,28 @@ use crate::{
 pub(super) type Progress<'a> = &'a mut dyn FnMut(u64, u64) -> ControlFlow<()>;
 
 /// Runs a blocking copy in the background and streams its progress; `last` turns the result into the last
-/// line. The copy is told to stop when the client has disconnected.
+/// line. The copy is cancelled when the client has disconnected.
 pub(super) fn run_copy<T: Send + 'static>(
     copy: impl FnOnce(Progress<'_>) -> T + Send + 'static,
     last: impl FnOnce(T) -> Line + Send + 'static,
 ) -> BoxStream<'static, Line> {
-    let (tell, told) = mpsc::channel(16);
+    let (sender, receiver) = mpsc::channel(16);
     let job = tasks::blocking(move || {
         copy(&mut |done, of| {
             let step = json!({ "bytes": done, "of": of });
             // A slow client misses progress lines. A client that has disconnected ends the copy.
-            match tell.try_send(Line::Progress(step)) {
+            match sender.try_send(Line::Progress(step)) {
                 Err(mpsc::error::TrySendError::Closed(_)) => ControlFlow::Break(()),
                 _ => ControlFlow::Continue(()),
             }
         })
     });
-    let state = Some((told, job.boxed(), last));
+    let state = Some((receiver, job.boxed(), last));
     stream::unfold(state, |state| async move {
-        let (mut told, mut job, last) = state?;
+        let (mut receiver, mut job, last) = state?;
         tokio::select! {
             biased;
-            Some(line) = told.recv() => Some((line, Some((told, job, last)))),
+            Some(line) = receiver.recv() => Some((line, Some((receiver, job, last)))),
             copied = &mut job => Some((match copied {
                 Ok(copied) => last(copied),
                 Err(error) => Line::Refused(CommandError::new(CommandErrorKind::Failed, error)),

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::{STEP, late};
+use super::{STEP, warn_stop_timeout};
 use crate::{
     audit::Audit,
     ca_certs,
@@ -84,9 +84,9 @@ impl GatewayCore {
         let scopes = services.scopes.clone();
         let plugins = Arc::new(load_plugins(config, data_dir, services).await?);
         let rules = RulesFingerprint::new(config, data_dir, store.clone());
-        let told = rules.clone();
-        let told = tasks::blocking(move || told.tell()).await;
-        told.context("cannot save the fingerprint of the rules")??;
+        let fingerprint = rules.clone();
+        let saved = tasks::blocking(move || fingerprint.save()).await;
+        saved.context("cannot save the fingerprint of the rules")??;
         let joined = JoinedTopics::new(config.topics.join.iter().cloned());
         let private = PrivateTopics::new(
             config.private_topic.iter().map(|topic| (topic.name.clone(), topic.readers.clone())),
@@ -111,7 +111,7 @@ impl GatewayCore {
         let changed = ingest.policy_changes();
         let watching = plugins.watch(move || {
             changed();
-            if let Err(error) = rules.tell() {
+            if let Err(error) = rules.save() {
                 tracing::error!("{error:#}");
             }
         });
@@ -162,12 +162,12 @@ impl GatewayCore {
     /// Stops the pipeline, which answers the events in flight, and then the plugins.
     pub async fn stop_pipeline(&self) {
         if tokio::time::timeout(STEP, self.ingest.stop()).await.is_err() {
-            late("the pipeline");
+            warn_stop_timeout("the pipeline");
         }
         let plugins = self.plugins.clone();
         let ended = tasks::blocking(move || plugins.end());
         if !matches!(tokio::time::timeout(STEP, ended).await, Ok(Ok(()))) {
-            late("a plugin's program");
+            warn_stop_timeout("a plugin's program");
         }
     }
 
@@ -179,14 +179,14 @@ impl GatewayCore {
             tokio::time::timeout(STEP, tasks::blocking(move || kv.stop())).await,
             Ok(Ok(()))
         ) {
-            late("the plugins' storage");
+            warn_stop_timeout("the plugins' storage");
         }
         if tokio::time::timeout(STEP, self.store.close()).await.is_err() {
-            late("a query");
+            warn_stop_timeout("a query");
         }
         let refusals = self.refusals.clone();
         if tokio::time::timeout(STEP, tasks::blocking(move || refusals.close())).await.is_err() {
-            late("the refusal log");
+            warn_stop_timeout("the refusal log");
         }
     }
 }
@@ -204,10 +204,10 @@ pub(super) fn routes(config: &Config) -> Routes {
 /// Options for connections to other relays.
 async fn links(config: &Config) -> anyhow::Result<RelayClientOptions> {
     let file = &config.upstream_tls.ca_file;
-    let wrong = |why: String| anyhow::anyhow!("upstream_tls.ca_file: {why}");
-    let authorities = ca_certs::read(file).await.map_err(wrong)?;
+    let invalid = |why: String| anyhow::anyhow!("upstream_tls.ca_file: {why}");
+    let authorities = ca_certs::read(file).await.map_err(invalid)?;
     let links = RelayClientOptions::new(config.limits.max_event_bytes).trusting(authorities);
-    links.map_err(|error| wrong(format!("{}: {error}", file.display())))
+    links.map_err(|error| invalid(format!("{}: {error}", file.display())))
 }
 
 /// Fingerprint of everything that decides whether events are accepted: limits, retention, plugins and their
@@ -234,14 +234,14 @@ impl RulesFingerprint {
     }
 
     /// Adds the current plugins and grants to the fingerprint and saves it in the database. Blocks.
-    fn tell(&self) -> anyhow::Result<()> {
+    fn save(&self) -> anyhow::Result<()> {
         let mut hash = DefaultHasher::new();
         self.settings.hash(&mut hash);
         plugins::fingerprint(&self.plugins).hash(&mut hash);
         // Not a live database: `grants.toml`.
         std::fs::read(&self.grants).unwrap_or_default().hash(&mut hash);
-        let told = self.store.set_rules_fingerprint(hash.finish().cast_signed());
-        told.context("cannot save the fingerprint of the rules")
+        let saved = self.store.set_rules_fingerprint(hash.finish().cast_signed());
+        saved.context("cannot save the fingerprint of the rules")
     }
 }
 

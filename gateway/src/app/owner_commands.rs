@@ -29,8 +29,8 @@ pub(super) async fn execute(
         OwnerRequest::Status => owners.status().await?,
         OwnerRequest::Where { id } => {
             let why = "not an event id; write 64 hex digits, note1… or nevent1…";
-            let wrong = || CommandError::new(CommandErrorKind::Wrong, why);
-            owners.locate(EventId::from_text(&id).ok_or_else(wrong)?).await?
+            let invalid = || CommandError::new(CommandErrorKind::Wrong, why);
+            owners.locate(EventId::from_text(&id).ok_or_else(invalid)?).await?
         }
         OwnerRequest::List => json!({ "owners": owners.owners().await? }),
         OwnerRequest::Add { key } => {

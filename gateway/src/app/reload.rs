@@ -126,16 +126,16 @@ impl Reload {
     /// With one line for each error; then nothing was changed.
     pub async fn reload(&self) -> Result<Reloaded, Vec<String>> {
         let mut running = self.running.lock().await;
-        let loaded = self.load().await.map_err(|errors| self.wrong(errors))?;
+        let loaded = self.load().await.map_err(|errors| self.record_failure(errors))?;
         let applied = match self.parts.take(&mut running, &loaded.config).await {
             Ok(applied) => applied,
-            Err(error) => return Err(self.wrong(vec![error.to_string()])),
+            Err(error) => return Err(self.record_failure(vec![error.to_string()])),
         };
         let needs_restart = needing_restart(&running, &loaded.config);
         if let Some(file) = &loaded.file {
-            self.sources().insist_on(file.clone());
+            self.sources().require_file(file.clone());
         }
-        self.took(&applied, &needs_restart);
+        self.record_success(&applied, &needs_restart);
         Ok(Reloaded { file: loaded.file, applied, needs_restart })
     }
 
@@ -185,7 +185,7 @@ impl Reload {
         read.map_or(Content::Nothing, Content::Text)
     }
 
-    fn wrong(&self, errors: Vec<String>) -> Vec<String> {
+    fn record_failure(&self, errors: Vec<String>) -> Vec<String> {
         let mut state = self.state.lock();
         // The same errors are logged only once; each caller still gets them.
         if state.errors != errors {
@@ -198,7 +198,7 @@ impl Reload {
         errors
     }
 
-    fn took(&self, applied: &Applied, needs_restart: &[String]) {
+    fn record_success(&self, applied: &Applied, needs_restart: &[String]) {
         let mut state = self.state.lock();
         for (what, names) in
             [("new", &applied.added), ("changed", &applied.changed), ("removed", &applied.removed)]
@@ -233,14 +233,14 @@ impl Reloading {
         if applied.is_ok() {
             // Some of these topics become private only after a restart. Until then a public topic may have
             // the same name, and events meant for the private one must not be routed there.
-            let is_early = led_to(next).any(|topic| later.contains(topic));
+            let is_early = routed_topics(next).any(|topic| later.contains(topic));
             if !is_early && self.routing.change(routes(next)) {
                 running.topics.default.clone_from(&next.topics.default);
                 running.topics.tagged_also_default = next.topics.tagged_also_default;
                 running.route.clone_from(&next.route);
             }
             if joined.is_ok() {
-                running.topics.join = staying(running, next, private);
+                running.topics.join = topics_to_keep(running, next, private);
             }
         }
         // Topics are left last, because streams and routes used them until now. If not all new topics could
@@ -257,15 +257,15 @@ impl Reloading {
 }
 
 /// The topics to which events published on `/` are routed.
-fn led_to(config: &Config) -> impl Iterator<Item = &TopicName> {
+fn routed_topics(config: &Config) -> impl Iterator<Item = &TopicName> {
     config.route.iter().flat_map(|route| &route.topics).chain(&config.topics.default)
 }
 
 /// The public topics to stay in: those of the new configuration, and those that the current routes still use.
 /// If these were left, their events would go to other topics and might become public.
-fn staying(running: &Config, next: &Config, private: &PrivateTopics) -> Vec<TopicName> {
+fn topics_to_keep(running: &Config, next: &Config, private: &PrivateTopics) -> Vec<TopicName> {
     let mut topics = next.topics.join.clone();
-    for topic in led_to(running).filter(|topic| !private.contains(topic)) {
+    for topic in routed_topics(running).filter(|topic| !private.contains(topic)) {
         if !topics.contains(topic) {
             topics.push(topic.clone());
         }
@@ -363,7 +363,7 @@ mod tests {
         let private = PrivateTopics::default();
         private.insert(&TopicName::new("den").unwrap());
         let running = config(&["town", "diary", "inn"], &["diary", "den"]);
-        let stay = staying(&running, &config(&["town", "port"], &[]), &private);
+        let stay = topics_to_keep(&running, &config(&["town", "port"], &[]), &private);
         assert_eq!(stay, config(&["town", "port", "diary"], &[]).topics.join);
     }
 }

@@ -52,14 +52,14 @@ pub fn backup(args: BackupArgs, places: &GlobalArgs) -> ExitCode {
     drop(progress);
     let code = match answer {
         Ok(answer) if output.json => print(&format!("{answer}\n")),
-        Ok(answer) => print(&said(&answer)),
+        Ok(answer) => print(&format_reply(&answer)),
         Err(failure) => failure.report(),
     };
     reached.close();
     code
 }
 
-fn said(answer: &Value) -> String {
+fn format_reply(answer: &Value) -> String {
     let mut lines = format!(
         "{}: {}, {}\n",
         text(&answer["file"]),

@@ -27,12 +27,12 @@ pub(super) fn reload(output: Output, places: GlobalArgs) -> ExitCode {
     };
     match control::ask(&data_dir, &Command::ConfigReload, drop) {
         Ok(answer) if output.json => print(&format!("{answer}\n")),
-        Ok(answer) => print(&said(&answer)),
+        Ok(answer) => print(&format_reply(&answer)),
         Err(failure) => failure.report(),
     }
 }
 
-fn said(answer: &Value) -> String {
+fn format_reply(answer: &Value) -> String {
     let mut lines = format!("read {}\n", text(&answer["file"]));
     for (what, name) in [("new", "added"), ("changed", "changed"), ("removed", "removed")] {
         if !list(&answer[name]).is_empty() {

@@ -98,7 +98,7 @@ pub(super) fn run(loaded: &Loaded, output: Output) -> ExitCode {
         let checks = json!({ "gateway_running": is_running, "checks": checks });
         print(&format!("{checks}\n"))
     } else {
-        print(&said(&checks))
+        print(&format_checks(&checks))
     };
     let has_failed = checks.iter().any(|check| check.verdict == CheckStatus::Failed);
     if has_failed { ExitCode::FAILURE } else { printed }
@@ -144,7 +144,7 @@ async fn ask(loaded: &Loaded) -> Result<(Vec<CheckResult>, Option<Vec<String>>),
     Ok((checks, serde_json::from_value(answer["servers"].clone()).ok()))
 }
 
-fn said(checks: &[CheckResult]) -> String {
+fn format_checks(checks: &[CheckResult]) -> String {
     let width = checks.iter().map(|check| check.what.chars().count()).max().unwrap_or_default();
     let mut lines = String::new();
     for CheckResult { what, verdict, found, advice } in checks {

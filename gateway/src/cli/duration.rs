@@ -2,8 +2,8 @@
 
 /// Seconds from a number with a unit, like `10m`.
 pub(super) fn seconds(text: &str) -> Result<u64, String> {
-    let wrong = || "write a time like 90s, 10m, 2h, 30d or 8w".to_owned();
-    let unit = text.char_indices().next_back().map(|(at, _)| at).ok_or_else(wrong)?;
+    let invalid = || "write a time like 90s, 10m, 2h, 30d or 8w".to_owned();
+    let unit = text.char_indices().next_back().map(|(at, _)| at).ok_or_else(invalid)?;
     let (number, unit) = text.split_at(unit);
     let factor = match unit {
         "s" => 1,
@@ -11,10 +11,10 @@ pub(super) fn seconds(text: &str) -> Result<u64, String> {
         "h" => 3_600,
         "d" => 86_400,
         "w" => 7 * 86_400,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    number.checked_mul(factor).ok_or_else(wrong)
+    let number: u64 = number.parse().map_err(|_| invalid())?;
+    number.checked_mul(factor).ok_or_else(invalid)
 }
 
 #[cfg(test)]

@@ -209,13 +209,13 @@ fn deleted(
     let topic = args.topic.clone();
     let count = Command::Scan { filter: filter.clone(), topic: topic.clone(), count: true };
     let matches = reached.ask(count, ignore_progress)?["count"].as_u64().unwrap_or_default();
-    let said = |deleted: u64| match args.output.json {
+    let format_deleted = |deleted: u64| match args.output.json {
         true => print(&format!("{}\n", json!({ "matches": matches, "deleted": deleted }))),
         false if args.dry_run => print(&format!("{}; nothing was deleted\n", matching(matches))),
         false => print(&format!("deleted {}\n", pluralize(deleted, "event", "events"))),
     };
     if args.dry_run || matches == 0 {
-        return Ok(said(0));
+        return Ok(format_deleted(0));
     }
     if !args.yes && !confirm(reached, matches)? {
         return Ok(ExitCode::from(USAGE));
@@ -231,7 +231,7 @@ fn deleted(
     };
     let answer = reached.ask(Command::Delete { filter, topic }, step);
     drop(progress);
-    Ok(said(answer?["deleted"].as_u64().unwrap_or_default()))
+    Ok(format_deleted(answer?["deleted"].as_u64().unwrap_or_default()))
 }
 
 /// The filter as JSON, limited to events of this age.

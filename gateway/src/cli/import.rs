@@ -81,7 +81,7 @@ struct ImportTotals {
     refused_before: u64,
     reasons: BTreeMap<String, u64>,
     first: Option<(u64, String)>,
-    took: Duration,
+    elapsed: Duration,
 }
 
 /// Why an import stopped early.
@@ -167,7 +167,7 @@ pub fn import(args: ImportArgs, places: &GlobalArgs) -> ExitCode {
     };
     drop(progress);
     let at_once = matches!(broken, Some(ImportStop::AtOnce));
-    let code = told(&sum, broken, &file, begin, &mark, output);
+    let code = print_result(&sum, broken, &file, begin, &mark, output);
     if at_once {
         // Events that were counted are on disk. Everything else ends with the process.
         std::process::exit(INTERRUPTED.into());
@@ -177,7 +177,7 @@ pub fn import(args: ImportArgs, places: &GlobalArgs) -> ExitCode {
 }
 
 /// Prints the result and returns the exit code.
-fn told(
+fn print_result(
     sum: &ImportTotals,
     broken: Option<ImportStop>,
     file: &Path,
@@ -288,7 +288,7 @@ impl Importing<'_> {
                     }
                 }
                 Some((part, answer)) = in_flight.next(), if !in_flight.is_empty() => {
-                    match answer.and_then(|value| self.understood(value)) {
+                    match answer.and_then(|value| self.parse_reply(value)) {
                         Ok(imported) => {
                             self.progress.add(part.end.offset.saturating_sub(reached.offset));
                             reached = part.end;
@@ -323,7 +323,7 @@ impl Importing<'_> {
                 },
             }
         }
-        sum.took = begun.elapsed();
+        sum.elapsed = begun.elapsed();
         match &broken {
             None => self.mark.forget(),
             Some(_) => self.mark.save(),
@@ -338,7 +338,7 @@ impl Importing<'_> {
         (part, answer)
     }
 
-    fn understood(&self, answer: Value) -> Result<Imported, ControlError> {
+    fn parse_reply(&self, answer: Value) -> Result<Imported, ControlError> {
         serde_json::from_value(answer).map_err(|error| ControlError::Broken {
             path: self.reached.data_dir.clone(),
             why: format!("the answer is not understood: {error}"),
@@ -413,7 +413,7 @@ impl ImportTotals {
             "refused": self.refused,
             "refused_before": self.refused_before,
             "reasons": self.reasons,
-            "seconds": self.took.as_secs_f64(),
+            "seconds": self.elapsed.as_secs_f64(),
             "first_refused": first.map(|(line, reason)| json!({ "line": line, "reason": reason })),
         })
     }

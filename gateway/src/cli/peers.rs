@@ -19,12 +19,12 @@ pub(super) fn run(output: Output, places: GlobalArgs) -> ExitCode {
     };
     match control::ask(&data_dir, &Command::Peers, drop) {
         Ok(answer) if output.json => print(&format!("{answer}\n")),
-        Ok(answer) => print(&said(&answer)),
+        Ok(answer) => print(&format_reply(&answer)),
         Err(failure) => failure.report(),
     }
 }
 
-fn said(answer: &Value) -> String {
+fn format_reply(answer: &Value) -> String {
     format!(
         "endpoint     {}\naddresses    {}\niroh relays  {}\n\n{}",
         text(&answer["endpoint"]),

@@ -1,7 +1,7 @@
 //! `nostr-gateway plugin`: manages plugins.
 //!
 //! These commands change the plugins folder and the file with the grants, which a gateway watches. A running
-//! gateway is told to rescan them at once, and provides the status of the plugins.
+//! gateway rescans them at once on request, and provides the status of the plugins.
 
 mod build;
 mod describe;
@@ -41,7 +41,7 @@ use crate::{
 };
 
 pub(super) use describe::table_of;
-use describe::{asks, shown, state};
+use describe::{requirements, shown, state};
 
 #[derive(Debug, Args)]
 pub struct PluginArgs {
@@ -143,9 +143,9 @@ fn capability(name: &str) -> Result<Capability, String> {
 pub(super) fn run(args: PluginArgs, places: GlobalArgs) -> ExitCode {
     // These commands need no data directory.
     match &args.command {
-        PluginCommand::Check { path, output } => return told(check(path), *output),
-        PluginCommand::New(args) => return told(scaffold::new(args), args.output),
-        PluginCommand::Build(args) => return told(build::build(args), args.output),
+        PluginCommand::Check { path, output } => return print_result(check(path), *output),
+        PluginCommand::New(args) => return print_result(scaffold::new(args), args.output),
+        PluginCommand::Build(args) => return print_result(build::build(args), args.output),
         PluginCommand::Test(args) => return test::test(args),
         _ => {}
     }
@@ -154,18 +154,18 @@ pub(super) fn run(args: PluginArgs, places: GlobalArgs) -> ExitCode {
         Err(code) => return code,
     };
     match args.command {
-        PluginCommand::List(output) => told(place.list(), output),
-        PluginCommand::Show(Plugin { id, output }) => told(place.show(&id), output),
+        PluginCommand::List(output) => print_result(place.list(), output),
+        PluginCommand::Show(Plugin { id, output }) => print_result(place.show(&id), output),
         PluginCommand::Add { path, grant, replace, reset_config, output } => {
-            told(place.add(&path, &grant, replace, reset_config), output)
+            print_result(place.add(&path, &grant, replace, reset_config), output)
         }
         PluginCommand::Remove { plugin: Plugin { id, output }, keep_data } => {
-            told(place.remove(&id, keep_data), output)
+            print_result(place.remove(&id, keep_data), output)
         }
         PluginCommand::Enable { plugin: Plugin { id, output }, grant } => {
-            told(place.enable(&id, &grant), output)
+            print_result(place.enable(&id, &grant), output)
         }
-        PluginCommand::Disable(Plugin { id, output }) => told(place.disable(&id), output),
+        PluginCommand::Disable(Plugin { id, output }) => print_result(place.disable(&id), output),
         PluginCommand::Check { .. }
         | PluginCommand::New(_)
         | PluginCommand::Build(_)
@@ -188,10 +188,10 @@ impl<E: std::error::Error> From<E> for CommandFailure {
     }
 }
 
-fn told(result: Result<CommandOutput, CommandFailure>, output: Output) -> ExitCode {
+fn print_result(result: Result<CommandOutput, CommandFailure>, output: Output) -> ExitCode {
     match result {
-        Ok(said) if output.json => print(&format!("{}\n", said.json)),
-        Ok(said) => print(&said.text),
+        Ok(done) if output.json => print(&format!("{}\n", done.json)),
+        Ok(done) => print(&done.text),
         Err(CommandFailure(why)) => {
             eprintln!("{why}");
             ExitCode::FAILURE
@@ -250,12 +250,12 @@ impl PluginDirs {
             Some(answer) => answer["plugins"].clone(),
             None => json!(install::list(&self.dir, &self.granted()?)?),
         };
-        let mut said = match list(&plugins) {
+        let mut message = match list(&plugins) {
             [] => format!("there is no plugin in {}\n", self.dir.display()),
             plugins => table_of(plugins),
         };
         if self.running.is_none() {
-            said.push_str(&format!(
+            message.push_str(&format!(
                 "\nno gateway is running in {}: these are the plugins in {}\n",
                 self.data_dir.display(),
                 self.dir.display()
@@ -263,7 +263,7 @@ impl PluginDirs {
         }
         let running = self.running.is_some();
         let json = json!({ "running": running, "dir": self.dir, "plugins": plugins });
-        Ok(CommandOutput { json, text: said })
+        Ok(CommandOutput { json, text: message })
     }
 
     fn show(&self, id: &str) -> Result<CommandOutput, CommandFailure> {
@@ -275,12 +275,12 @@ impl PluginDirs {
                 found.ok_or_else(|| self.unknown(id))?
             }
         };
-        let mut said = shown(&plugin);
+        let mut message = shown(&plugin);
         if self.running.is_none() {
             let data_dir = self.data_dir.display();
-            said.push_str(&format!("\nno gateway is running in {data_dir}\n"));
+            message.push_str(&format!("\nno gateway is running in {data_dir}\n"));
         }
-        Ok(CommandOutput { json: plugin, text: said })
+        Ok(CommandOutput { json: plugin, text: message })
     }
 
     fn add(
@@ -294,7 +294,7 @@ impl PluginDirs {
         let id = package.manifest.id.clone();
         let mut granted = self.granted()?;
         granted.allow(&id, grant);
-        let asks = asks(&package.described(&granted));
+        let requirements = requirements(&package.described(&granted));
         let missing = granted.missing(&id, &package.manifest.capabilities);
         if !missing.is_empty() {
             let missing = listed(&missing);
@@ -303,7 +303,7 @@ impl PluginDirs {
                 false => "it needs extra capabilities. To allow them",
             };
             return Err(CommandFailure(format!(
-                "{asks}\nnot installed: {why}, add it with --grant {missing}"
+                "{requirements}\nnot installed: {why}, add it with --grant {missing}"
             )));
         }
         let unfit = |error: &dyn std::error::Error| {
@@ -331,8 +331,8 @@ impl PluginDirs {
         let details = json!({ "id": id, "version": version, "from": path.to_string_lossy(), "replace": replace });
         Audit::new(&self.data_dir).record(Actor::Operator, "plugin_add", details);
         self.change(&id, GrantChange::Enable(grant))?;
-        let said = format!("{asks}\ninstalled in {}\n{kept}{ended}", folder.display());
-        self.after(&id, Some(&folder), said)
+        let message = format!("{requirements}\ninstalled in {}\n{kept}{ended}", folder.display());
+        self.after(&id, Some(&folder), message)
     }
 
     fn remove(&self, id: &str, keep_data: bool) -> Result<CommandOutput, CommandFailure> {
@@ -340,7 +340,7 @@ impl PluginDirs {
         let details = json!({ "id": id, "keep_data": keep_data });
         Audit::new(&self.data_dir).record(Actor::Operator, "plugin_remove", details);
         self.change(id, GrantChange::Forget)?;
-        self.look(Some(&folder))?;
+        self.rescan(Some(&folder))?;
         if !keep_data {
             match &self.running {
                 Some(_) => drop(self.ask(&Command::PluginForget { id: id.to_owned() })?),
@@ -360,15 +360,15 @@ impl PluginDirs {
     fn enable(&self, id: &str, grant: &[Capability]) -> Result<CommandOutput, CommandFailure> {
         self.require(id)?;
         self.change(id, GrantChange::Enable(grant))?;
-        let mut said = format!("{id} is enabled\n");
+        let mut message = format!("{id} is enabled\n");
         if self.running.is_some() {
-            self.look(None)?;
+            self.rescan(None)?;
             let lifted = self.ask(&Command::PluginLift { id: id.to_owned() })?;
             if lifted["lifted"] == true {
-                said.push_str("its quarantine has ended\n");
+                message.push_str("its quarantine has ended\n");
             }
         }
-        self.after(id, None, said)
+        self.after(id, None, message)
     }
 
     fn disable(&self, id: &str) -> Result<CommandOutput, CommandFailure> {
@@ -393,7 +393,7 @@ impl PluginDirs {
     }
 
     /// Tells the running gateway, if there is one, to rescan the plugins.
-    fn look(&self, folder: Option<&Path>) -> Result<Option<Value>, CommandFailure> {
+    fn rescan(&self, folder: Option<&Path>) -> Result<Option<Value>, CommandFailure> {
         if self.running.is_none() {
             return Ok(None);
         }
@@ -407,25 +407,29 @@ impl PluginDirs {
         &self,
         id: &str,
         folder: Option<&Path>,
-        said: String,
+        message: String,
     ) -> Result<CommandOutput, CommandFailure> {
-        let Some(answer) = self.look(folder)? else {
+        let Some(answer) = self.rescan(folder)? else {
             let text = format!(
-                "{said}no gateway is running in {}; takes effect at the next start\n",
+                "{message}no gateway is running in {}; takes effect at the next start\n",
                 self.data_dir.display()
             );
             return Ok(CommandOutput { json: json!({ "id": id, "running": false }), text });
         };
         let plugin = list(&answer["plugins"]).iter().find(|plugin| plugin["id"] == id);
         let Some(plugin) = plugin else {
-            return Err(CommandFailure(format!("{said}but the running gateway does not find it")));
+            return Err(CommandFailure(format!(
+                "{message}but the running gateway does not find it"
+            )));
         };
         let state = state(plugin);
         if !plugin["state"]["broken"].is_null() || !plugin["update"].is_null() {
-            return Err(CommandFailure(format!("{said}but in the running gateway it is {state}")));
+            return Err(CommandFailure(format!(
+                "{message}but in the running gateway it is {state}"
+            )));
         }
         let json = json!({ "id": id, "running": true, "state": plugin["state"] });
-        Ok(CommandOutput { json, text: format!("{said}in the running gateway it is {state}\n") })
+        Ok(CommandOutput { json, text: format!("{message}in the running gateway it is {state}\n") })
     }
 }
 
@@ -437,14 +441,14 @@ fn in_folder(folder: &Path, name: &str) -> PathBuf {
 fn check(path: &Path) -> Result<CommandOutput, CommandFailure> {
     let package = Package::read(path)?;
     let described = package.described(&Grants::default());
-    let came_to = if package.manifest.is_program() {
+    let outcome = if package.manifest.is_program() {
         package.check_program()?;
         "not started, because programs are not sandboxed; plugin add starts it"
     } else {
         package.check()?;
         "it starts"
     };
-    let text = format!("{}\n{came_to}\n", asks(&described));
+    let text = format!("{}\n{outcome}\n", requirements(&described));
     Ok(CommandOutput { json: described, text })
 }
 

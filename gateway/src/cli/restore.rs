@@ -74,7 +74,7 @@ pub fn restore(args: RestoreArgs, places: &GlobalArgs) -> ExitCode {
     };
     match restored {
         Ok(restored) if output.json => print(&format!("{}\n", json!(restored))),
-        Ok(restored) => print(&what_came(&restored)),
+        Ok(restored) => print(&format_restored(&restored)),
         Err(code) => code,
     }
 }
@@ -120,7 +120,7 @@ fn restore_running(
     eprintln!("backup verified; the gateway is restarting");
     let is_back = reached.runtime.block_on(async {
         tokio::select! {
-            is_back = comes_back(&reached.data_dir) => Some(is_back),
+            is_back = wait_for_restart(&reached.data_dir) => Some(is_back),
             () = command_target::interrupted() => None,
         }
     });
@@ -132,7 +132,7 @@ fn restore_running(
             Ok(Restored { events: number(&answer["events"]), files, before: Some(before) })
         }
         Some(is_back) => {
-            eprintln!("{}", what_went_wrong(&reached.data_dir, &before, is_back));
+            eprintln!("{}", format_failure(&reached.data_dir, &before, is_back));
             Err(ExitCode::FAILURE)
         }
         None => {
@@ -143,13 +143,13 @@ fn restore_running(
 }
 
 /// Waits until a gateway has opened the data directory again and answers, with or without the backup.
-async fn comes_back(data_dir: &Path) -> bool {
+async fn wait_for_restart(data_dir: &Path) -> bool {
     let begun = Instant::now();
     let mut seen = begun;
     while begun.elapsed() < RESTART_TIMEOUT && seen.elapsed() < STOPPED_AFTER {
         tokio::time::sleep(POLL_INTERVAL).await;
         let answers = control::is_answering(data_dir).await;
-        if answers && !replace::is_under_way(data_dir) {
+        if answers && !replace::is_in_progress(data_dir) {
             return true;
         }
         if answers || control::is_held(data_dir) {
@@ -159,7 +159,7 @@ async fn comes_back(data_dir: &Path) -> bool {
     false
 }
 
-fn what_went_wrong(data_dir: &Path, before: &Path, is_back: bool) -> String {
+fn format_failure(data_dir: &Path, before: &Path, is_back: bool) -> String {
     if is_back {
         return "the gateway is running again with its previous data; see its log for the reason"
             .to_owned();
@@ -175,7 +175,7 @@ fn what_went_wrong(data_dir: &Path, before: &Path, is_back: bool) -> String {
     format!("the gateway did not start again; see its log. {state}")
 }
 
-fn what_came(restored: &Restored) -> String {
+fn format_restored(restored: &Restored) -> String {
     let mut lines = format!("restored {}", pluralize(restored.events, "event", "events"));
     let plugins = restored.files.iter().filter(|name| name.starts_with("plugins")).count();
     let others = restored.files.iter().filter(|name| !name.starts_with("plugins"));

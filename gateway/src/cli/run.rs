@@ -63,7 +63,7 @@ async fn serve(
 ) -> anyhow::Result<()> {
     let mut reload = ReloadSignal::new()?;
     if let Some(file) = loaded.file {
-        sources.insist_on(file);
+        sources.require_file(file);
     }
     let data_dir = DataDir::open_to_run(&loaded.data_dir, after_restore.map(|_| OTHERS))?;
     if let Some(insecure) = Trust::of_process().foreign_parent(data_dir.path()) {
@@ -85,7 +85,7 @@ async fn serve(
         tokio::select! {
             () = stop.received() => break None,
             () = reload.received() => app.reload(),
-            backup = app.restore_asked() => break Some(backup),
+            backup = app.restore_requested() => break Some(backup),
         }
     };
     let is_over = CancellationToken::new();

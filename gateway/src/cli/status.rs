@@ -43,7 +43,7 @@ fn render(status: &Value) -> String {
     let events = pluralize(number(&store["events"]), "event", "events");
     let store = format!("{events}, {}", size(number(&store["bytes"])));
     let health = match status["trouble"].as_str() {
-        Some(trouble) => format!("problem: {trouble}"),
+        Some(problem) => format!("problem: {problem}"),
         None => "ok".to_owned(),
     };
     let rows = [

@@ -103,7 +103,7 @@ pub fn sync(args: SyncArgs, places: &GlobalArgs) -> ExitCode {
     drop(bar);
     let print_figures = |stats: &Value| match output.json {
         true => print(&format!("{stats}\n")),
-        false => print(&said(stats, dry_run, direction)),
+        false => print(&format_stats(stats, dry_run, direction)),
     };
     let code = match answer {
         Ok(stats) => print_figures(&stats),
@@ -159,7 +159,7 @@ fn day(text: &str) -> Option<u64> {
     days.checked_sub(719_468).map(|days| days * 86_400)
 }
 
-pub(super) fn said(stats: &Value, dry_run: bool, direction: Direction) -> String {
+pub(super) fn format_stats(stats: &Value, dry_run: bool, direction: Direction) -> String {
     let count = |name: &str| number(&stats[name]);
     let mut text = String::new();
     if direction != Direction::Up {

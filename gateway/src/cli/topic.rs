@@ -200,16 +200,17 @@ pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
             if matches!(command, Command::TopicExportAdmin { .. }) {
                 eprintln!("{KEEP_SECRET}");
             }
-            let said = match output.json {
+            let rendered = match output.json {
                 true => format!("{answer}\n"),
                 false if with_qr => {
-                    said(&command, &answer) + &topic_directory::qr_code(&text(&answer["link"]))
+                    format_reply(&command, &answer)
+                        + &topic_directory::qr_code(&text(&answer["link"]))
                 }
-                false => said(&command, &answer),
+                false => format_reply(&command, &answer),
             };
-            let printed = print(&said);
+            let printed = print(&rendered);
             let is_sync = matches!(command, Command::TopicSync { .. });
-            match is_sync && broken_off(&answer["result"]).is_some() {
+            match is_sync && incomplete_reason(&answer["result"]).is_some() {
                 true => ExitCode::FAILURE,
                 false => printed,
             }
@@ -270,7 +271,7 @@ fn described(step: &Value) -> String {
 }
 
 /// Formats the reply for the terminal.
-fn said(command: &Command, answer: &Value) -> String {
+fn format_reply(command: &Command, answer: &Value) -> String {
     let name = text(&answer["name"]);
     match command {
         Command::TopicList => topics(&answer["topics"]),
@@ -309,7 +310,7 @@ fn reconciled(name: &str, result: &Value) -> String {
     let gossip_only = count("gossip_only");
     let neighbors = pluralize(gossip_only, "neighbor only gossips", "neighbors only gossip");
     let beside = format!("{neighbors} and cannot be synchronized");
-    match (broken_off(result), result["neighbor"].is_null()) {
+    match (incomplete_reason(result), result["neighbor"].is_null()) {
         (Some(why), _) => format!("{name} is not in sync: {why}\n"),
         (None, true) => format!("{name} has no neighbors to synchronize with\n"),
         (None, false) if count("compared") == 0 => {
@@ -321,7 +322,7 @@ fn reconciled(name: &str, result: &Value) -> String {
 }
 
 /// Why a synchronization is incomplete.
-fn broken_off(result: &Value) -> Option<String> {
+fn incomplete_reason(result: &Value) -> Option<String> {
     if result["finished"] != true {
         return Some("it was interrupted".to_owned());
     }

@@ -16,7 +16,7 @@ use super::{
 use crate::{admin::api::Command, clock::unix_now};
 
 /// Maximum length of a relay's problem in a table.
-const TROUBLE: usize = 100;
+const MAX_PROBLEM_CHARS: usize = 100;
 
 #[derive(Debug, Args)]
 pub struct UpstreamArgs {
@@ -63,13 +63,13 @@ pub(super) fn run(args: UpstreamArgs, places: GlobalArgs) -> ExitCode {
     };
     match control::ask(&data_dir, &command, drop) {
         Ok(answer) if output.json => print(&format!("{answer}\n")),
-        Ok(answer) => print(&said(&command, &answer)),
+        Ok(answer) => print(&format_reply(&command, &answer)),
         Err(failure) => failure.report(),
     }
 }
 
 /// Formats the reply for the terminal.
-fn said(command: &Command, answer: &Value) -> String {
+fn format_reply(command: &Command, answer: &Value) -> String {
     let name = text(&answer["name"]);
     let was_paused = answer["was_paused"] == true;
     match command {
@@ -101,7 +101,7 @@ pub(super) fn table_of(streams: &[Value]) -> String {
             total(&stream["refused"]).to_string(),
             figure("sent"),
             figure("waiting"),
-            in_brief(stream),
+            state_summary(stream),
         ]
     };
     let rows: Vec<_> = streams.iter().map(row).collect();
@@ -133,17 +133,17 @@ fn reason(of: &Value) -> Option<&str> {
 
 /// The state of a stream and the first problem of one of its relays, shortened. `upstream show` has all
 /// problems in full.
-fn in_brief(stream: &Value) -> String {
+fn state_summary(stream: &Value) -> String {
     let mut sides = list(&stream["relays"]).iter().flat_map(|relay| [&relay["up"], relay]);
-    let Some(troubled) = sides.find(|side| reason(side).is_some()) else {
+    let Some(failing) = sides.find(|side| reason(side).is_some()) else {
         return state(stream);
     };
-    let trouble = state(troubled);
-    let (trouble, more) = match trouble.char_indices().nth(TROUBLE) {
-        Some((end, _)) => (&trouble[..end], "…"),
-        None => (&*trouble, ""),
+    let problem = state(failing);
+    let (problem, more) = match problem.char_indices().nth(MAX_PROBLEM_CHARS) {
+        Some((end, _)) => (&problem[..end], "…"),
+        None => (&*problem, ""),
     };
-    format!("{}; a relay is {trouble}{more}", state(stream))
+    format!("{}; a relay is {problem}{more}", state(stream))
 }
 
 /// The sum of the counts of all reasons.
@@ -243,8 +243,8 @@ fn relay_lines(relay: &Value) -> String {
             format!("returned only part of the events of one second, last {last}"),
         ));
     }
-    if let Some(trouble) = past["trouble"].as_str() {
-        rows.push(("problem", trouble.to_owned()));
+    if let Some(problem) = past["trouble"].as_str() {
+        rows.push(("problem", problem.to_owned()));
     }
     let worthless: Vec<String> = ["mismatched", "unasked", "malformed"]
         .into_iter()
@@ -285,7 +285,9 @@ mod tests {
     #[test]
     fn the_table_shows_the_first_problem_of_a_relay() {
         let told = |relays: Value| {
-            in_brief(&serde_json::json!({ "state": "running", "reason": null, "relays": relays }))
+            state_summary(
+                &serde_json::json!({ "state": "running", "reason": null, "relays": relays }),
+            )
         };
         let well = serde_json::json!({ "state": "live", "error": null, "up": null });
         assert_eq!(told(serde_json::json!([well])), "running");
@@ -294,6 +296,6 @@ mod tests {
         let up = serde_json::json!({ "state": "paused", "reason": "no ".repeat(100) });
         let paused = told(serde_json::json!([{ "state": "live", "error": null, "up": up }]));
         assert!(paused.starts_with("running; a relay is paused: no no "), "{paused}");
-        assert_eq!(paused.chars().count(), "running; a relay is ".len() + TROUBLE + 1);
+        assert_eq!(paused.chars().count(), "running; a relay is ".len() + MAX_PROBLEM_CHARS + 1);
     }
 }

@@ -57,9 +57,12 @@ pub(super) fn read(tree: &Dict) -> (Config, Vec<Problem>) {
             Config::default()
         }
     };
-    let wrong: BTreeSet<String> = problems.iter().map(|problem| problem.key.clone()).collect();
+    let invalid_keys: BTreeSet<String> =
+        problems.iter().map(|problem| problem.key.clone()).collect();
     let consequence = |problem: &Problem| {
-        problem.involved().any(|key| wrong.iter().any(|wrong| related(wrong, key)))
+        problem
+            .involved()
+            .any(|key| invalid_keys.iter().any(|invalid_key| related(invalid_key, key)))
     };
     problems.extend(validate::across(&config).into_iter().filter(|p| !consequence(p)));
     (config, problems)
@@ -103,12 +106,12 @@ fn read_table(
         let decoded =
             matches!(key.form, keys::Form::Filter).then(|| with_hex_keys(value)).flatten();
         let value = decoded.as_ref().unwrap_or(value);
-        let wrong = key.form.problems(value);
-        if wrong.is_empty() {
+        let errors = key.form.problems(value);
+        if errors.is_empty() {
             target.insert(name.clone(), value.clone());
         }
-        let wrong = wrong.into_iter();
-        problems.extend(wrong.map(|(place, text)| Problem::new(format!("{path}{place}"), text)));
+        let errors = errors.into_iter();
+        problems.extend(errors.map(|(place, text)| Problem::new(format!("{path}{place}"), text)));
     }
 }
 

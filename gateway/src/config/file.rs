@@ -36,15 +36,16 @@ pub(super) struct File {
 impl File {
     /// Reads the file. Returns `Ok(None)` if it is optional and missing.
     pub fn read(path: &Path, optional: bool) -> Result<Option<Self>, ConfigError> {
-        let wrong = |message: String| ConfigError::new(path.display().to_string(), message);
+        let invalid = |message: String| ConfigError::new(path.display().to_string(), message);
         match std::fs::read(path) {
             Ok(bytes) => {
-                let text = crate::text_encoding::decode(&bytes)
-                    .ok_or_else(|| wrong("the configuration file is not UTF-8 text".to_owned()))?;
+                let text = crate::text_encoding::decode(&bytes).ok_or_else(|| {
+                    invalid("the configuration file is not UTF-8 text".to_owned())
+                })?;
                 Self::parse(path, &text).map(Some)
             }
             Err(error) if optional && error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(wrong(format!("cannot read the configuration file: {error}"))),
+            Err(error) => Err(invalid(format!("cannot read the configuration file: {error}"))),
         }
     }
 

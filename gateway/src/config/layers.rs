@@ -248,12 +248,12 @@ impl Target {
 }
 
 fn toml(text: &str, wanted: &str) -> Result<Value, String> {
-    let wrong = || format!("{} is not {wanted}, written as in TOML", values::quoted(text));
-    let mut tree: Dict = Toml::from_str(&format!("v = {text}")).map_err(|_| wrong())?;
+    let invalid = || format!("{} is not {wanted}, written as in TOML", values::quoted(text));
+    let mut tree: Dict = Toml::from_str(&format!("v = {text}")).map_err(|_| invalid())?;
     match (tree.remove("v"), tree.is_empty()) {
         (Some(value), true) => Ok(value),
         // The text had a line break and another key after it.
-        _ => Err(wrong()),
+        _ => Err(invalid()),
     }
 }
 

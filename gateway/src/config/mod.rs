@@ -130,7 +130,7 @@ impl Sources {
 
     /// Makes a file that was read once mandatory: if it is missing for a moment, the defaults must not take
     /// effect.
-    pub fn insist_on(&mut self, file: PathBuf) {
+    pub fn require_file(&mut self, file: PathBuf) {
         self.file.get_or_insert(file);
     }
 

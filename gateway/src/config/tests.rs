@@ -64,7 +64,7 @@ fn refused(file: &str, expected: &str) {
 fn a_file_that_was_read_once_is_required() {
     let mut user = User::with_file("[topics]\njoin = [\"cats\"]\n");
     let file = user.load().file.unwrap();
-    user.sources.insist_on(file.clone());
+    user.sources.require_file(file.clone());
     std::fs::remove_file(&file).unwrap();
     assert!(user.errors().contains("cannot read the configuration file"), "{}", user.errors());
     // A default file that never existed may be missing.

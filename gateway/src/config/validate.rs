@@ -220,53 +220,53 @@ fn upstreams(config: &Config, problems: &mut Vec<Problem>) {
     }
     let mut names = BTreeSet::new();
     for (index, upstream) in config.upstream.iter().enumerate() {
-        let mut wrong = |key: &str, text: String| {
+        let mut report = |key: &str, text: String| {
             problems.push(Problem::new(format!("upstream[{index}].{key}"), text));
         };
         if !names.insert(&upstream.name) {
-            wrong("name", format!("{:?} is the name of another stream too", upstream.name));
+            report("name", format!("{:?} is the name of another stream too", upstream.name));
         }
-        relays(config, upstream, &mut wrong);
+        relays(config, upstream, &mut report);
         if upstream.filter.matches_nothing() {
-            wrong("filter", "no event matches it".to_owned());
+            report("filter", "no event matches it".to_owned());
         }
         if upstream.filter.limit.is_some() {
             let text = "not allowed in a stream's filter; remove it and use history instead";
-            wrong("filter.limit", text.to_owned());
+            report("filter.limit", text.to_owned());
         }
         if let Some([]) = upstream.plugins.as_deref() {
-            wrong(
+            report(
                 "plugins",
                 "empty; leave it out for all plugins, or name at least one".to_owned(),
             );
         }
         if upstream.direction.is_up() {
-            upwards(config, upstream, &mut wrong);
+            check_publishing(config, upstream, &mut report);
         }
     }
 }
 
 /// Checks the relays of a stream.
-fn relays(config: &Config, upstream: &UpstreamConfig, wrong: &mut impl FnMut(&str, String)) {
+fn relays(config: &Config, upstream: &UpstreamConfig, report: &mut impl FnMut(&str, String)) {
     let (urls, follow) = (&upstream.urls, &upstream.follow);
     match (urls.is_empty(), follow.is_empty()) {
         (true, true) => {
             let text = "missing; name relays in urls, or public keys in follow";
-            wrong("urls", text.to_owned());
+            report("urls", text.to_owned());
         }
         (false, false) => {
             let text = "a stream has either urls or follow; make two streams of it";
-            wrong("follow", text.to_owned());
+            report("follow", text.to_owned());
         }
         (false, true) if urls.len() > MAX_URLS => {
-            wrong("urls", format!("{} relays are too many; at most {MAX_URLS}", urls.len()));
+            report("urls", format!("{} relays are too many; at most {MAX_URLS}", urls.len()));
         }
         (true, false) if follow.len() > MAX_FOLLOWED => {
-            wrong("follow", format!("{} keys are too many; at most {MAX_FOLLOWED}", follow.len()));
+            report("follow", format!("{} keys are too many; at most {MAX_FOLLOWED}", follow.len()));
         }
         (true, false) if upstream.direction.is_up() => {
             let text = "must be \"down\" for a stream with follow";
-            wrong("direction", text.to_owned());
+            report("direction", text.to_owned());
         }
         _ => {}
     }
@@ -275,25 +275,29 @@ fn relays(config: &Config, upstream: &UpstreamConfig, wrong: &mut impl FnMut(&st
         [("urls", urls), ("discover", &upstream.discover), ("fallback", &upstream.fallback)];
     for (name, urls) in lists {
         if name != "urls" && !urls.is_empty() && follow.is_empty() {
-            wrong(name, "only for streams with follow; name relays in urls".to_owned());
+            report(name, "only for streams with follow; name relays in urls".to_owned());
         }
         if name != "urls" && urls.len() > MAX_OWN_RELAYS {
-            wrong(name, format!("{} relays are too many; at most {MAX_OWN_RELAYS}", urls.len()));
+            report(name, format!("{} relays are too many; at most {MAX_OWN_RELAYS}", urls.len()));
         }
         let mut seen = BTreeSet::new();
         for (index, url) in urls.iter().enumerate() {
             let key = format!("{name}[{index}]");
             if own.contains(url) {
-                wrong(&key, format!("{url:?} is this gateway itself"));
+                report(&key, format!("{url:?} is this gateway itself"));
             } else if !seen.insert(normal_url(url)) {
-                wrong(&key, format!("{url:?} is listed twice"));
+                report(&key, format!("{url:?} is listed twice"));
             }
         }
     }
 }
 
 /// Checks a stream that sends events to relays.
-fn upwards(config: &Config, upstream: &UpstreamConfig, wrong: &mut impl FnMut(&str, String)) {
+fn check_publishing(
+    config: &Config,
+    upstream: &UpstreamConfig,
+    report: &mut impl FnMut(&str, String),
+) {
     for (index, topic) in upstream.topics.iter().enumerate() {
         if config.private_topic.iter().any(|private| private.name == *topic) {
             let text = format!(
@@ -301,11 +305,11 @@ fn upwards(config: &Config, upstream: &UpstreamConfig, wrong: &mut impl FnMut(&s
                  direction to \"down\"",
                 topic.as_str()
             );
-            wrong(&format!("topics[{index}]"), text);
+            report(&format!("topics[{index}]"), text);
         }
     }
     if upstream.filter.words().is_some() {
         let text = "search works only with direction \"down\"";
-        wrong("filter.search", text.to_owned());
+        report("filter.search", text.to_owned());
     }
 }

@@ -116,7 +116,7 @@ pub fn is_begun(data_dir: &Path) -> bool {
 }
 
 /// Whether there are files of any restore. Opening the data directory finishes or discards it.
-pub fn is_under_way(data_dir: &Path) -> bool {
+pub fn is_in_progress(data_dir: &Path) -> bool {
     data_dir.join(NEW).exists() || is_begun(data_dir)
 }
 
@@ -452,19 +452,19 @@ mod tests {
     #[test]
     fn interrupted_restores_are_finished_or_discarded() {
         let data = old_directory();
-        assert!(!is_under_way(data.path()));
+        assert!(!is_in_progress(data.path()));
         fill(&begin(data.path()).unwrap());
-        assert!(is_under_way(data.path()) && !is_begun(data.path()));
+        assert!(is_in_progress(data.path()) && !is_begun(data.path()));
         assert!(!finish(data.path()).unwrap(), "it was not scheduled");
-        assert!(!is_under_way(data.path()), "it was discarded");
+        assert!(!is_in_progress(data.path()), "it was discarded");
         assert_eq!(read(data.path().join("gateway.db")), "old gateway.db");
 
         fill(&begin(data.path()).unwrap());
         schedule(data.path(), "before").unwrap();
         assert_eq!(read(data.path().join("gateway.db")), "old gateway.db", "nothing moves yet");
-        assert!(is_under_way(data.path()) && is_begun(data.path()));
+        assert!(is_in_progress(data.path()) && is_begun(data.path()));
         assert!(finish(data.path()).unwrap());
-        assert!(!is_under_way(data.path()));
+        assert!(!is_in_progress(data.path()));
         check(data.path());
 
         let moved = ["gateway.db", "gateway.db-wal", "secrets.age"];

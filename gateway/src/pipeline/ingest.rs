@@ -378,7 +378,7 @@ impl Ingest {
     }
 
     /// Waits for the permits; `None` when the pipeline stops. Must be polled continuously: a permit that is
-    /// assigned to a future that nobody polls is lost to all others.
+    /// assigned to a future that is not polled stays unavailable to the others.
     async fn acquire(&self, event: &Event, is_imported: bool) -> Option<IngestPermits> {
         // First, because a submission that waits for this permit must not hold any that others need.
         let imported = match is_imported {

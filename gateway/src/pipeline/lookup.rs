@@ -33,8 +33,9 @@ impl LookupBudget {
             self.read = self.max;
             return Err(LookupError::Cost);
         }
-        let look = before == 0 || before / ROWS_PER_CLOCK_READ != self.read / ROWS_PER_CLOCK_READ;
-        if look && Instant::now() >= self.until {
+        let check_clock =
+            before == 0 || before / ROWS_PER_CLOCK_READ != self.read / ROWS_PER_CLOCK_READ;
+        if check_clock && Instant::now() >= self.until {
             return Err(LookupError::Cost);
         }
         Ok(())
@@ -67,7 +68,7 @@ pub struct AuthorStats {
 }
 
 /// Queries that run on the calling thread, a pipeline worker. They never wait for the writer. They cover all
-/// stored events, whoever may read them.
+/// stored events, regardless of read access.
 pub trait Lookup: Send + Sync + 'static {
     /// When the first event of an author was stored, in Unix seconds; 0 if that was before database format 15.
     fn first_seen(
@@ -121,14 +122,14 @@ pub trait Lookup: Send + Sync + 'static {
         cost: &mut LookupBudget,
     ) -> Result<Vec<PublicKey>, LookupError>;
 
-    /// Whether that list contains `whom`.
+    /// Whether that list contains `followee`.
     ///
     /// # Errors
     /// When the budget is used up, or the store fails.
     fn is_followed(
         &self,
         author: &PublicKey,
-        whom: &PublicKey,
+        followee: &PublicKey,
         cost: &mut LookupBudget,
     ) -> Result<bool, LookupError>;
 

@@ -130,10 +130,10 @@ pub struct Rules {
 impl Rules {
     fn put(&mut self, list: RuleList, item: &str, text: &str) -> Result<(), ChangeError> {
         let text = Arc::from(text);
-        let wrong = || ChangeError::Malformed(item.to_owned(), list.name());
-        let key = || PublicKey::parse(item).ok_or_else(wrong);
-        let event = || EventId::parse(item).ok_or_else(wrong);
-        let kind = || item.parse::<u16>().map_err(|_| wrong());
+        let malformed = || ChangeError::Malformed(item.to_owned(), list.name());
+        let key = || PublicKey::parse(item).ok_or_else(malformed);
+        let event = || EventId::parse(item).ok_or_else(malformed);
+        let kind = || item.parse::<u16>().map_err(|_| malformed());
         match list {
             RuleList::BannedPubkeys => insert(&mut self.banned_pubkeys, key()?, text),
             RuleList::AllowedPubkeys => insert(&mut self.allowed_pubkeys, key()?, text),
@@ -142,7 +142,7 @@ impl Rules {
             RuleList::AllowedKinds => insert(&mut self.allowed_kinds, kind()?, text),
             RuleList::DisallowedKinds => insert(&mut self.disallowed_kinds, kind()?, text),
             RuleList::BlockedIps => {
-                let network = Network::parse(item).ok_or_else(wrong)?;
+                let network = Network::parse(item).ok_or_else(malformed)?;
                 insert(&mut self.blocked_ips, network, text)
             }
             RuleList::Relay => insert(&mut self.relay, item.to_owned(), text),

@@ -15,7 +15,7 @@ pub enum Direction<'a> {
     ToUpstream(&'a str),
 }
 
-/// What the policy is told in addition to the event.
+/// Context that the policy receives with the event.
 #[derive(Debug)]
 pub struct Context<'a> {
     pub direction: Direction<'a>,

@@ -266,8 +266,8 @@ pub fn parties(message: &Event) -> impl Iterator<Item = PublicKey> {
     author.into_iter().chain(message.tag_values("p").filter_map(PublicKey::parse))
 }
 
-/// Who sees an event as new on `/`. A private event reaches more readers as it joins further topics or
-/// becomes public; nobody sees it twice.
+/// The audience of a new event on `/`. A private event reaches more readers as it joins further topics or
+/// becomes public; no reader receives it twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Audience {
     /// Everyone who may read the event has already seen it.

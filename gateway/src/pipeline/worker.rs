@@ -108,9 +108,9 @@ fn next(jobs: &Receiver<Job>, woken: &Receiver<()>, worker: &mut dyn PolicyWorke
         let job = match jobs.try_recv() {
             Err(TryRecvError::Empty) => crossbeam_channel::select! {
                 recv(jobs) -> job => job.ok()?,
-                recv(woken) -> told => {
+                recv(woken) -> wakeup => {
                     // A closed channel means that no handle is left that could send jobs.
-                    told.ok()?;
+                    wakeup.ok()?;
                     worker.refresh();
                     continue;
                 }

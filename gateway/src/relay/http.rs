@@ -418,7 +418,7 @@ fn with_cors(mut answer: Answer) -> Answer {
 }
 
 fn health(relay: &Relay) -> Answer {
-    match (relay.trouble)() {
+    match (relay.health_problem)() {
         None => text(StatusCode::OK, "ok\n"),
         Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
     }

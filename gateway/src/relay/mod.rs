@@ -83,7 +83,7 @@ pub struct Relay {
     pub search: bool,
     pub metrics: Arc<Metrics>,
     /// The current problem that `/health` reports, if any.
-    pub trouble: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
+    pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
 }
 
 impl Relay {

@@ -149,7 +149,7 @@ impl Moderator {
         let change = Change::moving(target, target.allow_list(), target.ban_list(), &reason);
         let mut entry = self.apply(actor, "ban", details, change).await?;
         let disconnected = match target {
-            RuleTarget::Key(_) => self.close_unwelcome(),
+            RuleTarget::Key(_) => self.close_unauthorized(),
             RuleTarget::Event(_) => 0,
             RuleTarget::Address(network) => {
                 self.connections.close_where(|address, _| network.contains(address))
@@ -210,7 +210,7 @@ impl Moderator {
         let list = target.allow_list().ok_or(ModeratorError::NoAllowList)?;
         let details = json!({ target.field(): target.to_string() });
         let entry = self.apply(actor, "unallow", details, Change::taking(target, &[list])).await?;
-        let disconnected = self.close_unwelcome();
+        let disconnected = self.close_unauthorized();
         tracing::info!(disconnected, by = actor.name(), "unallowed {} {target}", target.field());
         entry.finish(Ending::Done).await;
         Ok(())
@@ -247,7 +247,7 @@ impl Moderator {
     }
 
     /// Closes the connections whose keys have lost access. All others are checked at their next message.
-    fn close_unwelcome(&self) -> usize {
+    fn close_unauthorized(&self) -> usize {
         self.connections.close_where(|_, viewer| {
             !viewer.keys().is_empty() && self.access.refusal(viewer, Action::Read).is_some()
         })

@@ -27,7 +27,7 @@ const MAX_REFUSALS_PER_MINUTE: NonZeroU32 = NonZeroU32::new(100).expect("a hundr
 const MAX_IDLE: usize = 16_384;
 /// Seconds after which such an address is removed. By then all its buckets are full again.
 const IDLE_TTL_S: u64 = 120;
-/// TCP connections per address beyond the limit on websockets, so that clients can be told about that.
+/// TCP connections per address beyond the limit on websockets, so that clients get an error response.
 const EXTRA_SOCKETS: u32 = 16;
 /// Unanswered COUNT and NEG-OPEN requests per address. Only one per address reads from the store at a time,
 /// because all long queries share a few threads.

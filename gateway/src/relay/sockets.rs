@@ -63,9 +63,9 @@ fn bind_again(
     before: Option<u16>,
 ) -> io::Result<TcpListener> {
     if let Some(port) = before.filter(|_| address.port() == 0) {
-        let mut there = address;
-        there.set_port(port);
-        match listen(there, only_v6) {
+        let mut previous = address;
+        previous.set_port(port);
+        match listen(previous, only_v6) {
             Ok(listener) => return Ok(listener),
             Err(error) => {
                 tracing::warn!(setting, port, %error, "cannot reuse the previous port")

@@ -44,16 +44,16 @@ impl SecretFile {
     ///
     /// # Errors
     /// When the file is damaged, or its key is missing or wrong.
-    pub fn look(folder: &Path, own: &Source, given: Option<Source>) -> Result<bool, SecretsError> {
+    pub fn check(folder: &Path, own: &Source, given: Option<Source>) -> Result<bool, SecretsError> {
         let path = folder.join(FILE);
         let Some(sealed) = private_file::read(&path)? else { return Ok(false) };
         let source = given.unwrap_or_else(|| own.clone());
         let key = source.read()?.ok_or_else(|| SecretsError::NoKey(path.clone()))?;
         match unseal(&path, &sealed, &key, &source) {
             // A key that was configured later is used from the next start.
-            Err(wrong @ SecretsError::WrongKey { .. }) => match own.read()? {
+            Err(error @ SecretsError::WrongKey { .. }) => match own.read()? {
                 Some(earlier) if unseal(&path, &sealed, &earlier, own).is_ok() => Ok(true),
-                _ => Err(wrong),
+                _ => Err(error),
             },
             opened => opened.map(|_| true),
         }
@@ -93,9 +93,9 @@ impl SecretFile {
                 }
                 Ok(file)
             }
-            Err(wrong @ SecretsError::WrongKey { .. }) if is_given => {
-                let Some(earlier) = own.read()? else { return Err(wrong) };
-                let Ok(secrets) = unseal(&path, &sealed, &earlier, &own) else { return Err(wrong) };
+            Err(error @ SecretsError::WrongKey { .. }) if is_given => {
+                let Some(earlier) = own.read()? else { return Err(error) };
+                let Ok(secrets) = unseal(&path, &sealed, &earlier, &own) else { return Err(error) };
                 let file = Self { path, key, secrets };
                 file.write(&file.secrets)?;
                 drop_own_key(&own, Some(&source))?;
@@ -141,7 +141,7 @@ impl SecretFile {
 pub(super) fn drop_own_key(own: &Source, given: Option<&Source>) -> Result<(), SecretsError> {
     let own_file = files::identity(own.path());
     let is_given = given.is_some_and(|given| files::identity(given.path()) == own_file);
-    if is_given || !private_file::is_there(own.path())? {
+    if is_given || !private_file::exists(own.path())? {
         return Ok(());
     }
     private_file::remove_name(own.path())
@@ -211,7 +211,7 @@ fn from_text(text: &[u8]) -> Option<Secrets> {
 }
 
 impl Backend for SecretFile {
-    fn rests_in() -> SecretLocation {
+    fn storage_location() -> SecretLocation {
         SecretLocation::File
     }
 
@@ -219,7 +219,7 @@ impl Backend for SecretFile {
         "the encrypted secrets file"
     }
 
-    fn when_slow() -> &'static str {
+    fn timeout_hint() -> &'static str {
         "the disk or the machine is very busy"
     }
 

@@ -66,14 +66,14 @@ impl Source {
         if matches!(self, Self::Beside(_)) {
             private_file::warn_if_open(self.path());
         }
-        let wrong = |reason: &str| SecretsError::KeyFile {
+        let invalid = |reason: &str| SecretsError::KeyFile {
             path: self.path().to_owned(),
             reason: reason.to_owned(),
         };
         let text = str::from_utf8(&bytes).map_err(|_| {
-            wrong("not text; the key is one line: a passphrase, or what age-keygen makes")
+            invalid("not text; the key is one line: a passphrase, or what age-keygen makes")
         })?;
-        Key::parse(text).map(Some).map_err(wrong)
+        Key::parse(text).map(Some).map_err(invalid)
     }
 }
 

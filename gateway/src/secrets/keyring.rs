@@ -52,13 +52,13 @@ impl Keyring {
         match keyring.index.first_held() {
             // During a move, the index may list entries that are already removed.
             Some(name) if !keyring.index.is_moving() => drop(keyring.get(&name)?),
-            _ => keyring.try_out()?,
+            _ => keyring.self_test()?,
         }
         Ok(keyring)
     }
 
     /// Writes, reads and deletes a test entry.
-    pub fn try_out(&self) -> Result<(), SecretsError> {
+    pub fn self_test(&self) -> Result<(), SecretsError> {
         let secret = Secret::new(rand::random::<[u8; 16]>().to_vec());
         self.put(TEST_ENTRY, &secret)?;
         let entry = self.entry(TEST_ENTRY)?;
@@ -115,7 +115,7 @@ impl Keyring {
 }
 
 impl Backend for Keyring {
-    fn rests_in() -> SecretLocation {
+    fn storage_location() -> SecretLocation {
         SecretLocation::Keyring
     }
 
@@ -123,7 +123,7 @@ impl Backend for Keyring {
         "the keyring"
     }
 
-    fn when_slow() -> &'static str {
+    fn timeout_hint() -> &'static str {
         "it is probably locked and waits to be unlocked"
     }
 

@@ -31,7 +31,7 @@ use file_key::Source;
 use index::Index;
 use keyring::Keyring;
 use plan::{Found, Plan};
-pub use probe::{Probed, probe, probe_coming, probe_open};
+pub use probe::{Probed, probe, probe_backup, probe_open};
 use worker::Worker;
 
 /// Environment variable with the directory of the systemd credentials.
@@ -88,7 +88,7 @@ impl Opening {
             choice => {
                 let index = Index::read(&self.data_dir)?;
                 let found = Found {
-                    file: private_file::is_there(&self.data_dir.join(file::FILE))?,
+                    file: private_file::exists(&self.data_dir.join(file::FILE))?,
                     keyring: index.as_ref().is_some_and(|index| !index.is_empty()),
                     moving: index.as_ref().is_some_and(Index::is_moving),
                     key_given: self.given.is_some(),

@@ -20,7 +20,7 @@ pub(super) fn read(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, SecretsErr
     let file = match fs::File::open(path) {
         Ok(file) => file,
         // A dangling link does not mean a first start: the secrets at its target would be lost.
-        Err(error) if error.kind() == io::ErrorKind::NotFound && is_there(path)? => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && exists(path)? => {
             return Err(SecretsError::Dangling(path.to_owned()));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -37,7 +37,7 @@ pub(super) fn read(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, SecretsErr
 }
 
 /// Returns whether there is anything with this name, even a dangling link.
-pub(super) fn is_there(path: &Path) -> Result<bool, SecretsError> {
+pub(super) fn exists(path: &Path) -> Result<bool, SecretsError> {
     match fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -49,7 +49,7 @@ pub(super) fn is_there(path: &Path) -> Result<bool, SecretsError> {
 /// this returns; before that, the old one does. A link stays one.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), SecretsError> {
     let create = |draft: &Path| {
-        remove_if_there(draft)?;
+        remove_if_exists(draft)?;
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
         #[cfg(unix)]
@@ -75,12 +75,12 @@ pub(super) fn remove(path: &Path) -> Result<(), SecretsError> {
 
 /// Like [`remove`], but keeps the file to which a link leads. For keys, which may open other files too.
 pub(super) fn remove_name(path: &Path) -> Result<(), SecretsError> {
-    remove_if_there(path)
+    remove_if_exists(path)
         .and_then(|()| files::flush_name(path))
         .map_err(|source| SecretsError::Io { path: path.to_owned(), action: "remove", source })
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

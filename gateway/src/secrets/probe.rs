@@ -51,7 +51,7 @@ pub async fn probe(config: &SecretsConfig, data_dir: &Path) -> Result<Probed, Se
 ///
 /// # Errors
 /// When the next start would fail.
-pub fn probe_coming(
+pub fn probe_backup(
     config: &SecretsConfig,
     folder: &Path,
     data_dir: &Path,
@@ -60,9 +60,9 @@ pub fn probe_coming(
         return Ok(());
     }
     let credentials = std::env::var_os(CREDENTIALS_VARIABLE).map(PathBuf::from);
-    let brings_key = private_file::is_there(&folder.join(file_key::FILE))?;
+    let brings_key = private_file::exists(&folder.join(file_key::FILE))?;
     let own = Source::beside(if brings_key { folder } else { data_dir });
-    SecretFile::look(folder, &own, Source::given(config, credentials.as_deref())).map(drop)
+    SecretFile::check(folder, &own, Source::given(config, credentials.as_deref())).map(drop)
 }
 
 /// Writes, reads and deletes a test secret in the store of the running gateway.
@@ -88,25 +88,25 @@ impl Opening {
         match self.plan()? {
             Plan::Memory => Ok(Probed::Memory),
             // The keyring has only copies, which a start does not need.
-            Plan::File | Plan::FileAfterBrokenMove => self.look_at_file().await,
+            Plan::File | Plan::FileAfterBrokenMove => self.probe_file().await,
             Plan::Keyring => self.try_keyring(open_keyring).await,
             Plan::KeyringElseFile => match self.ask_keyring(open_keyring).await {
                 Ok(()) => Ok(Probed::Keyring),
                 Err(error) => Ok(Probed::FileInstead(error)),
             },
             Plan::FromFileToKeyring | Plan::FromKeyringToFile => {
-                self.look_at_file().await?;
+                self.probe_file().await?;
                 self.try_keyring(open_keyring).await
             }
         }
     }
 
-    async fn look_at_file(&self) -> Result<Probed, SecretsError> {
+    async fn probe_file(&self) -> Result<Probed, SecretsError> {
         let (data_dir, given) = (self.data_dir.clone(), self.given.clone());
-        let look = move || SecretFile::look(&data_dir, &Source::beside(&data_dir), given);
-        let looked = tasks::blocking(look).await;
-        let is_there = looked.map_err(|_| SecretsError::Ended("the encrypted file"))??;
-        Ok(if is_there { Probed::File } else { Probed::NoFile })
+        let check = move || SecretFile::check(&data_dir, &Source::beside(&data_dir), given);
+        let checked = tasks::blocking(check).await;
+        let exists = checked.map_err(|_| SecretsError::Ended("the encrypted file"))??;
+        Ok(if exists { Probed::File } else { Probed::NoFile })
     }
 
     async fn try_keyring(&self, open: impl OpenKeyring) -> Result<Probed, SecretsError> {
@@ -117,6 +117,6 @@ impl Opening {
     }
 
     async fn ask_keyring(&self, open: impl OpenKeyring) -> Result<(), SecretsError> {
-        self.keyring(open).await?.call(|keyring| keyring.try_out()).await
+        self.keyring(open).await?.call(|keyring| keyring.self_test()).await
     }
 }

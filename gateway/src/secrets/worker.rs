@@ -18,11 +18,11 @@ const QUEUE: usize = 256;
 
 /// A blocking store. It lives on one thread, so its calls never run at the same time.
 pub(super) trait Backend: 'static {
-    fn rests_in() -> SecretLocation;
+    fn storage_location() -> SecretLocation;
     /// Its name in error messages.
     fn called() -> &'static str;
     /// The likely reason for a timeout.
-    fn when_slow() -> &'static str;
+    fn timeout_hint() -> &'static str;
     fn get(&mut self, name: &str) -> Result<Option<Secret>, SecretsError>;
     fn set(&mut self, name: &str, secret: &Secret) -> Result<(), SecretsError>;
     fn delete(&mut self, name: &str) -> Result<(), SecretsError>;
@@ -58,7 +58,7 @@ impl<B: Backend> Worker<B> {
             Err(error) => drop(opened.send(Err(error))),
         };
         let place = std::path::PathBuf::from(B::called());
-        tasks::thread(format!("secrets-{}", B::rests_in().as_str()), body)
+        tasks::thread(format!("secrets-{}", B::storage_location().as_str()), body)
             .map_err(|source| SecretsError::Io { path: place, action: "open", source })?;
         answer::<B, _>(limit, is_open).await?;
         Ok(Self { jobs, limit })
@@ -107,13 +107,13 @@ async fn answer<B: Backend, T>(
     match timeout(limit, reply).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(SecretsError::Ended(B::called())),
-        Err(_) => Err(SecretsError::Timeout { what: B::called(), limit, why: B::when_slow() }),
+        Err(_) => Err(SecretsError::Timeout { what: B::called(), limit, why: B::timeout_hint() }),
     }
 }
 
 impl<B: Backend> SecretStore for Worker<B> {
     fn location(&self) -> SecretLocation {
-        B::rests_in()
+        B::storage_location()
     }
 
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Secret>, SecretError>> {

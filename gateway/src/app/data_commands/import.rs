@@ -81,9 +81,9 @@ async fn submit(ingest: &Ingest, number: u64, candidate: Candidate) -> (u64, Out
 }
 
 impl Imported {
-    fn refuse(&mut self, line: u64, reason: String, told: usize) {
+    fn refuse(&mut self, line: u64, reason: String, max_lines: usize) {
         self.refused += 1;
-        if self.lines.len() < told {
+        if self.lines.len() < max_lines {
             self.lines.push((line, reason.clone()));
         }
         // The number of different reasons is limited, because plugins can return any text.

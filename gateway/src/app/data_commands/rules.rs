@@ -115,16 +115,16 @@ fn reply(target: RuleTarget, already: bool) -> Value {
 }
 
 fn read(request: RuleRequest) -> Result<(RuleTarget, String), CommandError> {
-    let wrong = |why: &str| CommandError::new(CommandErrorKind::Wrong, why);
+    let invalid = |why: &str| CommandError::new(CommandErrorKind::Wrong, why);
     let target = match (request.key, request.event, request.address) {
         (Some(key), None, None) => RuleTarget::Key(key),
         (None, Some(id), None) => RuleTarget::Event(super::event_id(&id)?),
         (None, None, Some(network)) => RuleTarget::Address(network),
-        _ => return Err(wrong("name exactly one of key, event and address")),
+        _ => return Err(invalid("name exactly one of key, event and address")),
     };
     let reason = request.reason.unwrap_or_default();
     if reason.len() > MAX_REASON {
-        return Err(wrong(&format!("the reason is longer than {MAX_REASON} bytes")));
+        return Err(invalid(&format!("the reason is longer than {MAX_REASON} bytes")));
     }
     Ok((target, reason))
 }

@@ -23,13 +23,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// # Errors
 /// When it is not a relay's URL.
 pub(super) fn address(url: &str) -> Result<Url, CommandError> {
-    let wrong = || {
+    let invalid = || {
         // The text is not repeated: it may contain a password.
         let why =
             "not a relay URL; write it like wss://relay.example.org, without user and password";
         CommandError::new(CommandErrorKind::Wrong, why)
     };
-    normal_url(url).and_then(|url| Url::parse(&url).ok()).ok_or_else(wrong)
+    normal_url(url).and_then(|url| Url::parse(&url).ok()).ok_or_else(invalid)
 }
 
 /// Starts the synchronization and streams its progress. The last line has the result. If it fails, the line
@@ -49,7 +49,7 @@ pub(super) fn sync(
     }
     let mut options = ingest_access.links.clone();
     options.auth = key;
-    let tally = SharedSyncCounts::default();
+    let counts = SharedSyncCounts::default();
     let parts = SyncServices {
         ingest: ingest_access.ingest.clone(),
         reader: store,
@@ -59,29 +59,29 @@ pub(super) fn sync(
     };
     // A separate task, so that the transfer continues while a line is written. It ends when this stream is
     // dropped.
-    let running = tasks::spawn_owned("sync", one_time_sync::run(parts, wanted, tally.clone()));
+    let running = tasks::spawn_owned("sync", one_time_sync::run(parts, wanted, counts.clone()));
     let tick = tokio::time::interval(PROGRESS_INTERVAL);
-    let state = Some((running, tick, tally, None));
+    let state = Some((running, tick, counts, None));
     Ok(stream::unfold(state, |state| async move {
-        let (mut running, mut tick, tally, last) = state?;
+        let (mut running, mut tick, counts, last) = state?;
         if let Some(last) = last {
             return Some((last, None));
         }
         tokio::select! {
             biased;
             result = &mut running => {
-                let stats = Line::Progress(json!(tally.stats()));
+                let stats = Line::Progress(json!(counts.stats()));
                 let last = match result {
-                    Some(Ok(())) => return Some((Line::Done(json!(tally.stats())), None)),
+                    Some(Ok(())) => return Some((Line::Done(json!(counts.stats())), None)),
                     Some(Err(error)) => Line::Refused(CommandError::new(cause(&error), error)),
                     None => Line::Refused(CommandError::new(CommandErrorKind::Failed, "the task stopped \
                                                                        unexpectedly")),
                 };
-                Some((stats, Some((running, tick, tally, Some(last)))))
+                Some((stats, Some((running, tick, counts, Some(last)))))
             }
             _ = tick.tick() => {
-                let line = Line::Progress(json!(tally.stats()));
-                Some((line, Some((running, tick, tally, None))))
+                let line = Line::Progress(json!(counts.stats()));
+                Some((line, Some((running, tick, counts, None))))
             }
         }
     })

@@ -37,7 +37,8 @@ pub(super) fn wait_until_indexed(
         let why = "search is disabled (storage.search)";
         return Err(CommandError::new(CommandErrorKind::Refused, why));
     };
-    let waiting = Waiting { store, until, at: first, moved: Instant::now(), told: Instant::now() };
+    let waiting =
+        Waiting { store, until, at: first, moved: Instant::now(), reported_at: Instant::now() };
     Ok(stream::unfold(Some(waiting), |waiting| async move {
         let mut waiting = waiting?;
         let line = waiting.next().await?;
@@ -53,7 +54,7 @@ struct Waiting {
     at: Seq,
     /// When `at` last changed.
     moved: Instant,
-    told: Instant,
+    reported_at: Instant,
 }
 
 impl Waiting {
@@ -70,8 +71,8 @@ impl Waiting {
                 let why = "the search index makes no progress; see the gateway's log";
                 return Some(Line::Refused(CommandError::new(CommandErrorKind::Failed, why)));
             }
-            if self.told.elapsed() >= PROGRESS_INTERVAL {
-                self.told = Instant::now();
+            if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
+                self.reported_at = Instant::now();
                 return Some(Line::Progress(json!({ "indexed": now, "of": self.until })));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

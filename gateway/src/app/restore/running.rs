@@ -30,7 +30,7 @@ pub struct RestoreReceiver(mpsc::Receiver<HandedOver>);
 struct HandedOver {
     backup: Prepared,
     /// Cancelled when the client has received the reply or disconnected.
-    told: CancellationToken,
+    replied: CancellationToken,
 }
 
 impl RestoreService {
@@ -55,12 +55,12 @@ impl RestoreService {
             CommandError::new(CommandErrorKind::Refused, "another restore is already running")
         })?;
         let (data_dir, hand_over) = (self.data_dir.clone(), self.hand_over.clone());
-        let told = CancellationToken::new();
-        let until_told = told.clone().drop_guard();
+        let replied = CancellationToken::new();
+        let reply_guard = replied.clone().drop_guard();
         let lines = run_copy(
             move |progress| {
                 let backup = prepare(&data_dir, &file, force, progress).and_then(|backup| {
-                    secrets::probe_coming(&secrets, &backup.unpacked.0, &data_dir)?;
+                    secrets::probe_backup(&secrets, &backup.unpacked.0, &data_dir)?;
                     Ok(backup)
                 });
                 (backup, turn)
@@ -76,7 +76,7 @@ impl RestoreService {
                     "before": backup.before,
                 });
                 turn.forget();
-                match hand_over.try_send(HandedOver { backup, told }) {
+                match hand_over.try_send(HandedOver { backup, replied }) {
                     Ok(()) => Line::Done(done),
                     Err(_) => Line::Refused(CommandError::new(
                         CommandErrorKind::Refused,
@@ -87,7 +87,7 @@ impl RestoreService {
         );
         let lines = lines.inspect(move |_| {
             // Keeps the guard alive as long as the reply.
-            let _ = &until_told;
+            let _ = &reply_guard;
         });
         Ok(Reply::Lines(lines.boxed()))
     }
@@ -96,12 +96,12 @@ impl RestoreService {
 impl RestoreReceiver {
     /// Waits for a backup that is ready to replace the data, and until the client has received the reply.
     pub async fn backup(&mut self) -> Prepared {
-        let Some(HandedOver { backup, told }) = self.0.recv().await else {
+        let Some(HandedOver { backup, replied }) = self.0.recv().await else {
             // All senders are gone, so no restore can be requested any more.
             return std::future::pending().await;
         };
         // The timeout is for clients that do not read the reply.
-        let _ = tokio::time::timeout(STEP, told.cancelled()).await;
+        let _ = tokio::time::timeout(STEP, replied.cancelled()).await;
         backup
     }
 }

@@ -90,19 +90,20 @@ fn write(data_dir: &Path) -> CheckResult {
         return CheckResult::new(WRITE, CheckStatus::NotChecked, found);
     }
     match try_write(data_dir) {
-        Ok(took) if took < SLOW => match Trust::of_process().foreign_parent(data_dir) {
+        Ok(elapsed) if elapsed < SLOW => match Trust::of_process().foreign_parent(data_dir) {
             Some(Insecure { found, advice }) => {
                 CheckResult::new(WRITE, CheckStatus::Warning, found).advise(advice)
             }
             None => {
-                let found = format!("written and synced in {:.1} ms", took.as_secs_f64() * 1_000.0);
+                let found =
+                    format!("written and synced in {:.1} ms", elapsed.as_secs_f64() * 1_000.0);
                 CheckResult::new(WRITE, CheckStatus::Ok, found)
             }
         },
-        Ok(took) => {
+        Ok(elapsed) => {
             let advice = "publishing waits for the disk: use a faster one for the data directory, or \
                           storage.durability = \"normal\"";
-            let found = format!("a write takes {} ms to reach the disk", took.as_millis());
+            let found = format!("a write takes {} ms to reach the disk", elapsed.as_millis());
             CheckResult::new(WRITE, CheckStatus::Warning, found).advise(advice)
         }
         Err(error) => {

@@ -84,7 +84,7 @@ pub(super) fn run(args: BringArgs, places: GlobalArgs) -> Result<ExitCode, ExitC
                 Ok(counts) => {
                     print(&format!(
                         "{url}, {part}: {}",
-                        sync::said(&counts, false, Direction::Down)
+                        sync::format_stats(&counts, false, Direction::Down)
                     ));
                 }
                 Err(error) => {

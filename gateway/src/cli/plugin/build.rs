@@ -111,8 +111,8 @@ fn sysroot(dir: &Path) -> Result<PathBuf, CommandFailure> {
     let sysroot = Command::new("rustc").args(["--print", "sysroot"]).current_dir(dir).output();
     let sysroot = sysroot.map_err(|error| no_tool("rustc", &error))?;
     if !sysroot.status.success() {
-        let said = String::from_utf8_lossy(&sysroot.stderr).trim().to_owned();
-        return Err(CommandFailure(format!("rustc failed: {said}")));
+        let stderr = String::from_utf8_lossy(&sysroot.stderr).trim().to_owned();
+        return Err(CommandFailure(format!("rustc failed: {stderr}")));
     }
     Ok(PathBuf::from(String::from_utf8_lossy(&sysroot.stdout).trim()))
 }
@@ -158,7 +158,7 @@ fn rust_flags(sysroot: &Path) -> Vec<String> {
 /// Finds the module of the crate in this folder in cargo's messages.
 fn module(messages: &str, dir: &Path) -> Result<PathBuf, CommandFailure> {
     let own = dir.join("Cargo.toml").canonicalize().ok();
-    let made = messages
+    let artifact = messages
         .lines()
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
         .filter(|message| message["reason"] == "compiler-artifact")
@@ -171,7 +171,7 @@ fn module(messages: &str, dir: &Path) -> Result<PathBuf, CommandFailure> {
             files.filter(|name| name.ends_with(".wasm")).map(PathBuf::from).next()
         })
         .next();
-    made.ok_or_else(|| {
+    artifact.ok_or_else(|| {
         CommandFailure(
             "cargo built no module: Cargo.toml needs [lib] crate-type = [\"cdylib\", \"rlib\"]"
                 .to_owned(),
@@ -183,9 +183,9 @@ fn module(messages: &str, dir: &Path) -> Result<PathBuf, CommandFailure> {
 fn encode(module: &[u8]) -> Result<Vec<u8>, CommandFailure> {
     let mut encoder = ComponentEncoder::default().validate(true);
     // `{:#}` includes the causes, which name the import or export that does not fit.
-    let wrong = |error| CommandFailure(format!("cannot create a component: {error:#}"));
-    encoder = encoder.module(module).map_err(wrong)?;
-    encoder.encode().map_err(wrong)
+    let encoding_error = |error| CommandFailure(format!("cannot create a component: {error:#}"));
+    encoder = encoder.module(module).map_err(encoding_error)?;
+    encoder.encode().map_err(encoding_error)
 }
 
 /// Builds a JavaScript plugin with the package's build script.
@@ -195,7 +195,7 @@ fn npm(dir: &Path, out: &Path) -> Result<(), CommandFailure> {
         step(dir, "npm", &[install, "--no-audit", "--no-fund"], "install Node.js")?;
     }
     step(dir, "npm", &["run", "build"], "install Node.js")?;
-    made(out)
+    check_output_exists(out)
 }
 
 /// Builds a Python plugin with componentize-py in a virtual environment. The module has the name of the
@@ -215,7 +215,7 @@ fn python(dir: &Path, file: &str) -> Result<(), CommandFailure> {
     let arguments = [&arguments, [module.as_str(), "--output", file].as_slice()].concat();
     let tool = tool.join("componentize-py").display().to_string();
     step(dir, &tool, &arguments, "add it to requirements.txt")?;
-    made(&in_folder(dir, file))
+    check_output_exists(&in_folder(dir, file))
 }
 
 /// Runs a command. Its output goes to standard error.
@@ -225,8 +225,8 @@ fn step(
     arguments: &[&str],
     missing: &str,
 ) -> Result<(), CommandFailure> {
-    let said = format!("{program} {}", arguments.join(" "));
-    eprintln!("{said}");
+    let command_line = format!("{program} {}", arguments.join(" "));
+    eprintln!("{command_line}");
     // A program with a folder in its path is looked up in the plugin's folder, on all systems.
     let found = dir.canonicalize()?.join(program);
     let mut command =
@@ -234,10 +234,14 @@ fn step(
     let status = command.args(arguments).current_dir(dir).stdout(io::stderr()).status();
     let status = status
         .map_err(|error| CommandFailure(format!("cannot start {program}: {error}; {missing}")))?;
-    if status.success() { Ok(()) } else { Err(CommandFailure(format!("not built: {said} failed"))) }
+    if status.success() {
+        Ok(())
+    } else {
+        Err(CommandFailure(format!("not built: {command_line} failed")))
+    }
 }
 
-fn made(out: &Path) -> Result<(), CommandFailure> {
+fn check_output_exists(out: &Path) -> Result<(), CommandFailure> {
     if out.is_file() {
         Ok(())
     } else {

@@ -8,7 +8,7 @@ use crate::cli::{
 };
 
 /// Describes a plugin: what it is, the capabilities it needs, its scope and limits.
-pub(super) fn asks(plugin: &Value) -> String {
+pub(super) fn requirements(plugin: &Value) -> String {
     let limits = &plugin["limits"];
     let mut limit = format!("{} ms", number(&limits["time_ms"]));
     if !limits["memory_mib"].is_null() {
@@ -61,7 +61,7 @@ fn scope(applies_to: &Value) -> String {
 }
 
 pub(super) fn shown(plugin: &Value) -> String {
-    let mut lines = asks(plugin);
+    let mut lines = requirements(plugin);
     let mut line = |name: &str, value: String| lines.push_str(&format!("\n{name:<15} {value}"));
     if !list(&plugin["not_granted"]).is_empty() {
         line("not granted", joined(&plugin["not_granted"]));

@@ -109,7 +109,7 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
     let lines: Vec<String> = asked
         .iter()
         .zip(&answers)
-        .map(|(asked, answer)| format!("{} {}", asked.name, answer.told))
+        .map(|(asked, answer)| format!("{} {}", asked.name, answer.outcome))
         .collect();
     let golden = Golden::of(args, &folder)?;
     let differences = match &golden {
@@ -122,7 +122,7 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
         Golden::Read(_, text) => differences(text, &lines, &asked, &events),
     };
     let failed =
-        answers.iter().filter(|answer| matches!(answer.told, TestAnswer::Failed(_))).count();
+        answers.iter().filter(|answer| matches!(answer.outcome, TestAnswer::Failed(_))).count();
     // Failed calls may be expected, but only with a golden file.
     let is_right = match golden {
         Golden::Read(..) => differences.is_empty(),
@@ -150,7 +150,7 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
     } else {
         let mut text = table_of(&asked, &answers);
         text.push_str(&format!("\n{times}\n"));
-        if world.judges_events() {
+        if world.evaluates_events() {
             text.push_str(&format!("{refused} of {} refused\n", answers.len()));
         }
         for (reason, count) in reasons.iter().take(MAX_REASONS) {
@@ -160,7 +160,7 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
             text.push_str(difference);
             text.push('\n');
         }
-        text.push_str(&golden.said(differences.len(), failed));
+        text.push_str(&golden.format_summary(differences.len(), failed));
         text
     };
     Ok((text, is_right))
@@ -208,7 +208,7 @@ fn read_cases(file: &Path, world: World) -> Result<Vec<TestCase>, CommandFailure
 fn refusals(answers: &[Answer]) -> Vec<(String, usize)> {
     let mut counts = BTreeMap::new();
     for answer in answers {
-        let reason = match &answer.told {
+        let reason = match &answer.outcome {
             TestAnswer::Reject(Some(reason)) => reason.to_string(),
             other @ (TestAnswer::Reject(None) | TestAnswer::ShadowReject | TestAnswer::Hold(_)) => {
                 other.to_string()
@@ -236,7 +236,10 @@ fn ask(
     for asked in asked {
         clock::freeze_at(asked.now);
         let answer = trial.ask(&asked.question);
-        if matches!(answer.told, TestAnswer::Accept | TestAnswer::Route(_) | TestAnswer::NotAsked) {
+        if matches!(
+            answer.outcome,
+            TestAnswer::Accept | TestAnswer::Route(_) | TestAnswer::NotAsked
+        ) {
             place.hold(&asked.question)?;
         }
         answers.push(answer);
@@ -334,7 +337,7 @@ impl Golden {
         }
     }
 
-    fn said(&self, differences: usize, failed: usize) -> String {
+    fn format_summary(&self, differences: usize, failed: usize) -> String {
         match self {
             Self::None if failed > 0 => format!("{failed} calls failed\n"),
             Self::None => {
@@ -376,7 +379,7 @@ fn table_of(asked: &[TestCase], answers: &[Answer]) -> String {
             _ => "-".to_owned(),
         };
         let took = answer.took.map_or("-".to_owned(), |took| format!("{:.1}", micros(took)));
-        let (verdict, detail) = (answer.told.name().to_owned(), answer.told.detail());
+        let (verdict, detail) = (answer.outcome.name().to_owned(), answer.outcome.detail());
         vec![asked.line.to_string(), asked.name.clone(), kind, verdict, took, detail]
     };
     let rows: Vec<_> = asked.iter().zip(answers).map(row).collect();
@@ -387,8 +390,8 @@ fn as_json((asked, answer): (&TestCase, &Answer)) -> Value {
     let mut value = json!({
         "line": asked.line,
         "name": asked.name,
-        "verdict": answer.told.name(),
-        "detail": answer.told.detail(),
+        "verdict": answer.outcome.name(),
+        "detail": answer.outcome.detail(),
         "us": answer.took.map(micros),
     });
     if let TestQuestion::Event { event, .. } = &asked.question {

@@ -77,7 +77,7 @@ pub struct PluginChain {
     shared: Arc<Shared>,
     /// Sends rescan requests to the watcher. Not part of [`Shared`], which the workers hold too: the watcher
     /// must end when the last handle is dropped.
-    looks: Arc<OnceLock<crossbeam_channel::Sender<RescanRequest>>>,
+    rescans: Arc<OnceLock<crossbeam_channel::Sender<RescanRequest>>>,
 }
 
 /// State shared by the chain, its workers and the watcher.
@@ -117,7 +117,7 @@ impl ChainVersion {
 
     /// Returns the enabled plugins that evaluate events.
     pub fn evaluates(&self) -> impl Iterator<Item = &Arc<ChainEntry>> {
-        self.entries.iter().filter(|entry| entry.world.judges_events() && entry.is_on())
+        self.entries.iter().filter(|entry| entry.world.evaluates_events() && entry.is_on())
     }
 
     /// Returns the first of these ids for which no enabled plugin evaluates events.
@@ -194,7 +194,7 @@ impl PluginChain {
             None => Grants::everything(),
         };
         let loader = Loader::new(cache, setup.quarantine_after, services.clone())
-            .launching_with(setup.launcher.clone());
+            .with_launcher(setup.launcher.clone());
         if !folders.is_empty() {
             loader.start_engine()?;
         }
@@ -213,7 +213,7 @@ impl PluginChain {
             retired: Mutex::default(),
             seen: Mutex::new(seen),
         };
-        Ok(Self { shared: Arc::new(shared), looks: Arc::default() })
+        Ok(Self { shared: Arc::new(shared), rescans: Arc::default() })
     }
 
     /// Starts a thread that watches the directory until the last handle is dropped. It loads changed plugins,
@@ -223,7 +223,7 @@ impl PluginChain {
     /// When the operating system has no thread left.
     pub fn watch(&self, changed: impl Fn() + Send + 'static) -> io::Result<()> {
         let (sender, receiver) = crossbeam_channel::bounded(16);
-        if self.looks.set(sender).is_ok() {
+        if self.rescans.set(sender).is_ok() {
             let mut watcher = Watcher::new(Arc::clone(&self.shared), Box::new(changed));
             self.shared.loader.set_live();
             tasks::thread("plugin-watch", move || watcher.run(&receiver))?;
@@ -234,9 +234,9 @@ impl PluginChain {
     /// Rescans the directory now, and treats the files in the folder with this name as completely written.
     /// Blocks until changes are loaded or have failed to load. Returns false if the directory is not watched.
     pub fn rescan(&self, folder: Option<String>) -> bool {
-        let Some(looks) = self.looks.get() else { return false };
+        let Some(rescans) = self.rescans.get() else { return false };
         let (done, wait) = crossbeam_channel::bounded(1);
-        looks.send(RescanRequest { folder, done }).is_ok() && wait.recv().is_ok()
+        rescans.send(RescanRequest { folder, done }).is_ok() && wait.recv().is_ok()
     }
 
     /// Deletes the stored data of a plugin that is no longer in the chain.
@@ -280,18 +280,18 @@ impl PluginChain {
         let generation = self.shared.current.load();
         let entry = generation.entries.iter().find(|entry| entry.id == id)?;
         let granted = Grants::read(data_dir).unwrap_or_default();
-        let mut told = json!(entry.summary());
+        let mut details = json!(entry.summary());
         // The manifest of the running version, because the file may have changed.
         let read = || Manifest::read(&entry.folder.join(manifest::FILE_NAME)).ok();
         let manifest = entry.manifest().cloned().or_else(read);
         let described = manifest.map(|manifest| entry::described(&manifest, &granted));
-        if let (Some(all), Some(Value::Object(more))) = (told.as_object_mut(), described) {
+        if let (Some(all), Some(Value::Object(more))) = (details.as_object_mut(), described) {
             all.extend(more);
         }
-        told["folder"] = json!(entry.folder);
+        details["folder"] = json!(entry.folder);
         entry.measure();
         if let Some(bytes) = self.shared.memory(id) {
-            told["memory_bytes"] = json!(bytes);
+            details["memory_bytes"] = json!(bytes);
         }
         let metrics = self.metrics();
         let calls = |verdict| {
@@ -307,12 +307,12 @@ impl PluginChain {
         };
         let calls: Map<_, _> =
             verdicts.iter().map(|verdict| ((*verdict).to_owned(), calls(verdict).into())).collect();
-        told["calls"] = Value::Object(calls);
+        details["calls"] = Value::Object(calls);
         let (times, busy_ns) = entry.health.busy();
         if times > 0 {
-            told["mean_call_us"] = json!(busy_ns as f64 / 1e3 / times as f64);
+            details["mean_call_us"] = json!(busy_ns as f64 / 1e3 / times as f64);
         }
-        Some(told)
+        Some(details)
     }
 
     /// Ends the quarantine of a plugin. Returns whether it was in one, or `None` if there is no such plugin.
@@ -389,11 +389,11 @@ impl Shared {
         self.workers.load(Ordering::Relaxed)
     }
 
-    pub fn worker_came(&self) {
+    pub fn register_worker(&self) {
         self.workers.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn worker_left(&self) {
+    pub fn unregister_worker(&self) {
         self.workers.fetch_sub(1, Ordering::Relaxed);
     }
 

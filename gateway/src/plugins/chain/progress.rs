@@ -113,7 +113,7 @@ impl ProgramQuestion {
 /// The result of the request, and the state with which the chain continues.
 pub struct Answered {
     pub entry: Arc<ChainEntry>,
-    pub told: ProgramAnswer,
+    pub reply: ProgramAnswer,
     pub progress: ChainProgress,
 }
 
@@ -121,12 +121,12 @@ impl ExternalQuery for ProgramQuestion {
     fn put(self: Box<Self>, answered: Box<dyn FnOnce(ExternalAnswer) + Send>) {
         let Self { entry, id, request, source, progress } = *self;
         let evaluated = Arc::clone(&entry);
-        let tell = move |told| {
-            answered(ExternalAnswer(Box::new(Answered { entry: evaluated, told, progress })))
+        let callback = move |reply| {
+            answered(ExternalAnswer(Box::new(Answered { entry: evaluated, reply, progress })))
         };
         match entry.program() {
-            Some(program) => program.ask(&entry.health, id, request, source, Box::new(tell)),
-            None => tell(ProgramAnswer::Failed),
+            Some(program) => program.ask(&entry.health, id, request, source, Box::new(callback)),
+            None => callback(ProgramAnswer::Failed),
         }
     }
 }

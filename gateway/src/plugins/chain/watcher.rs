@@ -49,7 +49,7 @@ pub struct Watcher {
     /// Files and folders that are not plugins, and since when; `None` after they were reported.
     misplaced: BTreeMap<PathBuf, Option<Instant>>,
     /// The last error when reading the directory.
-    trouble: Option<String>,
+    last_error: Option<String>,
     /// Earlier versions of the chain, kept until no worker uses them, so that this thread frees their memory.
     former: Vec<Arc<ChainVersion>>,
 }
@@ -66,7 +66,7 @@ impl Watcher {
             affected: BTreeSet::new(),
             missing: BTreeMap::new(),
             misplaced: BTreeMap::new(),
-            trouble: None,
+            last_error: None,
             former: Vec::new(),
             changed,
             shared,
@@ -74,36 +74,36 @@ impl Watcher {
     }
 
     /// Runs until the last handle of the chain is dropped.
-    pub fn run(&mut self, looks: &Receiver<RescanRequest>) {
+    pub fn run(&mut self, requests: &Receiver<RescanRequest>) {
         // Existing files were reported at startup.
         let misplaced = &mut self.misplaced;
         let _ = folders(&self.shared.setup.dir, |path, _| {
             misplaced.insert(path.to_owned(), None);
         });
         loop {
-            let look = match looks.recv_timeout(PERIOD) {
-                Ok(look) => Some(look),
+            let request = match requests.recv_timeout(PERIOD) {
+                Ok(request) => Some(request),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            let name = look.as_ref().and_then(|look| look.folder.clone());
-            self.look(look.is_some(), name.as_deref());
-            if let Some(look) = look {
+            let name = request.as_ref().and_then(|request| request.folder.clone());
+            self.scan(request.is_some(), name.as_deref());
+            if let Some(request) = request {
                 // The requester may have gone.
-                let _ = look.done.try_send(());
+                let _ = request.done.try_send(());
             }
             self.shared.drop_retired();
             self.former.retain(|generation| Arc::strong_count(generation) > 1);
         }
     }
 
-    /// Loads what has changed. `asked` is set for requests by a command, which has completely written the
-    /// grants and the folder with this name.
-    fn look(&mut self, asked: bool, name: Option<&str>) {
+    /// Loads what has changed. `is_requested` is set for requests by a command, which has completely
+    /// written the grants and the folder with this name.
+    fn scan(&mut self, is_requested: bool, name: Option<&str>) {
         let now = Instant::now();
-        let Some(found) = self.there(now, name) else { return };
+        let Some(found) = self.list_folders(now, name) else { return };
         let before = self.shared.generation();
-        if self.read_grants(asked, now) {
+        if self.read_grants(is_requested, now) {
             self.affected.extend(before.entries.iter().map(|entry| entry.folder.clone()));
         }
         self.affected.retain(|folder| found.contains(folder));
@@ -197,7 +197,7 @@ impl Watcher {
 
     /// Returns the plugin folders. A missing folder still counts for a moment, because it may be about to be
     /// replaced. Returns `None` if the directory cannot be read, so that nothing changes.
-    fn there(&mut self, now: Instant, name: Option<&str>) -> Option<Vec<PathBuf>> {
+    fn list_folders(&mut self, now: Instant, name: Option<&str>) -> Option<Vec<PathBuf>> {
         let dir = &self.shared.setup.dir;
         let mut misplaced = Vec::new();
         let found = folders(dir, |path, is_folder| misplaced.push((path.to_owned(), is_folder)));
@@ -205,18 +205,18 @@ impl Watcher {
             Ok(found) => found,
             Err(error) => {
                 let error = error.to_string();
-                if !self.folders.is_empty() && self.trouble.as_ref() != Some(&error) {
+                if !self.folders.is_empty() && self.last_error.as_ref() != Some(&error) {
                     tracing::error!(
                         "the plugins folder {} cannot be read: {error}; loaded plugins keep \
                          running",
                         dir.display()
                     );
                 }
-                self.trouble = Some(error);
+                self.last_error = Some(error);
                 return None;
             }
         };
-        self.trouble = None;
+        self.last_error = None;
         self.warn_of(&misplaced, now);
         self.missing.retain(|folder, _| !found.contains(folder));
         let absent: Vec<_> =
@@ -247,10 +247,10 @@ impl Watcher {
     }
 
     /// Reads changed grants. Returns whether they differ from the previous ones.
-    fn read_grants(&mut self, asked: bool, now: Instant) -> bool {
+    fn read_grants(&mut self, is_requested: bool, now: Instant) -> bool {
         let Some(data_dir) = &self.shared.setup.data_dir else { return false };
         let stamp = Stamp::of_file(&data_dir.join(grants::FILE_NAME));
-        if !self.grants.is_ready(&stamp, asked, now) {
+        if !self.grants.is_ready(&stamp, is_requested, now) {
             return false;
         }
         self.grants.take(stamp);

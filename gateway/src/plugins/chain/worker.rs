@@ -41,7 +41,7 @@ pub struct ChainWorker {
 
 impl ChainWorker {
     pub fn new(shared: Arc<Shared>) -> Self {
-        shared.worker_came();
+        shared.register_worker();
         let mut worker =
             Self { generation: Arc::default(), slots: Vec::new(), rejecting: None, shared };
         worker.update_chain();
@@ -139,7 +139,7 @@ impl ChainWorker {
 
 impl Drop for ChainWorker {
     fn drop(&mut self) {
-        self.shared.worker_left();
+        self.shared.unregister_worker();
     }
 }
 
@@ -171,9 +171,9 @@ impl PolicyWorker for ChainWorker {
                 "unexpected answer from a plugin",
             )));
         };
-        let Answered { entry, told, mut progress } = *answered;
+        let Answered { entry, reply, mut progress } = *answered;
         progress.former.take_if(|former| Arc::ptr_eq(former, &self.generation));
-        let verdict = match told {
+        let verdict = match reply {
             ProgramAnswer::Verdict(verdict) => Some(verdict),
             ProgramAnswer::Failed => None,
             ProgramAnswer::Busy if entry.is_dry_run() => None,
@@ -312,9 +312,9 @@ impl PluginSlot {
         };
         let _span = tracing::debug_span!("plugin", name = %self.entry.id).entered();
         let called = call(&mut self.instance, plugin, event, context, topics, budget, started_at);
-        let took = started_at.elapsed();
-        self.entry.health.took(took);
-        self.calls.seconds.observe(took.as_secs_f64());
+        let elapsed = started_at.elapsed();
+        self.entry.health.record_duration(elapsed);
+        self.calls.seconds.observe(elapsed.as_secs_f64());
         match called {
             Ok(verdict) => {
                 self.entry.health.succeeded();

@@ -130,7 +130,7 @@ impl Kv {
                 }
                 if let Err(error) = self.store.save(changes.clone()) {
                     tracing::warn!(plugin = %table.plugin(), %error, "cannot save a plugin's data");
-                    table.take_back(&changes);
+                    table.mark_unsaved(&changes);
                     saved = false;
                     break;
                 }

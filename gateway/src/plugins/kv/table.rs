@@ -138,16 +138,16 @@ impl KvTable {
             return Ok(false);
         }
         inner.put(key, value, ttl.map(|ttl| now.saturating_add(ttl)))?;
-        self.tell(&inner);
+        self.notify_if_changed(&inner);
         Ok(true)
     }
 
     /// Deletes a key. Returns whether it existed.
     pub fn delete(&self, key: &str, now: u64) -> bool {
         let mut inner = self.at(now);
-        let was_there = inner.remove(key);
-        self.tell(&inner);
-        was_there
+        let existed = inner.remove(key);
+        self.notify_if_changed(&inner);
+        existed
     }
 
     /// # Errors
@@ -173,7 +173,7 @@ impl KvTable {
         };
         let sum = count.saturating_add(by);
         inner.put(key, sum.to_string().into_bytes(), expires_at)?;
-        self.tell(&inner);
+        self.notify_if_changed(&inner);
         Ok(sum)
     }
 
@@ -206,7 +206,7 @@ impl KvTable {
         inner
     }
 
-    fn tell(&self, inner: &Inner) {
+    fn notify_if_changed(&self, inner: &Inner) {
         if let Some(wake) = &self.wake
             && !(inner.changed.is_empty() && inner.removed.is_empty())
         {
@@ -243,7 +243,7 @@ impl KvTable {
     }
 
     /// Marks changes as unsaved again after a failure.
-    pub fn take_back(&self, changes: &[KvChange]) {
+    pub fn mark_unsaved(&self, changes: &[KvChange]) {
         let inner = &mut *self.inner();
         for change in changes {
             let (KvChange::Set { pair: KvPair { key, .. }, .. } | KvChange::Removed { key, .. }) =

@@ -75,12 +75,12 @@ impl Grants {
             Err(error) => return Err(GrantedError::Read { path, error }),
             Ok(bytes) => bytes,
         };
-        let wrong = |why: String| GrantedError::Wrong { path: path.clone(), why };
-        let bytes = bytes.ok_or_else(|| wrong(format!("it is larger than {MAX_BYTES} bytes")))?;
+        let invalid = |why: String| GrantedError::Wrong { path: path.clone(), why };
+        let bytes = bytes.ok_or_else(|| invalid(format!("it is larger than {MAX_BYTES} bytes")))?;
         let text = &crate::text_encoding::decode(&bytes)
-            .ok_or_else(|| wrong("it is not UTF-8".to_owned()))?;
+            .ok_or_else(|| invalid("it is not UTF-8".to_owned()))?;
         toml_edit::de::from_str(text)
-            .map_err(|error| wrong(manifest::described(&error, text).to_string()))
+            .map_err(|error| invalid(manifest::described(&error, text).to_string()))
     }
 
     /// Writes the file atomically and durably.

@@ -132,17 +132,18 @@ impl Package {
         }
         let no_manifest = || InstallError::NoManifest { path: path.to_owned() };
         let text = section(&component, SECTION).ok_or_else(no_manifest)?;
-        let wrong = |error| InstallError::Manifest { path: path.to_owned(), error };
-        let text = String::from_utf8(text.to_vec()).map_err(|_| wrong(ManifestError::Encoding))?;
-        let manifest = Manifest::parse(&text).map_err(wrong)?;
+        let invalid = |error| InstallError::Manifest { path: path.to_owned(), error };
+        let text =
+            String::from_utf8(text.to_vec()).map_err(|_| invalid(ManifestError::Encoding))?;
+        let manifest = Manifest::parse(&text).map_err(invalid)?;
         Self::whole(text, manifest, component, folder)
     }
 
     fn shipped(name: &Path) -> Result<Self, InstallError> {
         let found = shipped::ALL.iter().find(|plugin| name.as_os_str() == plugin.id);
         let found = found.ok_or_else(|| InstallError::NotFound(name.to_owned()))?;
-        let wrong = |error| InstallError::Manifest { path: name.to_owned(), error };
-        let manifest = Manifest::parse(found.manifest).map_err(wrong)?;
+        let invalid = |error| InstallError::Manifest { path: name.to_owned(), error };
+        let manifest = Manifest::parse(found.manifest).map_err(invalid)?;
         let schema = manifest.config_schema.clone().map(|name| (name, found.schema.to_vec()));
         let content = Content::Component(found.component.to_vec());
         Ok(Self { manifest, text: found.manifest.to_owned(), content, schema })
@@ -251,11 +252,11 @@ impl Package {
     /// When the plugin exists and is not to be replaced, or the folder cannot be written.
     pub fn install(&self, dir: &Path, replace: bool) -> Result<PathBuf, InstallError> {
         let id = &self.manifest.id;
-        let there = match find(dir, id) {
+        let existing = match find(dir, id) {
             Err(InstallError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => None,
-            there => there?,
+            existing => existing?,
         };
-        if let Some(folder) = there.as_ref().filter(|_| !replace) {
+        if let Some(folder) = existing.as_ref().filter(|_| !replace) {
             return Err(InstallError::Exists { id: id.clone(), folder: folder.clone() });
         }
         let failed = |path: &Path| {
@@ -263,14 +264,14 @@ impl Package {
             move |error| InstallError::Io { path: path.clone(), error }
         };
         make_dir(dir).map_err(failed(dir))?;
-        let folder = there.clone().unwrap_or_else(|| dir.join(id));
-        if there.is_none() && folder.exists() {
+        let folder = existing.clone().unwrap_or_else(|| dir.join(id));
+        if existing.is_none() && folder.exists() {
             return Err(InstallError::Exists { id: id.clone(), folder });
         }
         let draft = dir.join(format!(".{id}.new"));
         remove_all(&draft).map_err(failed(&draft))?;
         self.write(&draft, dir).map_err(failed(&draft))?;
-        let placed = match there {
+        let placed = match existing {
             Some(_) => replace_folder(&folder, &draft, &dir.join(format!(".{id}.previous"))),
             None => fs::rename(&draft, &folder),
         };
@@ -352,7 +353,7 @@ pub fn remove(dir: &Path, id: &str) -> Result<PathBuf, InstallError> {
     let unknown = || InstallError::Unknown { id: id.to_owned(), dir: dir.to_owned() };
     let folder = find(dir, id)?.ok_or_else(unknown)?;
     let failed = |error| InstallError::Io { path: folder.clone(), error };
-    // Renamed to a hidden name first, so that nobody sees a partly deleted plugin.
+    // Renamed to a hidden name first, so that a scan never finds a partly deleted plugin.
     let doomed = dir.join(format!(".{}.removed", folder_name(&folder)));
     remove_all(&doomed).map_err(failed)?;
     fs::rename(&folder, &doomed).map_err(failed)?;
@@ -374,14 +375,18 @@ pub fn list(dir: &Path, granted: &Grants) -> Result<Vec<Value>, InstallError> {
         .map(|folder| {
             let manifest = Manifest::read(&folder.join(manifest::FILE_NAME));
             let order = manifest.as_ref().ok().map(|manifest| manifest.order);
-            ((order, id_in(folder)), surveyed(folder, manifest, granted))
+            ((order, id_in(folder)), describe_installed(folder, manifest, granted))
         })
         .collect();
     plugins.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(plugins.into_iter().map(|(_, plugin)| plugin).collect())
 }
 
-fn surveyed(folder: &Path, manifest: Result<Manifest, ManifestError>, granted: &Grants) -> Value {
+fn describe_installed(
+    folder: &Path,
+    manifest: Result<Manifest, ManifestError>,
+    granted: &Grants,
+) -> Value {
     let broken = |cause: String| json!({ "broken": { "cause": cause } });
     let (id, version, state, rest) = match &manifest {
         Ok(manifest) => {
@@ -437,9 +442,9 @@ fn remove_all(path: &Path) -> io::Result<()> {
 }
 
 fn read_manifest(path: &Path) -> Result<(String, Manifest), InstallError> {
-    let wrong = |error| InstallError::Manifest { path: path.to_owned(), error };
-    let text = Manifest::read_text(path).map_err(wrong)?;
-    let manifest = Manifest::parse(&text).map_err(wrong)?;
+    let invalid = |error| InstallError::Manifest { path: path.to_owned(), error };
+    let text = Manifest::read_text(path).map_err(invalid)?;
+    let manifest = Manifest::parse(&text).map_err(invalid)?;
     Ok((text, manifest))
 }
 

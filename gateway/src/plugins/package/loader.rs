@@ -75,7 +75,7 @@ impl Loader {
     }
 
     /// Sets the executable that starts programs.
-    pub fn launching_with(mut self, launcher: Option<PathBuf>) -> Self {
+    pub fn with_launcher(mut self, launcher: Option<PathBuf>) -> Self {
         self.programs = Programs::new(launcher);
         self
     }
@@ -238,11 +238,12 @@ pub enum LoadedPlugin {
 impl LoadedPlugin {
     /// Checks that a component starts, by creating an instance and calling its `init`. Runs guest code.
     fn start(plugin: Arc<Plugin>) -> Result<Self, CallError> {
-        let first = Some(Instance::new(&plugin)?).filter(|_| plugin.manifest.world.judges_events());
+        let first =
+            Some(Instance::new(&plugin)?).filter(|_| plugin.manifest.world.evaluates_events());
         Ok(Self::Component(plugin, first))
     }
 
-    /// Creates an instance for each of so many workers.
+    /// Creates one instance per worker.
     fn for_workers(self, workers: usize) -> (Loaded, Vec<Instance>) {
         let (plugin, first) = match self {
             Self::Program(program) => return (Loaded::Program(program), Vec::new()),

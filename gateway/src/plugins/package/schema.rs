@@ -202,41 +202,41 @@ impl Parser {
         value: &Value,
         place: &Place<'_>,
     ) -> Result<(), SchemaError> {
-        let wrong = |want: &str| SchemaError(format!("{place}: want {want}"));
-        let whole = || value.as_u64().ok_or_else(|| wrong("a whole number"));
-        let number = || value.as_f64().ok_or_else(|| wrong("a number"));
+        let invalid = |want: &str| SchemaError(format!("{place}: want {want}"));
+        let whole = || value.as_u64().ok_or_else(|| invalid("a whole number"));
+        let number = || value.as_f64().ok_or_else(|| invalid("a number"));
         match keyword {
-            "type" => node.types = Some(types(value).ok_or_else(|| wrong("JSON type names"))?),
+            "type" => node.types = Some(types(value).ok_or_else(|| invalid("JSON type names"))?),
             "enum" => {
-                node.one_of.push(value.as_array().ok_or_else(|| wrong("an array"))?.clone());
+                node.one_of.push(value.as_array().ok_or_else(|| invalid("an array"))?.clone());
             }
             "const" => node.one_of.push(vec![value.clone()]),
             "anyOf" => {
-                let schemas = value.as_array().ok_or_else(|| wrong("an array of schemas"))?;
+                let schemas = value.as_array().ok_or_else(|| invalid("an array of schemas"))?;
                 for (at, schema) in schemas.iter().enumerate() {
                     node.any_of.push(self.node(schema, &Place::At(place, at))?);
                 }
             }
             "properties" => {
-                for (key, schema) in object(value).ok_or_else(|| wrong("a table of schemas"))? {
+                for (key, schema) in object(value).ok_or_else(|| invalid("a table of schemas"))? {
                     let schema = self.node(schema, &Place::Key(place, key))?;
                     node.properties.insert(key.clone(), schema);
                 }
             }
             "required" => {
-                node.required = texts(value).ok_or_else(|| wrong("an array of strings"))?;
+                node.required = texts(value).ok_or_else(|| invalid("an array of strings"))?;
             }
             "additionalProperties" => node.others = Some(Box::new(self.node(value, place)?)),
             "items" => node.items = Some(Box::new(self.node(value, place)?)),
             "minItems" => node.count.least = Some(whole()?),
             "maxItems" => node.count.max = Some(whole()?),
             "uniqueItems" => {
-                node.is_unique = value.as_bool().ok_or_else(|| wrong("true or false"))?;
+                node.is_unique = value.as_bool().ok_or_else(|| invalid("true or false"))?;
             }
             "minLength" => node.length.least = Some(whole()?),
             "maxLength" => node.length.max = Some(whole()?),
             "pattern" => {
-                let text = value.as_str().ok_or_else(|| wrong("a regular expression"))?;
+                let text = value.as_str().ok_or_else(|| invalid("a regular expression"))?;
                 node.pattern = Some(self.pattern(text, place)?);
             }
             "minimum" => node.range.least = Some(number()?),

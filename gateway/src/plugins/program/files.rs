@@ -87,7 +87,7 @@ fn pack_into(
     left: &mut u64,
     files: &mut Vec<Packed>,
 ) -> io::Result<()> {
-    let wrong = |what: String| Err(io::Error::other(what));
+    let fail = |what: String| Err(io::Error::other(what));
     for entry in fs::read_dir(folder.join(under))? {
         let entry = entry?;
         let path = under.join(entry.file_name());
@@ -97,17 +97,17 @@ fn pack_into(
         let metadata = entry.metadata()?;
         if metadata.is_dir() {
             if depth == 0 {
-                return wrong(format!("{}: too many nested folders", path.display()));
+                return fail(format!("{}: too many nested folders", path.display()));
             }
             pack_into(folder, &path, depth - 1, left, files)?;
             continue;
         }
         if !metadata.is_file() {
-            return wrong(format!("{}: neither a file nor a folder", path.display()));
+            return fail(format!("{}: neither a file nor a folder", path.display()));
         }
         let bytes = manifest::read_bounded(&folder.join(&path), *left)?;
         let Some(bytes) = bytes.filter(|_| files.len() < MAX_FILES) else {
-            return wrong(format!(
+            return fail(format!(
                 "more than {MAX_FILES} files or {} MiB; copy the folder into the plugins folder \
                  yourself",
                 MAX_BYTES >> 20

@@ -57,9 +57,9 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             }
             let used = part.len() + usize::from(end.is_some());
             self.reader.consume(used);
-            let was_told = self.skips;
-            self.skips = end.is_none() && (was_told || !fits);
-            if was_told {
+            let was_skipping = self.skips;
+            self.skips = end.is_none() && (was_skipping || !fits);
+            if was_skipping {
                 continue;
             }
             if !fits {

@@ -71,7 +71,7 @@ pub enum ProgramAnswer {
     Stopping,
 }
 
-type Tell = Box<dyn FnOnce(ProgramAnswer) + Send>;
+type AnswerCallback = Box<dyn FnOnce(ProgramAnswer) + Send>;
 
 /// An event that waits for a program.
 struct ProgramRequest {
@@ -79,7 +79,7 @@ struct ProgramRequest {
     request: Vec<u8>,
     id: EventId,
     since: Instant,
-    tell: Tell,
+    callback: AnswerCallback,
     place: QueuePermit,
 }
 
@@ -106,20 +106,20 @@ impl RequestQueue {
         for mut queue in [self.events, self.imports] {
             queue.close();
             while let Ok(asked) = queue.try_recv() {
-                asked.tell(ProgramAnswer::Stopping);
+                asked.respond(ProgramAnswer::Stopping);
             }
         }
     }
 }
 
 impl ProgramRequest {
-    fn tell(self, told: ProgramAnswer) {
-        (self.tell)(told);
+    fn respond(self, answer: ProgramAnswer) {
+        (self.callback)(answer);
     }
 }
 
 impl Program {
-    /// Queues a request about an event, without blocking. Calls `tell` once
+    /// Queues a request about an event, without blocking. Calls `callback` once
     /// with the result, on this thread or another.
     pub fn ask(
         &self,
@@ -127,7 +127,7 @@ impl Program {
         id: EventId,
         request: Vec<u8>,
         source: SenderKey,
-        tell: Tell,
+        callback: AnswerCallback,
     ) {
         let queue = match source {
             SenderKey::Import => &self.imports,
@@ -135,13 +135,13 @@ impl Program {
         };
         let Some(place) = self.room.try_acquire(source, request.len()) else {
             self.busy.inc();
-            return tell(ProgramAnswer::Busy);
+            return callback(ProgramAnswer::Busy);
         };
         let (health, since) = (Arc::clone(health), Instant::now());
-        let asked = ProgramRequest { health, request, id, since, tell, place };
+        let asked = ProgramRequest { health, request, id, since, callback, place };
         if let Err(refused) = queue.try_send(asked) {
             // The queue has space for all admitted requests, so its thread has ended.
-            refused.into_inner().tell(ProgramAnswer::Stopping);
+            refused.into_inner().respond(ProgramAnswer::Stopping);
         }
     }
 

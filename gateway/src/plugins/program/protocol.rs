@@ -77,20 +77,20 @@ pub fn is_answer(line: &[u8]) -> bool {
 /// # Errors
 /// When it is not a valid answer to this request.
 pub fn verdict(line: &[u8], id: &EventId) -> Result<Verdict, CallError> {
-    let wrong = |what: &str| {
+    let invalid = |what: &str| {
         let shown = one_line(&String::from_utf8_lossy(line), SHOWN_BYTES);
         CallError::Program(format!("{what}: {shown}"))
     };
-    let answer: Answer = serde_json::from_slice(line).map_err(|_| wrong("invalid answer"))?;
+    let answer: Answer = serde_json::from_slice(line).map_err(|_| invalid("invalid answer"))?;
     if answer.id != id.to_string() {
-        return Err(wrong("it answered about another event"));
+        return Err(invalid("it answered about another event"));
     }
     let verdict = match answer.action.as_str() {
         "accept" => types::Verdict::Accept,
         "reject" => types::Verdict::Reject(answer.msg.unwrap_or_default()),
         "shadowReject" => types::Verdict::ShadowReject,
         "hold" => types::Verdict::Hold(answer.msg.unwrap_or_default()),
-        _ => return Err(wrong("it answered with an unknown action")),
+        _ => return Err(invalid("it answered with an unknown action")),
     };
     Verdict::check(verdict).map_err(CallError::Verdict)
 }

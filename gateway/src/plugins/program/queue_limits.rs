@@ -112,7 +112,7 @@ impl QueueLimits {
         })
     }
 
-    /// Admits a request of so many bytes, if there is capacity.
+    /// Admits a request of the given size, if there is capacity.
     pub fn try_acquire(self: &Arc<Self>, source: SenderKey, bytes: usize) -> Option<QueuePermit> {
         let kib = u32::try_from(bytes / 1_024 + 1).unwrap_or(u32::MAX);
         let permits = match source {
@@ -136,9 +136,9 @@ impl QueueLimits {
     }
 
     /// Records that the program has got a request, or has answered.
-    pub fn asks(&self, asks: bool) {
+    pub fn set_in_flight(&self, in_flight: bool) {
         let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.asked_at.store(if asks { now.max(1) } else { 0 }, Ordering::Relaxed);
+        self.asked_at.store(if in_flight { now.max(1) } else { 0 }, Ordering::Relaxed);
     }
 
     fn is_slow(&self) -> bool {
@@ -204,7 +204,7 @@ mod tests {
         let topic = || SenderKey::Topic(TopicName::new("town").unwrap());
         let fast: Vec<_> =
             (0..OF_A_TOPIC * 2).map(|_| room.try_acquire(topic(), 1).unwrap()).collect();
-        room.asks(true);
+        room.set_in_flight(true);
         std::thread::sleep(SLOW + Duration::from_millis(20));
         assert!(room.try_acquire(topic(), 1).is_none());
         let clients: Vec<_> =
@@ -213,7 +213,7 @@ mod tests {
         assert!(room.try_acquire(SenderKey::Connection(2), 1).is_some());
         drop(fast);
         assert!(room.try_acquire(topic(), 1).is_some());
-        room.asks(false);
+        room.set_in_flight(false);
         assert!(room.try_acquire(SenderKey::Connection(1), 1).is_some());
     }
 }

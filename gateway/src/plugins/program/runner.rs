@@ -124,15 +124,15 @@ impl Runner {
                     continue;
                 }
             };
-            let told = tokio::select! {
+            let reply = tokio::select! {
                 biased;
                 () = &mut over => {
-                    asked.tell(ProgramAnswer::Stopping);
+                    asked.respond(ProgramAnswer::Stopping);
                     break;
                 }
-                told = self.answer(&mut live_process, &asked) => told,
+                reply = self.answer(&mut live_process, &asked) => reply,
             };
-            asked.tell(told);
+            asked.respond(reply);
         }
         waiting.end();
         self.process.set(None);
@@ -155,12 +155,12 @@ impl Runner {
             self.calls.failed.inc();
             return ProgramAnswer::Failed;
         };
-        self.room.asks(true);
+        self.room.set_in_flight(true);
         let answer = self.ask(live_process, asked).await;
-        self.room.asks(false);
-        let took = started_at.elapsed();
-        health.took(took);
-        self.calls.seconds.observe(took.as_secs_f64());
+        self.room.set_in_flight(false);
+        let elapsed = started_at.elapsed();
+        health.record_duration(elapsed);
+        self.calls.seconds.observe(elapsed.as_secs_f64());
         match answer {
             Ok(verdict) => {
                 health.succeeded();

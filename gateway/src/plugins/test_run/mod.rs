@@ -38,7 +38,7 @@ pub struct TestRun {
 /// The result of a question.
 #[derive(Debug)]
 pub struct Answer {
-    pub told: TestAnswer,
+    pub outcome: TestAnswer,
     /// Duration of the call; `None` if there was none.
     pub took: Option<Duration>,
 }
@@ -130,7 +130,7 @@ impl TestRun {
         let direction = arrival.direction();
         let mut topics = arrival.topics.clone();
         if !scope.covers(direction, event.kind, &arrival.origin, &topics) {
-            return Answer { told: TestAnswer::NotAsked, took: None };
+            return Answer { outcome: TestAnswer::NotAsked, took: None };
         }
         if direction == Direction::ToTopics && !scope.topics.is_empty() {
             topics.retain(|topic| scope.topics.contains(topic));
@@ -155,7 +155,7 @@ impl TestRun {
         );
         let took = Some(started_at.elapsed());
         self.instance.take_if(|instance| !instance.is_alive());
-        let told = match called {
+        let outcome = match called {
             Ok(Verdict::Accept) => TestAnswer::Accept,
             Ok(Verdict::Reject(reason)) => TestAnswer::Reject(Some(reason)),
             Ok(Verdict::ShadowReject) => TestAnswer::ShadowReject,
@@ -163,43 +163,43 @@ impl TestRun {
             Ok(Verdict::Route(topics)) => TestAnswer::Route(topics),
             Err(failure) => TestAnswer::Failed(failure),
         };
-        Answer { told, took }
+        Answer { outcome, took }
     }
 
     fn ask_about_visit(&mut self, topic: &TopicName) -> Answer {
         let scope = &self.manifest().applies_to.topics;
         if !scope.is_empty() && !scope.contains(topic) {
-            return Answer { told: TestAnswer::NotAsked, took: None };
+            return Answer { outcome: TestAnswer::NotAsked, took: None };
         }
         let started_at = Instant::now();
         let asked =
             Instance::new(&self.plugin).and_then(|mut policy| policy.may_visit(topic.as_str()));
         let took = Some(started_at.elapsed());
-        let told = match asked {
+        let outcome = match asked {
             Ok(true) => TestAnswer::Accept,
             Ok(false) => TestAnswer::Reject(None),
             Err(failure) => TestAnswer::Failed(failure),
         };
-        Answer { told, took }
+        Answer { outcome, took }
     }
 
     fn ask_about_rotation(&mut self, question: &RotationQuestion) -> Answer {
         let scope = &self.manifest().applies_to.topics;
         if !scope.is_empty() && !scope.contains(&question.name) {
-            return Answer { told: TestAnswer::NotAsked, took: None };
+            return Answer { outcome: TestAnswer::NotAsked, took: None };
         }
         let topic = rotation_policy::lowered(question);
         let started_at = Instant::now();
         let decided = Instance::new(&self.plugin).and_then(|mut policy| policy.decide(&topic));
         let took = Some(started_at.elapsed());
-        let told = match decided {
+        let outcome = match decided {
             Ok(Decision::Keep) => TestAnswer::Keep,
             Ok(Decision::Rotate(plan)) => {
                 TestAnswer::Rotate { grace: plan.grace, exclude: plan.exclude }
             }
             Err(failure) => TestAnswer::Failed(failure),
         };
-        Answer { told, took }
+        Answer { outcome, took }
     }
 }
 
@@ -234,7 +234,7 @@ mod tests {
 
     fn told(trial: &mut TestRun, text: &str) -> Vec<String> {
         let asked = parse(text, trial.manifest().world).unwrap();
-        asked.iter().map(|asked| trial.ask(&asked.question).told.to_string()).collect()
+        asked.iter().map(|asked| trial.ask(&asked.question).outcome.to_string()).collect()
     }
 
     #[test]

@@ -445,7 +445,7 @@ impl Session {
                 self.open_negentropy(subscription.into(), filters, message).await
             }
             Ok(ClientMessage::NegMessage { subscription, message }) => {
-                self.go_on_with_negentropy(subscription.into(), message).await
+                self.continue_negentropy(subscription.into(), message).await
             }
             Ok(ClientMessage::NegClose { subscription }) => {
                 self.close_negentropy(&subscription.into());

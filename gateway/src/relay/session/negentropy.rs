@@ -64,7 +64,7 @@ impl ReconciliationLimits {
     }
 
     /// The capacity that this client can use.
-    fn rooms(&self, client: Option<&ClientRateLimits>) -> IdCapacity {
+    fn capacity_for(&self, client: Option<&ClientRateLimits>) -> IdCapacity {
         let share = client.map(|client| client.sync_room(self.share));
         IdCapacity { share, all: self.room.clone() }
     }
@@ -93,7 +93,7 @@ impl IdCapacity {
         };
         match timeout(LONGEST_WAIT, take).await {
             Ok(Ok(room)) => Ok(room),
-            _ => Err(no_room()),
+            _ => Err(at_capacity()),
         }
     }
 }
@@ -137,7 +137,7 @@ enum State {
         query: Option<LongQuery>,
     },
     /// NEG-MSG was received.
-    Told {
+    Continued {
         set: Arc<ReconciliationSet>,
         message: Vec<u8>,
     },
@@ -253,7 +253,7 @@ impl Session {
     }
 
     /// Handles NEG-MSG.
-    pub(super) async fn go_on_with_negentropy(
+    pub(super) async fn continue_negentropy(
         &mut self,
         id: Arc<str>,
         message: Vec<u8>,
@@ -269,7 +269,7 @@ impl Session {
             let reason = Reason::invalid("NEG-MSG before the last one was answered");
             return self.send(client_message::neg_error(&id, &reason)).await;
         };
-        negentropies.open.insert(id.clone(), State::Told { set, message });
+        negentropies.open.insert(id.clone(), State::Continued { set, message });
         negentropies.waiting.push_back(id);
         Ok(())
     }
@@ -295,14 +295,14 @@ impl Session {
             State::Asked { filters, message, query } => {
                 let (reader, scope) = (self.relay.reader.clone(), self.scope.clone());
                 let viewer = self.viewer.load_full();
-                let rooms = self.relay.syncs.rooms(self.rates.as_deref());
+                let capacity = self.relay.syncs.capacity_for(self.rates.as_deref());
                 let max = self.relay.syncs.max;
                 tasks::spawn_owned("reconciliation", async move {
                     let limit = |filter: &Filter| {
                         filter.limit.map_or(max, |limit| usize::try_from(limit).unwrap_or(max))
                     };
                     let needed = filters.iter().map(limit).fold(0, usize::saturating_add).min(max);
-                    let room = rooms.take(needed).await?;
+                    let room = capacity.take(needed).await?;
                     let turn = match &query {
                         Some(query) => query.turn().await,
                         None => None,
@@ -325,7 +325,7 @@ impl Session {
                     answer_first(turns, room, ids, message).await
                 })
             }
-            State::Told { set, message } => {
+            State::Continued { set, message } => {
                 tasks::spawn_owned("reconciliation", answer(turns, set, message))
             }
             State::Running | State::Answered { .. } => return,
@@ -409,7 +409,7 @@ fn failed() -> Reason {
     Reason::error("the reconciliation failed")
 }
 
-fn no_room() -> Reason {
+fn at_capacity() -> Reason {
     Reason::new(Prefix::RateLimited, "too many reconciliations at the moment; try again later")
 }
 
@@ -435,7 +435,7 @@ mod tests {
         client: Option<&ClientRateLimits>,
         ids: usize,
     ) -> Option<IdPermit> {
-        let taken = syncs.rooms(client).take(ids).now_or_never()?;
+        let taken = syncs.capacity_for(client).take(ids).now_or_never()?;
         Some(taken.unwrap())
     }
 

@@ -8,36 +8,36 @@ const MAX_ARGUMENT_BYTES: usize = 4_096;
 
 type Checked = Result<(), ManifestError>;
 
-fn wrong<T>(key: &'static str, message: impl Into<String>) -> Result<T, ManifestError> {
+fn invalid<T>(key: &'static str, message: impl Into<String>) -> Result<T, ManifestError> {
     Err(ManifestError::Value { key, message: message.into() })
 }
 
 impl Manifest {
     pub(super) fn check(&self) -> Checked {
         if !is_id(&self.id) {
-            return wrong(
+            return invalid(
                 "id",
                 "want 1 to 64 lowercase letters, digits and hyphens, and a letter first",
             );
         }
         if semver::Version::parse(&self.version).is_err() {
-            return wrong("version", "want a semantic version such as 1.0.0");
+            return invalid("version", "want a semantic version such as 1.0.0");
         }
         if self.applies_to.directions.is_empty() {
-            return wrong(
+            return invalid(
                 "applies_to.directions",
                 "want at least one of \"in\", \"to-topics\", \"to-upstream\"",
             );
         }
         if self.dry_run && self.world != World::EventFilter {
-            return wrong("dry_run", "only for event filters");
+            return invalid("dry_run", "only for event filters");
         }
         if self
             .watch
             .iter()
             .any(|name| !self.is_program() || name.starts_with('.') || name.contains(['/', '\\']))
         {
-            return wrong(
+            return invalid(
                 "watch",
                 "want names of files in the folder of a program, without a leading dot",
             );
@@ -49,35 +49,35 @@ impl Manifest {
         let schema = self.config_schema.as_deref().map(|name| ("config_schema", name));
         for (key, name) in [("file", self.file.as_str())].into_iter().chain(schema) {
             if name.is_empty() || name.contains(['/', '\\', '\0']) || name == ".." {
-                return wrong(key, "want the name of a file in the plugin's own folder");
+                return invalid(key, "want the name of a file in the plugin's own folder");
             }
         }
         let limits = &self.limits;
-        between("limits.time_ms", limits.time_ms, &limits::TIME_MS)?;
-        between("limits.memory_mib", limits.memory_mib, &limits::MEMORY_MIB)?;
-        between("limits.output_bytes", limits.output_bytes, &limits::OUTPUT_BYTES)?;
-        between("limits.kv_bytes", limits.kv_bytes, &limits::KV_BYTES)?;
-        between("limits.kv_keys", limits.kv_keys, &limits::KV_KEYS)?;
+        check_range("limits.time_ms", limits.time_ms, &limits::TIME_MS)?;
+        check_range("limits.memory_mib", limits.memory_mib, &limits::MEMORY_MIB)?;
+        check_range("limits.output_bytes", limits.output_bytes, &limits::OUTPUT_BYTES)?;
+        check_range("limits.kv_bytes", limits.kv_bytes, &limits::KV_BYTES)?;
+        check_range("limits.kv_keys", limits.kv_keys, &limits::KV_KEYS)?;
         if self.world != World::EventFilter && self.applies_to.directions != [Way::In] {
             let world = self.world.name();
-            return wrong(
+            return invalid(
                 "applies_to.directions",
                 format!("a plugin of the world {world} cannot check outgoing events"),
             );
         }
         if self.linked().contains(&Capability::Program) {
-            return wrong("capabilities", "\"program\" is only for programs");
+            return invalid("capabilities", "\"program\" is only for programs");
         }
         let is_pure =
             |capability: &Capability| matches!(capability, Capability::Log | Capability::Config);
         if self.world == World::SecretRotation && !self.linked().iter().all(is_pure) {
-            return wrong(
+            return invalid(
                 "capabilities",
                 "a plugin of the world secret-rotation may have \"log\" and \"config\" only",
             );
         }
         if !self.config.is_empty() && !self.capabilities.contains(&Capability::Config) {
-            return wrong(
+            return invalid(
                 "config",
                 "the plugin cannot see this without \"config\" in capabilities",
             );
@@ -88,10 +88,10 @@ impl Manifest {
     /// Checks the manifest of a program. strfry's protocol supports only incoming events and no settings.
     fn check_program(&self) -> Checked {
         if !self.file.is_empty() {
-            return wrong("program", "want either a program or a component (file)");
+            return invalid("program", "want either a program or a component (file)");
         }
         if self.world != World::EventFilter {
-            return wrong("world", "want \"event-filter\" for a program");
+            return invalid("world", "want \"event-filter\" for a program");
         }
         let is_right =
             |argument: &String| argument.len() <= MAX_ARGUMENT_BYTES && !argument.contains('\0');
@@ -99,7 +99,7 @@ impl Manifest {
             || self.program.first().is_some_and(String::is_empty)
             || !self.program.iter().all(is_right)
         {
-            return wrong(
+            return invalid(
                 "program",
                 format!(
                     "want a program and its arguments, at most {MAX_ARGUMENTS} of at most \
@@ -109,36 +109,36 @@ impl Manifest {
         }
         let others = |capability: &Capability| *capability != Capability::Program;
         if self.linked().iter().any(others) || !self.optional_capabilities.is_empty() {
-            return wrong(
+            return invalid(
                 "capabilities",
                 "not for programs, which are not sandboxed and may do anything",
             );
         }
         if !self.config.is_empty() || self.config_schema.is_some() {
-            return wrong(
+            return invalid(
                 "config",
                 "programs do not get it; use arguments, or a file in the plugin's folder",
             );
         }
         if self.applies_to.directions != [Way::In] {
-            return wrong("applies_to.directions", "a program cannot check outgoing events");
+            return invalid("applies_to.directions", "a program cannot check outgoing events");
         }
         let limits = &self.limits;
-        between("limits.time_ms", limits.time_ms, &limits::PROGRAM_TIME_MS)?;
-        between("limits.output_bytes", limits.output_bytes, &limits::OUTPUT_BYTES)?;
+        check_range("limits.time_ms", limits.time_ms, &limits::PROGRAM_TIME_MS)?;
+        check_range("limits.output_bytes", limits.output_bytes, &limits::OUTPUT_BYTES)?;
         let (time_ms, output_bytes) = (limits.time_ms, limits.output_bytes);
         if *limits != (LimitsOfCall { time_ms, output_bytes, ..LimitsOfCall::default() }) {
-            return wrong("limits", "a program supports only time_ms and output_bytes");
+            return invalid("limits", "a program supports only time_ms and output_bytes");
         }
         Ok(())
     }
 }
 
-fn between(key: &'static str, value: u64, range: &std::ops::RangeInclusive<u64>) -> Checked {
+fn check_range(key: &'static str, value: u64, range: &std::ops::RangeInclusive<u64>) -> Checked {
     if range.contains(&value) {
         return Ok(());
     }
-    wrong(key, format!("{value} is not between {} and {}", range.start(), range.end()))
+    invalid(key, format!("{value} is not between {} and {}", range.start(), range.end()))
 }
 
 /// Returns whether a text is a valid plugin id.

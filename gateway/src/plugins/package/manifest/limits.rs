@@ -15,7 +15,7 @@ pub const KV_KEYS: RangeInclusive<u64> = 1..=1_000_000;
 pub const PROGRAM_TIME_MS: RangeInclusive<u64> = 1..=10_000;
 
 /// Marks a time limit that the manifest does not set.
-const UNSAID: u64 = u64::MAX;
+const UNSPECIFIED: u64 = u64::MAX;
 
 /// `[limits]`: resource limits of one instance. There is one instance per worker thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ const UNSAID: u64 = u64::MAX;
 pub struct LimitsOfCall {
     /// Maximum duration of a call in milliseconds. For a component,
     /// only time counts in which its thread runs.
-    #[serde(default = "LimitsOfCall::unsaid_time")]
+    #[serde(default = "LimitsOfCall::unspecified_time")]
     pub time_ms: u64,
     /// The linear memory, in MiB.
     pub memory_mib: u64,
@@ -48,17 +48,17 @@ impl Default for LimitsOfCall {
 
 impl LimitsOfCall {
     /// Returns the limits of a manifest without `[limits]`.
-    pub(super) fn unsaid() -> Self {
-        Self { time_ms: UNSAID, ..Self::default() }
+    pub(super) fn unspecified() -> Self {
+        Self { time_ms: UNSPECIFIED, ..Self::default() }
     }
 
-    const fn unsaid_time() -> u64 {
-        UNSAID
+    const fn unspecified_time() -> u64 {
+        UNSPECIFIED
     }
 
     /// Sets a missing time limit to its default, which is different for programs.
     pub(super) fn complete(&mut self, is_program: bool) {
-        if self.time_ms == UNSAID {
+        if self.time_ms == UNSPECIFIED {
             self.time_ms =
                 if is_program { *PROGRAM_TIME_MS.end() } else { Self::default().time_ms };
         }

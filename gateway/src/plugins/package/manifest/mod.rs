@@ -65,7 +65,7 @@ pub struct Manifest {
     /// Capabilities that the plugin uses if granted, but can run without.
     #[serde(default)]
     pub optional_capabilities: Vec<Capability>,
-    #[serde(default = "LimitsOfCall::unsaid")]
+    #[serde(default = "LimitsOfCall::unspecified")]
     pub limits: LimitsOfCall,
     #[serde(default)]
     pub on_failure: OnFailure,

@@ -15,7 +15,7 @@ pub enum World {
 
 impl World {
     /// Returns whether plugins of this world evaluate events.
-    pub const fn judges_events(self) -> bool {
+    pub const fn evaluates_events(self) -> bool {
         matches!(self, Self::EventFilter | Self::TopicPolicy)
     }
 

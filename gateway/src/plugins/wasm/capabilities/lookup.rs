@@ -50,18 +50,18 @@ pub struct Lookups {
     /// Remaining quota of the current call.
     left: LookupQuota,
     /// Duration of all queries in the current call.
-    took: Duration,
+    total_time: Duration,
 }
 
 impl Lookups {
     pub fn new(store: Option<Arc<dyn Lookup>>) -> Self {
-        Self { store, left: LookupQuota::INIT, took: Duration::ZERO }
+        Self { store, left: LookupQuota::INIT, total_time: Duration::ZERO }
     }
 
     /// Resets the quota for a new call.
     pub fn begin(&mut self, allowance: LookupQuota) {
         self.left = allowance;
-        self.took = Duration::ZERO;
+        self.total_time = Duration::ZERO;
     }
 
     fn ask<T>(
@@ -76,11 +76,11 @@ impl Lookups {
         let rows = self.left.rows.min(self.left.rows_of_question);
         let mut cost = LookupBudget::new(rows, started_at + self.left.time);
         let answer = question(&**store, &mut cost);
-        let took = started_at.elapsed();
+        let elapsed = started_at.elapsed();
         // Every query costs at least one row.
         self.left.rows = self.left.rows.saturating_sub(cost.read().max(1));
-        self.left.time = self.left.time.saturating_sub(took);
-        self.took += took;
+        self.left.time = self.left.time.saturating_sub(elapsed);
+        self.total_time += elapsed;
         answer
     }
 }
@@ -88,12 +88,12 @@ impl Lookups {
 impl Host {
     /// Runs a query, and counts its duration as time of the call. The epoch deadline does not suffice: it is
     /// only checked when the guest runs again, and ignores the time that the thread has waited.
-    fn look<T>(
+    fn run_query<T>(
         &mut self,
         question: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,
     ) -> wasmtime::Result<Result<T, Error>> {
         let answer = self.lookups.ask(question);
-        if self.lookups.took >= self.deadline.limit() {
+        if self.lookups.total_time >= self.deadline.limit() {
             return Err(Trap::Interrupt.into());
         }
         Ok(answer)
@@ -114,11 +114,11 @@ impl From<LookupError> for Error {
 
 impl lookup::Host for Host {
     fn first_seen(&mut self, pubkey: String) -> wasmtime::Result<Result<Option<u64>, Error>> {
-        self.look(|store, cost| Ok(store.first_seen(&key(&pubkey)?, cost)?))
+        self.run_query(|store, cost| Ok(store.first_seen(&key(&pubkey)?, cost)?))
     }
 
     fn get_event(&mut self, id: String) -> wasmtime::Result<Result<Option<EventResult>, Error>> {
-        self.look(|store, cost| {
+        self.run_query(|store, cost| {
             let found = store.event(&EventId::parse(&id).ok_or(Error::Invalid)?, cost)?;
             Ok(found.map(|event| {
                 let [id, pubkey, sig] = event.digits().map(str::to_owned);
@@ -136,14 +136,14 @@ impl lookup::Host for Host {
     }
 
     fn get_author(&mut self, pubkey: String) -> wasmtime::Result<Result<Author, Error>> {
-        self.look(|store, cost| {
+        self.run_query(|store, cost| {
             let held = store.author(&key(&pubkey)?, MOST_OF_AUTHOR, cost)?;
             Ok(Author { events: held.events, has_profile: held.profile, has_follows: held.follows })
         })
     }
 
     fn count(&mut self, query: Query, max: u32) -> wasmtime::Result<Result<u32, Error>> {
-        self.look(|store, cost| {
+        self.run_query(|store, cost| {
             let Query { authors, kinds, since } = query;
             if authors.len() > MOST_NAMED || kinds.len() > MOST_NAMED {
                 return Err(Error::Invalid);
@@ -154,8 +154,14 @@ impl lookup::Host for Host {
         })
     }
 
-    fn follows(&mut self, pubkey: String, whom: String) -> wasmtime::Result<Result<bool, Error>> {
-        self.look(|store, cost| Ok(store.is_followed(&key(&pubkey)?, &key(&whom)?, cost)?))
+    fn follows(
+        &mut self,
+        pubkey: String,
+        followee: String,
+    ) -> wasmtime::Result<Result<bool, Error>> {
+        self.run_query(|store, cost| {
+            Ok(store.is_followed(&key(&pubkey)?, &key(&followee)?, cost)?)
+        })
     }
 
     fn list_follows(
@@ -163,7 +169,7 @@ impl lookup::Host for Host {
         pubkey: String,
         max: u32,
     ) -> wasmtime::Result<Result<Vec<String>, Error>> {
-        self.look(|store, cost| {
+        self.run_query(|store, cost| {
             let max = usize::try_from(max).unwrap_or(usize::MAX);
             let follows = store.follows(&key(&pubkey)?, max, cost)?;
             Ok(follows.iter().map(ToString::to_string).collect())
@@ -176,7 +182,7 @@ impl lookup::Host for Host {
         kind: u16,
         max: u32,
     ) -> wasmtime::Result<Result<Vec<Vec<String>>, Error>> {
-        self.look(|store, cost| {
+        self.run_query(|store, cost| {
             // Other kinds can have thousands of events per author, and some of these are not public.
             if class(kind) != Class::Replaceable {
                 return Err(Error::Invalid);

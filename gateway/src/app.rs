@@ -206,7 +206,7 @@ impl App {
 
         let health_problem = {
             let (store, gossip) = (store.clone(), gossip.clone());
-            move || store.trouble().or_else(|| gossip.trouble())
+            move || store.problem().or_else(|| gossip.problem())
         };
         let first_address = *sockets.addresses.first().context("relay.listen is empty")?;
         let banner = Banner {

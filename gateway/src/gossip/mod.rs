@@ -393,7 +393,7 @@ impl Gossip {
     }
 
     /// The part that has failed and is being replaced, if any. For health checks.
-    pub fn trouble(&self) -> Option<&'static str> {
+    pub fn problem(&self) -> Option<&'static str> {
         self.health.problem()
     }
 

@@ -321,11 +321,11 @@ impl Store {
     }
 
     /// Why events cannot be stored at the moment.
-    pub fn trouble(&self) -> Option<&'static str> {
+    pub fn problem(&self) -> Option<&'static str> {
         if !self.writes.is_open() {
             Some("the store is closed: events cannot be stored\n")
         } else {
-            self.failing.trouble()
+            self.failing.problem()
         }
     }
 

@@ -125,7 +125,7 @@ async fn the_gossip_connections_of_one_peer_are_limited() {
     let again = endpoint.connect(address, iroh_gossip::ALPN).await.unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(is_open(&again));
-    assert_eq!(a.gossip.trouble(), None);
+    assert_eq!(a.gossip.problem(), None);
     endpoint.close().await;
     a.stop().await;
 }
@@ -169,7 +169,7 @@ async fn a_failed_or_stuck_gossip_instance_or_endpoint_is_replaced() {
         }
         timeout(Duration::from_secs(30), stacks.changed()).await.expect("it is replaced").unwrap();
         assert!(b.metrics.render_nonzero().contains(trouble), "{}", b.metrics.render());
-        assert_eq!(b.gossip.trouble(), None);
+        assert_eq!(b.gossip.problem(), None);
         // All topics continue in both directions, without a restart.
         for (from, to, way) in [(&a, &b, "to"), (&b, &a, "from")] {
             let event = event(1, &format!("{way} {n}"));

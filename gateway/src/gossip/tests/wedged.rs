@@ -60,10 +60,10 @@ async fn a_gossip_instance_that_accepts_no_messages_is_replaced() {
             line.send_via(&mut outbound, &Stuck).await;
         });
     }
-    assert_eq!(a.gossip.trouble(), None);
+    assert_eq!(a.gossip.problem(), None);
     timeout(Duration::from_secs(30), stacks.changed()).await.expect("it is replaced").unwrap();
     assert!(a.metrics.render_nonzero().contains("takes no messages"), "{}", a.metrics.render());
-    assert_eq!(a.gossip.trouble(), None);
+    assert_eq!(a.gossip.problem(), None);
     tasks.stop(Duration::from_secs(2)).await;
     a.stop().await;
 }

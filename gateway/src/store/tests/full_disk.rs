@@ -23,10 +23,10 @@ async fn a_failing_disk_is_retried_without_new_events() {
     let store = Arc::new(Store::open_on(dir.path(), &config, metrics, disk).await.unwrap());
     let note = Author::new(1).verified(1, 1, &[], "");
     try_to_write(&store, &note, &[], false, client()).await.unwrap_err();
-    assert!(store.trouble().unwrap().contains("last commit failed"));
+    assert!(store.problem().unwrap().contains("last commit failed"));
     is_broken.store(false, Ordering::Relaxed);
     let started = Instant::now();
-    while store.trouble().is_some() {
+    while store.problem().is_some() {
         assert!(started.elapsed() < Duration::from_secs(60), "no retry succeeded");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -34,7 +34,7 @@ impl Failing {
     }
 
     /// A message for the operator.
-    pub fn trouble(&self) -> Option<&'static str> {
+    pub fn problem(&self) -> Option<&'static str> {
         match self.0.load(Ordering::Relaxed) {
             0 => None,
             _ if self.is_disk_full() => {
@@ -136,20 +136,20 @@ mod tests {
     fn an_outage_lasts_until_something_is_stored() {
         let failing = Failing::default();
         let mut outage = Outage::new(&failing);
-        assert_eq!((failing.trouble(), outage.next_attempt()), (None, None));
+        assert_eq!((failing.problem(), outage.next_attempt()), (None, None));
         outage.refused(1);
         outage.failed(Cause::Failure, &"no");
-        assert!(failing.trouble().unwrap().contains("failed") && !outage.is_disk_full());
+        assert!(failing.problem().unwrap().contains("failed") && !outage.is_disk_full());
         assert!(outage.next_attempt().unwrap() > Instant::now());
         outage.failed(Cause::DiskFull, &"full");
         outage.failed(Cause::DiskFull, &"full");
         assert!(failing.is_disk_full() && outage.is_disk_full());
-        assert!(failing.trouble().unwrap().contains("disk is full"));
+        assert!(failing.problem().unwrap().contains("disk is full"));
         outage.refused(3);
         assert_eq!(outage.current.as_ref().unwrap().refused, 3);
         outage.retry_now();
         assert!(outage.next_attempt().unwrap() <= Instant::now());
         outage.end();
-        assert_eq!((failing.trouble(), outage.next_attempt()), (None, None));
+        assert_eq!((failing.problem(), outage.next_attempt()), (None, None));
     }
 }

@@ -139,13 +139,16 @@ pub async fn a_large_web_of_trust_loads_incrementally() {
     let mut times = Vec::new();
     let mut client = at(&gateway).await;
     let mut calls = 0;
-    poll_until("the web of trust is complete", 2 * SOON, async || {
+    // Each worker loads its own web, and logs when it is complete.
+    let workers = std::thread::available_parallelism().unwrap().get();
+    poll_until("the web of trust is complete in every worker", 2 * SOON, async || {
         calls += 1;
         let event = events::note(&stranger, &format!("note {calls}"));
         let began = std::time::Instant::now();
         let (_, told) = client.publish(&event).await;
         times.push(began.elapsed());
-        (told == UNKNOWN).then_some(())
+        let complete = gateway.log().iter().filter(|line| line.contains("are in the web")).count();
+        (told == UNKNOWN && complete >= workers).then_some(())
     })
     .await;
     assert!(may_write(&gateway, friends.last().unwrap()).await.0);

@@ -267,16 +267,19 @@ pub async fn a_hostile_neighbor_does_not_disrupt_others() {
         clients.push(client);
     }
     let keys = Keys::generate();
-    let mut all = Vec::new();
-    for n in 0..100 {
-        let event = events::note(&keys, &format!("honest {n}"));
-        clients[n % 2].publish_accepted(&event).await;
-        let id = event.id.to_hex();
-        let other = &mut clients[(n + 1) % 2];
-        other.wait_for(|m| m[0] == "EVENT" && m[2]["id"] == id, "an honest event").await;
-        other.clear_buffer();
-        all.push(event);
-        sleep(Duration::from_millis(20)).await;
+    let all: Vec<Event> = (0..100).map(|n| events::note(&keys, &format!("honest {n}"))).collect();
+    // On a slow machine, each delivery waits seconds behind the flood. One after the other, they would take
+    // longer than the ban that is checked below.
+    for round in all.chunks(10) {
+        for (n, event) in round.iter().enumerate() {
+            clients[n % 2].publish_accepted(event).await;
+            sleep(Duration::from_millis(20)).await;
+        }
+        for (n, event) in round.iter().enumerate() {
+            let (other, id) = (&mut clients[(n + 1) % 2], event.id.to_hex());
+            other.wait_for(|m| m[0] == "EVENT" && m[2]["id"] == id, "an honest event").await;
+        }
+        clients.iter_mut().for_each(RawClient::clear_buffer);
     }
     stop.store(true, Ordering::Relaxed);
     for flood in floods {

@@ -271,13 +271,17 @@ pub async fn a_hostile_neighbor_does_not_disrupt_others() {
     // On a slow machine, each delivery waits seconds behind the flood. One after the other, they would take
     // longer than the ban that is checked below.
     for round in all.chunks(10) {
+        let mut deadlines = Vec::new();
         for (n, event) in round.iter().enumerate() {
             clients[n % 2].publish_accepted(event).await;
+            deadlines.push(tokio::time::Instant::now() + nostr_gateway_tests::REPLY_TIMEOUT);
             sleep(Duration::from_millis(20)).await;
         }
         for (n, event) in round.iter().enumerate() {
             let (other, id) = (&mut clients[(n + 1) % 2], event.id.to_hex());
-            other.wait_for(|m| m[0] == "EVENT" && m[2]["id"] == id, "an honest event").await;
+            let arrival =
+                other.wait_for(|m| m[0] == "EVENT" && m[2]["id"] == id, "an honest event");
+            tokio::time::timeout_at(deadlines[n], arrival).await.expect("an honest event in time");
         }
         clients.iter_mut().for_each(RawClient::clear_buffer);
     }

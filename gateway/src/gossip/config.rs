@@ -116,7 +116,7 @@ pub struct DiscoveryConfig {
     pub jitter_ms: u64,
     /// Timeout of one DHT operation or join attempt, in milliseconds.
     pub timeout_ms: u64,
-    /// Seconds between two published records while there are enough neighbors; with few it is every minute.
+    /// Maximum seconds between two published records while there are enough neighbors; with few it is a minute.
     pub republish_s: u64,
 }
 

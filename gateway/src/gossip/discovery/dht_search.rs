@@ -14,7 +14,7 @@ use super::{
     dht_slot::{LEVELS, PublishedRecords, Slot, SpareWrites},
     jitter,
     method::{DiscoveryMethod, FoundBy},
-    rounds::{self, RoundSelection},
+    rounds::{self, RoundSelection, TopicStatus},
     unix_minute, wait_for_next_round,
 };
 
@@ -48,8 +48,7 @@ impl<'a> DhtSearch<'a> {
         let Discovery { state, config, .. } = self.discovery;
         let mut failed = 0;
         loop {
-            let (neighbors, unchanged_for) = self.neighbor_status();
-            if rounds::should_look_up(neighbors, unchanged_for, &mut rand::rng()) {
+            if self.status().should_look_up(&mut rand::rng()) {
                 failed = if self.look_up().await { 0 } else { failed + 1 };
             }
             self.round_ended.notify_one();
@@ -67,9 +66,8 @@ impl<'a> DhtSearch<'a> {
     /// Reads the slots and joins peers. Returns whether the DHT has answered.
     async fn look_up(&self) -> bool {
         let (started_at, minute) = (Instant::now(), unix_minute());
-        let (neighbors, unchanged_for) = self.neighbor_status();
         let choice = Mutex::new(RoundSelection::default());
-        let slots = Slot::to_read(minute, rounds::is_idle(neighbors, unchanged_for));
+        let slots = Slot::to_read(minute, self.status().is_idle());
         let usual = async {
             let usual = self.read(slots[0], &choice).await;
             let is_blocked = usual.as_ref().is_some_and(|usual| usual.is_blocked);
@@ -124,7 +122,7 @@ impl<'a> DhtSearch<'a> {
 
     async fn read(&self, slot: Slot, choice: &Mutex<RoundSelection>) -> Option<SlotContents> {
         let join = |record: &PeerAdvertisement| {
-            if choice.lock().should_join_publisher(record.publisher, self.neighbor_status().0) {
+            if choice.lock().should_join_publisher(record.publisher, self.status().neighbors) {
                 self.discovery.join([record.publisher], FoundBy::Dht);
             }
         };
@@ -135,10 +133,8 @@ impl<'a> DhtSearch<'a> {
         let republish = Duration::from_secs(self.discovery.config.republish_s);
         loop {
             self.round_ended.notified().await;
-            let (neighbors, unchanged_for) = self.neighbor_status();
-            let situation = (neighbors, rounds::is_idle(neighbors, unchanged_for));
-            let now = Instant::now().into();
-            let due = self.published.lock().due(situation, unix_minute(), republish, now);
+            let (status, now) = (self.status(), Instant::now().into());
+            let due = self.published.lock().due(status, unix_minute(), republish, now);
             let spares = std::mem::take(&mut *self.free_spares.lock());
             tokio::join!(
                 join_all(due.into_iter().map(|slot| self.publish(slot))),
@@ -179,9 +175,8 @@ impl<'a> DhtSearch<'a> {
         is_published
     }
 
-    /// The number of live neighbors, and how long nothing has changed.
-    fn neighbor_status(&self) -> (usize, Duration) {
-        let state = &self.discovery.state;
-        (state.live_neighbors().len(), state.search.unchanged_for())
+    fn status(&self) -> TopicStatus {
+        let Discovery { id, state, .. } = self.discovery;
+        TopicStatus::new(*id, &state.live_neighbors(), state.search.unchanged_for(), unix_minute())
     }
 }

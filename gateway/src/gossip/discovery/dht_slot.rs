@@ -10,7 +10,7 @@ use std::time::Duration;
 use rand::{Rng, seq::index};
 use tokio::time::Instant;
 
-use super::rounds::{self, LOW_NEIGHBORS};
+use super::rounds::{self, LOW_NEIGHBORS, TopicStatus};
 
 /// Level 0 is the usual slot of an hour. Each further level has 16 times as many slots.
 pub const LEVELS: u8 = 5;
@@ -138,7 +138,7 @@ impl PublishedRecords {
     /// The slots to write in this minute. `republish` is the interval while there are neighbors.
     pub fn due(
         &self,
-        (neighbors, is_idle): (usize, bool),
+        status: TopicStatus,
         minute: u64,
         republish: Duration,
         now: Instant,
@@ -146,16 +146,16 @@ impl PublishedRecords {
         let ago = |last: &Published| now.saturating_duration_since(last.at);
         // Gateways that start together overwrite each other, and the last writer has read none of the others.
         // If they cannot reach it, it has to find them.
-        let hour = self.hour.as_ref().is_none_or(|last| match neighbors {
+        let hour = self.hour.as_ref().is_none_or(|last| match status.neighbors {
             _ if last.slot != Slot::hour(minute) => true,
             0 => last.is_missing && ago(last) >= last.max_wait,
             _ => ago(last) >= republish,
         });
         let is_needed = |last: &Published| {
             last.slot != Slot::Minute(minute)
-                && (neighbors < LOW_NEIGHBORS || ago(last) >= republish)
+                && (status.neighbors < LOW_NEIGHBORS || status.is_elected || ago(last) >= republish)
         };
-        let tracker = !is_idle && self.minute.as_ref().is_none_or(is_needed);
+        let tracker = !status.is_idle() && self.minute.as_ref().is_none_or(is_needed);
         let due = [hour.then_some(Slot::hour(minute)), tracker.then_some(Slot::Minute(minute))];
         due.into_iter().flatten().collect()
     }
@@ -168,9 +168,14 @@ mod tests {
     const REPUBLISH: Duration = Duration::from_secs(300);
     const HOUR: Slot = Slot::hour(7);
 
+    fn status(neighbors: usize, is_idle: bool) -> TopicStatus {
+        let unchanged_for = if is_idle { Duration::MAX } else { Duration::ZERO };
+        TopicStatus { neighbors, unchanged_for, is_elected: false }
+    }
+
     fn published(now: Instant) -> PublishedRecords {
         let mut records = PublishedRecords::default();
-        for slot in records.due((0, false), 7, REPUBLISH, now) {
+        for slot in records.due(status(0, false), 7, REPUBLISH, now) {
             records.published(slot, now, &mut rand::rng());
         }
         records
@@ -182,7 +187,7 @@ mod tests {
         let records = published(start);
         let due = |neighbors, is_idle, minutes: u64| {
             let now = start + Duration::from_secs(60 * minutes);
-            records.due((neighbors, is_idle), 7 + minutes, REPUBLISH, now)
+            records.due(status(neighbors, is_idle), 7 + minutes, REPUBLISH, now)
         };
         for neighbors in 0..LOW_NEIGHBORS {
             assert_eq!(due(neighbors, false, 0), []);
@@ -199,7 +204,7 @@ mod tests {
         let start = Instant::now();
         let seconds = |seconds| start + Duration::from_secs(seconds);
         let is_due = |records: &PublishedRecords, neighbors, now| {
-            records.due((neighbors, false), 7, REPUBLISH, seconds(now)) == [HOUR]
+            records.due(status(neighbors, false), 7, REPUBLISH, seconds(now)) == [HOUR]
         };
         let mut records = published(seconds(1));
         records.observed(HOUR, start, true);

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use iroh::EndpointId;
 use rand::Rng;
+use sha2::{Digest, Sha256};
 
 use super::advertisement::PeerAdvertisement;
 
@@ -34,8 +35,7 @@ const PUBLISHERS: usize = 2;
 const MAX_REFERRED: usize = 2;
 /// Configured or local peers that one round joins while there are no neighbors.
 const KNOWN: usize = 4;
-/// With enough neighbors, one round in this many reads the DHT and joins a peer. This merges separate swarms,
-/// and hardly disturbs a complete one.
+/// A topic that keeps its few neighbors probably has no more members. One round in this many reads the DHT.
 const EXPLORE_ONE_IN: u32 = 8;
 
 /// The delay until the next round, without jitter; shorter with fewer neighbors.
@@ -57,15 +57,47 @@ pub fn backed_off_delay(neighbors: usize, unchanged_for: Duration) -> Duration {
     }
 }
 
-/// Whether rounds are too rare for the slots of single minutes.
-pub fn is_idle(neighbors: usize, unchanged_for: Duration) -> bool {
-    neighbors == 0 && unchanged_for > LONG
+/// What decides whether a round reads and writes the DHT.
+#[derive(Debug, Clone, Copy)]
+pub struct TopicStatus {
+    pub neighbors: usize,
+    /// The time since the neighbors or the network last changed.
+    pub unchanged_for: Duration,
+    /// Whether we rank before all our neighbors in this minute. Every swarm has at least one such member,
+    /// and a large one about one in seven. Among members with enough neighbors, these keep the swarm visible
+    /// to newcomers and merge it with other swarms.
+    pub is_elected: bool,
 }
 
-/// Whether this round reads the DHT. A topic that keeps its few neighbors probably has no more members.
-pub fn should_look_up(neighbors: usize, unchanged_for: Duration, random: &mut impl Rng) -> bool {
-    let needs_more = neighbors == 0 || (neighbors < LOW_NEIGHBORS && unchanged_for < LONG);
-    needs_more || random.random_ratio(1, EXPLORE_ONE_IN)
+impl TopicStatus {
+    pub fn new(
+        me: EndpointId,
+        neighbors: &[EndpointId],
+        unchanged_for: Duration,
+        minute: u64,
+    ) -> Self {
+        // The order changes every minute, because a member may be unable to reach the DHT.
+        let rank = |id: &EndpointId| {
+            Sha256::new().chain_update(id.as_bytes()).chain_update(minute.to_be_bytes()).finalize()
+        };
+        let ours = rank(&me);
+        let is_elected = neighbors.iter().all(|neighbor| ours < rank(neighbor));
+        Self { neighbors: neighbors.len(), unchanged_for, is_elected }
+    }
+
+    /// Whether rounds are too rare for the slots of single minutes.
+    pub fn is_idle(self) -> bool {
+        self.neighbors == 0 && self.unchanged_for > LONG
+    }
+
+    /// Whether this round reads the DHT.
+    pub fn should_look_up(self, random: &mut impl Rng) -> bool {
+        match self.neighbors {
+            0 => true,
+            1..LOW_NEIGHBORS => self.unchanged_for < LONG || random.random_ratio(1, EXPLORE_ONE_IN),
+            _ => self.is_elected,
+        }
+    }
 }
 
 /// Selects the peers that one round joins. Only a few: iroh-gossip accepts every join, and a peer with enough
@@ -137,6 +169,26 @@ pub fn unconnected(
 mod tests {
     use super::*;
 
+    /// The status of one member of a swarm in which all members are neighbors.
+    fn status(member: u8, members: usize, time: Duration) -> TopicStatus {
+        let id = |number| iroh::SecretKey::from_bytes(&[number; 32]).public();
+        let others: Vec<_> = (0..members as u8).filter(|other| *other != member).map(id).collect();
+        TopicStatus::new(id(member), &others, time, time.as_secs() / 60)
+    }
+
+    #[test]
+    fn members_with_enough_neighbors_take_turns_to_read_the_dht() {
+        let mut readers = BTreeSet::new();
+        for minute in 0..60 {
+            let time = Duration::from_secs(60 * minute);
+            let reads = |member: &u8| status(*member, 5, time).should_look_up(&mut rand::rng());
+            let now: Vec<u8> = (0..5).filter(reads).collect();
+            assert_eq!(now.len(), 1, "minute {minute}: {now:?}");
+            readers.extend(now);
+        }
+        assert_eq!(readers.len(), 5);
+    }
+
     #[test]
     fn rounds_are_more_frequent_with_fewer_neighbors() {
         let just = Duration::ZERO;
@@ -149,13 +201,17 @@ mod tests {
     #[test]
     fn settled_topics_rarely_read_the_dht() {
         let random = &mut <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(1);
+        // The mean of all members.
         let mut lookups_in_the_second_hour = |neighbors| {
-            let (mut time, mut lookups) = (Duration::from_secs(3_600), 0);
-            while time < Duration::from_secs(7_200) {
-                lookups += u32::from(should_look_up(neighbors, time, random));
-                time += backed_off_delay(neighbors, time);
+            let (members, mut lookups) = (neighbors + 1, 0);
+            for member in 0..members as u8 {
+                let mut time = Duration::from_secs(3_600);
+                while time < Duration::from_secs(7_200) {
+                    lookups += usize::from(status(member, members, time).should_look_up(random));
+                    time += backed_off_delay(neighbors, time);
+                }
             }
-            lookups
+            lookups / members
         };
         assert_eq!(lookups_in_the_second_hour(0), 6);
         assert!((15..45).contains(&lookups_in_the_second_hour(1)));

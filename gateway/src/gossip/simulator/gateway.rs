@@ -81,10 +81,9 @@ impl World {
 
     /// Publishes the records that are due, and schedules the next round.
     fn end_round(&mut self, node: usize, number: u64) {
-        let (minute, now, is_idle) = (self.unix() / 60, self.instant(), self.is_idle(node));
+        let (minute, now, status) = (self.unix() / 60, self.instant(), self.status(node));
         let republish = Duration::from_secs(self.discovery.republish_s);
-        let here = &self.nodes[node];
-        for slot in here.record.due((here.neighbors.len(), is_idle), minute, republish, now) {
+        for slot in self.nodes[node].record.due(status, minute, republish, now) {
             self.nodes[node].record.published(slot, now, &mut self.random);
             let after = self.dht_time();
             self.plan(node, after, SimEvent::Publish { slot });
@@ -95,9 +94,10 @@ impl World {
         }
     }
 
-    fn is_idle(&self, node: usize) -> bool {
+    fn status(&self, node: usize) -> rounds::TopicStatus {
         let here = &self.nodes[node];
-        rounds::is_idle(here.neighbors.len(), self.now - here.changed_at)
+        let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
+        rounds::TopicStatus::new(here.id, &neighbors, self.now - here.changed_at, self.unix() / 60)
     }
 
     pub fn put_record(&mut self, node: usize, slot: Slot) {
@@ -115,15 +115,10 @@ impl World {
     }
 
     pub fn look(&mut self, node: usize, number: u64) {
-        let here = &self.nodes[node];
-        if number != here.look {
+        if number != self.nodes[node].look {
             return;
         }
-        if rounds::should_look_up(
-            here.neighbors.len(),
-            self.now - here.changed_at,
-            &mut self.random,
-        ) {
+        if self.status(node).should_look_up(&mut self.random) {
             let (after, minute) = (self.dht_time(), self.unix() / 60);
             self.plan(node, after, SimEvent::Looked { number, minute });
         } else {
@@ -134,7 +129,7 @@ impl World {
     pub fn looked(&mut self, node: usize, number: u64, minute: u64) {
         let (side, me) = (self.links.side(node), self.nodes[node].id);
         let mut seen = Vec::new();
-        for slot in Slot::to_read(minute, self.is_idle(node)) {
+        for slot in Slot::to_read(minute, self.status(node).is_idle()) {
             let mut records = self.dht.get(side, slot);
             let all = records.len();
             records.retain(|record| record.publisher != me);

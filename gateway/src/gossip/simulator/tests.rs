@@ -12,7 +12,10 @@ use super::{
     measure::quantile,
     world::{Rules, World},
 };
-use crate::protocol::{Event, EventId, hex};
+use crate::{
+    gossip::discovery::dht_slot::Slot,
+    protocol::{Event, EventId, hex},
+};
 
 /// Size of the large swarm, unless `SIM_NODES` is set.
 const NODES: usize = 3_000;
@@ -153,6 +156,21 @@ fn the_same_seed_gives_the_same_history() {
     };
     assert_eq!(trace(5), trace(5));
     assert_ne!(trace(5), trace(6));
+}
+
+/// Programs built on distributed-topic-tracker read only these slots.
+#[test]
+fn a_swarm_that_started_together_has_a_record_in_every_minute() {
+    for (seed, count) in [(41, 5), (42, 7), (43, 20)] {
+        let mut world = grown(seed, count, Duration::from_millis(200));
+        world.run(seconds(60));
+        for _ in 0..12 {
+            world.run(seconds(60));
+            let minute = world.unix() / 60 - 1;
+            let records = world.dht.get(0, Slot::Minute(minute));
+            assert!(!records.is_empty(), "{count} nodes after {:?}", world.now);
+        }
+    }
 }
 
 /// Two nodes that know each other only by their configuration.

@@ -1,3 +1,5 @@
+//! The `nostr-gateway` program. All its code is in the library.
+
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

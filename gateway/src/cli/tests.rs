@@ -1,3 +1,5 @@
+//! Tests of the command line: help texts, flags and their errors.
+
 use clap::CommandFactory;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests of loading and validating the configuration.
+
 use std::ffi::OsString;
 
 use super::*;
@@ -218,11 +220,11 @@ fn paths_come_from_flags_variables_or_user_directories() {
     user.sources.data_dir = Some("/b".into());
     assert_eq!(user.load().data_dir, PathBuf::from("/b"));
 
-    let mut nobody = User::new();
-    nobody.sources.standard_data_dir = None;
-    nobody.sources.standard_file = None;
+    let mut without_home = User::new();
+    without_home.sources.standard_data_dir = None;
+    without_home.sources.standard_file = None;
     assert_eq!(
-        nobody.errors(),
+        without_home.errors(),
         "--data-dir: this user has no home directory, so there is no default data directory; give one"
     );
     let mut user = User::new();

@@ -472,8 +472,8 @@ impl Gateway {
     async fn visited(&self, topic: &str) -> Visit {
         loop {
             self.gossip.membership().clone().visit(name(topic)).await.unwrap();
-            if let Some(somebody) = self.joined.enter(&name(topic)) {
-                return somebody;
+            if let Some(visitor) = self.joined.enter(&name(topic)) {
+                return visitor;
             }
         }
     }
@@ -822,7 +822,7 @@ async fn visited_topics_are_limited_and_left_without_visitors() {
     let membership = a.gossip.membership();
     let visit = |topic: &str| membership.clone().visit(name(topic));
     // Both topics have a visitor from the beginning, because they might otherwise be left during the test.
-    let somebody = a.visited("one").await;
+    let visitor = a.visited("one").await;
     let another = a.visited("two").await;
     visit("two").await.unwrap();
     let refused = visit("three").await.unwrap_err();
@@ -845,7 +845,7 @@ async fn visited_topics_are_limited_and_left_without_visitors() {
     timeout(Duration::from_secs(30), left).await.expect("it has no visitors");
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(a.joined.contains("one") && a.joined.contains("two"));
-    drop(somebody);
+    drop(visitor);
     let left = async {
         while a.joined.contains("one") {
             tokio::time::sleep(Duration::from_millis(50)).await;

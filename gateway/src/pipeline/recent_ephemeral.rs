@@ -68,7 +68,7 @@ impl RecentEphemeral {
                 let news: Vec<_> = topics.into_iter().filter(is_new).collect();
                 let but = if passed.private { passed.topics.clone() } else { Vec::new() };
                 let audience = match (passed.private, private) {
-                    (false, _) => Audience::Nobody,
+                    (false, _) => Audience::Empty,
                     (true, true) => Audience::Readers { but },
                     (true, false) => Audience::Everybody { but },
                 };
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(recent.presence(&id, &a, false), Presence::Known);
         assert_eq!(recent.presence(&id, &both, false), Presence::KnownElsewhere);
         let second = recent.record(&id, both.clone(), false);
-        assert_eq!(second, Some((topics(&["b"]), Audience::Nobody)));
+        assert_eq!(second, Some((topics(&["b"]), Audience::Empty)));
         assert_eq!(recent.record(&id, both.clone(), false), None);
         // It stays public.
         assert_eq!(recent.record(&id, both, true), None);

@@ -197,7 +197,7 @@ impl Scope {
     /// Whether a log entry is new in this scope.
     pub fn sees(&self, entry: &LogEntry) -> bool {
         match self {
-            Self::All => entry.audience != Audience::Nobody,
+            Self::All => entry.audience != Audience::Empty,
             Self::Topic(name) => entry.topic.as_ref() == Some(name),
         }
     }

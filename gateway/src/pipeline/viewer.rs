@@ -271,7 +271,7 @@ pub fn parties(message: &Event) -> impl Iterator<Item = PublicKey> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Audience {
     /// Everyone who may read the event has already seen it.
-    Nobody,
+    Empty,
     /// The readers of the private topics that it was added to, except readers of `but`, who have already seen
     /// it.
     Readers { but: Vec<TopicName> },
@@ -294,7 +294,7 @@ impl Audience {
     /// Whether this viewer belongs to the audience; `topics` are those that the event was added to.
     pub fn includes(&self, viewer: &Viewer, topics: &[TopicName]) -> bool {
         match self {
-            Self::Nobody => false,
+            Self::Empty => false,
             Self::Readers { but } => viewer.reads_any(topics) && !viewer.reads_any(but),
             Self::Parties(keys) => keys.iter().any(|key| viewer.keys.contains(key)),
             Self::Everybody { but } => !viewer.reads_any(but),
@@ -323,7 +323,7 @@ mod tests {
             (Audience::Readers { but: vec![a.clone()] }, Some(b.clone())),
             (Audience::Readers { but: vec![a.clone(), b.clone()] }, Some(c.clone())),
             (Audience::Everybody { but: vec![a, b, c] }, None),
-            (Audience::Nobody, None),
+            (Audience::Empty, None),
         ];
         for (keys, expected) in [(&[][..], 3), (&[x][..], 0), (&[y][..], 1), (&[x, y][..], 0)] {
             let shown: Vec<usize> = steps

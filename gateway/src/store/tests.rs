@@ -419,14 +419,14 @@ async fn log_entries_have_the_right_audience() {
         (&secret, Some("a"), readers(&[])),
         (&secret, Some("b"), readers(&["a"])),
         (&open_to_all, Some("town"), all()),
-        (&open_to_all, Some("a"), Audience::Nobody),
+        (&open_to_all, Some("a"), Audience::Empty),
         (&known, Some("b"), readers(&[])),
         (&secret, Some("c"), readers(&["a", "b"])),
         (&secret, None, everybody(&["a", "b", "c"])),
-        (&secret, Some("town"), Audience::Nobody),
+        (&secret, Some("town"), Audience::Empty),
         (&known, Some("c"), everybody(&["b"])),
-        (&known, Some("town"), Audience::Nobody),
-        (&known, Some("a"), Audience::Nobody),
+        (&known, Some("town"), Audience::Empty),
+        (&known, Some("a"), Audience::Empty),
     ];
     let expected: Vec<_> = (1..)
         .zip(expected)

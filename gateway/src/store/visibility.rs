@@ -47,7 +47,7 @@ pub(super) fn later_audience<E>(
     } else if was_private_after(column, position) {
         Ok(Audience::Readers { but: before()? })
     } else {
-        Ok(Audience::Nobody)
+        Ok(Audience::Empty)
     }
 }
 

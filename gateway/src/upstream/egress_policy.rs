@@ -64,8 +64,10 @@ impl EgressPolicy {
         if !self.policy.has_plugins_for(Direction::ToUpstream(stream)) {
             return Ok(());
         }
-        let nobody = || Withheld::Because(Reason::error("the plugin check failed"));
-        let Ok(permit) = self.permits.clone().acquire_owned().await else { return Err(nobody()) };
+        let check_failed = || Withheld::Because(Reason::error("the plugin check failed"));
+        let Ok(permit) = self.permits.clone().acquire_owned().await else {
+            return Err(check_failed());
+        };
         let (reply, answer) = oneshot::channel();
         let (event, stream, origin) = (event.clone(), stream.clone(), origin.clone());
         let question = EgressCheck { event, stream, topics, origin, reply, _permit: permit };
@@ -73,14 +75,14 @@ impl EgressPolicy {
             Ok(questions) => questions,
             Err(error) => {
                 tracing::error!("no thread for plugin checks: {error}; nothing is sent to relays");
-                return Err(nobody());
+                return Err(check_failed());
             }
         };
         // Never blocks: the channel has as many slots as there are permits.
         if questions.send(question).is_err() {
-            return Err(nobody());
+            return Err(check_failed());
         }
-        answer.await.unwrap_or_else(|_| Err(nobody()))
+        answer.await.unwrap_or_else(|_| Err(check_failed()))
     }
 
     fn questions(&self) -> io::Result<&Sender<EgressCheck>> {

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_goes_back_locks_nobody_out_for_long() {
+    fn a_clock_that_goes_back_locks_no_sender_out_for_long() {
         let mut full_at = Some((NOW + 1_000_000) * 1_000);
         assert_eq!(LIMIT.take(full_at, NOW), Err(2));
         assert_eq!(passed(LIMIT, &mut full_at, NOW, 100), 0);

@@ -213,28 +213,28 @@ mod tests {
         assert_eq!(limited.pass(&alice, here), 3);
         assert_eq!(limited.pass(&bob, here), 2, "what is left of the address's five");
         assert_eq!(limited.pass(&carol, here), 0);
-        let told = limited.ask(&event(&carol, 1), &from(here)).unwrap_err();
-        assert_eq!(told, "rate-limited: too many events from this address; try again in 60 s");
+        let refusal = limited.ask(&event(&carol, 1), &from(here)).unwrap_err();
+        assert_eq!(refusal, "rate-limited: too many events from this address; try again in 60 s");
         assert_eq!(limited.pass(&carol, Some("192.0.2.2")), 3, "refused events are not charged");
-        let told = limited.ask(&event(&carol, 1), &from(Some("192.0.2.2"))).unwrap_err();
-        assert_eq!(told, "rate-limited: too many events from this author; try again in 60 s");
+        let refusal = limited.ask(&event(&carol, 1), &from(Some("192.0.2.2"))).unwrap_err();
+        assert_eq!(refusal, "rate-limited: too many events from this author; try again in 60 s");
         assert_eq!(limited.pass(&alice, None), 0, "the author's limit applies to every origin");
     }
 
     #[test]
-    fn who_comes_too_late_pays_what_is_asked_by_then() {
+    fn a_retried_charge_includes_those_of_other_workers() {
         let limited = Limited::new(Some(2), None);
         let (event, context) = (event(&"aa".repeat(32), 1), from(None));
         let charge = || limited.rules.charges(&event, &context, |_| None).unwrap().remove(0);
         let others = charge().value;
         let again = charge().again(Some(others.clone())).unwrap();
         assert!(again.held.as_ref() == Some(&others) && again.value > others);
-        let told = charge().again(Some(again.value)).err().unwrap();
-        assert_eq!(told, "rate-limited: too many events from this author; try again in 60 s");
+        let refusal = charge().again(Some(again.value)).err().unwrap();
+        assert_eq!(refusal, "rate-limited: too many events from this author; try again in 60 s");
     }
 
     #[test]
-    fn what_is_exempt_costs_nothing() {
+    fn exempt_events_cost_nothing() {
         let limited = Limited::new(Some(1), Some(1));
         let here = Some("192.0.2.1");
         assert_eq!(limited.pass(&"ee".repeat(32), here), 20);

@@ -70,7 +70,7 @@ async fn record(random: &mut Random, inject: &str) -> Recording {
     sleep(PAUSE).await;
     let log = data_dir.join("gateway.db-wal");
     let has_enough = async {
-        log_begins_anew(&log).await;
+        log_restarts(&log).await;
         // A slow machine needs longer for these.
         let failed_flushes =
             || std::fs::read_to_string(&record).unwrap().matches("(INJECTED)").count();
@@ -95,9 +95,9 @@ async fn record(random: &mut Random, inject: &str) -> Recording {
 
 /// Waits until the write-ahead log restarts from its beginning: at least a few seconds, and at most 15,
 /// because a slow machine may not get there.
-async fn log_begins_anew(log: &Path) {
+async fn log_restarts(log: &Path) {
     let mut first = None;
-    let begins_anew = async {
+    let restarts = async {
         loop {
             // A restart changes the header.
             let mut header = Vec::new();
@@ -108,7 +108,7 @@ async fn log_begins_anew(log: &Path) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    let at_most = timeout(Duration::from_secs(15), begins_anew);
+    let at_most = timeout(Duration::from_secs(15), restarts);
     let _ = tokio::join!(at_most, sleep(Duration::from_millis(2_500)));
 }
 

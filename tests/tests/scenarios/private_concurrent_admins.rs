@@ -92,7 +92,7 @@ impl Called {
                 Output::HandOver { handover, .. } => {
                     say(send, &Message::Handover(handover)).await?;
                 }
-                Output::Tell { admissions, .. } => {
+                Output::SendAdmissions { admissions, .. } => {
                     say(send, &Message::Admissions(admissions)).await?;
                 }
                 _ => {}
@@ -101,7 +101,7 @@ impl Called {
         loop {
             match hear(receive).await? {
                 Message::Admissions(admissions) => {
-                    self.steps(Input::Told { peer, admissions })?;
+                    self.steps(Input::Admissions { peer, admissions })?;
                 }
                 Message::Proof(_) => break,
                 _ => return None,

@@ -222,7 +222,7 @@ impl Member {
                     Output::HandOver { handover, .. } => {
                         self.say(&mut send, &Message::Handover(handover)).await;
                     }
-                    Output::Tell { admissions, .. } => {
+                    Output::SendAdmissions { admissions, .. } => {
                         self.say(&mut send, &Message::Admissions(admissions)).await;
                     }
                     _ => {}
@@ -240,7 +240,7 @@ impl Member {
                     return (send, receive);
                 }
                 Message::Admissions(admissions) => {
-                    self.step(Input::Told { peer, admissions });
+                    self.step(Input::Admissions { peer, admissions });
                 }
                 other => panic!("{other:?}"),
             }

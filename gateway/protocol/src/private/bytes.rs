@@ -1,4 +1,4 @@
-//! Strict parser for binary messages: it checks every length, and rejects trailing bytes.
+//! Reads and writes the fields of binary messages. The reader checks every length, and rejects trailing bytes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

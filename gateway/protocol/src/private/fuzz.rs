@@ -61,7 +61,7 @@ pub fn member(mut input: &[u8]) {
                 step(&mut member, Input::Met { peer: ADMIN, position });
             }
             Message::Admissions(admissions) => {
-                step(&mut member, Input::Told { peer: ADMIN, admissions });
+                step(&mut member, Input::Admissions { peer: ADMIN, admissions });
             }
             Message::Handover(handover) => {
                 let signed = signed(&handover, &member, admin.admin_key().unwrap());
@@ -118,7 +118,7 @@ fn step(member: &mut Epochs, input: Input) -> Vec<Output> {
     for output in &outputs {
         let message = match output {
             Output::HandOver { handover, .. } => Message::Handover(handover.clone()),
-            Output::Tell { admissions, .. } => Message::Admissions(admissions.clone()),
+            Output::SendAdmissions { admissions, .. } => Message::Admissions(admissions.clone()),
             _ => continue,
         };
         assert_eq!(Message::decode(&message.encode()), Ok(message));

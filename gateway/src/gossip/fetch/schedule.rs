@@ -85,7 +85,7 @@ impl PendingFetch {
         match least {
             Some((peer, _)) => Provider::Peer(*peer),
             None if trusted().next().is_some() => Provider::Busy,
-            None => Provider::Nobody,
+            None => Provider::None,
         }
     }
 }
@@ -93,7 +93,7 @@ impl PendingFetch {
 enum Provider {
     Peer(EndpointId),
     Busy,
-    Nobody,
+    None,
 }
 
 /// One request to one peer.
@@ -237,7 +237,7 @@ impl Schedule {
                     let (_, pull) = self.retries.remove(at)?;
                     return Some(self.launch(pull, peer, false));
                 }
-                Provider::Nobody => {
+                Provider::None => {
                     let (_, pull) = self.retries.remove(at)?;
                     self.drop(&pull, "given up");
                 }

@@ -157,7 +157,7 @@ impl Handshake<'_> {
                     common = Some(epoch(&handover));
                     self.write(&Message::Handover(handover)).await?;
                 }
-                Output::Tell { admissions, .. } => {
+                Output::SendAdmissions { admissions, .. } => {
                     self.write(&Message::Admissions(admissions)).await?;
                 }
                 Output::Refused(refusal) => return Err(HandshakeError::Refused(refusal)),
@@ -223,7 +223,7 @@ impl Handshake<'_> {
             match self.read(MAX_MESSAGE_BYTES).await? {
                 Message::Proof(proof) => return Ok(proof),
                 Message::Admissions(admissions) => {
-                    let input = Input::Told { peer: self.peer, admissions };
+                    let input = Input::Admissions { peer: self.peer, admissions };
                     self.private_topic.step(input).await?;
                 }
                 // The peer received a newer roster during the handshake.

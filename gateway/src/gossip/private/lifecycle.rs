@@ -1,4 +1,5 @@
-//! Creates, joins, rotates and leaves private topics while the gateway runs, and makes invites.
+//! The operations of `Membership` on private topics: create, join, invite, rotate, leave, and export or import
+//! the admin key. Also rejoins saved topics at the start.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

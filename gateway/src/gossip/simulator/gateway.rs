@@ -65,7 +65,7 @@ impl World {
         let here = &mut self.nodes[node];
         let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
         for peer in here.asked.overdue(&neighbors, now) {
-            if self.rules.asks_anew
+            if self.rules.retries_joins
                 && self.nodes[node].retry_backoff.try_acquire(peer, now, &mut self.random)
             {
                 let (peer, forget) =
@@ -173,7 +173,7 @@ impl World {
     /// The loop of `Reconnector::run`.
     pub fn seek(&mut self, node: usize) {
         self.plan(node, reconnect::RECONNECT_INTERVAL, SimEvent::Seek);
-        if !self.rules.asks_anew {
+        if !self.rules.retries_joins {
             return;
         }
         let (now, here) = (self.instant().into_std(), &mut self.nodes[node]);
@@ -241,7 +241,7 @@ impl World {
             && self.conns[conn].end(node).open
         {
             self.join(node, vec![self.nodes[peer].id]);
-        } else if self.rules.hands_over {
+        } else if self.rules.dials_peers {
             let conn = self.open(node, peer);
             self.plan(node, latency * 2, SimEvent::HandOver { peer, conn });
         } else {

@@ -56,8 +56,8 @@ fn publish(
     let mut published = Published::default();
     for number in first..first + count {
         let living: Vec<_> = world.living().map(|(node, _)| node).collect();
-        let anybody = living[world.random.random_range(0..living.len())];
-        let node = by.unwrap_or(anybody);
+        let random_node = living[world.random.random_range(0..living.len())];
+        let node = by.unwrap_or(random_node);
         let event = note(world, number, 300);
         world.publish(node, &event);
         published.at.insert(event.id, world.now);
@@ -197,10 +197,10 @@ fn healing(world: &mut World) -> Option<Duration> {
 /// does not answer a second join.
 #[test]
 fn a_restarted_gateway_with_the_same_key_rejoins() {
-    let times = |asks_anew| {
+    let times = |retries_joins| {
         let cases = (0..10).flat_map(|seed| [(seed, 0), (seed, 1)]);
         let time = |(seed, node)| {
-            let mut world = pair(seed, Rules { asks_anew, ..Rules::default() });
+            let mut world = pair(seed, Rules { retries_joins, ..Rules::default() });
             world.kill(node);
             world.run(seconds(1));
             world.restart(node);
@@ -217,9 +217,9 @@ fn a_restarted_gateway_with_the_same_key_rejoins() {
 /// Each node was unreachable when the other dialed it, and the library does not dial again.
 #[test]
 fn two_nodes_that_wait_for_each_other_reconnect() {
-    let times = |hands_over| {
+    let times = |dials_peers| {
         let time = |seed| {
-            let mut world = pair(seed, Rules { hands_over, ..Rules::default() });
+            let mut world = pair(seed, Rules { dials_peers, ..Rules::default() });
             world.part([1], 1);
             world.run(seconds(60));
             world.part([1], 0);

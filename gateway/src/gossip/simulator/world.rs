@@ -49,16 +49,16 @@ pub const IDLE: Duration = Duration::from_secs(6);
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
     /// Joins without an answer are repeated.
-    pub asks_anew: bool,
+    pub retries_joins: bool,
     /// For that, we dial the peers ourselves and hand the connections to gossip.
-    pub hands_over: bool,
+    pub dials_peers: bool,
     /// The DHT is available.
     pub dht: bool,
 }
 
 impl Default for Rules {
     fn default() -> Self {
-        Self { asks_anew: true, hands_over: true, dht: true }
+        Self { retries_joins: true, dials_peers: true, dht: true }
     }
 }
 

@@ -15,7 +15,7 @@ async fn visits_do_not_rejoin_topics_that_the_operator_left() {
     let membership = a.gossip.membership();
     let visit = |topic: &str| membership.clone().visit(name(topic));
     let cat = a.visited("cats").await;
-    let somebody = a.visited("birds").await;
+    let visitor = a.visited("birds").await;
     membership.leave(&name("cats"), false).await.unwrap();
     drop(cat);
     for _ in 0..2 {
@@ -29,7 +29,7 @@ async fn visits_do_not_rejoin_topics_that_the_operator_left() {
     let refused = visit("closed").await.unwrap_err();
     assert!(refused.contains("operator"), "{refused}");
     // A topic that was left because it was unused can be visited again.
-    drop(somebody);
+    drop(visitor);
     let idle = async {
         while a.joined.contains("birds") {
             tokio::time::sleep(Duration::from_millis(50)).await;

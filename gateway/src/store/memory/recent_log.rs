@@ -249,7 +249,7 @@ mod tests {
     }
 
     fn entry(seq: Seq, event: &Arc<Event>, topic: &str, first: bool) -> LogEntry {
-        let audience = if first { Audience::first(false) } else { Audience::Nobody };
+        let audience = if first { Audience::first(false) } else { Audience::Empty };
         let topic = TopicName::new(topic).ok();
         LogEntry { seq, event: event.clone(), topic, first, audience, origin: "client".into() }
     }

@@ -1,3 +1,5 @@
+//! Tests that removed events leave no rows in the tag index.
+
 use super::*;
 
 /// On a fast enough machine, all events are in one commit, which writes the tag index at its end.

@@ -256,7 +256,7 @@ impl Writer<'_> {
                 seen_in.push(topic.clone());
                 Audience::Readers { but }
             } else {
-                Audience::Nobody
+                Audience::Empty
             };
             self.append_join_entry(connection, row, write, Some(topic), audience, entries)?;
         }

@@ -113,6 +113,6 @@ mod tests {
             check(&groups, &keys(0..last));
         }
         let ids: Vec<u64> = groups.iter().map(|group| group.id).collect();
-        assert!(full.iter().all(|id| ids.contains(id)), "full groups do not begin anew");
+        assert!(full.iter().all(|id| ids.contains(id)), "full groups are not restarted");
     }
 }

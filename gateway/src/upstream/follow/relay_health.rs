@@ -1,5 +1,6 @@
 //! Tracks which relays are reachable, even while they are not open: a relay that was closed as unreachable is
-//! not opened again at once. If all are unreachable, the local network is down, and none is given up.
+//! not opened again at once. If several are unreachable and none is reached, the local network is down, and
+//! none is given up.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -182,7 +183,7 @@ mod tests {
         healths.seen(&relay(), false, now);
         now += GIVE_UP_AFTER;
         healths.advance(now, |_| true);
-        assert_eq!(healths.retry_in(&relay(), now), Some(MIN_BACKOFF), "it begins anew");
+        assert_eq!(healths.retry_in(&relay(), now), Some(MIN_BACKOFF), "the backoff is reset");
     }
 
     #[test]

@@ -99,9 +99,9 @@ const fn role(role: Role) -> &'static str {
 const fn why_left_out(why: WhyLeftOut) -> &'static str {
     match why {
         WhyLeftOut::NotNeeded => "not needed",
-        WhyLeftOut::NoRoom => "too few authors for one of the places (max_relays)",
+        WhyLeftOut::NoRoom => "max_relays is reached by relays with more authors",
         WhyLeftOut::HostFull => "too many relays of this host are open",
-        WhyLeftOut::Dead => "given up for now: nobody reached it",
+        WhyLeftOut::Dead => "unreachable; will be retried later",
     }
 }
 

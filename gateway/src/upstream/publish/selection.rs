@@ -117,7 +117,7 @@ mod tests {
         assert!(all.wants(&entry(note(), None, public(), "client"), &FROM, NOW));
         let in_topic = |audience| entry(note(), Some(topic("x")), audience, "topic/x");
         assert!(all.wants(&in_topic(public()), &FROM, NOW));
-        assert!(!all.wants(&in_topic(Audience::Nobody), &FROM, NOW), "it joined one more topic");
+        assert!(!all.wants(&in_topic(Audience::Empty), &FROM, NOW), "it joined one more topic");
         let shared = Audience::Everybody { but: vec![topic("family")] };
         assert!(all.wants(&entry(note(), None, shared, "client"), &FROM, NOW), "it became public");
     }
@@ -136,7 +136,7 @@ mod tests {
         let cats = choice("{}", &["cats"]);
         let step = |name, audience| entry(note(), name, audience, "client");
         assert!(cats.wants(&step(Some(topic("cats")), public()), &FROM, NOW));
-        assert!(cats.wants(&step(Some(topic("cats")), Audience::Nobody), &FROM, NOW), "it joined");
+        assert!(cats.wants(&step(Some(topic("cats")), Audience::Empty), &FROM, NOW), "it joined");
         assert!(!cats.wants(&step(Some(topic("dogs")), public()), &FROM, NOW));
         assert!(!cats.wants(&step(None, public()), &FROM, NOW));
     }

@@ -1,3 +1,5 @@
+//! Tests of the test host.
+
 use super::*;
 use crate::{Context, Verdict, kv, log, lookup, now};
 

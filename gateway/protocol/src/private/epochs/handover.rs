@@ -46,7 +46,7 @@ impl Epochs {
             out.push(self.hand_over(peer, position));
         } else if !behind && !self.admissions.is_empty() {
             let admissions = self.admissions.values().copied().collect();
-            out.push(Output::Tell { to: peer, admissions });
+            out.push(Output::SendAdmissions { to: peer, admissions });
         }
         changed
     }

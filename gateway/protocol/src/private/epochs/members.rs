@@ -1,4 +1,5 @@
-//! The members of a topic: those on the newest roster, and those admitted since.
+//! Decides who is a member of a topic: those on the newest roster, and those admitted since. Validates
+//! admissions, and resolves conflicts between two holders of a single-use invite.
 
 use std::collections::BTreeSet;
 

@@ -83,7 +83,7 @@ pub enum Input {
         handover: Box<Handover>,
     },
     /// A peer sent the admissions that it knows.
-    Told {
+    Admissions {
         peer: MemberId,
         admissions: Vec<Admission>,
     },
@@ -107,7 +107,7 @@ pub enum Output {
         to: MemberId,
         handover: Box<Handover>,
     },
-    Tell {
+    SendAdmissions {
         to: MemberId,
         admissions: Vec<Admission>,
     },
@@ -315,7 +315,9 @@ impl Epochs {
             Input::Received { peer, handover } => {
                 self.on_handover(peer, *handover, moment, &mut rest)
             }
-            Input::Told { peer, admissions } => self.on_admissions(peer, &admissions, &mut rest),
+            Input::Admissions { peer, admissions } => {
+                self.on_admissions(peer, &admissions, &mut rest)
+            }
             Input::Tick => false,
         };
         let changed = self.expire(moment.now) | changed;

@@ -148,7 +148,7 @@ impl World {
                 Output::HandOver { to, handover } => {
                     self.deliver(at, to, &Message::Handover(handover));
                 }
-                Output::Tell { to, admissions } => {
+                Output::SendAdmissions { to, admissions } => {
                     self.deliver(at, to, &Message::Admissions(admissions));
                 }
                 Output::Invited(invite) => {
@@ -191,7 +191,9 @@ impl World {
                 }
                 self.step(to, Input::Received { peer, handover });
             }
-            Message::Admissions(admissions) => self.step(to, Input::Told { peer, admissions }),
+            Message::Admissions(admissions) => {
+                self.step(to, Input::Admissions { peer, admissions })
+            }
             other => unreachable!("{other:?}"),
         }
     }

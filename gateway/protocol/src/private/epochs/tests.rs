@@ -92,8 +92,8 @@ fn meet(initiator: &mut Member, responder: &mut Member) -> bool {
                 Output::HandOver { handover, .. } => {
                     to.step(Input::Received { peer: from_id, handover });
                 }
-                Output::Tell { admissions, .. } => {
-                    to.step(Input::Told { peer: from_id, admissions });
+                Output::SendAdmissions { admissions, .. } => {
+                    to.step(Input::Admissions { peer: from_id, admissions });
                 }
                 _ => {}
             }
@@ -462,14 +462,14 @@ fn an_invite_for_one_admits_one() {
 fn admissions_are_accepted_only_from_members() {
     let (mut all, invite) = private_topic(2);
     let admission = *Member::accept(9, &invite).epochs.admission().unwrap();
-    let outputs = all[0].step(Input::Told { peer: id(66), admissions: vec![admission] });
+    let outputs = all[0].step(Input::Admissions { peer: id(66), admissions: vec![admission] });
     assert_eq!(outputs, [Output::Refused(Refusal::NotMember(id(66)))]);
     let mut forged = admission;
     forged.member = id(10);
-    assert_eq!(all[0].step(Input::Told { peer: id(2), admissions: vec![forged] }), []);
-    let outputs = all[0].step(Input::Told { peer: id(2), admissions: vec![admission] });
+    assert_eq!(all[0].step(Input::Admissions { peer: id(2), admissions: vec![forged] }), []);
+    let outputs = all[0].step(Input::Admissions { peer: id(2), admissions: vec![admission] });
     assert_eq!(outputs, [Output::Persist]);
-    assert_eq!(all[0].step(Input::Told { peer: id(2), admissions: vec![admission] }), []);
+    assert_eq!(all[0].step(Input::Admissions { peer: id(2), admissions: vec![admission] }), []);
     // An admission does not count for another endpoint, either.
     assert!(!all[1].epochs.welcomes(id(66), Some(&admission)));
     let mut position = Member::accept(9, &invite).epochs.position();

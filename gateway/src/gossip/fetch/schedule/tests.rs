@@ -1,3 +1,5 @@
+//! Tests of the fetch schedule: fairness between peers, bounded queues, retries and excluded peers.
+
 use iroh::SecretKey;
 
 use super::*;

@@ -47,7 +47,7 @@ impl Writer<'_> {
             }
             let but = seen_in.clone();
             let audience = match (private, write.private) {
-                (false, _) => Audience::Nobody,
+                (false, _) => Audience::Empty,
                 (true, true) => Audience::Readers { but },
                 (true, false) => Audience::Everybody { but },
             };
@@ -86,7 +86,7 @@ impl Writer<'_> {
             .prepare_cached("UPDATE events SET origin = ?2, private = ?3 WHERE row = ?1")?
             .execute((row, origin, private))?;
         if !write.private {
-            self.append_join_entry(connection, row, write, None, Audience::Nobody, entries)?;
+            self.append_join_entry(connection, row, write, None, Audience::Empty, entries)?;
         }
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Writer<'_> {
         audience: Audience,
         entries: &mut Vec<LogEntry>,
     ) -> rusqlite::Result<Seq> {
-        let is_release = topic.is_none() && audience == Audience::Nobody;
+        let is_release = topic.is_none() && audience == Audience::Empty;
         let origin = format!("{}{}", if is_release { RELEASED } else { "" }, write.log_name());
         let topic_number = match topic {
             Some(topic) => self.topics.get_or_insert(connection, topic.as_str())?,

@@ -259,7 +259,7 @@ fn a_relay_that_was_given_up_is_no_home_until_it_is_tried_again() {
     world.health.clear();
     world.plan();
     assert_eq!(world.place(1).homes, addresses("a"));
-    assert_eq!(world.open(), ["a"], "and b is closed, of which nobody has need");
+    assert_eq!(world.open(), ["a"], "and b is closed, because no author needs it");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     net::IpAddr,
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -29,8 +30,9 @@ const SILENT_AFTER: Duration = Duration::from_secs(4);
 const MAX_BACKLOG: u64 = 512 << 10;
 /// Time for the topics to learn that closed connections have ended, before their peers are dialed again.
 const NEIGHBOR_DOWN_DELAY: Duration = Duration::from_millis(100);
-/// After a change of the network, a connection has until the second check to receive a packet.
-const MIGRATION_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// In this time after a change of the network, each check probes the connections, and they must answer by the next.
+/// One answer is not enough: iroh may open a new path, and then close it or stop sending.
+const PROBE_WINDOW: Range<Duration> = Duration::from_millis(500)..Duration::from_millis(3_500);
 /// iroh-gossip never closes the connections with former neighbors, and each costs keep-alives and memory.
 const UNUSED_AFTER: Duration = Duration::from_secs(15);
 /// If the clock advances by more than this between two checks, the machine has slept. The monotonic clock
@@ -43,8 +45,10 @@ pub struct NetworkMonitor {
     topics: Arc<TopicRegistry>,
     /// By the stable id of each open connection.
     activity: HashMap<usize, Activity>,
-    /// The last change of the network, until the connections were checked after it.
+    /// The last change of the network.
     changed_at: Option<Instant>,
+    /// The time of the last check, if it has probed the connections.
+    probed_at: Option<Instant>,
     /// Checks in a row at which a neighbor had no gossip connection.
     unconnected: HashMap<EndpointId, u32>,
 }
@@ -64,7 +68,7 @@ struct Activity {
 impl NetworkMonitor {
     pub fn new(net: Arc<StackHandle>, topics: Arc<TopicRegistry>) -> Self {
         let (activity, unconnected) = Default::default();
-        Self { net, topics, activity, changed_at: None, unconnected }
+        Self { net, topics, activity, changed_at: None, probed_at: None, unconnected }
     }
 
     /// Runs until shutdown. An endpoint on loopback does not depend on the interfaces.
@@ -106,12 +110,8 @@ impl NetworkMonitor {
 
     fn changed(&mut self, what: &str) {
         tracing::info!("{what}; searching for peers");
-        let connections = self.net.links().connections();
-        self.changed_at = Some(self.sample(&connections));
-        for connection in connections {
-            // Peers acknowledge this, and ignore its content.
-            let _ = connection.send_datagram(Bytes::from_static(&[0]));
-        }
+        (self.changed_at, self.probed_at) = (Some(Instant::now()), None);
+        probe(&self.net.links().connections());
         self.net.network_changed();
         self.topics.each(|topic| topic.state.search.restart());
     }
@@ -158,9 +158,13 @@ impl NetworkMonitor {
         for activity in self.activity.values_mut().filter(|own| neighbors.contains(&own.peer)) {
             activity.used_at = now;
         }
-        let changed_at = self.changed_at.take_if(|at| now - *at >= MIGRATION_TIMEOUT);
+        let is_probing = self.changed_at.is_some_and(|at| PROBE_WINDOW.contains(&(now - at)));
+        let probed_at = std::mem::replace(&mut self.probed_at, is_probing.then_some(now));
+        if is_probing {
+            probe(&connections);
+        }
         let is_cut_off = |connection: &Connection| {
-            changed_at.is_some_and(|at| self.activity[&connection.stable_id()].heard_at <= at)
+            probed_at.is_some_and(|at| self.activity[&connection.stable_id()].heard_at <= at)
         };
         // Two peers that dialed each other have two gossip connections, and only the one that this side dialed
         // follows a new address. If that one stayed open, only the peer would notice the loss, and it cannot dial.
@@ -210,6 +214,13 @@ impl NetworkMonitor {
             self.net.join_requests().deliver(JoinRequest { peer: *peer, topic: None });
         }
         has_closed
+    }
+}
+
+/// Sends a datagram on each connection. Peers acknowledge it, and ignore its content.
+fn probe(connections: &[Connection]) {
+    for connection in connections {
+        let _ = connection.send_datagram(Bytes::from_static(&[0]));
     }
 }
 

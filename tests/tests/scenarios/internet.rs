@@ -4,7 +4,7 @@
 use std::{fs, process::Command, sync::Arc, time::Duration};
 
 use nostr_gateway_tests::{
-    GatewayBuilder, Network, Testnet, best_of_three, report,
+    GatewayBuilder, Network, Testnet, best_of_three, poll_until, report,
     trials::{self, Meetings, Outage},
 };
 
@@ -70,10 +70,13 @@ async fn a_gateway_is_found_at_its_new_address() {
     new_host.never_dials(network.host(4));
     let _moved = moves.restart_with(|builder| builder.namespace(new_host)).await;
     let other = builder("other").namespace(on(4)).start().await;
-    other.wait_for_neighbors("town", 1, interop::MEETING).await;
-    let peers = other.command(&["peers", "--json"]).await.json();
-    let address = peers["peers"][0]["address"].as_str().unwrap();
-    assert!(address.starts_with(&format!("{}:", network.host(3))), "{peers}");
+    // Both may have retried their joins, and then the first connection is replaced at once.
+    let address = poll_until("a neighbor with an address", interop::MEETING, async || {
+        let peers = other.command(&["peers", "--json"]).await.json();
+        peers["peers"][0]["address"].as_str().map(str::to_owned)
+    })
+    .await;
+    assert!(address.starts_with(&format!("{}:", network.host(3))), "{address}");
     // The endpoint and one DHT client, which leaves the port of BitTorrent clients free.
     let sockets = fs::read_to_string(format!("/proc/{}/net/udp", other.pid())).unwrap();
     assert!(!sockets.contains(&format!(":{:04X} ", 6881)), "{sockets}");
@@ -125,9 +128,7 @@ async fn events_flow_again_after_an_hour_of_sleep() {
     survives(Outage::Sleep).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_neighbor_that_reads_nothing_is_disconnected() {
-    let _place = among_few().await;
+pub async fn a_neighbor_that_reads_nothing_is_disconnected() {
     best_of_three(async || {
         let stall = trials::unread_peer(GATEWAY, 16 << 10).await;
         report(&format!("a neighbor reads nothing: {stall:?}"));

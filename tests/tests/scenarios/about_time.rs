@@ -28,6 +28,7 @@ alone! {
         mdns_neighbors_connect_within_a_second,
         neighbors_connect_in_1s_directly_and_5s_over_dht,
         partition_heals_within_seconds;
+    fair_queries: a_web_page_with_long_queries_does_not_delay_other_clients;
     internet: a_neighbor_that_reads_nothing_is_disconnected;
     plugin_host:
         endless_lookups_do_not_delay_others,

@@ -13,16 +13,14 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
 use crate::{
-    GATEWAY, among_few,
+    GATEWAY,
     tools_export::{file, lines},
 };
 
 /// As many connections as the usual limits allow a page on a busy machine.
 const CONNECTIONS: usize = 20;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_web_page_with_long_queries_does_not_delay_other_clients() {
-    let _place = among_few().await;
+pub async fn a_web_page_with_long_queries_does_not_delay_other_clients() {
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let keys = Keys::generate();
     let notes: Vec<Event> = (0..3_000).map(|n| events::note(&keys, &n.to_string())).collect();

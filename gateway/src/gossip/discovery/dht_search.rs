@@ -14,7 +14,7 @@ use super::{
     dht_slot::{LEVELS, PublishedRecords, Slot, SpareWrites},
     jitter,
     method::{DiscoveryMethod, FoundBy},
-    rounds::{self, RoundSelection, TopicStatus},
+    rounds::{self, RoundSelection, RoundStatus},
     unix_minute, wait_for_next_round,
 };
 
@@ -175,8 +175,8 @@ impl<'a> DhtSearch<'a> {
         is_published
     }
 
-    fn status(&self) -> TopicStatus {
+    fn status(&self) -> RoundStatus {
         let Discovery { id, state, .. } = self.discovery;
-        TopicStatus::new(*id, &state.live_neighbors(), state.search.unchanged_for(), unix_minute())
+        RoundStatus::new(*id, &state.live_neighbors(), state.search.unchanged_for(), unix_minute())
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rand::{Rng, seq::index};
 use tokio::time::Instant;
 
-use super::rounds::{self, LOW_NEIGHBORS, TopicStatus};
+use super::rounds::{self, LOW_NEIGHBORS, RoundStatus};
 
 /// Level 0 is the usual slot of an hour. Each further level has 16 times as many slots.
 pub const LEVELS: u8 = 5;
@@ -138,7 +138,7 @@ impl PublishedRecords {
     /// The slots to write in this minute. `republish` is the interval while there are neighbors.
     pub fn due(
         &self,
-        status: TopicStatus,
+        status: RoundStatus,
         minute: u64,
         republish: Duration,
         now: Instant,
@@ -168,9 +168,9 @@ mod tests {
     const REPUBLISH: Duration = Duration::from_secs(300);
     const HOUR: Slot = Slot::hour(7);
 
-    fn status(neighbors: usize, is_idle: bool) -> TopicStatus {
+    fn status(neighbors: usize, is_idle: bool) -> RoundStatus {
         let unchanged_for = if is_idle { Duration::MAX } else { Duration::ZERO };
-        TopicStatus { neighbors, unchanged_for, is_elected: false }
+        RoundStatus { neighbors, unchanged_for, is_elected: false }
     }
 
     fn published(now: Instant) -> PublishedRecords {

@@ -59,7 +59,7 @@ pub fn backed_off_delay(neighbors: usize, unchanged_for: Duration) -> Duration {
 
 /// What decides whether a round reads and writes the DHT.
 #[derive(Debug, Clone, Copy)]
-pub struct TopicStatus {
+pub struct RoundStatus {
     pub neighbors: usize,
     /// The time since the neighbors or the network last changed.
     pub unchanged_for: Duration,
@@ -69,7 +69,7 @@ pub struct TopicStatus {
     pub is_elected: bool,
 }
 
-impl TopicStatus {
+impl RoundStatus {
     pub fn new(
         me: EndpointId,
         neighbors: &[EndpointId],
@@ -170,10 +170,10 @@ mod tests {
     use super::*;
 
     /// The status of one member of a swarm in which all members are neighbors.
-    fn status(member: u8, members: usize, time: Duration) -> TopicStatus {
+    fn status(member: u8, members: usize, time: Duration) -> RoundStatus {
         let id = |number| iroh::SecretKey::from_bytes(&[number; 32]).public();
         let others: Vec<_> = (0..members as u8).filter(|other| *other != member).map(id).collect();
-        TopicStatus::new(id(member), &others, time, time.as_secs() / 60)
+        RoundStatus::new(id(member), &others, time, time.as_secs() / 60)
     }
 
     #[test]

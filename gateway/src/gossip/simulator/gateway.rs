@@ -94,10 +94,10 @@ impl World {
         }
     }
 
-    fn status(&self, node: usize) -> rounds::TopicStatus {
+    fn status(&self, node: usize) -> rounds::RoundStatus {
         let here = &self.nodes[node];
         let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
-        rounds::TopicStatus::new(here.id, &neighbors, self.now - here.changed_at, self.unix() / 60)
+        rounds::RoundStatus::new(here.id, &neighbors, self.now - here.changed_at, self.unix() / 60)
     }
 
     pub fn put_record(&mut self, node: usize, slot: Slot) {

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::{Interest, Subscriptions};
+use super::{EphemeralPosition, Interest, Subscriptions};
 use crate::{
     clock::unix_now,
     pipeline::{LogEntry, Seq},
@@ -198,16 +198,23 @@ pub struct Feed {
 }
 
 impl Feed {
+    /// Where the ephemeral events of a subscription begin that is opened now.
+    pub fn ephemeral_position(&self) -> EphemeralPosition {
+        self.subscriptions.lock().ephemerals.head()
+    }
+
     /// Makes a subscription live: from now on it receives the log entries after `after`.
     ///
-    /// Returns the events after `after` that were already delivered to others; the caller sends them first.
-    /// Returns `None` if they are no longer in memory: then read the log from `after` on and try again.
+    /// Returns the events after `after` and `ephemerals_after` that were already delivered to others; the
+    /// caller sends them first. Returns `None` if the stored ones are no longer in memory: then read the log
+    /// from `after` on and try again.
     pub fn activate(
         &self,
         subscription: &Arc<str>,
         generation: u64,
         interest: &Arc<Interest>,
         after: Seq,
+        ephemerals_after: Option<EphemeralPosition>,
     ) -> Option<Vec<Arc<Event>>> {
         // Most entries are read without the lock, because there may be thousands.
         let now = unix_now();
@@ -226,7 +233,12 @@ impl Feed {
         // The registry will deliver the later ones to all subscriptions.
         missed.retain(|entry| entry.seq <= registry.position);
         registry.insert(self.connection, subscription, generation, interest, after);
-        Some(missed.into_iter().map(|entry| entry.event).collect())
+        let ephemerals = ephemerals_after.map(|position| registry.ephemerals.after(position));
+        drop(registry);
+        let ephemerals = (ephemerals.iter().flatten())
+            .filter(|passed| !passed.event.is_expired(now) && interest.wants_ephemeral(passed))
+            .map(|passed| passed.event.shared().clone());
+        Some(missed.into_iter().map(|entry| entry.event).chain(ephemerals).collect())
     }
 
     /// Closes a live subscription. Its pending deliveries are recognized by their generation.

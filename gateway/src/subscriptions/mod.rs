@@ -4,6 +4,7 @@
 //! were read, and receives every later event exactly once. Slow connections lose no stored events: their
 //! subscriptions leave the index at a known sequence number, and return after catching up from the log.
 
+mod ephemeral_log;
 mod feed;
 pub mod index;
 mod registry;
@@ -19,6 +20,7 @@ use crate::{
     pipeline::{EphemeralEvent, EventReader, LogEntry, Scope, SharedViewer, StoreError},
     protocol::{Event, Filter},
 };
+pub use ephemeral_log::EphemeralPosition;
 use feed::DeliveryQueue;
 pub use feed::{Delivery, DirectWriteResult, DirectWriter, Feed, FeedBatch, Lagged};
 use registry::Registry;
@@ -102,7 +104,7 @@ impl Subscriptions {
                 }
                 passed = ephemerals.recv(), if ephemeral_open => match passed {
                     Ok(passed) => {
-                        let touched = self.lock().deliver_ephemeral(&passed, unix_now());
+                        let touched = self.lock().deliver_ephemeral(passed, unix_now());
                         flush_queues(touched);
                     }
                     Err(broadcast::error::RecvError::Lagged(lost)) => {

@@ -4,6 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use super::{
     Interest,
+    ephemeral_log::EphemeralLog,
     feed::{Delivery, DeliveryQueue, DirectWriter, Lagged},
     index::{Index, Slot},
 };
@@ -15,6 +16,7 @@ use crate::{
 pub(super) struct Registry {
     /// Sequence number up to which everything was delivered.
     pub position: Seq,
+    pub ephemerals: EphemeralLog,
     connections: HashMap<u64, Connection>,
     /// By slot; `None` if free.
     live: Vec<Option<Live>>,
@@ -49,6 +51,7 @@ impl Registry {
     pub fn new(position: Seq) -> Self {
         Self {
             position,
+            ephemerals: EphemeralLog::default(),
             connections: HashMap::new(),
             live: Vec::new(),
             free: Vec::new(),
@@ -138,12 +141,13 @@ impl Registry {
     /// Delivers an ephemeral event.
     pub fn deliver_ephemeral(
         &mut self,
-        passed: &EphemeralEvent,
+        passed: EphemeralEvent,
         now: u64,
     ) -> Vec<Arc<DeliveryQueue>> {
         if !passed.event.is_expired(now) {
-            let wants = |live: &Live| live.interest.wants_ephemeral(passed);
+            let wants = |live: &Live| live.interest.wants_ephemeral(&passed);
             self.offer(passed.event.shared(), None, wants);
+            self.ephemerals.push(passed);
         }
         std::mem::take(&mut self.touched)
     }

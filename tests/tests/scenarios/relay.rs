@@ -78,6 +78,37 @@ async fn ephemeral_events_are_delivered_but_not_stored() {
     assert!(writer.stored_ids(&[json!({"kinds": [20_001]})]).await.is_empty());
 }
 
+/// Clients of remote signers (NIP-46) subscribe and publish without waiting for EOSE.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_subscription_receives_the_ephemeral_events_since_its_req() {
+    let _place = any().await;
+    let gateway = gateway().await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+    let (keys, now) = (Keys::generate(), events::now());
+    for n in 0..200 {
+        client.publish_accepted(&one(&keys, 1, &format!("note {n}"), now)).await;
+    }
+    assert!(client.req("first", &[json!({"kinds": [20_001]})]).await.is_empty());
+    client.publish_accepted(&one(&keys, 20_001, "before the REQ", now)).await;
+    client.live("first").await;
+    client.send(&json!(["CLOSE", "first"])).await;
+
+    let (other, wanted) = (one(&keys, 20_002, "", now), one(&keys, 20_001, "after the REQ", now));
+    // The last subscription waits for these queries.
+    for n in 0..15 {
+        client.send(&json!(["REQ", format!("notes {n}"), {"kinds": [1]}])).await;
+    }
+    client.send(&json!(["REQ", "answers", {"kinds": [20_001]}])).await;
+    client.send_event(&other).await;
+    client.send_event(&wanted).await;
+    let first = client.wait_for(|m| m[1] == "answers", "EOSE").await;
+    assert!(first.starts_with(r#"["EOSE""#), "{first}");
+    assert_eq!(client.live("answers").await, events::value(&wanted));
+    let last = one(&keys, 20_001, "after EOSE", now);
+    client.publish_accepted(&last).await;
+    assert_eq!(client.live("answers").await, events::value(&last), "each arrives once");
+}
+
 /// NIP-01, "Kinds", determines which of two versions is kept; "From client to relay", on `limit`, the order
 /// of results.
 #[tokio::test(flavor = "multi_thread")]

@@ -51,7 +51,7 @@ use crate::{
         Prefix, Reason,
         client_message::{self, ClientMessage, MessageError, Verb},
     },
-    subscriptions::{DirectWriter, Feed, FeedBatch, Interest, Lagged},
+    subscriptions::{DirectWriter, EphemeralPosition, Feed, FeedBatch, Interest, Lagged},
 };
 use auth::{Auth, Authenticated};
 use close::SessionEnd;
@@ -200,6 +200,8 @@ struct Session {
 struct Subscription {
     interest: Arc<Interest>,
     generation: u64,
+    /// Until it is live for the first time: where the ephemeral events since its REQ begin.
+    ephemerals_after: Option<EphemeralPosition>,
     /// Counts this subscription and its filters for the client's address.
     _held: Option<[CountPermit; 2]>,
 }

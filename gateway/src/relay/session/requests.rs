@@ -61,7 +61,8 @@ impl Session {
         self.generation += 1;
         let interest = Interest { filters, scope: self.scope.clone(), viewer: self.viewer.clone() };
         let (interest, generation) = (Arc::new(interest), self.generation);
-        let subscription = Subscription { interest, generation, _held: held };
+        let ephemerals_after = Some(self.feed.ephemeral_position());
+        let subscription = Subscription { interest, generation, ephemerals_after, _held: held };
         self.open.insert(id.clone(), subscription);
         self.gauges.subscriptions(1);
         self.waiting.push_back(id);
@@ -137,10 +138,11 @@ impl Session {
     /// Makes a subscription live, and sends the events after `after` that others already received. If these
     /// are no longer in memory, queues the subscription to read the log first.
     async fn go_live(&mut self, id: &Arc<str>, after: Seq) -> Result<(), SessionEnd> {
-        let Some(subscription) = self.open.get(id) else { return Ok(()) };
-        let (interest, generation) = (subscription.interest.clone(), subscription.generation);
-        match self.feed.activate(id, generation, &interest, after) {
+        let Some(subscription) = self.open.get_mut(id) else { return Ok(()) };
+        let Subscription { ref interest, generation, ephemerals_after, .. } = *subscription;
+        match self.feed.activate(id, generation, interest, after, ephemerals_after) {
             Some(missed) => {
+                subscription.ephemerals_after = None;
                 for event in missed {
                     self.out.event(id, event.json()).await?;
                 }

@@ -287,7 +287,7 @@ impl Epochs {
         out: &mut Vec<Output>,
     ) {
         let Some(chain) = self.chain.as_ref().filter(|_| self.admin.is_some()) else { return };
-        let (undone, voided) = (old.undone_by(chain), chain.excluded_since(old));
+        let (undone, voided) = (old.undone_by(chain), chain.exclusion_grace_since(old).is_some());
         let is_lost = |wish: &AdminAction| undone.contains(&wish.roster);
         let (lost, kept): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.wishes).into_iter().partition(is_lost);
@@ -316,8 +316,9 @@ impl Epochs {
         moment: &mut StepContext<'_>,
         out: &mut Vec<Output>,
     ) {
-        let Some(head) = self.roster() else { return };
-        let grace = head.header().grace;
+        let Some(chain) = &self.chain else { return };
+        let head = chain.head();
+        let grace = old.exclusion_grace_since(chain).unwrap_or(head.header().grace);
         let mut exclude = BTreeSet::new();
         for wish in wishes {
             if let AdminActionKind::LeftOut(members) = &wish.what {

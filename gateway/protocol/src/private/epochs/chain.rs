@@ -122,10 +122,11 @@ impl Chain {
         self.links.range(from..last).map(|(_, header)| *header).collect()
     }
 
-    /// Whether a member was excluded after the last roster that both chains have.
-    pub fn excluded_since(&self, other: &Self) -> bool {
+    /// The shortest grace period of the exclusions after the last roster that both chains have. `None` if no
+    /// member was excluded since then.
+    pub fn exclusion_grace_since(&self, other: &Self) -> Option<u32> {
         let new = self.links.iter().rev().take_while(|(hash, _)| !other.contains(*hash));
-        new.into_iter().any(|(_, header)| header.exclusion)
+        new.filter(|(_, header)| header.exclusion).map(|(_, header)| header.grace).min()
     }
 
     /// Returns the rosters after the last one that both chains have. The other chain undoes them.

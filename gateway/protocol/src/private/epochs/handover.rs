@@ -146,11 +146,13 @@ impl Epochs {
     ) {
         let grace = chain.head().header().grace;
         let id = epoch_id(chain.head());
+        // An excluded member has all earlier secrets, so none outlasts the grace period of its exclusion.
+        let limit = self.chain.as_ref().and_then(|old| chain.exclusion_grace_since(old));
         let old = self.chain.replace(chain);
+        let after = |grace: u32| moment.now.saturating_add(grace.into());
         for held in &mut self.held {
-            if held.id != id && held.until.is_none() {
-                held.until = Some(moment.now.saturating_add(grace.into()));
-            }
+            let until = held.until.unwrap_or(after(grace));
+            held.until = Some(until.min(limit.map_or(u64::MAX, after)));
         }
         // An epoch that had lost may win after all.
         self.held.retain(|held| held.id != id);

@@ -186,6 +186,26 @@ fn the_old_epoch_is_read_during_the_grace_period() {
 }
 
 #[test]
+fn no_earlier_secret_outlasts_the_grace_period_of_an_exclusion() {
+    let (mut all, _) = private_topic(4);
+    let [admin, present, away, _] = &mut all[..] else { panic!() };
+    admin.rotate(&[], MAX_GRACE);
+    meet(present, admin);
+    admin.rotate(&[4], 60);
+    meet(present, admin);
+    // The member that was away learns of the exclusion together with this rotation.
+    admin.rotate(&[], MAX_GRACE);
+    meet(away, admin);
+    for (member, expected) in [(admin, &[4, 5][..]), (present, &[4]), (away, &[5])] {
+        assert_eq!(member.epochs.next_tick(), Some(NOW + 60));
+        member.now += 60;
+        member.step(Input::Tick);
+        let read: Vec<_> = member.epochs.reads().iter().map(|epoch| epoch.number).collect();
+        assert_eq!(read, expected);
+    }
+}
+
+#[test]
 fn a_member_that_was_away_catches_up_from_a_newcomer() {
     let (mut all, _) = private_topic(3);
     for _ in 0..40 {
@@ -354,6 +374,21 @@ fn a_lost_exclusion_is_repeated() {
     assert_eq!(one.head(), three.head());
     assert_eq!(one.epochs.members(), [id(1), id(2), id(3)].into());
     assert!(!meet(four, three) && !meet(five, three));
+}
+
+#[test]
+fn a_repeated_exclusion_keeps_its_grace_period() {
+    let mut all = two_admins(3);
+    let [one, two, _] = &mut all[..] else { panic!() };
+    one.rotate(&[3], 0);
+    // The later epoch wins.
+    two.rotate(&[], MAX_GRACE);
+    two.rotate(&[], MAX_GRACE);
+    meet(one, two);
+    meet(one, two);
+    for admin in [one, two] {
+        assert_eq!((admin.epoch(), admin.epochs.reads().len()), (5, 1));
+    }
 }
 
 #[test]

@@ -282,6 +282,13 @@ fn format_reply(command: &Command, answer: &Value) -> String {
                 Some(true) => format!("{name} is already joined, and stays joined\n"),
                 _ => format!("joined {name}\n"),
             };
+            if answer["already"] == true
+                && matches!(command, Command::TopicJoin { topic } if is_meant_as_invite(&topic.0))
+            {
+                lines.push_str(
+                    "the invite was not used; after an exclusion, run `topic leave` first\n",
+                );
+            }
             for field in ["url", "invite"] {
                 if let Some(text) = answer[field].as_str() {
                     lines.push_str(&format!("{text}\n"));

@@ -128,6 +128,14 @@ async fn members_reconnect_without_dht_and_mdns() {
     all.extend(last);
     becomes(&b, &all).await;
     assert_eq!((epoch(&c).await, neighbors(&c).await), (1, Vec::new()));
+
+    // An excluded gateway can be invited again.
+    let again = invite(&a, true).await;
+    let unused = c.command(&["topic", "join", &again]).await.stdout;
+    assert!(unused.contains("run `topic leave` first"), "{unused}");
+    c.command(&["topic", "leave", "den"]).await.assert_success();
+    c.command(&["topic", "join", &again]).await.assert_success();
+    becomes(&c, &all).await;
 }
 
 /// Whether a client can see an event on `/`. REQ, COUNT and NEG-OPEN must agree.

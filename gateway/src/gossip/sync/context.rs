@@ -241,6 +241,9 @@ impl SyncContext {
     /// Tells a peer that we have new events.
     pub async fn hint(&self, peer: EndpointId, topic: &TopicName) {
         let Some(topic_sync) = self.topic(topic) else { return };
+        if self.start.trust.is_banned(&peer) {
+            return;
+        }
         let bytes = wire::encode_opening(wire::HINT, topic);
         let sending = async {
             let connection = self.start.connections.connect(peer).await.ok()?;

@@ -505,6 +505,11 @@ impl Gateway {
         self.child.pid().expect("the gateway runs")
     }
 
+    /// The lines that it printed at the start.
+    pub fn banner(&self) -> Vec<String> {
+        self.child.stdout()
+    }
+
     pub fn signal(&self, signal: &str) {
         self.child.signal(signal);
     }

@@ -18,6 +18,9 @@ async fn a_link_leads_to_a_topic_and_its_neighbors_list_others() {
         .set("topics", "listed", "['town', 'cats', 'den', 'not joined']")
         .start()
         .await;
+    let banner = a.banner().join("\n");
+    assert!(banner.contains("public: anyone can join them"), "{banner}");
+    assert!(banner.contains("announced neither in the DHT nor on the local network"), "{banner}");
     a.command(&["topic", "create", "den", "--private"]).await.assert_success();
     a.command(&["topic", "link", "den"]).await.assert_fails(1, &["is private", "topic invite"]);
     a.command(&["topic", "link", "dogs"]).await.assert_fails(1, &["not in the topic"]);

@@ -56,3 +56,97 @@ pub fn broadcast() -> PlumtreeConfig {
         ..PlumtreeConfig::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use iroh_gossip::{
+        TopicId,
+        proto::{Command, Config, InEvent, OutEvent, PeerData, State, state::MessageKind},
+    };
+    use rand_of_gossip::{SeedableRng, rngs::StdRng};
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::gossip::GOSSIP_MESSAGE;
+
+    const NODES: u8 = 20;
+    const EVENTS: u8 = 50;
+    const LATENCY: Duration = Duration::from_millis(150);
+    /// 48 IPv6 addresses with their ports.
+    const ADDRESS_BYTES: usize = 48 * 20;
+
+    #[derive(Debug, Default)]
+    struct Traffic {
+        longest_message: usize,
+        /// Messages with a whole event.
+        copies: usize,
+    }
+
+    /// Lets the nodes join and shuffle for five minutes. Then one publishes, and every tenth copy is lost.
+    fn traffic(membership: HyparviewConfig, broadcast: PlumtreeConfig) -> Traffic {
+        let (start, topic) = (Instant::now(), TopicId::from_bytes([1; 32]));
+        let config = Config { max_message_size: GOSSIP_MESSAGE, membership, broadcast };
+        let new = |node: u8| {
+            let (data, random) = (vec![0; ADDRESS_BYTES], StdRng::seed_from_u64(node.into()));
+            State::new([node; 32], PeerData::new(data), config.clone(), random)
+        };
+        let mut nodes: Vec<_> = (0..NODES).map(new).collect();
+        let joins = (0..NODES).map(|node| {
+            (u64::from(node), node, Command::Join(vec![[0; 32]; usize::from(node > 0)]))
+        });
+        let events = (0..EVENTS).map(|event| {
+            let scope = iroh_gossip::proto::Scope::Swarm;
+            (300 + 2 * u64::from(event), 0, Command::Broadcast(vec![event].into(), scope))
+        });
+        let mut queue = BTreeMap::new();
+        let mut order = 0..;
+        for (second, node, command) in joins.chain(events) {
+            let at = Duration::from_secs(second);
+            queue.insert((at, order.next()), (node, InEvent::Command(topic, command)));
+        }
+        let mut traffic = Traffic::default();
+        while let Some(((now, _), (node, event))) = queue.pop_first()
+            && now < Duration::from_secs(410)
+        {
+            for out in nodes[usize::from(node)].handle(event, start + now, None) {
+                let (delay, next) = match out {
+                    OutEvent::SendMessage(peer, message) => {
+                        let size = message.size().unwrap();
+                        traffic.longest_message = traffic.longest_message.max(size);
+                        if matches!(message.kind(), MessageKind::Data) {
+                            traffic.copies += 1;
+                            if traffic.copies % 10 == 0 {
+                                continue;
+                            }
+                        }
+                        (LATENCY, (peer[0], InEvent::RecvMessage([node; 32], message)))
+                    }
+                    OutEvent::ScheduleTimer(delay, timer) => {
+                        (delay, (node, InEvent::TimerExpired(timer)))
+                    }
+                    _ => continue,
+                };
+                queue.insert((now + delay, order.next()), next);
+            }
+        }
+        traffic
+    }
+
+    #[test]
+    fn shuffles_of_hosts_with_many_addresses_fit_into_a_message() {
+        let ours = traffic(membership(), broadcast()).longest_message;
+        let default = traffic(HyparviewConfig::default(), broadcast()).longest_message;
+        assert!(ours <= GOSSIP_MESSAGE && default > GOSSIP_MESSAGE, "{ours}, {default}");
+    }
+
+    #[test]
+    fn slow_links_cause_fewer_copies_than_with_the_default_timeouts() {
+        let ours = traffic(membership(), broadcast()).copies;
+        let graft_timeout_2 = PlumtreeConfig::default().graft_timeout_2;
+        let default =
+            traffic(membership(), PlumtreeConfig { graft_timeout_2, ..broadcast() }).copies;
+        assert!(ours * 10 < default * 9, "{ours}, {default}");
+    }
+}

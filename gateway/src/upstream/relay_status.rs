@@ -167,6 +167,8 @@ impl RelayStatusTracker {
 
     /// Records a new connection. Whether the relay answers is not known yet.
     pub fn connected(&self, link: &RelayClient) {
+        // First, so that ephemeral events are sent as soon as the status shows the connection.
+        self.link.send_replace(Some(link.clone()));
         self.with(|now| {
             now.state = RelayState::Connecting;
             now.connected_since = Some(unix_now());
@@ -181,7 +183,6 @@ impl RelayStatusTracker {
                 ..CatchUpStatus::default()
             };
         });
-        self.link.send_replace(Some(link.clone()));
     }
 
     /// Records the end of the connection.

@@ -191,6 +191,7 @@ impl RelayPublisher {
             self.report_status(link.is_some(), status);
             let is_dirty = self.publish_queue.watermark().position() != self.cursor.seq;
             let read_on = !failed && self.publish_queue.has_room();
+            let mut ephemeral = None;
             tokio::select! {
                 () = token.cancelled() => return,
                 changed = self.head.changed(), if read_on => {
@@ -202,22 +203,12 @@ impl RelayPublisher {
                     if changed.is_err() {
                         return;
                     }
-                    link = links.borrow_and_update().clone();
-                    sending.clear();
-                    ephemerals.clear();
-                    self.publish_queue.disconnected(Instant::now());
+                    links.mark_changed();
                 }
                 Some((seq, done)) = sending.next() => self.done(seq, done),
                 Some(_) = ephemerals.next() => {}
                 event = self.start.ephemerals.recv(), if !self.ephemerals_ended => match event {
-                    Ok(event) => {
-                        if let Some(link) = link.as_ref().filter(|_| ephemerals.len() < MAX_EPHEMERAL_IN_FLIGHT)
-                            && let Some(queued_event) = self.select_ephemeral(&event)
-                            && self.takes_turn(Instant::now())
-                        {
-                            ephemerals.push(self.deliver(link.clone(), queued_event));
-                        }
-                    }
+                    Ok(event) => ephemeral = Some(event),
                     // Best effort: missed events are lost.
                     Err(broadcast::error::RecvError::Lagged(_)) => {}
                     Err(broadcast::error::RecvError::Closed) => self.ephemerals_ended = true,
@@ -228,6 +219,20 @@ impl RelayPublisher {
                     save_at = Instant::now() + SAVE;
                     self.save().await;
                 }
+            }
+            // First, because an ephemeral event may have arrived together with the connection.
+            if links.has_changed().unwrap_or(false) {
+                link = links.borrow_and_update().clone();
+                sending.clear();
+                ephemerals.clear();
+                self.publish_queue.disconnected(Instant::now());
+            }
+            if let Some((event, link)) = ephemeral.zip(link.as_ref())
+                && ephemerals.len() < MAX_EPHEMERAL_IN_FLIGHT
+                && let Some(queued_event) = self.select_ephemeral(&event)
+                && self.takes_turn(Instant::now())
+            {
+                ephemerals.push(self.deliver(link.clone(), queued_event));
             }
         }
     }

@@ -89,7 +89,9 @@ impl PrivateTopicActor {
         let (places, heard) = watch::channel(None);
         let mut swarms =
             Swarms { epoch_swarms: Vec::new(), entered: 0, places, validity: (false, true) };
-        let speaking = epoch_sender::run(self.outbound, heard, token.clone());
+        let private_topic = self.private_topic.clone();
+        let newest = Box::new(move || private_topic.publishes_in());
+        let speaking = epoch_sender::run(self.outbound, heard, newest, token.clone());
         let span = tracing::Span::current();
         self.parts.tasks.spawn("sender", speaking.instrument(span));
         let (private_topic, parts) = (&self.private_topic, &self.parts);

@@ -3,16 +3,17 @@
 
 use std::{future::pending, sync::Arc};
 
-use iroh_gossip::api::GossipSender;
+use bytes::Bytes;
+use iroh_gossip::api::{ApiError, GossipSender};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     gossip::{
-        broadcast::sender::{SendError, TopicSender},
+        broadcast::sender::{FrameSink, SendError, TopicSender},
         topics::state::TopicState,
     },
-    protocol::private::seal::Sealer,
+    protocol::private::{epochs::EpochId, seal::Sealer},
 };
 
 /// What sends events through one subscription of a swarm.
@@ -47,11 +48,7 @@ impl EpochChannel {
 #[cfg(test)]
 impl EpochChannel {
     /// Waits for the current subscription, but sends to another `FrameSink`.
-    pub async fn send_via(
-        &self,
-        outbound: &mut TopicSender,
-        frame_sink: &impl crate::gossip::broadcast::sender::FrameSink,
-    ) {
+    pub async fn send_via(&self, outbound: &mut TopicSender, frame_sink: &impl FrameSink) {
         let mut ways = self.sender.subscribe();
         let number = ways.wait_for(Option::is_some).await.unwrap().as_ref().unwrap().number;
         let ended = outbound.run(frame_sink).await;
@@ -95,15 +92,37 @@ impl TopicOutput {
 /// The swarm to publish in.
 #[derive(Clone)]
 pub struct PublishTarget {
+    pub epoch: EpochId,
     pub line: Arc<EpochChannel>,
     pub state: Arc<TopicState>,
     pub seal: Sealer,
+}
+
+/// Sends frames while their epoch is the newest. The target changes a moment after a rotation is reported as
+/// done, and an excluded member must not get the events of that moment.
+struct WhileNewest<'a, S> {
+    sink: &'a S,
+    epoch: EpochId,
+    newest: &'a NewestEpoch,
+}
+
+pub type NewestEpoch = dyn Fn() -> Option<EpochId> + Send + Sync;
+
+impl<S: FrameSink + Sync> FrameSink for WhileNewest<'_, S> {
+    async fn send(&self, frame: Bytes) -> Result<(), ApiError> {
+        if (self.newest)() != Some(self.epoch) {
+            // The frame stays queued, and is encrypted again for the next target.
+            return pending().await;
+        }
+        self.sink.send(frame).await
+    }
 }
 
 /// Sends the events in the queue to the swarm of the newest epoch.
 pub async fn run(
     mut outbound: TopicSender,
     mut places: watch::Receiver<Option<PublishTarget>>,
+    newest: Box<NewestEpoch>,
     token: CancellationToken,
 ) {
     loop {
@@ -111,21 +130,25 @@ pub async fn run(
         tokio::select! {
             () = token.cancelled() => return,
             changed = places.changed() => if changed.is_err() { return },
-            () = send_to_swarm(&mut outbound, place) => {}
+            () = send_to_swarm(&mut outbound, place, &*newest) => {}
         }
     }
 }
 
 /// Sends events to one swarm. Never returns.
-async fn send_to_swarm(outbound: &mut TopicSender, place: Option<PublishTarget>) {
-    let Some(PublishTarget { line, state, seal }) = place else { return pending().await };
+async fn send_to_swarm(
+    outbound: &mut TopicSender,
+    place: Option<PublishTarget>,
+    newest: &NewestEpoch,
+) {
+    let Some(PublishTarget { epoch, line, state, seal }) = place else { return pending().await };
     outbound.switch_epoch(state, seal);
     let mut ways = line.sender.subscribe();
     loop {
         let way = ways.borrow_and_update().clone();
         let sending = async {
             if let Some(EpochSubscription { number, sender }) = &way {
-                let ended = outbound.run(sender).await;
+                let ended = outbound.run(&WhileNewest { sink: sender, epoch, newest }).await;
                 line.ended.send_replace(Some((*number, ended)));
             }
             // The swarm's own task sees this and subscribes again.
@@ -145,6 +168,24 @@ mod tests {
     use iroh_gossip::{TopicId, net::Gossip};
 
     use super::*;
+
+    struct Accepting;
+
+    impl FrameSink for Accepting {
+        async fn send(&self, _: Bytes) -> Result<(), ApiError> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn nothing_is_sent_in_an_epoch_after_its_rotation() {
+        let epoch = |number| EpochId { number, commitment: [0; 32] };
+        for (newest, is_sent) in [(1, true), (2, false)] {
+            let newest = move || Some(epoch(newest));
+            let sink = WhileNewest { sink: &Accepting, epoch: epoch(1), newest: &newest };
+            assert_eq!(sink.send(Bytes::new()).now_or_never().is_some(), is_sent);
+        }
+    }
 
     #[tokio::test]
     async fn a_report_about_an_earlier_subscription_is_ignored() {

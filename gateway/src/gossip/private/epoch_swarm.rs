@@ -112,7 +112,7 @@ impl SwarmContext {
         tasks.spawn("epoch", swarm.run(token()).instrument(span.clone()));
         tasks.spawn("discovery", discovery.run(token()).instrument(span));
         tasks.spawn("neighbors", mirror(state.clone(), self.state.clone(), number, token()));
-        let place = PublishTarget { line, state: state.clone(), seal };
+        let place = PublishTarget { epoch, line, state: state.clone(), seal };
         EpochSwarm { epoch, state, join, place, tasks }
     }
 }

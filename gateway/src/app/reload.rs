@@ -4,11 +4,15 @@
 //! The file is polled twice a second. File system notifications do not work on network mounts, nor with the
 //! symbolic links through which mounted configurations are swapped.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
+use crossbeam_channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
 use serde::Serialize;
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use super::gateway_core::routes;
@@ -80,6 +84,17 @@ enum Content {
     Nothing,
 }
 
+impl Content {
+    /// Reads the file. Blocks.
+    fn of(path: &Path) -> Self {
+        // Reading a pipe would consume it.
+        let is_readable = std::fs::metadata(path)
+            .is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MAX_BYTES);
+        // Not a live database: the configuration.
+        is_readable.then(|| std::fs::read(path).ok()).flatten().map_or(Self::Nothing, Self::Text)
+    }
+}
+
 /// Detects when the file has new content that is no longer being written.
 struct Watched {
     before: Content,
@@ -93,6 +108,16 @@ impl Watched {
     fn new(first: Content) -> Self {
         let taken = (first == Content::Nothing).then_some(Content::Nothing);
         Self { before: first, taken }
+    }
+
+    /// Polls the file until it should be loaded. Blocks. Returns `None` when the sender of `stop` is dropped.
+    fn wait_until_due(mut self, path: &Path, stop: &Receiver<()>) -> Option<Self> {
+        while stop.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+            if self.is_due(Content::of(path)) {
+                return Some(self);
+            }
+        }
+        None
     }
 
     /// Whether to load the file now: its content is new and was the same at the last look.
@@ -157,32 +182,25 @@ impl Reload {
     /// Polls the file and reloads it when it has changed, until the token is cancelled.
     pub async fn watch(self: Arc<Self>, token: CancellationToken) {
         let Some(path) = self.sources().path() else { return };
-        let mut watched = Watched::new(self.content(&path).await);
-        let mut ticks = interval_at(Instant::now() + PERIOD, PERIOD);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while token.run_until_cancelled(ticks.tick()).await.is_some() {
-            if watched.is_due(self.content(&path).await) {
-                // Errors are logged and shown in the status.
-                let _ = self.reload().await;
-            }
+        // Dropping the sender ends the polling.
+        let (_running, stop) = crossbeam_channel::bounded(0);
+        let mut watched: Option<Watched> = None;
+        loop {
+            let (path, stop) = (path.clone(), stop.clone());
+            // One thread sleeps and reads. A timer of the runtime would wake three for each read.
+            let changed = tasks::blocking(move || {
+                let watched = watched.unwrap_or_else(|| Watched::new(Content::of(&path)));
+                watched.wait_until_due(&path, &stop)
+            });
+            let Some(Ok(Some(changed))) = token.run_until_cancelled(changed).await else { return };
+            watched = Some(changed);
+            // Errors are logged and shown in the status.
+            let _ = self.reload().await;
         }
     }
 
     fn sources(&self) -> parking_lot::MutexGuard<'_, Sources> {
         self.sources.lock()
-    }
-
-    async fn content(&self, path: &std::path::Path) -> Content {
-        let path = path.to_owned();
-        let read = move || {
-            let metadata = std::fs::metadata(&path).ok()?;
-            // Reading a pipe would consume it.
-            let is_readable = metadata.is_file() && metadata.len() <= MAX_BYTES;
-            // Not a live database: the configuration.
-            is_readable.then(|| std::fs::read(&path).ok()).flatten()
-        };
-        let read = tasks::blocking(read).await.ok().flatten();
-        read.map_or(Content::Nothing, Content::Text)
     }
 
     fn record_failure(&self, errors: Vec<String>) -> Vec<String> {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{
-    sync::oneshot,
+    sync::{Notify, oneshot},
     time::{MissedTickBehavior, interval},
 };
 use tokio_util::sync::CancellationToken;
@@ -56,6 +56,8 @@ pub struct Streams {
     private_later: Mutex<Vec<TopicName>>,
     /// Held during a change, so that there is one at a time.
     changing: tokio::sync::Mutex<()>,
+    /// Notified when the configuration was applied.
+    configured: Notify,
 }
 
 /// A configured stream.
@@ -125,6 +127,7 @@ impl Streams {
             leftovers: Mutex::default(),
             private_later: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
+            configured: Notify::new(),
         })
     }
 
@@ -189,6 +192,7 @@ impl Streams {
             self.forget(name);
         }
         self.start_and_stop();
+        self.configured.notify_one();
         Ok(applied)
     }
 
@@ -297,6 +301,9 @@ impl Streams {
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while token.run_until_cancelled(ticks.tick()).await.is_some() {
+            if self.entries().is_empty() {
+                token.run_until_cancelled(self.configured.notified()).await;
+            }
             // Skipped during a change.
             let Ok(_one) = self.changing.try_lock() else { continue };
             self.start_and_stop();

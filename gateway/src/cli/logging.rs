@@ -21,7 +21,7 @@ const VARIABLE: &str = "RUST_LOG";
 const DEFAULT: &str = "info,iroh=warn,iroh::socket::transports::relay=off,iroh_gossip=error,iroh_relay=warn,iroh_dns=error,\
     iroh_mdns_address_lookup=warn,net_report=error,\
     netwatch=error,portmapper=error,swarm_discovery=error,noq=warn,noq_proto=warn,noq_udp=error,\
-    mainline=warn,pkarr=error,hickory_proto=error,hickory_resolver=error,\
+    mainline=warn,mainline::rpc=off,mainline::rpc::socket=warn,pkarr=error,hickory_proto=error,hickory_resolver=error,\
     nostr_relay_pool=off,nostr_sdk=warn,distributed_topic_tracker=warn,sqlx=warn,hyper=warn,\
     rustls=warn,tungstenite=warn,wasmtime=warn,cranelift_codegen=warn,zbus=warn,i18n_embed=off";
 

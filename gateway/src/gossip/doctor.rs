@@ -15,7 +15,6 @@ use iroh::{
     Endpoint, RelayMode, SecretKey, Watcher as _, address_lookup::memory::MemoryLookup,
     endpoint::RelayStatus, unstable_net_report::NetReport,
 };
-use mainline::async_dht::AsyncDht;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -23,7 +22,7 @@ use super::{
     Gossip,
     config::{DiscoveryConfig, EndpointConfig, IrohRelays},
     discovery::dht_client,
-    net::{connection_tracker::ConnectionTracker, endpoint},
+    net::{connection_tracker::ConnectionTracker, endpoint, shared_dht::SharedDht},
 };
 use crate::tasks;
 
@@ -94,7 +93,7 @@ pub async fn network(config: &EndpointConfig, discovery: &DiscoveryConfig) -> Ve
             return None;
         }
         match timeout(DNS_ANSWERS, dht_client::attempt(dht_client::names(discovery))).await {
-            Ok(attempt) => Some(attempt.map(|(client, _)| client)),
+            Ok(attempt) => Some(attempt),
             Err(_) => {
                 Some(Err("the names of the bootstrap nodes were not resolved in time".to_owned()))
             }
@@ -136,7 +135,7 @@ async fn run_checks(
     endpoint: &Endpoint,
     config: &EndpointConfig,
     discovery: &DiscoveryConfig,
-    client: impl Future<Output = Option<Result<AsyncDht, String>>>,
+    client: impl Future<Output = Option<Result<SharedDht, String>>>,
     mdns: Option<Result<usize, String>>,
 ) -> Vec<CheckResult> {
     let bound: Vec<_> = endpoint.bound_sockets().iter().map(ToString::to_string).collect();
@@ -150,15 +149,18 @@ async fn run_checks(
     vec![udp, dht, mdns, relay, nat, mapping]
 }
 
-async fn check_dht(client: impl Future<Output = Option<Result<AsyncDht, String>>>) -> CheckResult {
+async fn check_dht(client: impl Future<Output = Option<Result<SharedDht, String>>>) -> CheckResult {
     const ADVICE: &str = "check the network, DNS, and that the firewall lets UDP out; gateways on \
                           the local network and discovery.peers are found without the DHT";
     let client = match client.await {
         None => {
             return CheckResult::new(DHT, CheckStatus::NotChecked, "switched off (discovery.dht)");
         }
-        Some(Err(why)) => return CheckResult::new(DHT, CheckStatus::Failed, why).advise(ADVICE),
-        Some(Ok(client)) => client,
+        Some(dht) => async { dht?.client().await }.await,
+    };
+    let client = match client {
+        Ok(client) => client,
+        Err(why) => return CheckResult::new(DHT, CheckStatus::Failed, why).advise(ADVICE),
     };
     if timeout(DHT_ANSWERS, client.bootstrapped()).await != Ok(true) {
         return CheckResult::new(DHT, CheckStatus::Failed, "no DHT node responds").advise(ADVICE);
@@ -355,6 +357,13 @@ mod tests {
         assert_eq!(servers(&config), ["http://pkarr.example"]);
         config.iroh_relays = IrohRelays::Urls(vec!["http://iroh.example".to_owned()]);
         assert_eq!(servers(&config), ["http://iroh.example", "http://pkarr.example"]);
+    }
+
+    #[tokio::test]
+    async fn the_mdns_check_reports_the_state_of_the_running_gateway() {
+        let check = check_mdns(true, Some(Err("no interface".to_owned()))).await;
+        assert_eq!(check.verdict, CheckStatus::Warning);
+        assert_eq!(check.found, "the gateway cannot start it: no interface");
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! The Mainline DHT client, shared by all topics.
+//! Resolves the bootstrap nodes of the Mainline DHT, and then gives all topics the shared client.
 //!
 //! The client of distributed-topic-tracker is not used, because it cannot be given bootstrap nodes and runs
 //! one DHT client per topic. The records are the same (`dht_record.rs`).
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use mainline::{DEFAULT_BOOTSTRAP_NODES, Dht, async_dht::AsyncDht};
+use mainline::DEFAULT_BOOTSTRAP_NODES;
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     gossip::{
         config::DiscoveryConfig,
-        net::{address_filter::Published, endpoint, stack::StackHandle},
+        net::{address_filter::Published, endpoint, shared_dht::SharedDht, stack::StackHandle},
     },
     tasks::{self, Tasks},
 };
@@ -39,7 +39,7 @@ const NOT_TRIED_YET: &str = "the names of its bootstrap nodes (discovery.dht_boo
 /// The client, or the reason why it is not ready yet. Cheap to clone.
 #[derive(Clone)]
 pub struct DhtHandle {
-    client: watch::Receiver<Result<AsyncDht, String>>,
+    client: watch::Receiver<Result<SharedDht, String>>,
     /// When the next lookup may start.
     next_turn: Arc<Mutex<Instant>>,
 }
@@ -66,7 +66,7 @@ impl DhtHandle {
         Self::new(client)
     }
 
-    fn new(client: watch::Receiver<Result<AsyncDht, String>>) -> Self {
+    fn new(client: watch::Receiver<Result<SharedDht, String>>) -> Self {
         Self { client, next_turn: Arc::new(Mutex::new(Instant::now())) }
     }
 
@@ -88,12 +88,12 @@ impl DhtHandle {
     }
 
     /// The client, or why it is not ready yet.
-    pub fn now(&self) -> Result<AsyncDht, String> {
+    pub fn now(&self) -> Result<SharedDht, String> {
         self.client.borrow().clone()
     }
 
     /// Waits for the client. `None` at shutdown.
-    pub async fn ready(&mut self, token: &CancellationToken) -> Option<AsyncDht> {
+    pub async fn ready(&mut self, token: &CancellationToken) -> Option<SharedDht> {
         let waiting = self.client.wait_for(Result::is_ok);
         token.run_until_cancelled(waiting).await?.ok().and_then(|found| found.clone().ok())
     }
@@ -111,26 +111,19 @@ async fn build(
     names: Vec<String>,
     net: &StackHandle,
     published: Published,
-    ready: &watch::Sender<Result<AsyncDht, String>>,
+    ready: &watch::Sender<Result<SharedDht, String>>,
 ) {
     let mut pause = MIN_BACKOFF;
     let mut has_warned = false;
     loop {
         match attempt(names.clone()).await {
-            Ok((client, bootstrap)) => {
-                tracing::info!(bootstrap = bootstrap.len(), "the Mainline DHT client is ready");
+            Ok(client) => {
+                tracing::info!("the Mainline DHT client is ready");
                 drop(ready.send_replace(Ok(client.clone())));
-                let mut stacks = net.subscribe();
-                loop {
-                    {
-                        // Dropped before waiting, so that the old endpoint can close.
-                        let endpoint = stacks.borrow_and_update().endpoint.clone();
-                        endpoint::add_dht(&endpoint, net.links(), client.clone(), published);
-                    }
-                    if stacks.changed().await.is_err() {
-                        return;
-                    }
-                }
+                return tokio::select! {
+                    () = add_to_endpoints(&client, net, published) => {}
+                    never = client.stop_when_unused() => match never {},
+                };
             }
             Err(reason) => {
                 match std::mem::replace(&mut has_warned, true) {
@@ -147,21 +140,32 @@ async fn build(
     }
 }
 
-/// Resolves the names and opens the client's socket.
-pub async fn attempt(names: Vec<String>) -> Result<(AsyncDht, Vec<SocketAddr>), String> {
-    let done = tasks::blocking(move || {
-        let bootstrap = resolve(&names);
-        if bootstrap.is_empty() {
-            // A client without bootstrap nodes would never find the DHT, not even when DNS works again.
-            return Err("none of the bootstrap nodes has an IPv4 address".to_owned());
+/// Adds the address lookup to the endpoint, and to each one that replaces it.
+async fn add_to_endpoints(client: &SharedDht, net: &StackHandle, published: Published) {
+    let mut stacks = net.subscribe();
+    loop {
+        {
+            // Dropped before waiting, so that the old endpoint can close.
+            let endpoint = stacks.borrow_and_update().endpoint.clone();
+            endpoint::add_dht(&endpoint, net.links(), client.clone(), published);
         }
-        let mut builder = Dht::builder();
-        // The default is the port of BitTorrent clients.
-        builder.bootstrap(&bootstrap).port(0);
-        let dht = builder.build().map_err(|error| error.to_string())?;
-        Ok((dht.as_async(), bootstrap))
-    });
-    done.await.map_err(|error| error.to_string())?
+        if stacks.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Resolves the names and opens the client's socket.
+pub async fn attempt(names: Vec<String>) -> Result<SharedDht, String> {
+    let bootstrap = tasks::blocking(move || resolve(&names)).await;
+    let bootstrap = bootstrap.map_err(|error| error.to_string())?;
+    if bootstrap.is_empty() {
+        // A client without bootstrap nodes would never find the DHT, not even when DNS works again.
+        return Err("none of the bootstrap nodes has an IPv4 address".to_owned());
+    }
+    let dht = SharedDht::new(bootstrap);
+    dht.client().await?;
+    Ok(dht)
 }
 
 /// Resolves the names. Blocks. Mainline supports only IPv4.

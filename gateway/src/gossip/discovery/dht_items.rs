@@ -8,17 +8,14 @@ use std::{
 use ed25519_dalek::SigningKey;
 use futures_util::StreamExt;
 use iroh::EndpointId;
-use mainline::{
-    async_dht::AsyncDht,
-    errors::{ConcurrencyError, PutMutableError},
-};
+use mainline::errors::{ConcurrencyError, PutMutableError};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     advertisement::PeerAdvertisement, dht_client::DhtHandle, dht_record::RecordKeys, dht_slot::Slot,
 };
 use crate::{
-    gossip::config::DiscoveryConfig,
+    gossip::{config::DiscoveryConfig, net::shared_dht::SharedDht},
     metrics::{CauseLabels, Metrics},
 };
 
@@ -46,7 +43,7 @@ pub enum WriteError {
 }
 
 pub struct DhtItems<'a> {
-    pub dht: &'a AsyncDht,
+    pub dht: &'a SharedDht,
     /// Spaces the operations of all topics.
     pub handle: Option<&'a DhtHandle>,
     pub keys: &'a RecordKeys,
@@ -65,7 +62,8 @@ impl DhtItems<'_> {
         self.wait_for_turn().await;
         self.metrics.lookups.inc();
         let (key, salt) = self.keys.slot_address(slot);
-        let mut items = self.dht.get_mutable(&key, Some(&salt), None);
+        let dht = self.dht.client().await.ok()?;
+        let mut items = dht.get_mutable(&key, Some(&salt), None);
         let deadline = Instant::now() + self.timeout();
         let (mut seen, mut contents) = (HashSet::new(), SlotContents::default());
         let max = self.config.records_per_minute;
@@ -108,11 +106,12 @@ impl DhtItems<'_> {
     /// When no DHT node has accepted it. Success does not mean that they replaced what they had.
     pub async fn write(&self, slot: Slot, neighbors: &[EndpointId]) -> Result<(), WriteError> {
         self.wait_for_turn().await;
+        let dht = self.dht.client().await.map_err(WriteError::Failed)?;
         let item = self.keys.seal(slot, unix_micros(), self.me, neighbors);
         let item = item.map_err(|error| WriteError::Failed(error.to_string()))?;
         // With it, the client replaces an earlier put of the same sequence number that is still running.
         let expected = matches!(slot, Slot::Minute(_)).then_some(item.seq());
-        match timeout(self.timeout(), self.dht.put_mutable(item, expected)).await {
+        match timeout(self.timeout(), dht.put_mutable(item, expected)).await {
             Ok(Ok(_)) => {
                 self.metrics.records_published.inc();
                 Ok(())

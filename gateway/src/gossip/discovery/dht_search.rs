@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use mainline::async_dht::AsyncDht;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
@@ -17,6 +16,7 @@ use super::{
     rounds::{self, RoundSelection, RoundStatus},
     unix_minute, wait_for_next_round,
 };
+use crate::gossip::net::shared_dht::SharedDht;
 
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -31,7 +31,7 @@ pub struct DhtSearch<'a> {
 }
 
 impl<'a> DhtSearch<'a> {
-    pub fn new(discovery: &'a Discovery, dht: &'a AsyncDht) -> Self {
+    pub fn new(discovery: &'a Discovery, dht: &'a SharedDht) -> Self {
         let Discovery { keys, me, config, metrics, .. } = discovery;
         let (published, spare_writes, free_spares, round_ended) = Default::default();
         let items = DhtItems { dht, handle: discovery.dht.as_ref(), keys, me, config, metrics };
@@ -50,6 +50,9 @@ impl<'a> DhtSearch<'a> {
         loop {
             if self.status().should_look_up(&mut rand::rng()) {
                 failed = if self.look_up().await { 0 } else { failed + 1 };
+                if failed == config.retries + 1 {
+                    tracing::warn!("the Mainline DHT does not answer; retrying");
+                }
             }
             self.round_ended.notify_one();
             if failed % (config.retries + 1) != 0 {
@@ -91,9 +94,7 @@ impl<'a> DhtSearch<'a> {
         let result = match records().count() {
             _ if found.is_empty() => Err("timed out".to_owned()),
             // No records and an empty routing table: no node has answered.
-            0 if self.items.dht.to_bootstrap().await.is_empty() => {
-                Err("no DHT node responds".to_owned())
-            }
+            0 if !self.items.dht.knows_nodes().await => Err("no DHT node responds".to_owned()),
             count => Ok(format!("found {count} records of other gateways{note}")),
         };
         let has_answered = result.is_ok();

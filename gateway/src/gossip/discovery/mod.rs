@@ -24,11 +24,10 @@ use std::{
 
 use ed25519_dalek::SigningKey;
 use iroh::EndpointId;
-use mainline::async_dht::AsyncDht;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{config::DiscoveryConfig, topics::state::TopicState};
+use super::{config::DiscoveryConfig, net::shared_dht::SharedDht, topics::state::TopicState};
 use crate::{clock::unix_now, metrics::Metrics};
 use dht_client::DhtHandle;
 use dht_record::RecordKeys;
@@ -107,9 +106,14 @@ impl Discovery {
             {
                 asking.record_join(&self.state, &format!("found {}, ", peers.len()), &asked);
             }
+            let delay = match peers.is_empty() {
+                true => rounds::backed_off_delay,
+                false => rounds::next_round_delay,
+            };
+            let next = wait_for_next_round(&self.state, delay, self.config.jitter_ms);
             tokio::select! {
                 changed = local.changed() => if changed.is_err() { return },
-                () = asking.wait_recording(&self.state, self.wait_for_next_round()) => {}
+                () = asking.wait_recording(&self.state, next) => {}
             }
         }
     }
@@ -121,7 +125,7 @@ impl Discovery {
     }
 
     /// Waits for the DHT client. Until it is ready, lookups are reported as failed. `None` at shutdown.
-    async fn ready(&self, dht: &mut DhtHandle, token: &CancellationToken) -> Option<AsyncDht> {
+    async fn ready(&self, dht: &mut DhtHandle, token: &CancellationToken) -> Option<SharedDht> {
         loop {
             let started_at = Instant::now();
             if let Ok(ready) = tokio::time::timeout(self.timeout(), dht.ready(token)).await {

@@ -2,7 +2,7 @@
 
 use std::net::UdpSocket;
 
-use mainline::{Dht, Testnet};
+use mainline::Testnet;
 
 use super::{dht_search::RETRY_PAUSE, dht_slot::Slot, *};
 use crate::{gossip::TopicPhase, protocol::TopicName};
@@ -27,8 +27,8 @@ fn discovery(seed: u8, config: DiscoveryConfig) -> Discovery {
     }
 }
 
-fn client(bootstrap: &[String]) -> AsyncDht {
-    Dht::builder().bootstrap(bootstrap).build().unwrap().as_async()
+fn client(bootstrap: &[String]) -> SharedDht {
+    SharedDht::new(bootstrap.iter().map(|node| node.parse().unwrap()).collect())
 }
 
 /// The method for saved peers ends at once when there are none. The DHT lookup takes longer.
@@ -55,6 +55,18 @@ fn a_topic_is_discovering_until_the_first_dht_lookup_ends() {
         );
         assert_eq!(state.phase(), TopicPhase::Alone);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_the_network_ends_the_backoff() {
+    let state = discovery(1, DiscoveryConfig::default()).state;
+    let hour = |_, _| Duration::from_secs(3_600);
+    let started_at = tokio::time::Instant::now();
+    tokio::join!(wait_for_next_round(&state, hour, 0), async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        state.search.restart();
+    });
+    assert_eq!(started_at.elapsed().as_secs(), 1);
 }
 
 #[test]
@@ -109,12 +121,12 @@ async fn records_per_minute_limits_the_peers_of_one_slot() {
     for (seed, net) in (2..).zip(&nets) {
         let writer = discovery(seed, DiscoveryConfig::default());
         let dht = client(&net.bootstrap);
-        assert!(dht.bootstrapped().await);
+        assert!(dht.client().await.unwrap().bootstrapped().await);
         assert!(DhtSearch::new(&writer, &dht).publish(SLOT).await);
         writers.push(writer.id);
     }
     let both = client(&[nets[0].bootstrap.clone(), nets[1].bootstrap.clone()].concat());
-    assert!(both.bootstrapped().await);
+    assert!(both.client().await.unwrap().bootstrapped().await);
     for (records_per_minute, expected) in [(10, 2), (1, 1)] {
         let config = DiscoveryConfig { records_per_minute, ..DiscoveryConfig::default() };
         let reader = discovery(1, config);
@@ -132,7 +144,7 @@ async fn a_gateway_without_neighbors_republishes_an_overwritten_record() {
         (discovery(1, DiscoveryConfig::default()), discovery(2, DiscoveryConfig::default()));
     let clients = [(); 2].map(|()| client(&net.bootstrap));
     for client in &clients {
-        assert!(client.bootstrapped().await);
+        assert!(client.client().await.unwrap().bootstrapped().await);
     }
     let (first, last) = (DhtSearch::new(&first, &clients[0]), DhtSearch::new(&last, &clients[1]));
     let sees = async || {

@@ -11,12 +11,11 @@ use iroh::{
     endpoint::{BindError, BindOpts, PortmapperConfig, QuicTransportConfig, VarInt, presets},
     tls::CaTlsConfig,
 };
-use mainline::async_dht::AsyncDht;
 use url::Url;
 
 use super::{
     address_filter::Published, connection_tracker::ConnectionTracker, dht_lookup::DhtLookup,
-    throttled_lookup::ThrottledLookup,
+    shared_dht::SharedDht, throttled_lookup::ThrottledLookup,
 };
 use crate::{
     ca_certs,
@@ -109,7 +108,7 @@ pub fn add_hints(endpoint: &Endpoint, hints: MemoryLookup) {
 pub fn add_dht(
     endpoint: &Endpoint,
     links: &ConnectionTracker,
-    dht: AsyncDht,
+    dht: SharedDht,
     published: Published,
 ) {
     add(

@@ -11,6 +11,7 @@ pub(super) mod join_requests;
 pub(super) mod log_filter;
 pub(super) mod monitor;
 pub(super) mod port_mapping;
+pub(super) mod shared_dht;
 pub(super) mod stack;
 pub(super) mod throttled_lookup;
 pub(super) mod watchdog;

@@ -76,8 +76,7 @@ impl PortMapping {
 
     /// Our public address, as DHT nodes see it.
     async fn seen_at(&self) -> Option<Ipv4Addr> {
-        let dht = self.dht.as_ref()?.now().ok()?;
-        Some(*dht.info().await.public_address()?.ip())
+        self.dht.as_ref()?.now().ok()?.public_ip().await
     }
 
     /// Replaces the published external address `before` by `now`.

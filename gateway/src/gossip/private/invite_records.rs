@@ -8,7 +8,6 @@ use std::{sync::Arc, time::Duration};
 use ed25519_dalek::SigningKey;
 use futures_util::future::join_all;
 use iroh::EndpointId;
-use mainline::async_dht::AsyncDht;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +24,7 @@ use crate::{
             method::FoundBy,
             request_join, rounds, unix_minute, wait_for_next_round,
         },
+        net::shared_dht::SharedDht,
         topics::state::TopicState,
     },
     metrics::Metrics,
@@ -60,7 +60,7 @@ impl InviteRecords {
         token.run_until_cancelled(steps).await;
     }
 
-    async fn search(&self, dht: &AsyncDht) {
+    async fn search(&self, dht: &SharedDht) {
         let Some(admission) = self.private_topic.admission() else { return };
         let keys = self.private_topic.invite_keys(&admission.invite);
         let items = self.items(dht, &keys);
@@ -76,7 +76,7 @@ impl InviteRecords {
         }
     }
 
-    async fn publish(&self, dht: &AsyncDht) {
+    async fn publish(&self, dht: &SharedDht) {
         let mut published = None;
         loop {
             let (minute, epoch) = (unix_minute(), self.private_topic.publishes_in());
@@ -98,7 +98,7 @@ impl InviteRecords {
         }
     }
 
-    fn items<'a>(&'a self, dht: &'a AsyncDht, keys: &'a RecordKeys) -> DhtItems<'a> {
+    fn items<'a>(&'a self, dht: &'a SharedDht, keys: &'a RecordKeys) -> DhtItems<'a> {
         DhtItems {
             dht,
             handle: Some(&self.dht),

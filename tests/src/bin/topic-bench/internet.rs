@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use nostr_gateway_tests::{
-    Namespace, Network, Testnet,
+    Gateway, Namespace, Network, Testnet,
     load::{self, Latencies, Listener, Notes},
     proc::{cpu_seconds, private_bytes},
     report::Row,
@@ -92,20 +92,22 @@ pub async fn unread(setup: &Setup) -> Row {
         .met(stall.delayed_s <= 10 && stall.missing == 0)
 }
 
-pub async fn crowd(setup: &Setup) -> Vec<Row> {
+pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
     const PUBLISHERS: usize = 5;
     const RATE: usize = 5;
     let network = network();
     let dht_host = network.add("dht", 1, 1);
     let dht = Testnet::in_namespace(setup.dht_testnet.to_str().unwrap(), &dht_host).await;
+    let host = |number: u8| Arc::new(network.add(&format!("h{number}"), number, 1));
+    let hosts: Vec<_> = (2..2 + setup.or(count, 9)).map(host).collect();
     let mut gateways = Vec::new();
-    for number in 2..setup.or(152_u8, 11) {
-        let host = Arc::new(network.add(&format!("h{number}"), number, 1));
-        gateways.push(setup.on_host(&host, &dht).await);
+    for host in &hosts {
+        gateways.push(setup.on_host(host, &dht).await);
     }
     settle(&gateways).await;
     // Until the connections from the time of joining have expired.
     sleep(Duration::from_secs(setup.or(75, 0))).await;
+    let (idle_megabytes, idle_cpu) = idle_cost(&hosts[0], &gateways[0], setup.or(30, 1)).await;
     let mut rows = Vec::new();
     for (is_killing, seconds) in [(false, setup.or(60, 3)), (true, setup.or(20, 3))] {
         let notes = Notes::sign(PUBLISHERS * RATE * seconds);
@@ -139,6 +141,8 @@ pub async fn crowd(setup: &Setup) -> Vec<Row> {
         let row = match is_killing {
             false => {
                 Row::new(format!("{all} gateways, 25 events/s"), "p99 ≤ 1 s, ≤ 40 MB, ≤ 0.5 % each")
+                    .figure("idle MB a day", idle_megabytes)
+                    .figure("idle CPU %", idle_cpu)
                     .figure("most private MB", memory)
                     .figure("mean CPU %", cpu)
                     .met(seen.missing == 0 && p99 <= 1_000.0 && memory <= 40.0 && cpu <= 0.5)
@@ -161,13 +165,18 @@ pub async fn idle(setup: &Setup) -> Row {
     let gateway = builder.unset("endpoint", "bind").set("discovery", "mdns", "true").start().await;
     // The backoff reaches its maximum after 42 minutes.
     sleep(Duration::from_secs(setup.or(42 * 60, 1))).await;
-    count_udp(&host);
-    let (cpu, seconds) = (cpu_seconds(&gateway), setup.or(20 * 60, 2));
-    sleep(Duration::from_secs(seconds)).await;
-    let cpu = 100.0 * (cpu_seconds(&gateway) - cpu) / seconds as f64;
-    let megabytes = udp_bytes(&host) as f64 / 1e6 * 86_400.0 / seconds as f64;
+    let (megabytes, cpu) = idle_cost(&host, &gateway, setup.or(20 * 60, 2)).await;
     Row::new("alone in two topics", "≤ 20 MB a day, ≤ 0.1 % of a core")
         .figure("MB a day", megabytes)
         .figure("CPU %", cpu)
         .met(megabytes <= 20.0 && cpu <= 0.1)
+}
+
+/// The UDP traffic of a gateway in MB a day, and its share of a core in percent.
+async fn idle_cost(host: &Namespace, gateway: &Gateway, seconds: u64) -> (f64, f64) {
+    count_udp(host);
+    let cpu = cpu_seconds(gateway);
+    sleep(Duration::from_secs(seconds)).await;
+    let cpu = 100.0 * (cpu_seconds(gateway) - cpu) / seconds as f64;
+    (udp_bytes(host) as f64 / 1e6 * 86_400.0 / seconds as f64, cpu)
 }

@@ -39,6 +39,7 @@ pub enum Name {
     Restarts,
     Outages,
     Unread,
+    Forty,
     Crowd,
     Idle,
 }
@@ -58,6 +59,7 @@ impl Name {
             Self::Restarts => "restarts",
             Self::Outages => "outages of the network",
             Self::Unread => "a neighbor reads nothing",
+            Self::Forty => "40 gateways",
             Self::Crowd => "150 gateways",
             Self::Idle => "alone for an hour",
         }
@@ -89,7 +91,8 @@ pub async fn run(name: Name, setup: &Setup) -> Vec<Row> {
         Name::Restarts => internet::restarts(setup).await,
         Name::Outages => internet::outages(setup).await,
         Name::Unread => vec![internet::unread(setup).await],
-        Name::Crowd => internet::crowd(setup).await,
+        Name::Forty => internet::crowd(setup, 40).await,
+        Name::Crowd => internet::crowd(setup, 150).await,
         Name::Idle => vec![internet::idle(setup).await],
     }
 }

@@ -102,9 +102,13 @@ async fn recent_events_of_a_reconciliation_are_rebroadcast_to_gossip_only_neighb
         let outcome = a.ingest.submit(Candidate { event: event.clone(), origin, target }).await;
         assert!(matches!(outcome, Outcome::Stored(_)));
     }
-    let peers = vec![member.address(), a.address()];
+    let peers = vec![member.address()];
     let b =
         Gateway::start(DiscoveryConfig { peers, ..alone() }, std::slice::from_ref(&topic)).await;
+    // The member must be a neighbor before the reconciliation.
+    b.waits_for_neighbors().await;
+    let link = a.gossip.membership.link(&topic).unwrap();
+    b.gossip.membership.join_by_link(link).await.unwrap();
     b.log.waits_for(&[old.id, news.id], &topic).await;
     let last = event(1, "last");
     let mut told = Vec::new();

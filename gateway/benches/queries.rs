@@ -12,7 +12,7 @@ use criterion::{
 };
 use nostr_gateway::{
     metrics::Metrics,
-    pipeline::{EventReader, EventWriter, Origin, ScanItem, Scope, Write},
+    pipeline::{Audience, EventReader, EventWriter, Origin, Placement, ScanItem, Scope, Write},
     protocol::{Filter, TopicName, VerifiedEvent},
     store::{StorageConfig, Store},
 };
@@ -135,9 +135,12 @@ fn fill(store: &Store, events: u64) {
         let last = (n + 1 == events).then(|| done.clone());
         let write = Write {
             event: event(n),
-            topics: if n.is_multiple_of(4) { vec![topic()] } else { vec![] },
-            private: false,
-            local: None,
+            placement: Placement::new(
+                Audience::Public,
+                if n.is_multiple_of(4) { vec![topic()] } else { vec![] },
+            ),
+            is_known: true,
+            hold: None,
             vanish: false,
             in_flight: 1_024,
             origin: Origin::Client {

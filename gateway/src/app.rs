@@ -1,5 +1,7 @@
 //! Starts all parts of the gateway, connects them with each other, and stops them in order.
 
+#[cfg(test)]
+mod audience_tests;
 mod banner;
 mod command_audit;
 mod command_errors;
@@ -12,6 +14,7 @@ mod owner_commands;
 mod plugin_switch;
 mod reload;
 pub mod restore;
+mod sites;
 
 use std::{
     io::Write as _,
@@ -46,6 +49,7 @@ use data_commands::DataCommands;
 use gateway_core::GatewayCore;
 use reload::{Reload, Reloading};
 use restore::{Prepared, RestoreReceiver, RestoreService};
+use sites::Sites;
 
 /// Time limit for each step of the shutdown.
 const STEP: Duration = Duration::from_secs(5);
@@ -237,6 +241,9 @@ impl App {
         };
         let (restores, asked) = RestoreService::new(data_dir.path().to_owned());
         let sessions = Arc::new(Sessions::default());
+        let sites = Sites::load(store.clone(), private.clone(), joined.clone()).await;
+        let sites = sites.context("cannot load the web sites that may use private topics")?;
+        let site_requests = sites.requests.clone();
         let commands = Commands {
             started,
             data_dir: data_dir.path().to_owned(),
@@ -254,6 +261,7 @@ impl App {
                 moderator.clone(),
             ),
             owners: owners.clone(),
+            sites,
             restores,
             gossip: gossip.clone(),
             streams: streams.clone(),
@@ -327,6 +335,7 @@ impl App {
             visit_handler: (config.topics.join_on_visit > 0)
                 .then(|| gossip.membership().clone() as Arc<dyn VisitHandler>),
             private,
+            site_requests,
             own_urls,
             metrics,
             health_problem: Box::new(health_problem.clone()),

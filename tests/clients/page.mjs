@@ -141,6 +141,29 @@ await check("web client", async () => {
     await sees(page, "Topic global: at 1 of 1 neighbor");
 });
 
+await check("web client in a private topic", async () => {
+    await first.run("topic", "create", "club", "--private");
+    const client = await foreignPage();
+    const ask = () => client.evaluate((url) => new Promise((resolve) => {
+        const socket = new WebSocket(url);
+        socket.onopen = () => socket.send('["REQ","q",{}]');
+        socket.onmessage = ({ data }) => resolve(JSON.parse(data)[0]);
+    }), `${first.url}/topic/club`);
+    assert.equal(await ask(), "CLOSED");
+    await openTopic("club");
+    await sees(page, "wants to use club");
+    await press(page, /^Allow/);
+    await sees(page, "may use this topic");
+    assert.equal(await ask(), "EOSE");
+    await press(page, /^Disallow/);
+    await sees(page, "may not use club");
+    assert.equal(await ask(), "CLOSED");
+    await client.close();
+    await press(page, /^Dismiss/);
+    await page.getByText("wants to use club").waitFor({ state: "detached" });
+    await first.run("topic", "leave", "club", "--forget-admin-key");
+});
+
 await check("markup", async () => {
     await openTopic("global");
     await first.publish(stranger, { content: MARKUP });

@@ -79,22 +79,82 @@ pub const fn is_authentication(kind: u16) -> bool {
     matches!(kind, AUTH | HTTP_AUTH)
 }
 
-/// Kinds that are not allowed in public topics: direct messages (4), seals (13), gift wraps (1059, 21059),
-/// remote signing (24133) and HTTP authentication (27235).
-pub const fn is_confidential(kind: u16) -> bool {
-    matches!(kind, 4 | 13 | 1059 | 21_059 | 24_133 | HTTP_AUTH)
+/// Bearer tokens and claims: authentication (NIP-42, NIP-98), Blossom, Nostr Web Tokens, requests to join a
+/// relay and its invites (NIP-43), and Tidal logins.
+const fn is_credential(kind: u16) -> bool {
+    matches!(kind, AUTH | HTTP_AUTH | 24_242 | 27_519 | 28_934 | 28_935 | 9_467)
 }
 
-/// Kinds that clients store for their own user: drafts (NIP-37, NIP-23, NIP-99), wallet messages and state
-/// (NIP-47, NIP-60), and app data (NIP-78).
+/// The inner layers of private messages, which belong into an envelope: seals and their content (NIP-59,
+/// NIP-17), Marmot's welcomes and push tokens, private zaps, and Concord's messages.
+const fn is_unwrapped(kind: u16) -> bool {
+    matches!(kind, 13..=15 | 444 | 446..=449 | 9_733 | 3_302 | 3_303 | 3_308 | 3_313 | 23_313)
+}
+
+/// What a client stores for its own user: drafts (NIP-37, NIP-23, NIP-99), private relay lists (NIP-37),
+/// wallets (NIP-60), app data (NIP-78), reading positions, medical records, Concord's key lists, and Buzz's
+/// reminders and push leases.
+const fn is_for_author(kind: u16) -> bool {
+    matches!(
+        kind,
+        1_234 | 31_234 | 30_024 | 30_403 | 10_013 | 7_374
+            ..=7_376 | 17_375 | 78 | 30_078 | 30_298 | 82 | 13_302 | 13_303 | 30_300 | 30_350
+    )
+}
+
+/// Invites and join requests of groups, which carry the invite code (NIP-29).
+const fn has_invite_code(kind: u16) -> bool {
+    matches!(kind, 9_009 | 9_021)
+}
+
+/// Messages from one program of a user to another: Wallet Connect (NIP-47), CLINK and Lightning.Pub, call
+/// signaling, and Buzz's pairing and agent data.
+pub const fn is_for_recipient(kind: u16) -> bool {
+    matches!(
+        kind,
+        23_194..=23_197 | 21_000..=21_003 | 25_050..=25_055 | 24_134 | 24_200 | 30_174 | 44_200
+    )
+}
+
+/// Kinds that are not allowed in public topics: direct messages and their inner layers, remote signing
+/// (24133), and credentials. [`AUTH`] is barred as [`is_authentication`].
+pub const fn is_confidential(kind: u16) -> bool {
+    is_for_parties_only(kind)
+        || is_unwrapped(kind)
+        || kind == 24_133
+        || is_credential(kind) && kind != AUTH
+}
+
+/// Kinds that are not shared unless the user or the operator names a topic for them.
 pub const fn is_personal(kind: u16) -> bool {
-    matches!(kind, 1_234 | 31_234 | 30_024 | 30_403 | 23_194..=23_197 | 7_374..=7_376 | 17_375 | 30_078)
+    is_for_author(kind) || is_for_recipient(kind) || has_invite_code(kind)
+}
+
+/// Kinds that one web page must not read if another client wrote them.
+pub const fn is_hidden_from_pages(kind: u16) -> bool {
+    is_for_author(kind) || has_invite_code(kind) || is_credential(kind) || is_unwrapped(kind)
+}
+
+/// Profiles, and lists and sets (NIP-51). They name other events without answering them.
+pub const fn is_list_or_profile(kind: u16) -> bool {
+    matches!(class(kind), Class::Replaceable)
+        || matches!(
+            kind,
+            30_000..=30_008 | 30_015 | 30_030 | 30_063 | 30_267 | 31_924 | 39_089 | 39_092
+        )
+}
+
+/// Whether the event is for a group of one relay (NIP-29), or of Marmot.
+pub fn is_for_group(event: &Event) -> bool {
+    event.tag_values("h").next().is_some()
 }
 
 /// The personal kind of an event, or of all targets that a deletion request names by kind.
 pub fn personal_kind(event: &Event) -> Option<u16> {
     if event.kind != DELETION {
-        return is_personal(event.kind).then_some(event.kind);
+        // In a group, an invite goes where the group's other events go.
+        let is_ordinary = has_invite_code(event.kind) && is_for_group(event);
+        return (is_personal(event.kind) && !is_ordinary).then_some(event.kind);
     }
     let addresses = event.tag_values("a").filter_map(|address| address.split(':').next());
     let mut kinds = event.tag_values("k").chain(addresses).filter_map(|kind| kind.parse().ok());
@@ -118,35 +178,48 @@ pub fn deletes_confidential(event: &Event) -> bool {
 /// Everything that adds events to a topic or sends them from there must use this function. `now` is in Unix
 /// seconds. Only the store knows what a deletion request deletes, and also checks that here.
 pub fn barred_from_public_topics(event: &Event, now: u64) -> Option<&'static str> {
-    barred_for_good(event)
-        .or_else(|| event.is_expired(now).then_some("the event has expired (NIP-40)"))
+    barred_for_good(event).or_else(|| expiry(event, now))
 }
 
-/// Whether an event of a topic is kept from its other gateways. Replicas of one relay get direct messages and
-/// protected events, too.
+/// Why an event is not sent to the members of a private topic, or `None`. Unlike a public topic, it carries
+/// protected events: it is the relay that their author means (NIP-70).
+pub fn barred_from_private_topics(event: &Event, now: u64) -> Option<&'static str> {
+    barred_by_kind(event).or_else(|| expiry(event, now))
+}
+
+/// Whether an event of a public topic is kept from its other gateways, or one of a topic of replicas from
+/// these. Replicas of one relay get direct messages and protected events, too.
 pub fn is_withheld_from_peers(event: &Event, now: u64, are_replicas: bool) -> bool {
-    match are_replicas {
-        true => is_authentication(event.kind) || event.is_expired(now),
-        false => barred_from_public_topics(event, now).is_some(),
+    if are_replicas {
+        is_authentication(event.kind) || event.is_expired(now)
+    } else {
+        barred_from_public_topics(event, now).is_some()
     }
 }
 
 /// Like [`barred_from_public_topics`], without conditions that depend on the time: why an event can never
 /// have been in a public topic.
 pub fn barred_for_good(event: &Event) -> Option<&'static str> {
+    let why = "protected events are not allowed in public topics (NIP-70)";
+    barred_by_kind(event).or_else(|| event.is_protected().then_some(why))
+}
+
+fn barred_by_kind(event: &Event) -> Option<&'static str> {
     if is_authentication(event.kind) {
         Some("authentication events are not shared")
     } else if is_confidential(event.kind) {
-        Some("this kind is not allowed in public topics")
-    } else if event.is_protected() {
-        Some("protected events are not allowed in topics (NIP-70)")
+        Some("this kind is not sent to other gateways or relays")
     } else if event.kind == VANISH && !event.asks_all_relays_to_vanish() {
         Some("a request to vanish from a single relay is not shared (NIP-62)")
     } else if deletes_confidential(event) {
-        Some("a request to delete such events is not allowed in public topics")
+        Some("a request to delete such events is not shared")
     } else {
         None
     }
+}
+
+fn expiry(event: &Event, now: u64) -> Option<&'static str> {
+    event.is_expired(now).then_some("the event has expired (NIP-40)")
 }
 
 #[cfg(test)]
@@ -173,6 +246,30 @@ mod tests {
         ] {
             assert_eq!(class(kind), expected, "kind {kind}");
         }
+    }
+
+    #[test]
+    fn personal_kinds_and_credentials_are_classified() {
+        let author = super::super::test_events::Author::new(1);
+        // Kinds; whether they stay local, are barred from topics, and are hidden from other pages.
+        for (kinds, expected) in [
+            (&[78, 1_234, 7_375, 9_009, 10_013, 17_375, 30_024, 30_298][..], (true, false, true)),
+            (&[21_001, 23_194, 23_197], (true, false, false)),
+            (&[13, 14, 15, 444, 22_242, 24_242, 27_235, 28_934], (false, true, true)),
+            (&[4, 1_059, 24_133], (false, true, false)),
+            (&[0, 1, 443, 4_455, 9_321, 10_000, 10_019, 10_044, 13_194], (false, false, false)),
+        ] {
+            for &kind in kinds {
+                let event = author.sign(1, kind, &[], "");
+                let is_barred = barred_from_private_topics(&event, 1).is_some();
+                let is_local = personal_kind(&event).is_some();
+                assert_eq!((is_local, is_barred, is_hidden_from_pages(kind)), expected, "{kind}");
+            }
+        }
+        assert_eq!(personal_kind(&author.sign(1, 9_009, &[&["h", "group"]], "")), None);
+        let protected = author.sign(1, 1, &[&["-"]], "");
+        assert!(barred_from_public_topics(&protected, 1).is_some());
+        assert_eq!(barred_from_private_topics(&protected, 1), None);
     }
 
     #[test]

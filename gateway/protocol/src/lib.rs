@@ -19,6 +19,7 @@ pub mod nip19;
 pub mod pow;
 pub mod private;
 pub mod reason;
+pub mod references;
 pub mod relay_message;
 pub mod relay_url;
 pub mod search;

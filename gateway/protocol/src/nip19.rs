@@ -1,27 +1,74 @@
 //! Keys and ids as people copy them from clients: `npub1…`, `note1…` and the like (NIP-19, NIP-21).
 
+use bech32::{Bech32, Checksum, primitives::decode::CheckedHrpstring};
 use serde_json::Value;
 
 use crate::{EventId, PublicKey, hex};
 
-/// Decodes 64 hex digits, the `bare` form, or the form `with_hints`.
-pub(crate) fn decode(text: &str, bare: &str, with_hints: &str) -> Option<[u8; 32]> {
-    let text = text.trim().trim_start_matches("nostr:").to_ascii_lowercase();
-    if let Some(bytes) = hex::decode(&text) {
-        return Some(bytes);
-    }
-    let (prefix, bytes) = bech32::decode(&text).ok()?;
-    if prefix.as_str() == bare {
-        return bytes.try_into().ok();
-    }
-    let mut rest = (prefix.as_str() == with_hints).then_some(bytes.as_slice())?;
+/// Bech32 without its limit of 1,023 characters, which identifiers with many relay hints exceed.
+enum LongBech32 {}
+
+impl Checksum for LongBech32 {
+    type MidstateRepr = u32;
+    const CODE_LENGTH: usize = usize::MAX;
+    const CHECKSUM_LENGTH: usize = Bech32::CHECKSUM_LENGTH;
+    const GENERATOR_SH: [u32; 5] = Bech32::GENERATOR_SH;
+    const TARGET_RESIDUE: u32 = Bech32::TARGET_RESIDUE;
+}
+
+/// The text in lower case, without white space around it and without the scheme of NIP-21.
+fn normalize(text: &str) -> String {
+    text.trim().to_ascii_lowercase().trim_start_matches("nostr:").to_owned()
+}
+
+/// The data of an identifier with this prefix.
+fn payload(text: &str, prefix: &str) -> Option<Vec<u8>> {
+    let checked = CheckedHrpstring::new::<LongBech32>(text).ok()?;
+    (checked.hrp().as_str() == prefix).then(|| checked.byte_iter().collect())
+}
+
+/// The first field of this type in type-length-value data.
+fn field(mut rest: &[u8], wanted: u8) -> Option<&[u8]> {
     loop {
         let ([field, length], tail) = rest.split_first_chunk()?;
         let (value, tail) = tail.split_at_checked(usize::from(*length))?;
-        if *field == 0 {
-            return value.try_into().ok();
+        if *field == wanted {
+            return Some(value);
         }
         rest = tail;
+    }
+}
+
+/// Decodes 64 hex digits, the `bare` form, or the form `with_hints`.
+pub(crate) fn decode(text: &str, bare: &str, with_hints: &str) -> Option<[u8; 32]> {
+    let text = normalize(text);
+    hex::decode(&text)
+        .or_else(|| payload(&text, bare)?.try_into().ok())
+        .or_else(|| field(&payload(&text, with_hints)?, 0)?.try_into().ok())
+}
+
+/// The address of a replaceable or addressable event.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Address {
+    pub kind: u16,
+    pub author: PublicKey,
+    pub identifier: String,
+}
+
+impl Address {
+    /// Parses the value of an `a` tag, or `naddr1…`.
+    pub fn from_text(text: &str) -> Option<Self> {
+        let mut parts = text.splitn(3, ':');
+        if let Ok(kind) = parts.next()?.parse() {
+            let author = PublicKey::from_text(parts.next()?)?;
+            return Some(Self { kind, author, identifier: parts.next().unwrap_or("").to_owned() });
+        }
+        let data = payload(&normalize(text), "naddr")?;
+        Some(Self {
+            kind: u32::from_be_bytes(field(&data, 3)?.try_into().ok()?).try_into().ok()?,
+            author: PublicKey(field(&data, 2)?.try_into().ok()?),
+            identifier: String::from_utf8(field(&data, 0)?.to_vec()).ok()?,
+        })
     }
 }
 

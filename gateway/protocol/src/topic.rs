@@ -38,6 +38,11 @@ impl TopicName {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// The name as one word of a shell, for commands that users copy.
+    pub fn quoted(&self) -> String {
+        format!("'{}'", self.0.replace('\'', r"'\''"))
+    }
 }
 
 impl fmt::Display for TopicName {

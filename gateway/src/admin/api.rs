@@ -83,6 +83,21 @@ pub enum Command {
     TopicSync {
         name: TopicName,
     },
+    /// Lets a web site use a private topic.
+    TopicAllow {
+        name: TopicName,
+        origin: String,
+    },
+    /// Undoes that, or dismisses the site's request.
+    TopicDisallow {
+        name: TopicName,
+        origin: String,
+    },
+    /// Adds a stored event to a topic, even a private or a local one.
+    Share {
+        id: String,
+        topic: TopicName,
+    },
     /// Imports events, as if a client had published them.
     Import {
         /// One event per line. In a request of type `application/jsonl`, they follow the command's line.
@@ -312,6 +327,9 @@ pub struct Imported {
     pub known: u64,
     #[serde(default)]
     pub expired: u64,
+    /// New events of private topics that this gateway does not have.
+    #[serde(default)]
+    pub isolated: u64,
     pub refused: u64,
     /// Refused events that may be accepted later, because a plugin or the store failed.
     #[serde(default)]

@@ -107,6 +107,11 @@ fn describe(command: &Command) -> Option<(&'static str, Value, &'static [&'stati
             ("topic_rotate", json!({ "name": name, "exclude": exclude, "grace_s": grace_s }), &[])
         }
         Command::TopicExportAdmin { name } => ("topic_export_admin", json!({ "name": name }), &[]),
+        Command::TopicAllow { name, .. } => ("topic_allow", json!({ "name": name }), &["origin"]),
+        Command::TopicDisallow { name, .. } => {
+            ("topic_disallow", json!({ "name": name }), &["origin"])
+        }
+        Command::Share { topic, .. } => ("share", json!({ "topic": topic }), &["id"]),
         Command::PageToken => ("page_link", json!({}), &[]),
         Command::PageSignOut => ("page_sign_out", json!({}), &["ended"]),
         Command::TopicImportAdmin { .. } => ("topic_import_admin", json!({}), &["name"]),

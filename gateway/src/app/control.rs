@@ -18,6 +18,7 @@ use super::{
     owner_commands, plugin_switch,
     reload::Reload,
     restore::RestoreService,
+    sites::Sites,
 };
 use crate::{
     admin::api::{
@@ -57,6 +58,7 @@ pub(super) struct Commands {
     pub discovery: DiscoveryConfig,
     pub store: Arc<Store>,
     pub tools: DataCommands,
+    pub sites: Sites,
     pub restores: RestoreService,
     pub owners: Arc<OwnerService>,
     pub gossip: Arc<Gossip>,
@@ -169,7 +171,12 @@ impl Commands {
                 json!({ "name": name, "already": already == Joining::Already })
             }
             Command::TopicSync { name } => return self.sync(&name),
+            Command::TopicAllow { name, origin } => self.sites.change(name, &origin, true).await?,
+            Command::TopicDisallow { name, origin } => {
+                self.sites.change(name, &origin, false).await?
+            }
             Command::Import { .. }
+            | Command::Share { .. }
             | Command::Export { .. }
             | Command::Scan { .. }
             | Command::Delete { .. }
@@ -309,6 +316,7 @@ impl Commands {
             "addresses": self.gossip.addresses(),
             "iroh_relays": self.gossip.iroh_relays(),
             "topics": self.gossip.status(),
+            "sites": self.sites.status(),
             "upstreams": self.streams.status(),
             "config": self.reload.state(),
             "plugins": self.plugins.summary(),

@@ -88,7 +88,7 @@ impl Offline {
         let kept = JoinedTable::new(&self.tools.data_dir);
         for topic in kept.private().await? {
             // This includes private topics that were left: their events stay private.
-            ingest_access.private.insert(&topic.name);
+            ingest_access.private.set_joined(&topic.name, !topic.is_left);
             ingest_access.joined.remove(&topic.name);
         }
         for topic in kept.load().await? {

@@ -74,6 +74,7 @@ struct ImportTotals {
     added: u64,
     known: u64,
     expired: u64,
+    isolated: u64,
     /// Whether anything looked like an event.
     has_events: bool,
     refused: u64,
@@ -369,19 +370,29 @@ fn open(file: &Path) -> io::Result<(Option<File>, u64)> {
 
 impl ImportTotals {
     fn add(&mut self, imported: Imported, lines_in_file: &[u64]) {
-        let Imported { added, known, expired, refused, reasons, lines, .. } = imported;
+        let Imported { added, known, expired, isolated, refused, reasons, lines, .. } = imported;
         let first = lines.into_iter().min().and_then(|(index, reason)| {
             Some((*lines_in_file.get(usize::try_from(index).ok()?)?, reason))
         });
-        self.merge(Self { added, known, expired, refused, reasons, first, ..Self::default() });
+        self.merge(Self {
+            added,
+            known,
+            expired,
+            isolated,
+            refused,
+            reasons,
+            first,
+            ..Self::default()
+        });
     }
 
     fn merge(&mut self, other: Self) {
-        let Self { lines, added, known, expired, refused, reasons, first, .. } = other;
+        let Self { lines, added, known, expired, isolated, refused, reasons, first, .. } = other;
         self.lines += lines;
         self.added += added;
         self.known += known;
         self.expired += expired;
+        self.isolated += isolated;
         self.has_events |= other.has_events;
         self.refused += refused;
         for (reason, count) in reasons {
@@ -410,6 +421,7 @@ impl ImportTotals {
             "added": self.added,
             "known": self.known,
             "expired": self.expired,
+            "isolated": self.isolated,
             "refused": self.refused,
             "refused_before": self.refused_before,
             "reasons": self.reasons,
@@ -428,6 +440,13 @@ impl ImportTotals {
         }
         if let Some((line, reason)) = &self.first {
             text.push_str(&format!("first refused: {}:{line}: {reason}\n", file.display()));
+        }
+        if self.isolated > 0 {
+            text.push_str(&format!(
+                "{} stay private and in no topic, because theirs is not joined here; import the file again \
+                 after joining it\n",
+                self.isolated
+            ));
         }
         if self.expired > 0 {
             text.push_str(&format!("{} skipped, because they have expired\n", self.expired));

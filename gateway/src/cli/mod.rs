@@ -23,6 +23,8 @@ pub mod restore;
 mod retention;
 mod review;
 pub mod run;
+mod share;
+mod sites;
 mod status;
 pub mod sync;
 mod table;
@@ -91,6 +93,10 @@ pub enum Command {
     Topic(topic::TopicArgs),
     /// Show where an event went: topics, neighbors, relays and inboxes, or why it stayed here
     Where(owner::sharing::WhereArgs),
+    /// Add a stored event to a topic, even a private or a local one
+    ///
+    /// In a public topic, everyone can read it, and this cannot be undone. With or without a running gateway.
+    Share(share::ShareArgs),
     /// Tell the running gateway which keys are yours
     ///
     /// Events of owners are shared at once, never evicted, and not rejected by plugins. Previous versions of
@@ -149,7 +155,8 @@ pub enum Command {
     Import(import::ImportArgs),
     /// Print all stored events as JSONL, in the order in which they arrived
     ///
-    /// Includes direct messages and private topics: keep the file private. With or without a running gateway.
+    /// Includes direct messages and private topics: keep the file private. Private and local events are marked,
+    /// so that import keeps them so. With or without a running gateway.
     Export(events::ExportArgs),
     /// Print stored events that match a filter, newest first
     ///
@@ -353,6 +360,7 @@ pub fn main() -> ExitCode {
         Command::Peers(output) => peers::run(output, places),
         Command::Topic(args) => topic::run(args, places),
         Command::Where(args) => owner::sharing::run(args, places),
+        Command::Share(args) => share::run(args, &places),
         Command::Owner(command) => owner::run(command, places),
         Command::Inbox(command) => owner::inbox::run(command, places),
         Command::Lists(args) => owner::lists::run(args, places),

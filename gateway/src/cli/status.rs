@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{
     GlobalArgs, Output, control,
     json_fields::{joined, list, number, text},
-    owner, plugin, print,
+    owner, plugin, print, sites,
     table::{duration, size},
     topic, upstream,
 };
@@ -60,7 +60,9 @@ fn render(status: &Value) -> String {
         ("config", config(&status["config"])),
     ];
     let mut lines = String::new();
-    for (name, value) in rows.into_iter().chain(owner::sharing::status_rows(&status["sharing"])) {
+    let sharing = owner::sharing::status_rows(&status["sharing"]);
+    for (name, value) in rows.into_iter().chain(sharing).chain(sites::status_rows(&status["sites"]))
+    {
         lines.push_str(&format!("{name:<14} {value}\n"));
     }
     lines.push('\n');

@@ -99,6 +99,12 @@ pub enum TopicCommand {
         #[arg(long)]
         once: bool,
     },
+    /// Let a web client on this machine use a private topic, at once and after every restart
+    ///
+    /// The site can then read the whole topic, and write to it. `status` shows the sites that ask for this.
+    Allow(Site),
+    /// Undo allow, or dismiss the request of a web client
+    Disallow(Site),
     /// Rotate the secret of a private topic
     Rotate {
         #[command(flatten)]
@@ -133,6 +139,14 @@ pub struct Topic {
     pub name: TopicName,
     #[command(flatten)]
     pub output: Output,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct Site {
+    #[command(flatten)]
+    pub topic: Topic,
+    /// The client's address, like https://client.example
+    pub origin: String,
 }
 
 pub(super) fn name(text: &str) -> Result<TopicName, String> {
@@ -171,6 +185,12 @@ pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
         TopicCommand::Discover(output) => (Command::TopicDiscover, output),
         TopicCommand::Invite { topic: Topic { name, output }, once } => {
             (Command::TopicInvite { name, once }, output)
+        }
+        TopicCommand::Allow(Site { topic: Topic { name, output }, origin }) => {
+            (Command::TopicAllow { name, origin }, output)
+        }
+        TopicCommand::Disallow(Site { topic: Topic { name, output }, origin }) => {
+            (Command::TopicDisallow { name, origin }, output)
         }
         TopicCommand::Rotate { topic: Topic { name, output }, exclude, grace } => {
             (Command::TopicRotate { name, exclude, grace_s: grace }, output)
@@ -300,6 +320,10 @@ fn format_reply(command: &Command, answer: &Value) -> String {
         Command::TopicLink { .. } => format!("{}\n", text(&answer["link"])),
         Command::TopicDiscover => topic_directory::directory(answer),
         Command::TopicInvite { .. } => format!("{}\n", text(&answer["invite"])),
+        Command::TopicAllow { .. } => format!("{} may use {name}\n", text(&answer["origin"])),
+        Command::TopicDisallow { .. } => {
+            format!("{} may not use {name}\n", text(&answer["origin"]))
+        }
         Command::TopicRotate { .. } => format!("{name} has a new secret\n"),
         Command::TopicExportAdmin { .. } => format!("{}\n", text(&answer["admin_key"])),
         Command::TopicImportAdmin { .. } => match answer["already"].as_bool() {

@@ -25,11 +25,11 @@ use super::{
 };
 use crate::{
     pipeline::{
-        Affected, Audience, Candidate, Context, Count, Decision, Direction, DiscardReason,
-        EventWriter, IdSet, JoinSource, LogEntry, MemorySecrets, Origin, Outcome, Policy,
-        PolicyWorker, Presence, Removal, Routes, Routing, SavedPeer, SavedPrivateTopic, SavedTopic,
-        Scan, Scope, Seq, Span, StartIngest, StoreError, Target, TopicIds, Viewer, Visit,
-        VisitHandler, VisitPolicy, Withheld, Write, WriteOutcome,
+        Audience, Candidate, Context, Count, Decision, Direction, DiscardReason, EventWriter,
+        IdSet, JoinSource, LogEntry, MemorySecrets, Origin, Outcome, Placement, Policy,
+        PolicyWorker, Presence, Reach, Removal, Routes, Routing, SavedPeer, SavedPrivateTopic,
+        SavedTopic, Scan, Scope, Seq, Span, StartIngest, StoreError, Target, TopicIds, Viewer,
+        Visit, VisitHandler, VisitPolicy, WayOut, Withheld, Write, WriteOutcome,
     },
     protocol::{
         Event, EventId, Filter, VerifiedEvent,
@@ -75,18 +75,8 @@ impl MemoryLog {
     fn commit(&self, event: &Event, topics: Vec<TopicName>, origin: Origin) {
         let event = VerifiedEvent::from_store(event.json()).unwrap();
         let done = Box::new(|_: Result<WriteOutcome, StoreError>| {});
-        let (private, vanish) = (false, false);
-        self.write(Write {
-            event,
-            topics,
-            private,
-            local: None,
-            vanish,
-            in_flight: 1,
-            origin,
-            done,
-        })
-        .unwrap();
+        self.write(Write::direct(event, Placement::new(Audience::Public, topics), origin, done))
+            .unwrap();
     }
 
     fn origin(&self, id: &EventId) -> String {
@@ -105,21 +95,16 @@ impl EventWriter for MemoryLog {
         })
     }
 
-    fn affected(&self, _event: &Event) -> Result<Affected, StoreError> {
-        Ok(Affected::default())
-    }
-
     fn write(&self, write: Write) -> Result<(), StoreError> {
         // One writer at a time, as in the store: sequence numbers rise, and the head never runs ahead.
         let mut entries = self.entries();
-        for topic in write.topics {
+        for topic in write.placement.topics {
             let seq = entries.len() as Seq + 1;
             entries.push(LogEntry {
                 seq,
                 event: write.event.shared().clone(),
                 topic: Some(topic),
-                first: true,
-                audience: Audience::first(write.private),
+                reach: Reach::first(write.placement.audience),
                 origin: write.origin.log_name().into(),
             });
         }
@@ -200,6 +185,13 @@ impl EventReader for MemoryLog {
     ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
         let missing = ids.into_iter().filter(|id| !self.has(id, &topic)).collect();
         async { Ok(missing) }.boxed()
+    }
+
+    fn restricted(
+        &self,
+        _: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<std::collections::HashMap<EventId, Placement>, StoreError>> {
+        unreachable!("topics do not export")
     }
 
     fn topic_ids(
@@ -464,7 +456,7 @@ impl Gateway {
             address: [127, 0, 0, 1].into(),
             viewer: Arc::default(),
         };
-        let candidate = Candidate { event: event.clone(), origin, target: Target::Routed };
+        let candidate = Candidate { event: event.clone(), origin, target: Target::ROUTED };
         self.ingest.submit(candidate).await
     }
 

@@ -7,8 +7,13 @@ use crate::{pipeline::ClientApp, protocol::PublicKey, store::owners::client_fact
 /// Limit on the facts of each kind.
 pub const MAX_FACTS: u32 = 10_000;
 pub const FACT_TTL_S: u64 = 90 * 86_400;
-/// Programs without a name share one id, so one that copies events must not affect the others for long.
-const ANONYMOUS_CACHE_TTL_S: u64 = 600;
+/// Programs without a name share one id, so what one of them does must not affect the others for long.
+const ANONYMOUS_TTL_S: u64 = 600;
+
+/// How long a fact about this client holds.
+pub const fn ttl_of(app: ClientApp) -> u64 {
+    if app.is_anonymous { ANONYMOUS_TTL_S } else { FACT_TTL_S }
+}
 
 #[derive(Default)]
 pub struct KnownClients {
@@ -57,8 +62,7 @@ impl KnownClients {
             self.first_old.insert(app.id, author);
             return false;
         }
-        let ttl = if app.is_anonymous { ANONYMOUS_CACHE_TTL_S } else { FACT_TTL_S };
-        self.learn(ClientFact::Caches(app.id), ttl, now)
+        self.learn(ClientFact::Caches(app.id), ttl_of(app), now)
     }
 
     /// The facts that have changed since the last call.
@@ -77,7 +81,8 @@ mod tests {
     use super::*;
     use crate::pipeline::RelayHost;
 
-    const APP: ClientApp = ClientApp { id: 1, is_anonymous: false, host: RelayHost::Loopback };
+    const APP: ClientApp =
+        ClientApp { id: 1, program: 1, is_anonymous: false, host: RelayHost::Loopback };
 
     #[test]
     fn two_accounts_with_old_lists_do_not_make_a_cache() {

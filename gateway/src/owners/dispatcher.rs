@@ -12,7 +12,7 @@ use crate::{
     protocol::{EventId, Reason, inbox::MAX_WRAPS_PER_CONNECTION},
     store::owners::{
         deliveries::{Channel, Destination},
-        local_events::LocatedEvent,
+        held_events::LocatedEvent,
     },
     tasks,
 };

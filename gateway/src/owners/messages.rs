@@ -18,7 +18,7 @@ use crate::{
     store::owners::{
         client_facts::ClientFact,
         deliveries::{Channel, Destination},
-        local_events::LocatedEvent,
+        held_events::LocatedEvent,
     },
     upstream::follow::AddressRules,
 };
@@ -52,10 +52,12 @@ impl OwnerService {
         app: ClientApp,
     ) -> PublishResult {
         let owners = self.setup.store.owners();
-        let is_owner = matches!(&origin, Origin::Client { viewer, .. } if viewer.keys().iter().any(|key| owners.contains(key)));
+        let is_owner = origin
+            .viewer()
+            .is_some_and(|viewer| viewer.keys().iter().any(|key| owners.contains(key)));
         let is_new = wrap.created_at >= unix_now().saturating_sub(MAX_AGE_S);
         if !is_new || wrap.is_protected() || !is_owner && app.host != RelayHost::Loopback {
-            let outcome = self.submit(wrap, origin, Target::Routed).await;
+            let outcome = self.submit(wrap, origin, Target::ROUTED).await;
             let text = (app.host == RelayHost::Localhost && outcome.ok() == (true, "".into()))
                 .then(|| format!("stored here only: {}", LocalReason::Localhost.text()).into());
             return (outcome, text);
@@ -67,7 +69,7 @@ impl OwnerService {
                 return self.refuse(subject, Grounds::unverified(Cause::Routing, reason));
             }
         };
-        let outcome = self.submit(wrap, origin, Target::Routed).await;
+        let outcome = self.submit(wrap, origin, Target::ROUTED).await;
         if to.is_empty() || outcome.refusal().is_some() {
             return (outcome, None);
         }

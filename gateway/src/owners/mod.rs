@@ -4,6 +4,7 @@
 mod clients;
 pub mod config;
 mod dispatcher;
+mod held;
 mod inboxes;
 mod lists;
 mod messages;

@@ -9,11 +9,11 @@ use url::Url;
 use super::{OwnerService, dispatcher::Retry, messages::user_of};
 use crate::{
     clock::unix_now,
-    pipeline::{LocalReason, StoreError, Withheld},
+    pipeline::{Audience, StoreError, WayOut, Withheld},
     protocol::{Event, EventId, Filter, Prefix, PublicKey, Reason, kinds},
     store::owners::{
         deliveries::{Channel, Destination},
-        local_events::LocatedEvent,
+        held_events::LocatedEvent,
     },
     upstream::{
         client::{RelayClient, RelayClientError},
@@ -56,9 +56,7 @@ impl OwnerService {
         let stored =
             self.setup.store.locate(id).await.map_err(|_| Reason::error("the store failed"))?;
         let is_shared = stored.is_some_and(|stored| {
-            stored.event.pubkey == author
-                && !stored.is_private
-                && LocalReason::of_log_name(&stored.origin).is_none()
+            stored.event.pubkey == author && stored.placement.audience == Audience::Public
         });
         if !is_shared {
             return Ok(());
@@ -130,12 +128,12 @@ impl OwnerService {
         let SyncServices { options, gate, .. } = self.services(false);
         let relay = RelayClient::open(&to.target.parse()?, &options, &self.setup.tasks).await?;
         let mut result = Ok(());
-        for LocatedEvent { event, origin, topics, .. } in events {
-            if let Some(why) = kinds::barred_from_public_topics(event, unix_now()) {
+        for LocatedEvent { event, origin, placement } in events {
+            if let Some(why) = placement.audience.barred_from(WayOut::Relay, event, unix_now()) {
                 self.finish(event.id, to, Some(why)).await?;
                 continue;
             }
-            let topics = topics.iter().cloned().collect();
+            let topics = placement.topics.clone();
             let failure = match gate.check(event, &STREAM.into(), topics, origin).await {
                 Err(Withheld::Because(why)) if why.prefix == Prefix::Error => {
                     return Err(why.into());

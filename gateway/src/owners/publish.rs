@@ -1,36 +1,28 @@
-//! Applies the rule to events that clients publish on `/`, and shares held events when their time is over.
+//! Applies the rule to events that clients publish on `/`.
 
-use std::{sync::Arc, time::Duration};
-
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::{
-    OwnerService,
-    clients::{FACT_TTL_S, MAX_FACTS},
+    OwnerService, OwnerSetup,
+    clients::{FACT_TTL_S, ttl_of},
+    held::EPHEMERAL_WAIT,
     rule::{self, Evidence, MAX_FRESH_AGE_S},
 };
 use crate::{
     clock::unix_now,
     pipeline::{
-        Candidate, ClientApp, LocalReason, Origin, Outcome, PublishResult, RelayHost,
-        RootPublisher, StoreError, Target,
+        Candidate, ClientApp, LocalReason, Origin, Outcome, PublishResult, RelayHost, Remark,
+        RootPublisher, SharingRule, Target, Viewer, WayOut,
         config::SharedAuthors,
+        owners::explained,
         refusals::{Cause, Grounds, Subject},
     },
-    protocol::{Event, EventId, PublicKey, Reason, inbox, kinds},
-    store::owners::{
-        client_facts::ClientFact,
-        local_events::{HeldEvent, LocatedEvent},
-    },
+    protocol::{Event, PublicKey, Reason, inbox, kinds, references},
+    store::owners::client_facts::ClientFact,
 };
 
-/// A cache shows itself within this time, because it also writes old events.
-const HOLD: Duration = Duration::from_secs(5);
-/// Changes in this time are handled together.
-const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
-/// Targets of a deletion that are looked up, before its signature is checked.
-const MAX_TARGETS: usize = 10;
+const NO_TOPIC: &str = "no route, hashtag or default topic (topics.default) applies to it";
 /// Not `auth-required`: clients would authenticate and send it again.
 const PROTECTED: &str = "this relay passes notes on, and \"Protected\" (NIP-70) forbids that; \
                          switch it off and send again";
@@ -52,6 +44,13 @@ impl RootPublisher for OwnerService {
         self.learn(ClientFact::User(key));
     }
 
+    fn uses_private_topic(&self, app: ClientApp) {
+        if self.clients.lock().learn(ClientFact::UsesPrivate(app.program), ttl_of(app), unix_now())
+        {
+            self.clients_changed.notify_one();
+        }
+    }
+
     fn is_connected(&self) -> bool {
         self.setup.discovers
             || !self.setup.gossip.peers().is_empty()
@@ -67,52 +66,46 @@ impl OwnerService {
     async fn publish_event(&self, event: Event, origin: Origin, app: ClientApp) -> PublishResult {
         let (routing, now) = (&self.setup.routing, unix_now());
         let (id, author, kind) = (event.id, event.pubkey, event.kind);
-        if kinds::barred_for_good(&event).is_some() {
-            if event.is_protected()
-                && !self.setup.store_protected
-                && routing.has_default()
-                && routing.route(&event, now).is_empty()
-            {
-                return self.refuse(
-                    Subject::of(&event, &origin),
-                    Grounds::unverified(Cause::Access, Reason::blocked(PROTECTED)),
-                );
-            }
-            return (self.submit(event, origin, Target::Routed).await, None);
+        let refusal_of_protected =
+            (!self.setup.store_protected && routing.has_default()).then_some(PROTECTED);
+        let has_private_topics =
+            origin.viewer().is_some_and(|viewer| !viewer.private_topics().is_empty());
+        // Before the pipeline asks the author to authenticate in vain.
+        if let Some(why) = refusal_of_protected.filter(|_| event.is_protected())
+            && routing.route(&event, now).is_empty()
+            && (!has_private_topics
+                || event.identifier().is_none() && references::of(&event).is_empty())
+        {
+            let grounds = Grounds::unverified(Cause::Access, Reason::blocked(why));
+            return self.refuse(Subject::of(&event, &origin), grounds);
         }
         let evidence = self.evidence(&event, &origin, app, now);
-        let mut local = match routing.is_personal(&event) {
-            true => Some(LocalReason::Personal),
-            false => rule::decide(self.setup.from, app, evidence),
-        };
-        if kind == kinds::DELETION {
-            local = Box::pin(self.follow_targets(&event, local)).await;
+        let is_shareable = kinds::barred_for_good(&event).is_none() && !routing.is_personal(&event);
+        let local = rule::decide(self.setup.from, app, evidence).filter(|_| is_shareable);
+        let waits = is_shareable
+            && origin.viewer().is_some_and(|viewer| self.uses_private(viewer, app, now));
+        if waits && evidence.is_ephemeral {
+            Box::pin(sleep(EPHEMERAL_WAIT)).await;
         }
-        if local.is_none()
-            && rule::may_be_copy(self.setup.from, app, evidence)
-            && Box::pin(self.is_private(id)).await
-        {
-            // The same answer as for a new event, because this client may not know about the private one.
-            return (
-                self.submit(event, origin, Target::Local(LocalReason::CachingClient)).await,
-                None,
-            );
-        }
-        // Local events still enter private topics, and requests follow their targets.
-        let reported = local.filter(|reason| {
-            !matches!(reason, LocalReason::Held { .. })
-                && !matches!(kind, kinds::DELETION | kinds::VANISH)
-                && !routing.private.are_all_private(&routing.route(&event, now))
-        });
-        let outcome = self.submit(event, origin, local.map_or(Target::Routed, Target::Local)).await;
+        let has_no_way_out = self.has_no_way_out(&event, evidence, now);
+        let target =
+            Target::Routed(SharingRule { local, client: app.id, waits, refusal_of_protected });
+        let ingest = &self.setup.relays.ingest;
+        let (outcome, mut remark) =
+            ingest.submit_explained(Candidate { event, origin, target }).await;
         if outcome.refusal().is_some() {
             return (outcome, None);
         }
-        self.observe(app, author, evidence, local);
+        if is_shareable {
+            self.observe(app, author, evidence, local, waits);
+        }
         if matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_)) {
+            let reported =
+                if let Some(Remark::Local(reason)) = remark { Some(reason) } else { None };
             self.stats.lock().record(id, author, app, evidence, reported);
         }
-        if evidence.is_owner && local.is_none() && !evidence.is_ephemeral {
+        let is_shared = local.is_none() || kind == kinds::DELETION;
+        if evidence.is_owner && is_shareable && is_shared && !evidence.is_ephemeral {
             if matches!(kind, inbox::CARD | kinds::DELETION) {
                 self.cards_changed.notify_one();
             }
@@ -123,10 +116,34 @@ impl OwnerService {
                 return (outcome, Some(format!("not sent to your relays: {}", reason.text).into()));
             }
         }
-        let is_new = !matches!(outcome, Outcome::Duplicate | Outcome::Joined(_));
-        let text =
-            reported.filter(|_| is_new).map(|why| format!("stored here only: {}", why.text()));
-        (outcome, text.map(Into::into))
+        if has_no_way_out && matches!(outcome, Outcome::Stored(_) | Outcome::Shadowed) {
+            remark.get_or_insert(Remark::Undeliverable(NO_TOPIC));
+        }
+        explained((outcome, remark))
+    }
+
+    /// Whether the client may send the same event to a private topic in a moment.
+    fn uses_private(&self, viewer: &Viewer, app: ClientApp, now: u64) -> bool {
+        let private = &self.setup.routing.private;
+        let mut usable = viewer.private_topics().iter();
+        // A local program may use all of them, so it counts only once it does.
+        let is_member = !viewer.is_trusted()
+            && usable.any(|name| private.way_out(name) == WayOut::PrivateTopic);
+        is_member || self.clients.lock().knows(ClientFact::UsesPrivate(app.program), now)
+    }
+
+    /// Whether the gateway has public topics, but neither they nor any relay would get a shared event. New
+    /// versions and requests follow other events, and plugins may route.
+    fn has_no_way_out(&self, event: &Event, evidence: Evidence, now: u64) -> bool {
+        let OwnerSetup { routing, from, streams, outbox, .. } = &self.setup;
+        !routing.has_default()
+            && *from != SharedAuthors::All
+            && !routing.joined.all().is_empty()
+            && event.class() == kinds::Class::Regular
+            && !matches!(event.kind, kinds::DELETION | kinds::VANISH)
+            && routing.route(event, now).is_empty()
+            && !streams.sends_events()
+            && !(outbox.enabled && evidence.is_owner)
     }
 
     /// Refuses an event outside of the pipeline, and records that.
@@ -145,47 +162,16 @@ impl OwnerService {
         self.setup.relays.ingest.submit(Candidate { event, origin, target })
     }
 
-    async fn is_private(&self, id: EventId) -> bool {
-        !matches!(
-            self.setup.store.locate(id).await,
-            Ok(None | Some(LocatedEvent { is_private: false, .. }))
-        )
-    }
-
-    /// A deletion is shared if a client has shared one of its targets, and local if all of them are personal.
-    async fn follow_targets(
-        &self,
-        request: &Event,
-        usual: Option<LocalReason>,
-    ) -> Option<LocalReason> {
-        let (mut reason, mut are_local) = (None, request.tag_values("a").next().is_none());
-        for (n, id) in request.tag_values("e").filter_map(EventId::parse).enumerate() {
-            if n == MAX_TARGETS {
-                return usual;
-            }
-            let target = self.setup.store.locate(id).await.ok().flatten();
-            let origin = target
-                .filter(|target| target.event.pubkey == request.pubkey)
-                .map(|target| target.origin);
-            if origin.as_deref() == Some("client") {
-                return None;
-            }
-            reason = origin.as_deref().and_then(LocalReason::of_log_name);
-            // Other local events may be copies of what relays have.
-            are_local &= reason == Some(LocalReason::Personal);
-        }
-        reason.filter(|_| are_local).or(usual)
-    }
-
     fn evidence(&self, event: &Event, origin: &Origin, app: ClientApp, now: u64) -> Evidence {
         let clients = self.clients.lock();
         Evidence {
             is_owner: self.setup.store.owners().contains(&event.pubkey),
-            is_authenticated: matches!(origin, Origin::Client { viewer, .. } if viewer.keys().contains(&event.pubkey)),
+            is_authenticated: origin.viewer().is_some_and(|viewer| viewer.is_author(event)),
             is_known_author: clients.knows(ClientFact::Author(app.id, event.pubkey), now),
             client_caches: clients.knows(ClientFact::Caches(app.id), now),
             is_fresh: event.created_at.abs_diff(now) <= MAX_FRESH_AGE_S,
             is_ephemeral: event.class() == kinds::Class::Ephemeral,
+            is_for_group: kinds::is_for_group(event),
         }
     }
 
@@ -196,81 +182,27 @@ impl OwnerService {
         author: PublicKey,
         evidence: Evidence,
         local: Option<LocalReason>,
+        waits: bool,
     ) {
         let has_work = match local {
-            Some(LocalReason::Personal) => false,
-            Some(LocalReason::Held { .. }) => true,
-            _ if evidence.is_known_author => return self.learn(ClientFact::Author(app.id, author)),
+            Some(LocalReason::Held) => true,
+            _ if evidence.is_known_author => {
+                self.learn(ClientFact::Author(app.id, author));
+                false
+            }
             Some(_) if !evidence.is_fresh => {
                 self.clients.lock().record_old(app, author, unix_now())
             }
             _ => false,
         };
-        if has_work {
+        if has_work || waits {
             self.clients_changed.notify_one();
         }
     }
 
-    fn learn(&self, fact: ClientFact) {
+    pub(super) fn learn(&self, fact: ClientFact) {
         if self.clients.lock().learn(fact, FACT_TTL_S, unix_now()) {
             self.clients_changed.notify_one();
         }
-    }
-
-    /// Shares held events, and saves what was learned about clients, until the gateway stops.
-    pub(super) async fn release_loop(self: Arc<Self>) {
-        let rounds = async {
-            loop {
-                self.save_facts().await;
-                // The store logs why it fails.
-                let next = self.release_due().await.unwrap_or(Some(HOLD));
-                tokio::select! {
-                    () = sleep(next.unwrap_or(Duration::MAX)) => {}
-                    () = self.clients_changed.notified(), if next != Some(Duration::ZERO) => {
-                        sleep(MIN_ROUND_INTERVAL).await;
-                    }
-                }
-            }
-        };
-        self.setup.tasks.token().run_until_cancelled(rounds).await;
-        self.save_facts().await;
-    }
-
-    async fn save_facts(&self) {
-        let facts = self.clients.lock().take_unsaved();
-        if !facts.is_empty()
-            && let Err(error) = self.setup.store.save_client_facts(facts, MAX_FACTS).await
-        {
-            tracing::debug!(%error, "cannot save what is known about clients");
-        }
-    }
-
-    /// Returns the time until the next event is due.
-    async fn release_due(&self) -> Result<Option<Duration>, StoreError> {
-        let held = self.setup.store.held_events().await?;
-        let (due, pending): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| held.age >= HOLD);
-        if due.is_empty() {
-            return Ok(pending.first().map(|held| HOLD.saturating_sub(held.age)));
-        }
-        let released = join_all(due.into_iter().map(|held| self.release(held))).await;
-        self.setup.store.end_hold(released.into_iter().collect::<Result<_, _>>()?).await?;
-        Ok(Some(Duration::ZERO))
-    }
-
-    async fn release(&self, held: HeldEvent) -> Result<EventId, StoreError> {
-        let caches = self.clients.lock().knows(ClientFact::Caches(held.client), unix_now());
-        if !caches && let Some(stored) = self.setup.store.locate(held.id).await? {
-            if stored.is_private {
-                return Ok(held.id);
-            }
-            let (event, origin) =
-                (Arc::unwrap_or_clone(stored.event), Origin::of_log_name("client"));
-            self.learn(ClientFact::Author(held.client, event.pubkey));
-            let outcome = self.submit(event, origin, Target::Released(held.topics)).await;
-            if !outcome.is_settled() {
-                return Err(StoreError(outcome.ok().1.into_owned()));
-            }
-        }
-        Ok(held.id)
     }
 }

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::{OwnerError, OwnerService, inboxes::Inbox, messages::user_of, rule::Evidence};
 use crate::{
     clock::unix_now,
-    pipeline::{ClientApp, LocalReason},
-    protocol::{EventId, PublicKey, kinds},
+    pipeline::{Audience, ClientApp, LocalReason, Remark},
+    protocol::{EventId, PublicKey},
     store::owners::{
         client_facts::ClientFact,
         deliveries::{Channel, Delivery},
@@ -54,7 +54,7 @@ impl SharingStats {
             );
         }
         *count += 1;
-        if evidence.is_fresh && !evidence.client_caches && reason != LocalReason::Personal {
+        if evidence.is_fresh && !evidence.client_caches && !reason.is_inherent() {
             (self.last, self.possible_owner) = (Some(id), Some((author, app.id)));
         }
     }
@@ -85,8 +85,9 @@ impl OwnerService {
         deliveries.retain(|sent| sent.to.channel != Channel::Outbox || sent.state != "delivered");
         let is_private = |name| self.setup.routing.private.contains(name);
         // A topic may have become public since, and its members must not learn this id.
-        let names: Vec<_> =
-            stored.topics.iter().filter(|name| !stored.is_private || is_private(name)).collect();
+        let (placement, audience) = (&stored.placement, stored.placement.audience);
+        let is_in = |name: &_| audience == Audience::Public || is_private(*name);
+        let names: Vec<_> = placement.topics.iter().filter(is_in).collect();
         let probes: Vec<_> =
             names.iter().map(|name| self.setup.gossip.neighbors_with(name, id)).collect();
         let answers = join_all(probes).await;
@@ -104,19 +105,24 @@ impl OwnerService {
                 })
             })
             .collect();
-        let reason = LocalReason::of_log_name(&stored.origin);
-        let local = match (reason, kinds::barred_for_good(&stored.event)) {
-            _ if !topics.is_empty() || !deliveries.is_empty() => None,
-            (Some(reason), _) => Some((reason.name(), reason.text())),
-            (None, Some(why)) => Some(("kind", why)),
-            (None, None) if self.setup.streams.sends_events() => None,
-            (None, None) => Some(("no_topic", "neither routes nor plugins put it into a topic")),
+        let remark = Remark::of(&stored.event, placement, &self.setup.routing.private, unix_now());
+        let local = match (remark, audience) {
+            _ if !deliveries.is_empty() => None,
+            (Some(Remark::Local(reason)), _) => Some((reason.name(), reason.text())),
+            (Some(Remark::Undeliverable(why)), Audience::Private | Audience::Isolated) => {
+                Some(("private", why))
+            }
+            (Some(Remark::Undeliverable(why)), _) => Some((LocalReason::Barred.name(), why)),
+            _ if !topics.is_empty() || self.setup.streams.sends_events() => None,
+            _ => Some(("no_topic", "neither routes nor plugins put it into a topic")),
         };
+        let is_copy = matches!(audience, Audience::Local(reason) if reason != LocalReason::Barred);
         Ok(json!({
             "id": id.to_string(),
             "kind": stored.event.kind,
             "author": stored.event.pubkey.npub(),
-            "from": reason.is_none().then_some(&stored.origin),
+            "audience": audience.name(),
+            "from": (!is_copy).then_some(&stored.origin),
             "local": local.map(|(reason, text)| json!({ "reason": reason, "text": text })),
             "topics": topics,
             "deliveries": Vec::from_iter(deliveries.iter().map(describe)),
@@ -135,6 +141,7 @@ impl OwnerService {
                 "pubkey": owner,
                 "configured": self.setup.configured.contains(owner),
                 "inbox": inbox,
+                "unfetched_messages": self.setup.store.count_unfetched(*owner).await?,
                 "shrunk": shrunk,
             }));
         }

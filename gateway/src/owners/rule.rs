@@ -1,7 +1,7 @@
 //! The rule for `/`: which events of clients are shared. `docs/sharing.md` has it as a table.
 //!
 //! It looks at how an event is written, because most clients do not authenticate, and some stop reading or
-//! lose the note if a relay asks them to. Kinds that are never shared are in `protocol::kinds`.
+//! lose the note if a relay asks them to. It judges only the client; `pipeline/placement.rs` decides where the event goes.
 
 use crate::pipeline::{ClientApp, LocalReason, RelayHost, config::SharedAuthors};
 
@@ -19,12 +19,14 @@ pub struct Evidence {
     pub client_caches: bool,
     pub is_fresh: bool,
     pub is_ephemeral: bool,
+    pub is_for_group: bool,
 }
 
 /// Why the event stays local; `None` if it is shared at once.
 pub fn decide(from: SharedAuthors, app: ClientApp, event: Evidence) -> Option<LocalReason> {
     match from {
         SharedAuthors::All => None,
+        _ if event.is_for_group => Some(LocalReason::Group),
         // A cache also gets what its user wrote for a private topic or a closed relay.
         _ if app.host == RelayHost::Localhost && event.client_caches && !event.is_authenticated => {
             Some(LocalReason::Localhost)
@@ -38,11 +40,6 @@ pub fn decide(from: SharedAuthors, app: ClientApp, event: Evidence) -> Option<Lo
         _ if event.client_caches => Some(LocalReason::CachingClient),
         // It would be worthless after a delay.
         _ if event.is_ephemeral => None,
-        SharedAuthors::Clients => Some(LocalReason::Held { client: app.id }),
+        SharedAuthors::Clients => Some(LocalReason::Held),
     }
-}
-
-/// Whether the client may only be copying an event, so that a private one must not become public.
-pub fn may_be_copy(from: SharedAuthors, app: ClientApp, event: Evidence) -> bool {
-    from != SharedAuthors::All && (app.host == RelayHost::Localhost || event.client_caches)
 }

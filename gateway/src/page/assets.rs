@@ -25,6 +25,7 @@ const FILES: &[(&str, &str)] = embedded![
     "plugins.js",
     "refused.js",
     "relay.js",
+    "sites.js",
     "start.js",
     "style.css",
     "topic.js",

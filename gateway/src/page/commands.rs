@@ -31,6 +31,8 @@ fn needed_role(command: &Command) -> Option<Role> {
         | Command::TopicLink { .. }
         | Command::TopicDiscover
         | Command::TopicInvite { .. }
+        | Command::TopicAllow { .. }
+        | Command::TopicDisallow { .. }
         | Command::Owner { .. }
         | Command::Refused(_)
         | Command::Ban(_)

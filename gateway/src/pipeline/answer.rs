@@ -2,7 +2,7 @@
 //! operator.
 
 use super::{
-    Outcome,
+    Outcome, Remark,
     refusals::{Cause, Grounds},
 };
 use crate::protocol::Reason;
@@ -11,17 +11,23 @@ pub(super) struct Answer {
     pub outcome: Outcome,
     /// Boxed to keep the reply channel small: most events are accepted.
     pub grounds: Option<Box<Grounds>>,
+    pub remark: Option<Remark>,
 }
 
 impl Answer {
     /// The event is stored, delivered or a duplicate.
     pub const fn accepted(outcome: Outcome) -> Self {
-        Self { outcome, grounds: None }
+        Self { outcome, grounds: None, remark: None }
     }
 
     /// The sender gets `outcome`, whatever the grounds are.
     pub fn with(outcome: Outcome, grounds: Grounds) -> Self {
-        Self { outcome, grounds: Some(Box::new(grounds)) }
+        Self { outcome, grounds: Some(Box::new(grounds)), remark: None }
+    }
+
+    /// Adds a remark, unless the sender learns that the event is refused.
+    pub fn remarking(self, remark: Option<Remark>) -> Self {
+        Self { remark: remark.filter(|_| self.outcome.refusal().is_none()), ..self }
     }
 
     /// The sender gets the reason of the grounds.

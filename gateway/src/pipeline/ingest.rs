@@ -13,12 +13,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    EphemeralEvent, EventWriter, LocalReason, Moderation, Outcome, PendingReview, Policy,
-    ReviewQueue, Routing, StoreError,
+    Audience, EphemeralEvent, EventWriter, Moderation, Outcome, PendingReview, Policy, Remark,
+    ReviewQueue, Routing, StoreError, Target, WayOut,
     answer::Answer,
     event_metrics::{self, Arrival},
     in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT},
     origin::Origin,
+    placement::WayIn,
     recent_ephemeral::RecentEphemeral,
     refusals::{Cause, Grounds, Refusals, Subject},
     worker::{self, Evaluation, Job, Shared},
@@ -26,7 +27,7 @@ use super::{
 use crate::{
     clock::unix_now,
     metrics::Metrics,
-    protocol::{Event, EventId, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits},
+    protocol::{Event, EventId, OwnUrls, Prefix, Reason, kinds, limits::Limits},
     tasks,
 };
 
@@ -36,21 +37,6 @@ pub struct Candidate {
     pub event: Event,
     pub origin: Origin,
     pub target: Target,
-}
-
-/// The topics that an event is for.
-#[derive(Debug, Clone)]
-pub enum Target {
-    /// Published on `/`: routing decides.
-    Routed,
-    /// Received from these topics, or published to them.
-    Topics(Vec<TopicName>),
-    /// Like [`Self::Routed`], but it stays out of public topics and relays.
-    Local(LocalReason),
-    /// A held event enters the topics that the policy chose when it was stored.
-    Released(Vec<TopicName>),
-    /// The same for an event that the operator approved; see [`Ingest::approve`].
-    Approved(Vec<TopicName>, Option<LocalReason>),
 }
 
 /// Limit for the JSON text of all events in flight, in KiB. The parsed events take about as much again.
@@ -203,14 +189,19 @@ impl Ingest {
 
     /// Processes one event. Returns after the commit; waits while the pipeline is full.
     pub async fn submit(&self, candidate: Candidate) -> Outcome {
+        self.submit_explained(candidate).await.0
+    }
+
+    /// Like [`Self::submit`], with a remark if the event was accepted but did not go the usual way.
+    pub async fn submit_explained(&self, candidate: Candidate) -> (Outcome, Option<Remark>) {
         let arrival = Arrival::new(&candidate.event, &candidate.origin);
         let subject = Subject::of(&candidate.event, &candidate.origin);
-        let Answer { outcome, grounds } = self.process(candidate).await;
+        let Answer { outcome, grounds, remark } = self.process(candidate).await;
         if let Some(grounds) = grounds {
             self.refusals.record(subject, *grounds);
         }
         arrival.record(&outcome, &self.metrics);
-        outcome
+        (outcome, remark)
     }
 
     /// Stores an event of the review queue without asking the plugins again; `None` if it is not in the queue.
@@ -219,20 +210,19 @@ impl Ingest {
         queue: &dyn ReviewQueue,
         id: EventId,
     ) -> Result<Option<Outcome>, StoreError> {
-        let Some(PendingReview { event, origin, topics, private, .. }) =
+        let Some(PendingReview { event, origin, placement, .. }) =
             queue.pending(Some(id)).await?.pop()
         else {
             return Ok(None);
         };
-        if private && !self.routing.private.are_all_private(&topics) {
+        if placement.audience == Audience::Private
+            && !self.routing.private.are_all_private(&placement.topics)
+        {
             return Ok(Some(Outcome::Refused(Reason::error("its private topic no longer exists"))));
         }
-        let target = Target::Approved(topics, LocalReason::of_log_name(&origin));
-        let mut origin = Origin::of_log_name(&origin);
+        let target = Target::Approved(placement);
         // The operator gets the true outcome, also for private events.
-        if let Origin::Client { viewer, .. } = &mut origin {
-            *viewer = Arc::new(super::Viewer::operator());
-        }
+        let origin = Origin::of_log_name(&origin).by_operator();
         let outcome = self.submit(Candidate { event, origin, target }).await;
         if outcome.is_settled() {
             queue.dismiss(id).await?;
@@ -265,18 +255,15 @@ impl Ingest {
         {
             return Answer::unverified(Cause::Ban, reason);
         }
-        // The sender of an approved event was checked when it was held.
-        let is_approved = matches!(target, Target::Approved(..));
+        // The sender was checked when the event was stored or held.
+        let is_checked = target.is_decided() || matches!(target, Target::Shared(_));
         if is_client
-            && !is_approved
+            && !is_checked
             && let Some(reason) = self.limits.refusal_of_work(&event)
         {
             return Answer::unverified(Cause::Limit, reason);
         }
-        if !is_approved
-            && !self.is_from_replica(&origin)
-            && let Some(reason) = protection(&event, &origin)
-        {
+        if !is_checked && let Some(reason) = self.protection(&event, &origin) {
             return Answer::unverified(Cause::Access, reason);
         }
         let mut vanish = event.kind == kinds::VANISH;
@@ -289,58 +276,28 @@ impl Ingest {
             vanish =
                 event.tag_values("relay").any(|url| self.own_urls.contains_from_elsewhere(url));
         }
-        let local = match target {
-            Target::Routed | Target::Local(_) if self.routing.is_personal(&event) => {
-                Some(LocalReason::Personal)
-            }
-            Target::Local(reason) => Some(reason),
-            Target::Approved(_, local) => local,
-            _ => None,
-        };
-        let is_released = matches!(target, Target::Released(_) | Target::Approved(..));
-        let is_routed = matches!(target, Target::Routed | Target::Local(_));
-        let for_topics = !is_routed && is_client;
-        let topics = match target {
-            Target::Local(LocalReason::Fetched) => Vec::new(),
-            Target::Routed | Target::Local(_) => self.routing.route(&event, now),
-            Target::Released(topics) | Target::Approved(topics, _) => self.routing.ours(&topics),
-            Target::Topics(topics) => {
-                // A reconciliation may outlive its topic.
-                if let Some(own) = origin.topic()
-                    && !self.routing.joined.contains(own.as_str())
-                    && !self.routing.private.contains(own)
-                {
-                    let reason = Reason::error("this gateway has left the topic");
-                    return Answer::unverified(Cause::Routing, reason);
-                }
-                let public = topics.iter().any(|topic| !self.routing.private.contains(topic));
-                // A request to delete direct messages is applied, but does not enter the topics.
-                if public
-                    && !kinds::deletes_confidential(&event)
-                    && let Some(why) = kinds::barred_from_public_topics(&event, now)
-                {
-                    return Answer::unverified(Cause::Routing, Reason::restricted(why));
-                }
-                topics
-            }
-        };
+        // A reconciliation may outlive its topic.
+        if let Some(own) = origin.topic()
+            && !self.routing.joined.contains(own.as_str())
+            && !self.routing.private.contains(own)
+        {
+            let reason = Reason::error("this gateway has left the topic");
+            return Answer::unverified(Cause::Routing, reason);
+        }
+        let topics = target.topics(&event, &self.routing, now);
+        // A request to delete direct messages is applied, but does not enter the topics.
+        if matches!(target, Target::Topics(_) | Target::Shared(_))
+            && topics.iter().any(|topic| !self.routing.private.contains(topic))
+            && !kinds::deletes_confidential(&event)
+            && let Some(why) = WayOut::PublicTopic.bars(&event, now)
+        {
+            return Answer::unverified(Cause::Routing, Reason::restricted(why));
+        }
         let is_imported = matches!(origin, Origin::Import);
         let (reply, outcome) = oneshot::channel();
-        let evaluation = move |event, reply, held| {
-            let received_at = now;
-            Job::Evaluate(Box::new(Evaluation {
-                event,
-                origin,
-                topics,
-                is_routed,
-                is_released,
-                local,
-                for_topics,
-                vanish,
-                received_at,
-                reply,
-                held,
-            }))
+        let evaluation = move |event, reply, permits| {
+            let way = WayIn { origin, target, topics, received_at: now };
+            Job::Evaluate(Box::new(Evaluation { event, way, vanish, reply, permits }))
         };
         let _waiting = match self.try_acquire(&event, is_imported) {
             Some(held) => {
@@ -393,7 +350,33 @@ impl Ingest {
 
     /// Whether another gateway of this relay has accepted the event from its client.
     fn is_from_replica(&self, origin: &Origin) -> bool {
-        origin.topic().is_some_and(|topic| self.routing.private.is_for_replicas(topic))
+        origin.topic().is_some_and(|topic| self.routing.private.way_out(topic) == WayOut::Replicas)
+    }
+
+    /// Applies NIP-70: only its authenticated author may publish a protected event, and reposts are refused.
+    fn protection(&self, event: &Event, origin: &Origin) -> Option<Reason> {
+        if event.embeds_protected() && !self.is_from_replica(origin) {
+            return Some(Reason::restricted(
+                "reposts of protected events are not accepted (NIP-70)",
+            ));
+        }
+        if !event.is_protected() {
+            return None;
+        }
+        match origin {
+            Origin::Client { viewer, .. } if viewer.is_author(event) => None,
+            // The operator may import files with protected events, which were once accepted from their authors.
+            Origin::Import => None,
+            Origin::Client { .. } => Some(Reason::new(
+                Prefix::AuthRequired,
+                "only its author may publish a protected event (NIP-70)",
+            )),
+            // The members of a private topic are one relay, and the first of them has checked the author.
+            _ if origin.topic().is_some_and(|topic| self.routing.private.contains(topic)) => None,
+            _ => Some(Reason::restricted(
+                "protected events are accepted only from their author (NIP-70)",
+            )),
+        }
     }
 
     /// Why a request to vanish does not apply here (NIP-62). A request that names this relay applies only
@@ -448,28 +431,6 @@ impl Ingest {
 fn kib(event: &Event) -> u32 {
     let kib = u32::try_from(event.json().len() / 1_024 + 1).unwrap_or(u32::MAX);
     kib.min(MAX_KIB_IN_FLIGHT)
-}
-
-/// Applies NIP-70: only its authenticated author may publish a protected event, and reposts are refused.
-fn protection(event: &Event, origin: &Origin) -> Option<Reason> {
-    if event.embeds_protected() {
-        return Some(Reason::restricted("reposts of protected events are not accepted (NIP-70)"));
-    }
-    if !event.is_protected() {
-        return None;
-    }
-    match origin {
-        Origin::Client { viewer, .. } if viewer.keys().contains(&event.pubkey) => None,
-        // The operator may import files with protected events, which were once accepted from their authors.
-        Origin::Import => None,
-        Origin::Client { .. } => Some(Reason::new(
-            Prefix::AuthRequired,
-            "only its author may publish a protected event (NIP-70)",
-        )),
-        _ => Some(Reason::restricted(
-            "protected events are accepted only from their author (NIP-70)",
-        )),
-    }
 }
 
 fn stopping() -> Answer {

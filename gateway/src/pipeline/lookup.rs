@@ -67,8 +67,8 @@ pub struct AuthorStats {
     pub follows: bool,
 }
 
-/// Queries that run on the calling thread, a pipeline worker. They never wait for the writer. They cover all
-/// stored events, regardless of read access.
+/// Queries that run on the calling thread, a pipeline worker. They never wait for the writer. Counts cover all
+/// stored events, as `wit/` promises; events and their tags only those that every client may read.
 pub trait Lookup: Send + Sync + 'static {
     /// When the first event of an author was stored, in Unix seconds; 0 if that was before database format 15.
     fn first_seen(

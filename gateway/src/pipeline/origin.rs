@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Viewer, local::real_origin};
+use super::{Role, Viewer};
 use crate::protocol::{TopicName, hex};
 
 /// An iroh endpoint id: the ed25519 public key of another gateway.
@@ -73,6 +73,22 @@ impl Origin {
         }
     }
 
+    /// The same origin, but a client has the operator's access.
+    pub fn by_operator(mut self) -> Self {
+        if let Self::Client { viewer, .. } = &mut self {
+            *viewer = Arc::new(Role::Operator.into());
+        }
+        self
+    }
+
+    /// The read access of the client that published the event.
+    pub fn viewer(&self) -> Option<&Viewer> {
+        match self {
+            Self::Client { viewer, .. } => Some(viewer),
+            _ => None,
+        }
+    }
+
     /// Whether a client or the operator submitted this event on purpose, rather than a peer or relay offering
     /// all it has.
     pub const fn is_explicit(&self) -> bool {
@@ -92,7 +108,6 @@ impl Origin {
 
     /// Parses a log name. The log does not record which client or peer it was.
     pub fn of_log_name(name: &str) -> Self {
-        let name = real_origin(name);
         let topic = name.strip_prefix(SWARM).and_then(|topic| TopicName::new(topic).ok());
         if let Some(topic) = topic {
             return Self::Gossip { topic, peer: PeerId([0; 32]) };
@@ -120,7 +135,7 @@ pub fn relay_name(stream: &str, url: &str) -> String {
 /// Whether a log name stands for the relay with this URL, through any stream. Older entries name only the
 /// stream, so they match every relay of it.
 pub fn is_from_relay(log_name: &str, stream: &str, url: &str) -> bool {
-    let Some(origin) = real_origin(log_name).strip_prefix(UPSTREAM) else { return false };
+    let Some(origin) = log_name.strip_prefix(UPSTREAM) else { return false };
     match origin.split_once('/') {
         Some((_, origin)) => origin == url,
         None => origin == stream,

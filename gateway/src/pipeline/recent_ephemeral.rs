@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 
 use parking_lot::Mutex;
 
-use super::{Audience, Presence};
+use super::{Audience, Placement, Presence, Previous, Reach};
 use crate::protocol::{EventId, TopicName};
 
 /// Capacity: each event counts once, plus once for each of its topics.
@@ -16,68 +16,61 @@ pub(super) struct RecentEphemeral(Mutex<RecentSet>);
 
 #[derive(Default)]
 struct RecentSet {
-    known: HashMap<EventId, Passed>,
+    /// Where each event was delivered.
+    known: HashMap<EventId, Placement>,
     order: VecDeque<EventId>,
     /// Total, as counted for [`CAPACITY`].
     size: usize,
 }
 
-/// Where an event was delivered, in order.
-struct Passed {
-    topics: Vec<TopicName>,
-    /// Delivered only to readers of these topics so far, not to everyone on `/`.
-    private: bool,
-}
-
 impl RecentEphemeral {
-    /// Whether the event was delivered in all of these topics and, unless `private`, to everyone.
-    pub(super) fn presence(&self, id: &EventId, topics: &[TopicName], private: bool) -> Presence {
-        let set = self.0.lock();
-        match set.known.get(id) {
+    /// Whether the event was delivered in all of these topics.
+    pub(super) fn presence(&self, id: &EventId, topics: &[TopicName]) -> Presence {
+        match self.0.lock().known.get(id) {
             None => Presence::Unknown,
-            Some(passed) => {
-                let seen = private || !passed.private;
-                if seen && topics.iter().all(|topic| passed.topics.contains(topic)) {
-                    Presence::Known
-                } else {
-                    Presence::KnownElsewhere
-                }
+            Some(known) if topics.iter().all(|topic| known.topics.contains(topic)) => {
+                Presence::Known
             }
+            Some(_) => Presence::KnownElsewhere,
         }
     }
 
-    /// Records an event. Returns the topics in which it is new, and who sees it as new on `/`; `None` if it
-    /// is new nowhere.
+    pub(super) fn placement(&self, id: &EventId) -> Option<Placement> {
+        self.0.lock().known.get(id).cloned()
+    }
+
+    /// Records an event. Returns the topics in which it is new, and its reach; `None` if it is new nowhere.
     pub(super) fn record(
         &self,
         id: &EventId,
-        topics: Vec<TopicName>,
-        private: bool,
-    ) -> Option<(Vec<TopicName>, Audience)> {
+        placement: Placement,
+    ) -> Option<(Vec<TopicName>, Reach)> {
         let mut set = self.0.lock();
         let set = &mut *set;
-        let (news, audience) = match set.known.get_mut(id) {
+        let (audience, writer) = (placement.audience, placement.writer);
+        let (news, previous) = match set.known.get_mut(id) {
             None => {
-                set.known.insert(*id, Passed { topics: topics.clone(), private });
+                set.known.insert(*id, placement.clone());
                 set.order.push_back(*id);
                 set.size += 1;
-                (topics, Audience::first(private))
+                (placement.topics, Previous::None)
             }
-            Some(passed) => {
-                let is_new = |topic: &TopicName| !passed.topics.contains(topic);
-                let news: Vec<_> = topics.into_iter().filter(is_new).collect();
-                let but = if passed.private { passed.topics.clone() } else { Vec::new() };
-                let audience = match (passed.private, private) {
-                    (false, _) => Audience::Empty,
-                    (true, true) => Audience::Readers { but },
-                    (true, false) => Audience::Everybody { but },
-                };
-                if news.is_empty() && (private || !passed.private) {
+            Some(known) => {
+                let is_new = |topic: &TopicName| !known.topics.contains(topic);
+                let news: Vec<_> = placement.topics.into_iter().filter(is_new).collect();
+                if news.is_empty() && known.audience == audience {
                     return None;
                 }
-                passed.private &= private;
-                passed.topics.extend_from_slice(&news);
-                (news, audience)
+                let previous = match (known.audience, audience) {
+                    (Audience::Private | Audience::Isolated, _) => {
+                        Previous::Private(known.topics.clone())
+                    }
+                    (Audience::Local(_), Audience::Public) => Previous::Local,
+                    _ => Previous::Same,
+                };
+                known.audience = audience;
+                known.topics.extend_from_slice(&news);
+                (news, previous)
             }
         };
         set.size += news.len();
@@ -87,7 +80,7 @@ impl RecentEphemeral {
                 set.size -= 1 + passed.topics.len();
             }
         }
-        Some((news, audience))
+        Some((news, Reach { writer, ..Reach::after(previous, audience) }))
     }
 }
 
@@ -99,36 +92,37 @@ mod tests {
         names.iter().map(|name| TopicName::new(name).unwrap()).collect()
     }
 
+    fn public(names: &[&str]) -> Placement {
+        Placement::new(Audience::Public, topics(names))
+    }
+
     #[test]
     fn an_ephemeral_event_is_new_once_per_topic() {
         let (recent, id) = (RecentEphemeral::default(), EventId([1; 32]));
         let (a, both) = (topics(&["a"]), topics(&["a", "b"]));
-        assert_eq!(recent.presence(&id, &both, false), Presence::Unknown);
-        let first = recent.record(&id, a.clone(), false);
-        assert_eq!(first, Some((a.clone(), Audience::first(false))));
-        assert_eq!(recent.presence(&id, &a, false), Presence::Known);
-        assert_eq!(recent.presence(&id, &both, false), Presence::KnownElsewhere);
-        let second = recent.record(&id, both.clone(), false);
-        assert_eq!(second, Some((topics(&["b"]), Audience::Empty)));
-        assert_eq!(recent.record(&id, both.clone(), false), None);
-        // It stays public.
-        assert_eq!(recent.record(&id, both, true), None);
+        assert_eq!(recent.presence(&id, &both), Presence::Unknown);
+        let first = recent.record(&id, public(&["a"]));
+        assert_eq!(first, Some((a.clone(), Reach::first(Audience::Public))));
+        assert_eq!(recent.presence(&id, &a), Presence::Known);
+        assert_eq!(recent.presence(&id, &both), Presence::KnownElsewhere);
+        let second = recent.record(&id, public(&["a", "b"]));
+        assert_eq!(second, Some((topics(&["b"]), Reach::after(Previous::Same, Audience::Public))));
+        assert_eq!(recent.record(&id, public(&["a", "b"])), None);
     }
 
     #[test]
     fn an_event_from_a_private_topic_is_still_new_elsewhere() {
         let (recent, id) = (RecentEphemeral::default(), EventId([1; 32]));
         let (a, b) = (topics(&["a"]), topics(&["b"]));
-        let first = recent.record(&id, a.clone(), true);
-        assert_eq!(first, Some((a.clone(), Audience::Readers { but: vec![] })));
-        assert_eq!(recent.presence(&id, &a, true), Presence::Known);
-        assert_eq!(recent.presence(&id, &[], false), Presence::KnownElsewhere);
-        let second = recent.record(&id, b.clone(), true);
-        assert_eq!(second, Some((b.clone(), Audience::Readers { but: a })));
-        let third = recent.record(&id, vec![], false);
-        assert_eq!(third, Some((vec![], Audience::Everybody { but: topics(&["a", "b"]) })));
-        assert_eq!(recent.presence(&id, &[], false), Presence::Known);
-        assert_eq!(recent.record(&id, b, true), None);
+        let after = |names, audience| Reach::after(Previous::Private(topics(names)), audience);
+        let first = recent.record(&id, Placement::private(a.clone()));
+        assert_eq!(first, Some((a.clone(), Reach::first(Audience::Private))));
+        assert_eq!(recent.placement(&id), Some(Placement::private(a)));
+        let second = recent.record(&id, Placement::private(b.clone()));
+        assert_eq!(second, Some((b, after(&["a"], Audience::Private))));
+        let third = recent.record(&id, public(&[]));
+        assert_eq!(third, Some((vec![], after(&["a", "b"], Audience::Public))));
+        assert_eq!(recent.record(&id, public(&["b"])), None);
     }
 
     #[test]
@@ -140,10 +134,10 @@ mod tests {
             EventId(id)
         };
         for n in 0..CAPACITY {
-            recent.record(&id(n), topics(&["a", "b"]), false);
+            recent.record(&id(n), public(&["a", "b"]));
         }
-        assert_eq!(recent.presence(&id(0), &[], false), Presence::Unknown);
-        let last = recent.presence(&id(CAPACITY - 1), &[], false);
+        assert_eq!(recent.presence(&id(0), &[]), Presence::Unknown);
+        let last = recent.presence(&id(CAPACITY - 1), &[]);
         assert_eq!(last, Presence::Known);
         let set = recent.0.lock();
         assert_eq!(set.known.len(), set.order.len());

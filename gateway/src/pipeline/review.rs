@@ -2,8 +2,8 @@
 
 use futures_util::future::BoxFuture;
 
-use super::StoreError;
-use crate::protocol::{Event, EventId, TopicName};
+use super::{Placement, StoreError};
+use crate::protocol::{Event, EventId};
 
 /// An event in the queue, with all that was decided about it.
 #[derive(Debug, Clone)]
@@ -13,9 +13,8 @@ pub struct PendingReview {
     pub reason: String,
     /// As in the event log.
     pub origin: String,
-    pub topics: Vec<TopicName>,
-    /// Only the readers of its topics may see it.
-    pub private: bool,
+    /// Where it goes if it is approved.
+    pub placement: Placement,
     /// Unix seconds.
     pub received_at: u64,
 }

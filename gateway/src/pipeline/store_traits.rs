@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::{
-    Audience, LocalWrite, Origin, Viewer,
+    Hold, Origin, Placement, Previous, Reach, Related, Viewer,
     review::{PendingReview, Queued},
     scan::Scan,
 };
@@ -51,11 +51,11 @@ pub enum Presence {
 /// One event to store.
 pub struct Write {
     pub event: VerifiedEvent,
-    pub topics: Vec<TopicName>,
-    /// Only the readers of its topics may see it.
-    pub private: bool,
-    /// Set if the event must not leave this gateway.
-    pub local: Option<LocalWrite>,
+    pub placement: Placement,
+    /// The placement takes a stored copy into account. Otherwise it must not widen the audience of one that
+    /// was committed since, with another signature.
+    pub is_known: bool,
+    pub hold: Option<Hold>,
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
     /// Number of events in flight in the pipeline at that time, including this one. Tells the group commit
@@ -67,9 +67,23 @@ pub struct Write {
 }
 
 impl Write {
-    /// See [`LogEntry::origin`].
-    pub fn log_name(&self) -> String {
-        self.local.as_ref().map_or_else(|| self.origin.log_name(), |local| local.reason.log_name())
+    /// A write that has not passed the pipeline: for tests, of plugins, too.
+    pub fn direct(
+        event: VerifiedEvent,
+        placement: Placement,
+        origin: Origin,
+        done: Box<dyn FnOnce(Result<WriteOutcome, StoreError>) + Send>,
+    ) -> Self {
+        Self {
+            event,
+            placement,
+            is_known: true,
+            hold: None,
+            vanish: false,
+            in_flight: 1,
+            origin,
+            done,
+        }
     }
 }
 
@@ -121,31 +135,19 @@ pub enum Removal {
     Events(Vec<EventId>),
 }
 
-/// What an event affects: the version that it replaces, the events that it deletes (NIP-09), or all events of
-/// an author who vanishes (NIP-62).
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Affected {
-    /// The topics that contain any affected event.
-    pub topics: Vec<TopicName>,
-    /// At least one affected event is public, not only visible to readers of private topics.
-    pub public: bool,
-    /// A deletion request for events that not everyone may read: it is private, and enters only these topics.
-    pub confined: bool,
-    /// A deletion request whose targets are all stored: it goes to their topics and needs no routing.
-    pub resolved: bool,
-}
-
 /// The write side of the store. All methods block; only worker threads call them.
 pub trait EventWriter: Send + Sync + 'static {
     /// Looks up an event, which need not be verified yet, among stored events and tombstones. For a stored
     /// one, waits until it is synced to disk.
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError>;
 
-    /// The stored events that this event affects.
-    fn affected(&self, event: &Event) -> Result<Affected, StoreError>;
+    /// What is stored of this event and of those that it refers to.
+    fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
+        let _ = (event, origin);
+        Ok(Related::default())
+    }
 
-    /// Whether the viewer may not learn that this event is or was stored. Does not cover direct messages:
-    /// [`Viewer::may_read`] does.
+    /// Whether the viewer may not learn that this event is or was stored.
     fn hides(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
         let _ = (event, viewer);
         Ok(false)
@@ -176,12 +178,16 @@ pub struct LogEntry {
     /// The topic that the event was added to, if any. An event stored in several topics has one entry for
     /// each.
     pub topic: Option<TopicName>,
-    /// Whether this is the event's first entry.
-    pub first: bool,
-    /// Who sees the event as new on `/` because of this entry.
-    pub audience: Audience,
-    /// [`Origin::log_name`] of the event's origin, except for [local events](super::local).
+    pub reach: Reach,
+    /// [`Origin::log_name`] of the event's origin.
     pub origin: Arc<str>,
+}
+
+impl LogEntry {
+    /// Whether this is the event's first entry.
+    pub fn is_first(&self) -> bool {
+        self.reach.previous == Previous::None
+    }
 }
 
 /// The part of the store that a subscription covers.
@@ -191,28 +197,6 @@ pub enum Scope {
     All,
     /// Only the events of one topic: `/topic/NAME`.
     Topic(TopicName),
-}
-
-impl Scope {
-    /// Whether a log entry is new in this scope.
-    pub fn sees(&self, entry: &LogEntry) -> bool {
-        match self {
-            Self::All => entry.audience != Audience::Empty,
-            Self::Topic(name) => entry.topic.as_ref() == Some(name),
-        }
-    }
-
-    /// Whether the entry may be shown to the viewer in this scope. For a private topic's own URL, the right
-    /// to read was checked before.
-    pub fn may_show(&self, entry: &LogEntry, viewer: &Viewer) -> bool {
-        let topic_allows = match self {
-            // The author of a deletion request sees it once, whatever topics it is in.
-            Self::All if viewer.has_requested(&entry.event) => entry.first,
-            Self::All => entry.audience.includes(viewer, entry.topic.as_slice()),
-            Self::Topic(_) => true,
-        };
-        topic_allows && viewer.may_read(&entry.event)
-    }
 }
 
 /// The read side of the store. Nothing here waits for the writer.
@@ -292,6 +276,23 @@ pub trait EventReader: Send + Sync + 'static {
         Box::pin(async { Ok(HashMap::new()) })
     }
 
+    /// The placement of each given event that is not public. One that was removed counts as isolated.
+    fn restricted(
+        &self,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<HashMap<EventId, Placement>, StoreError>>;
+
+    /// Whether the viewer would get more events of the filters' personal kinds and authors if these
+    /// authenticated. It ignores the other conditions, so that it reveals nothing about these events.
+    fn hides_personal(
+        &self,
+        filters: Vec<Filter>,
+        viewer: Arc<Viewer>,
+    ) -> BoxFuture<'_, Result<bool, StoreError>> {
+        drop((filters, viewer));
+        Box::pin(async { Ok(false) })
+    }
+
     /// `created_at` and id of all events in this part of the topic and this time span, stored or discarded.
     /// If there are more than `max`, only the newest, cut at a whole second.
     fn topic_ids(
@@ -356,9 +357,6 @@ pub struct EphemeralEvent {
     pub event: VerifiedEvent,
     /// The topics in which it is new.
     pub topics: Arc<[TopicName]>,
-    /// It must not leave this gateway.
-    pub is_local: bool,
-    /// Who sees it as new on `/`.
-    pub audience: Audience,
+    pub reach: Reach,
     pub origin: Origin,
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{
-    Affected, Candidate, Context, Decision, Direction, DiscardReason, EventWriter, ExternalAnswer,
+    Candidate, Context, Decision, Direction, DiscardReason, EventWriter, ExternalAnswer,
     ExternalQuery, Ingest, JoinedTopics, Moderation, Origin, Outcome, Policy, PolicyStep,
     PolicyWorker, Presence, Removal, Routes, Routing, StartIngest, StoreError, Target, Withheld,
     Write, WriteOutcome,
@@ -36,10 +36,6 @@ struct Quick {
 impl EventWriter for Quick {
     fn presence(&self, _: &Event, _: &[TopicName]) -> Result<Presence, StoreError> {
         Ok(Presence::Unknown)
-    }
-
-    fn affected(&self, _: &Event) -> Result<Affected, StoreError> {
-        Ok(Affected::default())
     }
 
     fn write(&self, write: Write) -> Result<(), StoreError> {
@@ -154,7 +150,7 @@ fn candidate(kind: u16, content: &str) -> Candidate {
     let event = Author::new(1).sign(unix_now(), kind, &[], content);
     let origin =
         Origin::Client { connection: 1, address: [127, 0, 0, 1].into(), viewer: Arc::default() };
-    Candidate { event, origin, target: Target::Routed }
+    Candidate { event, origin, target: Target::ROUTED }
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {

@@ -1,105 +1,80 @@
-//! Read access of a connection to direct messages and private topics.
+//! Read access: which audiences a connection, a relay, a plugin or the operator belongs to.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    collections::BTreeSet,
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use arc_swap::{ArcSwap, Guard};
 
-use super::QueryClient;
+use super::{
+    Audience, LocalReason, Placement, Previous, PrivateTopics, QueryClient, Reach, Scope, WriterId,
+};
 use crate::protocol::{Event, Filter, OwnUrls, PublicKey, TopicName, kinds};
 
-/// The private topics of this gateway, each with the keys that may read it. Cheap to clone; all clones share
-/// one list.
-#[derive(Clone, Default, Debug)]
-pub struct PrivateTopics(Arc<ArcSwap<List>>);
-
-#[derive(Clone, Default, Debug)]
-struct List {
-    topics: BTreeMap<TopicName, BTreeSet<PublicKey>>,
-    /// Those whose members serve one relay. Every client may read them.
-    for_replicas: BTreeSet<TopicName>,
-    /// Number of changes, to detect outdated viewers.
-    version: u64,
+/// What kind of reader a viewer is.
+#[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Uses the control socket or the data directory, which give access to everything anyway.
+    Operator,
+    /// A program on this machine, or a web page that the operator trusts like one.
+    Program,
+    /// Any other web page. Plugins read like one, because their verdicts reach strangers.
+    Page,
+    /// A program on another machine.
+    #[default]
+    Remote,
+    /// Another relay. It gets copies and old events that are local only if the operator asked for them.
+    Relay { gets_local: bool },
 }
 
-impl PrivateTopics {
-    pub fn new(
-        topics: impl IntoIterator<Item = (TopicName, impl IntoIterator<Item = PublicKey>)>,
-    ) -> Self {
-        let topics = topics
-            .into_iter()
-            .map(|(name, readers)| (name, readers.into_iter().collect()))
-            .collect();
-        Self(Arc::new(ArcSwap::from_pointee(List { topics, ..List::default() })))
-    }
+/// A client, as its request shows it.
+#[derive(Clone, Default, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub role: Role,
+    /// `None` for trusted clients, and for pages that hide their origin.
+    pub writer: Option<WriterId>,
+    /// The origin of an untrusted web page on this machine. Other machines can claim any origin.
+    pub site: Option<Arc<str>>,
+}
 
-    /// Makes a topic private. If it already is, its readers stay.
-    pub fn insert(&self, name: &TopicName) {
-        self.0.rcu(|list| {
-            let mut list = List::clone(list);
-            list.topics.entry(name.clone()).or_default();
-            list.version += 1;
-            list
-        });
-    }
-
-    /// Marks the topics whose members serve one relay.
-    pub fn with_replicas(self, names: impl IntoIterator<Item = TopicName>) -> Self {
-        let list =
-            List { for_replicas: names.into_iter().collect(), ..List::clone(&self.0.load()) };
-        Self(Arc::new(ArcSwap::from_pointee(list)))
-    }
-
-    /// Whether the members of this topic serve one relay, so that each needs all of its events.
-    pub fn is_for_replicas(&self, name: &TopicName) -> bool {
-        self.0.load().for_replicas.contains(name)
-    }
-
-    pub fn contains(&self, name: &TopicName) -> bool {
-        self.0.load().topics.contains_key(name)
-    }
-
-    /// Whether any key may read the topic, in addition to trusted local connections.
-    pub fn has_readers(&self, name: &TopicName) -> bool {
-        let list = self.0.load();
-        list.for_replicas.contains(name)
-            || list.topics.get(name).is_some_and(|readers| !readers.is_empty())
-    }
-
-    /// Whether an event in these topics is in private topics only.
-    pub fn are_all_private(&self, topics: &[TopicName]) -> bool {
-        !topics.is_empty() && topics.iter().all(|topic| self.contains(topic))
+impl From<Role> for Identity {
+    fn from(role: Role) -> Self {
+        Self { role, ..Self::default() }
     }
 }
 
-impl List {
-    /// The topics that these keys may read. A trusted connection may read all.
-    fn readable_by(&self, keys: &BTreeSet<PublicKey>, trusted: bool) -> BTreeSet<TopicName> {
-        let topics = self.topics.iter();
-        let readable = topics.filter(|(name, readers)| {
-            trusted || self.for_replicas.contains(*name) || !readers.is_disjoint(keys)
-        });
-        readable.map(|(name, _)| name.clone()).collect()
-    }
-}
-
-/// A snapshot of a connection's read access. Authenticating creates a new one, and so does a new private
-/// topic.
+/// A snapshot of read access. Authenticating creates a new one, and so does a change of the private topics.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
 pub struct Viewer {
+    identity: Identity,
     keys: BTreeSet<PublicKey>,
+    /// The private topics that it may use, and the others.
     topics: BTreeSet<TopicName>,
+    denied: BTreeSet<TopicName>,
     /// The version of the topic list that this is based on.
     version: u64,
-    /// The operator, through the control socket or the data directory, which give access to everything
-    /// anyway.
-    sees_all: bool,
     /// The client whose queries these are; `None` for the gateway itself.
     client: Option<QueryClient>,
     /// URLs that name this relay only for this connection, such as a published port of a container.
     urls: OwnUrls,
+}
+
+/// A relation of a viewer to an event. The store looks it up only if the audience depends on it.
+#[derive(Clone, Copy, Debug)]
+pub enum Relation {
+    /// The viewer may use one of the event's private topics.
+    TopicReader,
+    /// One of its keys is a party of the direct message, or of the deletion request.
+    Party,
+    /// One of its keys signed the event.
+    Author,
+    /// It is the client that first wrote the event.
+    Writer,
 }
 
 /// The current viewer of a connection. Cheap to clone; all clones share the same state.
@@ -108,17 +83,20 @@ pub struct SharedViewer(Arc<Connected>);
 
 struct Connected {
     private: PrivateTopics,
-    trusted: bool,
     viewer: ArcSwap<Viewer>,
+    has_lost_access: AtomicBool,
 }
 
 impl SharedViewer {
-    /// The viewer of a connection without authenticated keys. `trusted` is as in [`Viewer::new`].
-    pub fn new(client: QueryClient, trusted: bool, private: &PrivateTopics) -> Self {
-        let client = Some(client);
-        let viewer = Viewer { client, ..Viewer::new(BTreeSet::new(), trusted, private) };
+    /// The viewer of a connection without authenticated keys.
+    pub fn new(client: QueryClient, identity: Identity, private: &PrivateTopics) -> Self {
+        let viewer = Viewer { identity, client: Some(client), ..Viewer::default() }.among(private);
         let viewer = ArcSwap::from_pointee(viewer);
-        Self(Arc::new(Connected { private: private.clone(), trusted, viewer }))
+        Self(Arc::new(Connected {
+            private: private.clone(),
+            viewer,
+            has_lost_access: AtomicBool::new(false),
+        }))
     }
 
     /// Sets [`Viewer::urls`].
@@ -127,19 +105,15 @@ impl SharedViewer {
         self
     }
 
-    /// The current read access, including private topics created after the connection.
+    /// The current read access, with all changes of private topics since the connection was opened.
     pub fn load(&self) -> Guard<Arc<Viewer>> {
-        let Connected { private, trusted, viewer } = &*self.0;
+        let Connected { private, viewer, .. } = &*self.0;
         let now = viewer.load();
-        if now.version == private.0.load().version {
+        if now.version == private.list().version {
             return now;
         }
         // `rcu` repeats this if a key is added at the same moment, so no key is lost.
-        viewer.rcu(|viewer| Viewer {
-            client: viewer.client,
-            urls: viewer.urls.clone(),
-            ..Viewer::new(viewer.keys.clone(), *trusted, private)
-        });
+        viewer.rcu(|viewer| Viewer::clone(viewer).among(private));
         viewer.load()
     }
 
@@ -150,43 +124,172 @@ impl SharedViewer {
 
     /// Adds a key that the connection has authenticated with.
     pub fn add_key(&self, key: PublicKey) {
-        let Connected { private, trusted, viewer } = &*self.0;
-        viewer.rcu(|viewer| {
-            let mut keys = viewer.keys.clone();
-            keys.insert(key);
-            Viewer {
-                client: viewer.client,
-                urls: viewer.urls.clone(),
-                ..Viewer::new(keys, *trusted, private)
-            }
+        self.0.viewer.rcu(|viewer| {
+            let mut viewer = Viewer::clone(viewer);
+            viewer.keys.insert(key);
+            viewer.among(&self.0.private)
         });
+    }
+
+    /// Completes when the viewer could use a private topic, and no longer can.
+    pub async fn loses(self, topic: TopicName) {
+        let (mut changes, mut had_access) = (self.0.private.changes(), false);
+        loop {
+            let has_access = self.load().may_read_topic(&topic);
+            // This viewer keeps the sender alive.
+            if had_access && !has_access || changes.changed().await.is_err() {
+                return self.0.has_lost_access.store(true, Ordering::Release);
+            }
+            had_access = has_access;
+        }
+    }
+
+    /// Whether [`Self::loses`] has completed.
+    pub fn has_lost_access(&self) -> bool {
+        self.0.has_lost_access.load(Ordering::Acquire)
+    }
+}
+
+impl From<Role> for Viewer {
+    /// A viewer without keys and private topics.
+    fn from(role: Role) -> Self {
+        Self { identity: role.into(), ..Self::default() }
     }
 }
 
 impl Viewer {
-    /// A viewer with these authenticated keys (NIP-42). `trusted` means a local connection that is not a
-    /// foreign web page: it may read every private topic, but not the direct messages of others.
-    pub fn new(keys: BTreeSet<PublicKey>, trusted: bool, private: &PrivateTopics) -> Self {
-        let list = private.0.load();
-        let topics = list.readable_by(&keys, trusted);
-        Self {
-            keys,
-            topics,
-            version: list.version,
-            sees_all: false,
-            client: None,
-            urls: OwnUrls::default(),
+    /// A viewer with these authenticated keys (NIP-42).
+    pub fn new(
+        identity: impl Into<Identity>,
+        keys: BTreeSet<PublicKey>,
+        private: &PrivateTopics,
+    ) -> Self {
+        Self { identity: identity.into(), keys, ..Self::default() }.among(private)
+    }
+
+    /// Works out which of the private topics it may use.
+    fn among(mut self, private: &PrivateTopics) -> Self {
+        let list = private.list();
+        (self.topics, self.denied, self.version) = (BTreeSet::new(), BTreeSet::new(), list.version);
+        for (name, topic) in &list.topics {
+            let may_use = match self.identity.role {
+                Role::Operator | Role::Program => true,
+                Role::Page | Role::Remote => {
+                    topic.is_for_replicas
+                        || !topic.readers.is_disjoint(&self.keys)
+                        || self.site().is_some_and(|site| topic.sites.contains(site))
+                }
+                Role::Relay { .. } => false,
+            };
+            if may_use { &mut self.topics } else { &mut self.denied }.insert(name.clone());
         }
+        self
     }
 
-    /// The operator, who may read everything, including direct messages and private topics.
-    pub fn operator() -> Self {
-        Self { sees_all: true, ..Self::default() }
+    /// Whether the viewer may read an event of this kind and audience. Queries, counts, search,
+    /// reconciliation, live delivery and lookups all decide here.
+    ///
+    /// # Errors
+    /// Those of `is`, which looks up a relation.
+    pub fn may_read<E>(
+        &self,
+        kind: u16,
+        audience: Audience,
+        mut is: impl FnMut(Relation) -> Result<bool, E>,
+    ) -> Result<bool, E> {
+        let is_hidden = match (self.identity.role, audience) {
+            (Role::Operator, _) | (_, Audience::Public) => return Ok(true),
+            (Role::Relay { gets_local }, Audience::Local(reason)) => {
+                return Ok(gets_local && !reason.is_inherent() && reason != LocalReason::Waiting);
+            }
+            (Role::Relay { .. }, _) => return Ok(false),
+            (Role::Program | Role::Remote, _) => false,
+            (Role::Page, _) => audience.is_hidden_from_pages(kind),
+        };
+        let is_in_audience = match audience {
+            Audience::Isolated | Audience::Local(LocalReason::Waiting) => {
+                self.is_trusted() || is(Relation::Writer)?
+            }
+            Audience::Public | Audience::Local(_) => true,
+            Audience::Private => is(Relation::TopicReader)?,
+            Audience::Parties => false,
+        };
+        let has_parties = audience == Audience::Parties || kind == kinds::DELETION;
+        let reads = is_in_audience || has_parties && !self.keys.is_empty() && is(Relation::Party)?;
+        Ok(reads && (!is_hidden || is(Relation::Writer)? || is(Relation::Author)?))
     }
 
-    /// Whether the viewer may read everything.
-    pub const fn sees_all(&self) -> bool {
-        self.sees_all
+    /// [`Self::may_read`] for an event in memory. It knows only the author of a deletion request.
+    pub fn may_read_placed(&self, event: &Event, placement: &Placement) -> bool {
+        let Placement { audience, ref topics, writer, .. } = *placement;
+        self.may_read_reached(event, &Reach { writer, ..Reach::first(audience) }, topics)
+    }
+
+    fn may_read_reached(&self, event: &Event, reach: &Reach, topics: &[TopicName]) -> bool {
+        let Ok(reads) = self.may_read(event.kind, reach.audience, |relation| {
+            Ok::<_, Infallible>(match relation {
+                Relation::TopicReader => self.reads_any(topics),
+                Relation::Party if event.kind == kinds::DELETION => {
+                    self.is_author(event) || reach.parties.iter().any(|key| self.keys.contains(key))
+                }
+                Relation::Party => self.is_party(event),
+                Relation::Author => self.is_author(event),
+                Relation::Writer => self.is_writer(reach.writer),
+            })
+        });
+        reads
+    }
+
+    /// Whether the viewer gets an event in this scope, now that it has been added to these topics.
+    pub fn receives(
+        &self,
+        scope: &Scope,
+        event: &Event,
+        reach: &Reach,
+        topics: &[TopicName],
+    ) -> bool {
+        let is_new = match (scope, &reach.previous) {
+            (Scope::Topic(name), _) => topics.contains(name) && !self.denied.contains(name),
+            (Scope::All, Previous::None) => true,
+            (Scope::All, Previous::Private(before)) => {
+                let earlier = Placement::private(before.clone());
+                !self.may_read_placed(event, &Placement { writer: reach.writer, ..earlier })
+            }
+            (Scope::All, Previous::Local | Previous::Same) => false,
+        };
+        is_new && self.may_read_reached(event, reach, topics)
+    }
+
+    pub const fn role(&self) -> Role {
+        self.identity.role
+    }
+
+    /// Whether it acts for the user of this machine.
+    pub const fn is_trusted(&self) -> bool {
+        matches!(self.identity.role, Role::Operator | Role::Program)
+    }
+
+    /// See [`Identity::writer`].
+    pub const fn writer(&self) -> Option<WriterId> {
+        self.identity.writer
+    }
+
+    /// See [`Identity::site`].
+    pub fn site(&self) -> Option<&str> {
+        self.identity.site.as_deref()
+    }
+
+    pub fn is_writer(&self, writer: Option<WriterId>) -> bool {
+        writer.is_some() && writer == self.identity.writer
+    }
+
+    pub fn is_author(&self, event: &Event) -> bool {
+        self.keys.contains(&event.pubkey)
+    }
+
+    /// Whether one of its keys may read this direct message.
+    pub fn is_party(&self, message: &Event) -> bool {
+        parties(message).any(|party| self.keys.contains(&party))
     }
 
     /// The client for which the queries are scheduled; `None` for the gateway itself.
@@ -196,13 +299,6 @@ impl Viewer {
 
     pub fn keys(&self) -> &BTreeSet<PublicKey> {
         &self.keys
-    }
-
-    /// Whether the viewer may read an event of this kind and with these parties.
-    pub fn may_read(&self, event: &Event) -> bool {
-        self.sees_all
-            || !kinds::is_for_parties_only(event.kind)
-            || parties(event).any(|party| self.keys.contains(&party))
     }
 
     pub const fn urls(&self) -> &OwnUrls {
@@ -221,7 +317,7 @@ impl Viewer {
     /// Whether the viewer may read every direct message that the filter could match.
     pub fn reads_all_messages_in(&self, filter: &Filter) -> bool {
         let recipients = self.recipients(filter);
-        self.sees_all
+        self.identity.role == Role::Operator
             || !recipients.is_empty() && !recipients.contains(&false)
             || filter
                 .authors
@@ -239,14 +335,9 @@ impl Viewer {
         !parties.is_empty() && !parties.contains(&true)
     }
 
-    /// Whether this is a deletion request (NIP-09) by one of the viewer's keys.
-    pub fn has_requested(&self, event: &Event) -> bool {
-        event.kind == kinds::DELETION && self.keys.contains(&event.pubkey)
-    }
-
     /// Whether the viewer may read this private topic.
     pub fn may_read_topic(&self, private: &TopicName) -> bool {
-        self.sees_all || self.topics.contains(private)
+        self.identity.role == Role::Operator || self.topics.contains(private)
     }
 
     /// The private topics that the viewer may read.
@@ -266,42 +357,6 @@ pub fn parties(message: &Event) -> impl Iterator<Item = PublicKey> {
     author.into_iter().chain(message.tag_values("p").filter_map(PublicKey::parse))
 }
 
-/// The audience of a new event on `/`. A private event reaches more readers as it joins further topics or
-/// becomes public; no reader receives it twice.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Audience {
-    /// Everyone who may read the event has already seen it.
-    Empty,
-    /// The readers of the private topics that it was added to, except readers of `but`, who have already seen
-    /// it.
-    Readers { but: Vec<TopicName> },
-    /// For a deletion request that is in no topic: its author and these keys.
-    Parties(Vec<PublicKey>),
-    /// Everyone except the readers of these private topics, who have already seen it.
-    Everybody { but: Vec<TopicName> },
-}
-
-impl Audience {
-    /// The audience of an event that is stored or delivered for the first time.
-    pub fn first(private: bool) -> Self {
-        if private {
-            Self::Readers { but: Vec::new() }
-        } else {
-            Self::Everybody { but: Vec::new() }
-        }
-    }
-
-    /// Whether this viewer belongs to the audience; `topics` are those that the event was added to.
-    pub fn includes(&self, viewer: &Viewer, topics: &[TopicName]) -> bool {
-        match self {
-            Self::Empty => false,
-            Self::Readers { but } => viewer.reads_any(topics) && !viewer.reads_any(but),
-            Self::Parties(keys) => keys.iter().any(|key| viewer.keys.contains(key)),
-            Self::Everybody { but } => !viewer.reads_any(but),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -315,21 +370,26 @@ mod tests {
             (b.clone(), vec![x, y]),
             (c.clone(), vec![y]),
         ]);
-        let viewer =
-            |keys: &[PublicKey]| Viewer::new(keys.iter().copied().collect(), false, &private);
+        let viewer = |keys: &[PublicKey]| {
+            Viewer::new(Role::Remote, keys.iter().copied().collect(), &private)
+        };
+        let event = crate::protocol::test_events::Author::new(1).sign(1, 1, &[], "");
+        let after = |before, audience| Reach::after(Previous::Private(before), audience);
         // The event is stored in `a`, is added to `b` and `c`, and becomes public.
         let steps = [
-            (Audience::first(true), Some(a.clone())),
-            (Audience::Readers { but: vec![a.clone()] }, Some(b.clone())),
-            (Audience::Readers { but: vec![a.clone(), b.clone()] }, Some(c.clone())),
-            (Audience::Everybody { but: vec![a, b, c] }, None),
-            (Audience::Empty, None),
+            (Reach::first(Audience::Private), Some(a.clone())),
+            (after(vec![a.clone()], Audience::Private), Some(b.clone())),
+            (after(vec![a.clone(), b.clone()], Audience::Private), Some(c.clone())),
+            (after(vec![a, b, c], Audience::Public), None),
+            (Reach::after(Previous::Same, Audience::Public), None),
         ];
         for (keys, expected) in [(&[][..], 3), (&[x][..], 0), (&[y][..], 1), (&[x, y][..], 0)] {
             let shown: Vec<usize> = steps
                 .iter()
                 .enumerate()
-                .filter(|(_, (audience, topic))| audience.includes(&viewer(keys), topic.as_slice()))
+                .filter(|(_, (reach, topic))| {
+                    viewer(keys).receives(&Scope::All, &event, reach, topic.as_slice())
+                })
                 .map(|(n, _)| n)
                 .collect();
             assert_eq!(shown, [expected], "{keys:?}");
@@ -342,8 +402,8 @@ mod tests {
         let [reader, other] = [PublicKey([1; 32]), PublicKey([2; 32])];
         let private = PrivateTopics::new([(old.clone(), vec![reader])]);
         let client = QueryClient::Connection(1);
-        let [trusted, page] =
-            [true, false].map(|trusted| SharedViewer::new(client, trusted, &private));
+        let [trusted, page] = [Role::Program, Role::Page]
+            .map(|role| SharedViewer::new(client, role.into(), &private));
         let sees = |viewer: &SharedViewer| {
             [&old, &new].map(|topic| viewer.clone().load_full().may_read_topic(topic))
         };

@@ -18,11 +18,11 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError};
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    Affected, Context, Decision, Direction, EphemeralEvent, EventWriter, ExternalAnswer,
-    LocalReason, Moderation, Origin, Outcome, Policy, PolicyStep, PolicyWorker, Presence, Routing,
-    Viewer,
+    Context, Decision, Direction, EphemeralEvent, EventWriter, ExternalAnswer, Moderation, Outcome,
+    Policy, PolicyStep, PolicyWorker, Presence, Related, Role, Routing, Target,
     answer::Answer,
     in_flight::IngestPermits,
+    placement::{self, Placed, PluginChoice, WayIn},
     recent_ephemeral::RecentEphemeral,
     refusals::{Cause, Grounds},
 };
@@ -57,20 +57,11 @@ pub(super) enum Job {
 
 pub(super) struct Evaluation {
     pub event: Event,
-    pub origin: Origin,
-    pub topics: Vec<TopicName>,
-    /// Chosen by routing.
-    pub is_routed: bool,
-    /// The policy has already accepted the event for these topics.
-    pub is_released: bool,
-    pub local: Option<LocalReason>,
-    /// A client published the event to these topics explicitly.
-    pub for_topics: bool,
+    pub way: WayIn,
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
-    pub received_at: u64,
     pub reply: oneshot::Sender<Answer>,
-    pub held: IngestPermits,
+    pub permits: IngestPermits,
 }
 
 /// Runs until the pipeline stops.
@@ -124,34 +115,29 @@ fn next(jobs: &Receiver<Job>, woken: &Receiver<()>, worker: &mut dyn PolicyWorke
 /// A verified event that awaits the policy's decision.
 pub(super) struct PendingDecision {
     event: VerifiedEvent,
-    origin: Origin,
-    topics: Vec<TopicName>,
-    /// A client published it to these topics explicitly.
-    for_topics: bool,
-    /// It was published without a topic, for everyone.
-    for_all: bool,
-    /// It was stored or delivered before.
-    is_repeated: bool,
-    /// The same, in all of its topics.
-    is_duplicate: bool,
-    is_released: bool,
-    local: Option<LocalReason>,
-    affected: Affected,
-    /// A deletion request that may enter only the affected topics.
-    confined: bool,
+    way: WayIn,
+    related: Related,
+    placed: Placed,
+    presence: Presence,
     /// The client that sent it may not learn whether it is stored, deleted or banned.
     is_hidden: bool,
     obstacle: Option<Obstacle>,
     vanish: bool,
-    received_at: u64,
     reply: oneshot::Sender<Answer>,
-    held: IngestPermits,
+    permits: IngestPermits,
 }
 
 impl PendingDecision {
     fn context<'a>(&'a self, direction: Direction<'a>) -> Context<'a> {
-        let (origin, topics) = (&self.origin, &self.topics);
-        Context { direction, origin, topics, received_at: self.received_at }
+        let WayIn { origin, received_at, .. } = &self.way;
+        Context { direction, origin, topics: &self.placed.wanted.topics, received_at: *received_at }
+    }
+
+    /// Places the event again, with what plugins have said.
+    fn place(&mut self, plugins: &PluginChoice, shared: &Shared) -> Result<(), Reason> {
+        let Self { event, way, related, is_hidden, .. } = self;
+        self.placed = placement::place(event, way, related, plugins, &shared.routing, *is_hidden)?;
+        Ok(())
     }
 
     fn is_ephemeral(&self) -> bool {
@@ -159,7 +145,7 @@ impl PendingDecision {
     }
 
     fn answer(self, result: Answer) {
-        answer(self.reply, result);
+        answer(self.reply, result.remarking(self.placed.remark));
     }
 }
 
@@ -185,31 +171,23 @@ fn evaluate(
     verifier: &mut Verifier,
     policy: &mut dyn PolicyWorker,
 ) {
-    let Evaluation {
-        event,
-        origin,
-        mut topics,
-        is_routed,
-        is_released,
-        local,
-        for_topics,
-        vanish,
-        received_at,
-        reply,
-        held,
-    } = job;
+    let Evaluation { event, way, vanish, reply, permits } = job;
+    let (origin, is_ephemeral) = (&way.origin, event.class() == kinds::Class::Ephemeral);
     // Skip verification for known ids: most gossip traffic ends here.
-    let presence = if event.class() == kinds::Class::Ephemeral {
-        let private = shared.routing.private.are_all_private(&topics);
-        Ok(shared.recent.presence(&event.id, &topics, private))
+    let presence = if is_ephemeral {
+        Ok(shared.recent.presence(&event.id, &way.topics))
     } else {
-        shared.writer.presence(&event, &topics)
+        shared.writer.presence(&event, &way.topics)
     };
     let presence = match presence {
         Ok(presence) => presence,
         Err(error) => return answer(reply, store_failure(&error)),
     };
-    if presence == Presence::Known && is_public(&event, &topics, shared) {
+    // The operator may share an event that is in a public topic since the time when that was private.
+    if presence == Presence::Known
+        && is_public(&event, &way.topics, shared)
+        && !matches!(way.target, Target::Shared(_))
+    {
         return answer(reply, Answer::accepted(Outcome::Duplicate));
     }
     let refusal = match presence {
@@ -223,18 +201,24 @@ fn evaluate(
         }
         Presence::Deleted => Some((Obstacle::Deleted, deleted())),
         // For other origins this was checked before.
-        _ => client(&origin)
+        _ => origin
+            .viewer()
             .and_then(|_| shared.moderation.refusal(&event))
             .map(|reason| (Obstacle::Banned, reason)),
     };
     // A client that may not read the event must get the same answer as for a new event, so all checks of a
     // new event come first.
-    let is_hidden = match client(&origin) {
-        Some(viewer) if !viewer.may_read(&event) => Ok(true),
-        Some(viewer) if presence != Presence::Unknown || refusal.is_some() => {
+    let recent = is_ephemeral.then(|| shared.recent.placement(&event.id)).flatten();
+    let is_hidden = match (origin.viewer(), &recent) {
+        (None, _) => Ok(false),
+        (Some(viewer), _) if kinds::is_for_parties_only(event.kind) => {
+            Ok(viewer.role() != Role::Operator && !viewer.is_party(&event))
+        }
+        (Some(viewer), Some(recent)) => Ok(!viewer.may_read_placed(&event, recent)),
+        (Some(viewer), None) if presence != Presence::Unknown || refusal.is_some() => {
             shared.writer.hides(&event, viewer)
         }
-        _ => Ok(false),
+        (Some(_), None) => Ok(false),
     };
     let is_hidden = match is_hidden {
         Ok(is_hidden) => is_hidden,
@@ -256,54 +240,37 @@ fn evaluate(
         }
     };
 
-    // An event that affects others also enters every topic that contains them, and the policy sees these
-    // topics. A request to vanish from this relay only is not shared.
-    let affected = match shared.writer.affected(&event) {
-        Ok(affected) => affected,
+    let mut related = match shared.writer.related(&event, origin) {
+        Ok(related) => related,
         Err(error) => return answer(reply, store_failure(&error)),
     };
-    // A deletion request reveals what it deletes (`store/deletion_audience.rs`). If a public topic delivered
-    // it, it is known there already, and members would notice if it were missing here.
-    let own = own_topic(&event, &origin);
-    let is_known = own.is_some_and(|own| !shared.routing.private.contains(own));
-    let confined = affected.confined && !is_known;
-    if confined {
-        topics.retain(|topic| affected.topics.contains(topic) || Some(topic) == own);
-    } else if is_routed && affected.resolved {
-        topics.clear();
-    }
-    let for_all = topics.is_empty();
-    // A new version that was published only to private topics stays in them.
-    let stays = shared.routing.private.are_all_private(&topics)
-        && !matches!(event.kind, kinds::DELETION | kinds::VANISH);
-    for topic in shared.routing.ours(affected.topics.iter().filter(|_| !is_released)) {
-        let barred = !shared.routing.private.contains(&topic)
-            && (stays || kinds::barred_from_public_topics(&event, received_at).is_some());
-        if !barred && !topics.contains(&topic) {
-            topics.push(topic);
-        }
-    }
-
+    related.present = related.present.or(recent);
+    // A private event that is not stored may still be known, from its review or from before its removal.
+    let is_hidden = is_hidden
+        || presence == Presence::Unknown
+            && origin
+                .viewer()
+                .zip(related.present.as_ref())
+                .is_some_and(|(viewer, present)| !viewer.may_read_placed(&event, present));
+    let plugins = PluginChoice::default();
+    let placed =
+        match placement::place(&event, &way, &related, &plugins, &shared.routing, is_hidden) {
+            Ok(placed) => placed,
+            Err(reason) => return answer(reply, Answer::verified(Cause::Access, reason)),
+        };
     let deciding = PendingDecision {
         event,
-        origin,
-        topics,
-        for_topics,
-        for_all,
-        is_duplicate: presence == Presence::Known,
-        is_repeated: matches!(presence, Presence::Known | Presence::KnownElsewhere),
-        is_released,
-        local,
-        affected,
-        confined,
+        way,
+        related,
+        placed,
+        presence,
         is_hidden,
         obstacle,
         vanish,
-        received_at,
         reply,
-        held,
+        permits,
     };
-    if is_released {
+    if deciding.way.target.is_decided() {
         return conclude(deciding, Decision::Accept, shared, policy);
     }
     let evaluated = policy.begin_evaluation(&deciding.event, &deciding.context(Direction::In));
@@ -358,8 +325,9 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
         }
         deciding.obstacle = Some(Obstacle::Banned);
     }
-    let ours = shared.routing.ours(&deciding.topics);
-    if !deciding.topics.iter().all(|topic| ours.contains(topic)) {
+    let topics = &deciding.placed.wanted.topics;
+    let ours = shared.routing.ours(topics);
+    if !topics.iter().all(|topic| ours.contains(topic)) {
         let reason = Reason::error("this gateway has left the topic");
         deciding.answer(Answer::verified(Cause::Routing, reason));
         return None;
@@ -370,19 +338,6 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
 fn store_failure(error: &super::StoreError) -> Answer {
     tracing::error!(%error, "the store failed");
     Answer::unverified(Cause::Error, Reason::error("the event could not be stored"))
-}
-
-/// The read access of the client that published the event.
-fn client(origin: &Origin) -> Option<&Viewer> {
-    match origin {
-        Origin::Client { viewer, .. } => Some(viewer),
-        _ => None,
-    }
-}
-
-/// The topic that delivered an event, if the event stays in it. A request to delete direct messages does not.
-fn own_topic<'o>(event: &Event, origin: &'o Origin) -> Option<&'o TopicName> {
-    origin.topic().filter(|_| !kinds::deletes_confidential(event))
 }
 
 /// Whether everyone may know that the event is stored.

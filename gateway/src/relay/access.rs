@@ -100,7 +100,11 @@ mod tests {
     };
 
     fn viewer(keys: &[PublicKey]) -> Viewer {
-        Viewer::new(keys.iter().copied().collect(), true, &Default::default())
+        Viewer::new(
+            crate::pipeline::Role::Program,
+            keys.iter().copied().collect(),
+            &Default::default(),
+        )
     }
 
     #[tokio::test]

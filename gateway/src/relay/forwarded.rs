@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::{config::RelayConfig, rate_limits::grouped};
 use crate::{
-    pipeline::{ClientApp, QueryClient, RelayHost},
+    pipeline::{ClientApp, Identity, QueryClient, RelayHost, Role, WriterId, sites::is_site},
     protocol::{Network, OwnUrls, is_global},
 };
 
@@ -88,6 +88,22 @@ impl Client {
             && hosts.all(|host| std::str::from_utf8(host).is_ok_and(|host| own.is_host(host)))
     }
 
+    /// What the client may read. `trusted` is the result of [`Self::is_trusted`].
+    pub fn identity(&self, trusted: bool, headers: &HeaderMap) -> Identity {
+        if trusted {
+            return Role::Program.into();
+        }
+        if !self.local && !headers.contains_key(ORIGIN) {
+            let writer = Some(WriterId::of(&grouped(self.address).to_string()));
+            return Identity { role: Role::Remote, writer, site: None };
+        }
+        let mut origins = headers.get_all(ORIGIN).iter();
+        let only = origins.next().filter(|_| origins.next().is_none());
+        let origin = only.and_then(|origin| origin.to_str().ok()).filter(|origin| is_site(origin));
+        let site = origin.filter(|_| self.local).map(Into::into);
+        Identity { role: Role::Page, writer: origin.map(WriterId::of), site }
+    }
+
     /// Identifies the program, in a way that survives restarts and updates of a browser.
     pub fn app(&self, headers: &HeaderMap) -> ClientApp {
         let header = |name| headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
@@ -104,10 +120,18 @@ impl Client {
         let agent: Vec<_> =
             header(USER_AGENT).iter().copied().filter(u8::is_ascii_alphabetic).collect();
         let address = grouped(self.address).to_string();
-        let parts = [address.as_bytes(), name.as_bytes(), header(ORIGIN), &agent];
-        let hash = Sha256::digest(parts.join(&b'\n'));
-        let id = hash.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes));
-        ClientApp { id, is_anonymous: agent.is_empty() && header(ORIGIN).is_empty(), host }
+        let hash = |parts: &[&[u8]]| {
+            let hash = Sha256::digest(parts.join(&b'\n'));
+            hash.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes))
+        };
+        // `localhost` may be IPv4 or IPv6.
+        let machine = if self.local { &[][..] } else { address.as_bytes() };
+        ClientApp {
+            id: hash(&[address.as_bytes(), name.as_bytes(), header(ORIGIN), &agent]),
+            program: hash(&[machine, header(ORIGIN), &agent]),
+            is_anonymous: agent.is_empty() && header(ORIGIN).is_empty(),
+            host,
+        }
     }
 
     /// URLs that name this relay for this client: the address that it connected to (`here`), and a published port

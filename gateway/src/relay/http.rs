@@ -41,7 +41,7 @@ use super::{
     session::{self, ClientInfo},
 };
 use crate::{
-    pipeline::{LocalReason, RelayHost, Scope, SharedViewer},
+    pipeline::{LocalReason, RelayHost, Scope, SharedViewer, Viewer},
     protocol::{Reason, TopicName},
     tasks::Tasks,
 };
@@ -93,9 +93,12 @@ pub(super) async fn answer(
     }
     let trusted = is_trusted(&client, &request, &relay);
     let may_read = trusted || page_trust(&client, &request, &relay).is_some();
-    let Some(place) = route(request.uri().path(), may_read, &relay) else {
+    let viewer =
+        || Viewer::new(client.identity(may_read, request.headers()), [].into(), &relay.private);
+    let Some(place) = route(request.uri().path(), viewer, &relay) else {
         return text(StatusCode::NOT_FOUND, "no relay at this path\n");
     };
+    let advice = |name: &TopicName| not_joined(name, &viewer());
     let mut is_unjoined = false;
     let scope = match place {
         RelayRoute::Health => return health(&relay),
@@ -109,7 +112,7 @@ pub(super) async fn answer(
                     Scope::Topic(name)
                 }
                 (Err(why), name) => {
-                    let why = why.or(name.as_ref().map(not_joined));
+                    let why = why.or(name.as_ref().map(advice));
                     let why = why.unwrap_or_else(|| "this is not a valid topic name".to_owned());
                     return with_cors(text(StatusCode::NOT_FOUND, format!("{why}\n")));
                 }
@@ -134,7 +137,7 @@ pub(super) async fn answer(
         return upgrade(request, client, accepted, (scope, is_unjoined), relay, permit, tasks);
     }
     let notice = match &scope {
-        Scope::Topic(name) if is_unjoined => Some(not_joined(name)),
+        Scope::Topic(name) if is_unjoined => Some(advice(name)),
         Scope::All
             if client.app(headers).host == RelayHost::Localhost
                 && relay.root.is_localhost_a_cache() =>
@@ -213,7 +216,8 @@ fn upgrade(
         }
     };
     let asking = client.for_queries(connection, trusted, request.headers());
-    let viewer = SharedViewer::new(asking, trusted, &relay.private).with_urls(client.urls(
+    let identity = client.identity(trusted, request.headers());
+    let viewer = SharedViewer::new(asking, identity, &relay.private).with_urls(client.urls(
         here,
         request.headers(),
         &relay.config,
@@ -233,27 +237,24 @@ fn upgrade(
         },
         _ => None,
     };
-    // The connection ends when its topic is left, or its page is signed out.
-    let ends = Vec::from_iter(
-        visit.as_ref().map(|visit| visit.left().boxed()).into_iter().chain(signed_out),
-    );
+    let mut disallowed = None;
+    if let (Scope::Topic(name), None, Some(site)) = (&scope, &visit, viewer.load().site()) {
+        if !viewer.load().may_read_topic(name) {
+            relay.site_requests.record(site, name, relay.private.contains(name));
+        }
+        disallowed = Some(viewer.clone().loses(name.clone()).boxed());
+    }
+    // The connection ends when its topic is left, its page is signed out, or its site is disallowed.
+    let left = visit.as_ref().map(|visit| visit.left().boxed());
+    let ends = Vec::from_iter([left, signed_out, disallowed].into_iter().flatten());
     let upgrade = hyper::upgrade::on(&mut request);
     let span = tracing::debug_span!("conn", id = connection);
     // Only these sessions need a token of their own, and they are few.
     let token = if ends.is_empty() { tasks.token().clone() } else { tasks.token().child_token() };
     let (address, app) = (client.address, client.app(request.headers()));
     // Boxed to keep the session's future small.
-    let visitor = Box::new(ClientInfo {
-        connection,
-        address,
-        trusted,
-        viewer,
-        scope,
-        is_unjoined,
-        app,
-        visit,
-        rates,
-    });
+    let visitor =
+        Box::new(ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates });
     tasks.spawn(
         "session",
         async move {
@@ -270,7 +271,7 @@ fn upgrade(
                     tokio::select! {
                         () = &mut session => {}
                         () = ended => {
-                            tracing::debug!("topic left or page signed out; closing the connection");
+                            tracing::debug!("the client may no longer use this URL; closing the connection");
                             token.cancel();
                             session.await;
                         }
@@ -312,7 +313,7 @@ enum RelayRoute {
 ///
 /// Untrusted clients, such as foreign web pages, must not learn which private topics exist here. Topics
 /// with readers are the exception: readers must connect before they can authenticate (NIP-42).
-fn route(path: &str, trusted: bool, relay: &Relay) -> Option<RelayRoute> {
+fn route(path: &str, viewer: impl Fn() -> Viewer, relay: &Relay) -> Option<RelayRoute> {
     match path {
         "/" | "" => Some(RelayRoute::Relay(Scope::All)),
         "/health" => Some(RelayRoute::Health),
@@ -325,7 +326,7 @@ fn route(path: &str, trusted: bool, relay: &Relay) -> Option<RelayRoute> {
             }
             let name = percent_decode_str(name).decode_utf8().ok()?;
             let is_here = |name: &TopicName| match relay.private.contains(name) {
-                true => trusted || relay.private.has_readers(name),
+                true => relay.private.has_readers(name) || viewer().may_read_topic(name),
                 false => relay.topics.contains(name.as_str()),
             };
             match TopicName::new(&name) {

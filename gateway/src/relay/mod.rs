@@ -45,7 +45,7 @@ use crate::{
     metrics::{CauseLabels, Metrics},
     pipeline::{
         EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, RootPublisher,
-        VisitHandler,
+        SiteRequests, Viewer, VisitHandler,
     },
     protocol::{OwnUrls, TopicName, limits::Limits},
     subscriptions::Subscriptions,
@@ -64,6 +64,7 @@ pub struct Relay {
     /// Joins a topic when a client opens its URL (`topics.join_on_visit`); `None` if disabled.
     pub visit_handler: Option<Arc<dyn VisitHandler>>,
     pub private: PrivateTopics,
+    pub site_requests: SiteRequests,
     pub own_urls: OwnUrls,
     pub syncs: ReconciliationLimits,
     pub access: Access,
@@ -123,10 +124,21 @@ impl OncePerMinute {
     }
 }
 
-/// Tells a client how to join a topic. Users copy the command, so the name must be safe in a shell.
-fn not_joined(topic: &TopicName) -> String {
-    let name = topic.as_str().replace('\'', r"'\''");
-    format!("this topic is not joined; run `nostr-gateway topic join '{name}'` and reconnect")
+/// Tells a client why it cannot use a topic. An untrusted one must not learn whether the topic is a private one.
+fn not_joined(topic: &TopicName, viewer: &Viewer) -> String {
+    let why = "this topic is not joined, or this client may not use it";
+    match (viewer.is_trusted(), viewer.site()) {
+        (true, _) => {
+            format!(
+                "this topic is not joined; run `nostr-gateway topic join {}` and reconnect",
+                topic.quoted()
+            )
+        }
+        (false, Some(_)) => {
+            format!("{why}; run `nostr-gateway status` to see what to do, and reconnect")
+        }
+        (false, None) => why.to_owned(),
+    }
 }
 
 /// A listener could not be bound.

@@ -14,15 +14,16 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
+    audience,
     memory::topic_versions::ChangeTracker,
-    totals, visibility,
+    totals,
     write::{
         name_ids::NameIds,
         queue::{WriteCommand, WriteQueue},
     },
 };
 use crate::{
-    pipeline::{DiscardReason, StoreError},
+    pipeline::{Audience, DiscardReason, Placement, StoreError},
     protocol::{Event, EventId, TopicName, VerifiedEvent, kinds::TopicPart},
 };
 
@@ -159,7 +160,7 @@ pub(super) fn add_row(
     event: &Event,
     gone: DiscardReason,
 ) -> rusqlite::Result<()> {
-    let private = if visibility::of_row(connection, row)? { PRIVATE } else { 0 };
+    let private = if audience::of_row(connection, row)?.is_private() { PRIVATE } else { 0 };
     connection
         .prepare_cached(
             "INSERT OR IGNORE INTO gone (topic, part, created_at, id, cause) \
@@ -175,6 +176,28 @@ pub(super) fn add_row(
             private
         ])?;
     Ok(())
+}
+
+/// Where an event was that is no longer stored.
+pub(super) fn former_placement(
+    connection: &Connection,
+    id: &EventId,
+) -> rusqlite::Result<Option<Placement>> {
+    let mut statement = connection.prepare_cached(
+        "SELECT topics.name, gone.cause < ?3 FROM gone INDEXED BY gone_by_id \
+         JOIN topics ON topics.topic = gone.topic WHERE substr(gone.id, 1, 8) = ?1 AND gone.id = ?2",
+    )?;
+    let mut rows = statement.query(params![&id.0[..8], id.0, PRIVATE])?;
+    let (mut public, mut private) = (Vec::new(), Vec::new());
+    while let Some(row) = rows.next()? {
+        let topics = if row.get(1)? { &mut public } else { &mut private };
+        topics.extend(TopicName::new(&row.get::<_, String>(0)?).ok());
+    }
+    Ok(match (public.is_empty(), private.is_empty()) {
+        (false, _) => Some(Placement::new(Audience::Public, public)),
+        (true, false) => Some(Placement::private(private)),
+        (true, true) => None,
+    })
 }
 
 struct Refused {

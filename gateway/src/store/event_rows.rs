@@ -14,6 +14,13 @@ pub(super) fn row_of(connection: &Connection, id: &EventId) -> rusqlite::Result<
         .optional()
 }
 
+/// The origin of a stored event, as in the event log.
+pub(super) fn origin_of(connection: &Connection, row: i64) -> rusqlite::Result<String> {
+    connection
+        .prepare_cached("SELECT name FROM events JOIN origins USING (origin) WHERE row = ?1")?
+        .query_row([row], |found| found.get(0))
+}
+
 /// The topics that contain the event with this `created_at` and row.
 pub(super) fn topics_of(
     connection: &Connection,

@@ -4,10 +4,11 @@
 //! the migrations and the rare queries on small tables. Both link the same SQLite (libsqlite3-sys), so they
 //! must be updated together.
 
+mod audience;
 pub mod backup;
 pub mod config;
 mod connections;
-mod deletion_audience;
+mod deletion_targets;
 mod discarded;
 mod event_rows;
 mod maintenance;
@@ -20,11 +21,11 @@ mod read;
 pub mod refusals;
 mod review_queue;
 mod search;
+mod sites;
 pub mod sqlite;
 mod tables;
 mod tag_keys;
 mod totals;
-mod visibility;
 mod write;
 
 #[cfg(test)]
@@ -57,9 +58,9 @@ use crate::{
     clock::unix_now,
     metrics::Metrics,
     pipeline::{
-        Affected, Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, MAX_IN_FLIGHT,
-        Presence, PrivateTopics, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds, Viewer,
-        Write,
+        Audience, Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, MAX_IN_FLIGHT,
+        Origin, Placement, Presence, PrivateTopics, Related, Removal, Scan, Scope, Seq, Span,
+        StoreError, TopicIds, Viewer, Write,
         review::{PendingReview, Queued},
     },
     protocol::{Event, EventId, Filter, TopicName, VerifiedEvent, kinds::TopicPart},
@@ -162,6 +163,10 @@ impl Store {
         metrics.events_held.set(i64::try_from(stored_at_start).unwrap_or(i64::MAX));
         let tail = Arc::new(RecentLog::new(head));
         let memory = Arc::new(MemoryIndex::default());
+        let has_private = read[0].prepare(audience::ANY_PRIVATE).and_then(|mut any| any.exists([]));
+        if has_private.map_err(|e| OpenError::sqlite(&path, &e))? {
+            memory.note_audience(Audience::Private);
+        }
         let rebuilding = memory.begin_rebuild(stored_at_start);
         let failing = Arc::new(Failing::default());
         let disk = disk(&sqlite::log_of(&write), durability, on_disk.clone());
@@ -365,19 +370,13 @@ impl EventWriter for Store {
         Ok(presence)
     }
 
-    fn affected(&self, event: &Event) -> Result<Affected, StoreError> {
-        if !read::presence::has_side_effects(event) {
-            return Ok(Affected::default());
-        }
-        self.readers.with_own_connection(|connection| {
-            read::presence::affected(connection, &self.memory, event)
-        })
+    fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
+        self.related_to(event, origin)
     }
 
     fn hides(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
-        self.readers.with_own_connection(|connection| {
-            Ok(deletion_audience::hides(connection, event, viewer)?)
-        })
+        self.readers
+            .with_own_connection(|connection| Ok(read::related::hides(connection, event, viewer)?))
     }
 
     fn write(&self, write: Write) -> Result<(), StoreError> {
@@ -493,6 +492,21 @@ impl EventReader for Store {
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<HashMap<EventId, Arc<str>>, StoreError>> {
         self.origins_of(ids)
+    }
+
+    fn restricted(
+        &self,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<HashMap<EventId, Placement>, StoreError>> {
+        self.restricted_of(ids)
+    }
+
+    fn hides_personal(
+        &self,
+        filters: Vec<Filter>,
+        viewer: Arc<Viewer>,
+    ) -> BoxFuture<'_, Result<bool, StoreError>> {
+        self.hides_personal_of(filters, viewer)
     }
 
     fn topic_ids(

@@ -1,15 +1,15 @@
 //! The table of events that wait for the operator's review.
 
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
-use rusqlite::{Connection, params};
+use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
-    Store,
+    Store, audience,
     write::{queue::WriteCommand, remove},
 };
 use crate::{
     pipeline::{
-        StoreError,
+        Audience, Origin, Placement, StoreError,
         review::{PendingReview, Queued, ReviewQueue},
     },
     protocol::EventId,
@@ -26,6 +26,7 @@ impl Store {
         if self.failing.is_disk_full() {
             return done(Err(StoreError(StoreError::DISK_FULL.to_owned())));
         }
+        self.memory.note_audience(review.placement.audience);
         // If the store is closed, the submitter sees that the answer was dropped.
         let _ = self.writes.send(WriteCommand::Run(
             Box::new(move |connection, _| insert(connection, &review).map(u64::from)),
@@ -36,18 +37,18 @@ impl Store {
 
 /// Returns whether the event is in the queue now.
 fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<bool> {
-    let PendingReview { event, reason, origin, topics, private, received_at } = review;
-    let topics = serde_json::json!(topics).to_string();
-    // A further arrival adds its topics. Those of a local copy do not count beside a real publication.
-    let mut merge = connection.prepare_cached(
-        "UPDATE review_queue SET private = private AND (?4 OR ?2 GLOB 'local/*'), \
-         origin = iif(origin GLOB 'local/*', ?2, origin), \
-         topics = (SELECT json_group_array(value) FROM ( \
-             SELECT value FROM json_each(topics) WHERE origin NOT GLOB 'local/*' OR ?2 GLOB 'local/*' \
-             UNION SELECT value FROM json_each(?3) WHERE ?2 NOT GLOB 'local/*')) \
-         WHERE id = ?1",
-)?;
-    if merge.execute((event.id.0, origin, &topics, private))? > 0 {
+    let PendingReview { event, reason, origin, received_at, .. } = review;
+    let queued = placement_of(connection, &event.id)?;
+    let placement =
+        queued.as_ref().map_or_else(|| review.placement.clone(), |queued| merge(queued, review));
+    let topics = serde_json::json!(placement.topics).to_string();
+    let audience = audience::encode(placement.audience, placement.is_from_relay);
+    if let Some(queued) = queued {
+        let mut update = connection.prepare_cached(
+            "UPDATE review_queue SET audience = ?2, topics = ?3, origin = iif(?4, ?5, origin) WHERE id = ?1",
+        )?;
+        let was_local = matches!(queued.audience, Audience::Local(_));
+        update.execute((event.id.0, audience, &topics, was_local, origin))?;
         return Ok(true);
     }
     let bytes = event.json().len() as i64;
@@ -62,7 +63,9 @@ fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<b
     if has_room {
         let (at, json) = (received_at.cast_signed(), &**event.json());
         connection
-            .prepare_cached("INSERT INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)")?
+            .prepare_cached(
+                "INSERT INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
+            )?
             .execute((
                 event.id.0,
                 event.pubkey.0,
@@ -71,11 +74,48 @@ fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<b
                 reason,
                 origin,
                 topics,
-                private,
+                audience,
                 json,
+                placement.writer.map(|writer| writer.0),
             ))?;
     }
     Ok(has_room)
+}
+
+/// The placement after a further copy, which adds its topics. The pipeline has already kept a private event
+/// from becoming public. A public one has not left yet, so a client can still send it to a private topic instead.
+fn merge(queued: &Placement, copy: &PendingReview) -> Placement {
+    let (origin, mut merged) = (Origin::of_log_name(&copy.origin), copy.placement.clone());
+    match (queued.audience, merged.audience) {
+        (_, Audience::Local(_)) => return queued.clone(),
+        (Audience::Public, Audience::Private) if origin.is_explicit() && !queued.is_from_relay => {
+            return merged;
+        }
+        (Audience::Public, _) => merged.audience = Audience::Public,
+        _ => {}
+    }
+    let more = queued.topics.iter().filter(|topic| !copy.placement.topics.contains(topic));
+    merged.topics.extend(more.cloned());
+    merged
+}
+
+/// Where an event in the queue goes if it is approved.
+pub(super) fn placement_of(
+    connection: &Connection,
+    id: &EventId,
+) -> rusqlite::Result<Option<Placement>> {
+    let sql =
+        "SELECT audience, writer, topics, origin, json ->> 'kind' FROM review_queue WHERE id = ?1";
+    connection.prepare_cached(sql)?.query_row([id.0], |row| placement(row, row.get(4)?)).optional()
+}
+
+fn placement(row: &Row<'_>, kind: u16) -> rusqlite::Result<Placement> {
+    let mut placement = audience::placement(row.get("audience")?, kind, row.get("writer")?);
+    placement.topics = serde_json::from_str(row.get_ref("topics")?.as_str()?).unwrap_or_default();
+    // What others have delivered in public is known to them.
+    let is_delivered = !Origin::of_log_name(row.get_ref("origin")?.as_str()?).is_explicit();
+    placement.is_from_relay |= is_delivered && placement.audience == Audience::Public;
+    Ok(placement)
 }
 
 impl ReviewQueue for Store {
@@ -83,16 +123,15 @@ impl ReviewQueue for Store {
         &self,
         id: Option<EventId>,
     ) -> BoxFuture<'_, Result<Vec<PendingReview>, StoreError>> {
-        let sql = "SELECT json, reason, origin, topics, private, received_at FROM review_queue \
-                   WHERE ?1 IS NULL OR id = ?1 ORDER BY rowid";
+        let sql = "SELECT * FROM review_queue WHERE ?1 IS NULL OR id = ?1 ORDER BY rowid";
         self.select(sql, [id.map(|id| id.0)], |row| {
+            let event = remove::parse(row.get_ref("json")?.as_str()?)?;
             Ok(PendingReview {
-                event: remove::parse(row.get_ref(0)?.as_str()?)?,
-                reason: row.get(1)?,
-                origin: row.get(2)?,
-                topics: serde_json::from_str(row.get_ref(3)?.as_str()?).unwrap_or_default(),
-                private: row.get(4)?,
-                received_at: row.get::<_, i64>(5)?.cast_unsigned(),
+                placement: placement(row, event.kind)?,
+                reason: row.get("reason")?,
+                origin: row.get("origin")?,
+                received_at: row.get::<_, i64>("received_at")?.cast_unsigned(),
+                event,
             })
         })
         .boxed()

@@ -1,7 +1,7 @@
 //! Tests of the store through its public interface, on real files.
 
 mod by_id;
-mod deletion_audience;
+mod deletion_targets;
 mod durable;
 mod fairness;
 mod full_disk;
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::{
-    pipeline::{Audience, Origin, ScanItem, WriteOutcome},
+    pipeline::{Previous, Reach, Role, ScanItem, WriteOutcome},
     protocol::{Event, VerifiedEvent, kinds, test_events::Author},
 };
 
@@ -66,13 +66,19 @@ async fn try_to_write(
     private: bool,
     origin: Origin,
 ) -> Result<WriteOutcome, StoreError> {
+    let audience = match (private, topics) {
+        _ if kinds::is_for_parties_only(event.kind) => Audience::Parties,
+        (false, _) => Audience::Public,
+        (true, []) => Audience::Parties,
+        (true, _) => Audience::Private,
+    };
     let (done, outcome) = oneshot::channel();
     let write = Write {
         event: event.clone(),
-        topics: topics.iter().map(|name| topic(name)).collect(),
-        private,
+        placement: Placement::new(audience, topics.iter().map(|name| topic(name)).collect()),
         in_flight: 1,
-        local: None,
+        is_known: true,
+        hold: None,
         vanish: event.kind == kinds::VANISH,
         origin,
         done: Box::new(move |result| drop(done.send(result))),
@@ -82,13 +88,19 @@ async fn try_to_write(
     outcome.await.unwrap()
 }
 
-async fn affected(store: &Arc<Store>, event: &VerifiedEvent) -> Affected {
+async fn related(store: &Arc<Store>, event: &VerifiedEvent) -> Related {
     let (store, event) = (store.clone(), event.clone());
-    tasks::blocking(move || store.affected(&event)).await.unwrap().unwrap()
+    tasks::blocking(move || store.related(&event, &client())).await.unwrap().unwrap()
 }
 
 async fn topics_affected(store: &Arc<Store>, event: &VerifiedEvent) -> Vec<TopicName> {
-    affected(store, event).await.topics
+    related(store, event).await.affected.into_iter().flat_map(|version| version.topics).collect()
+}
+
+/// A local program, or a client on another machine.
+fn viewer(keys: &[u8], trusted: bool, private: &PrivateTopics) -> Viewer {
+    let keys = keys.iter().map(|key| Author::new(*key).pubkey()).collect();
+    Viewer::new(if trusted { Role::Program } else { Role::Remote }, keys, private)
 }
 
 async fn query(store: &Store, filters: &[&str], scope: Scope) -> (Vec<Event>, Seq) {
@@ -153,7 +165,9 @@ async fn each_further_topic_has_its_own_log_entry() {
     for entries in [store.recent_log_after(0).unwrap(), store.log_after(0, 10).await.unwrap()] {
         let seen: Vec<_> = entries
             .iter()
-            .map(|entry| (entry.seq, entry.topic.clone().unwrap(), entry.first, &*entry.origin))
+            .map(|entry| {
+                (entry.seq, entry.topic.clone().unwrap(), entry.is_first(), &*entry.origin)
+            })
             .collect();
         let expected = [
             (first, topic("a"), true, "client"),
@@ -303,7 +317,7 @@ async fn a_database_of_the_first_version_is_migrated() {
         let log = store.log_after(0, 10).await.unwrap();
         let log: Vec<_> = log
             .iter()
-            .map(|entry| (entry.seq, entry.topic.clone(), entry.first, &*entry.origin))
+            .map(|entry| (entry.seq, entry.topic.clone(), entry.is_first(), &*entry.origin))
             .collect();
         let (x, y) = (Some(topic("x")), Some(topic("y")));
         assert_eq!(
@@ -395,10 +409,14 @@ async fn log_entries_have_the_right_audience() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir).await;
     let author = Author::new(1);
-    let all = || Audience::Everybody { but: vec![] };
-    let readers = |but: &[&str]| Audience::Readers { but: but.iter().map(|t| topic(t)).collect() };
-    let everybody =
-        |but: &[&str]| Audience::Everybody { but: but.iter().map(|t| topic(t)).collect() };
+    let all = || Reach::first(Audience::Public);
+    let same = || Reach::after(Previous::Same, Audience::Public);
+    let before = |names: &[&str]| match names {
+        [] => Previous::None,
+        _ => Previous::Private(names.iter().map(|name| topic(name)).collect()),
+    };
+    let readers = |but: &[&str]| Reach::after(before(but), Audience::Private);
+    let everybody = |but: &[&str]| Reach::after(before(but), Audience::Public);
     let (secret, known, open_to_all) = (
         author.verified(1, 1, &[], "1"),
         author.verified(2, 1, &[], "2"),
@@ -419,14 +437,14 @@ async fn log_entries_have_the_right_audience() {
         (&secret, Some("a"), readers(&[])),
         (&secret, Some("b"), readers(&["a"])),
         (&open_to_all, Some("town"), all()),
-        (&open_to_all, Some("a"), Audience::Empty),
+        (&open_to_all, Some("a"), same()),
         (&known, Some("b"), readers(&[])),
         (&secret, Some("c"), readers(&["a", "b"])),
         (&secret, None, everybody(&["a", "b", "c"])),
-        (&secret, Some("town"), Audience::Empty),
+        (&secret, Some("town"), same()),
         (&known, Some("c"), everybody(&["b"])),
-        (&known, Some("town"), Audience::Empty),
-        (&known, Some("a"), Audience::Empty),
+        (&known, Some("town"), same()),
+        (&known, Some("a"), same()),
     ];
     let expected: Vec<_> = (1..)
         .zip(expected)
@@ -435,7 +453,7 @@ async fn log_entries_have_the_right_audience() {
     for entries in [store.recent_log_after(0).unwrap(), store.log_after(0, 100).await.unwrap()] {
         let seen: Vec<_> = entries
             .into_iter()
-            .map(|entry| (entry.seq, entry.event.id, entry.topic, entry.audience))
+            .map(|entry| (entry.seq, entry.event.id, entry.topic, entry.reach))
             .collect();
         assert_eq!(seen, expected);
     }
@@ -450,21 +468,20 @@ async fn affected_events_are_reported_as_public_or_private() {
     write_as(&store, &author.verified(1, 0, &[], ""), &["family"], false).await;
     let secret = private.verified(1, 0, &[], "");
     write_as(&store, &secret, &["family"], true).await;
-    let of = |public| Affected { topics: vec![topic("family")], public, ..Affected::default() };
+    let of = |public| {
+        let audience = if public { Audience::Public } else { Audience::Private };
+        [Placement::new(audience, vec![topic("family")])]
+    };
     let vanish = &[&["relay", "ALL_RELAYS"][..]];
     for (author, public) in [(&author, true), (&private, false)] {
-        assert_eq!(affected(&store, &author.verified(2, 0, &[], "")).await, of(public));
-        assert_eq!(affected(&store, &author.verified(2, 62, vanish, "")).await, of(public));
+        assert_eq!(related(&store, &author.verified(2, 0, &[], "")).await.affected, of(public));
+        assert_eq!(related(&store, &author.verified(2, 62, vanish, "")).await.affected, of(public));
     }
     let deletion = private.verified(2, 5, &[&["e", &secret.id.to_string()]], "");
-    let deleting = |public: bool| Affected { confined: !public, resolved: true, ..of(public) };
-    assert_eq!(affected(&store, &deletion).await, deleting(false));
+    assert_eq!(related(&store, &deletion).await.affected, of(false));
     write_as(&store, &secret, &[], false).await;
-    assert_eq!(affected(&store, &deletion).await, deleting(true));
-    assert_eq!(
-        affected(&store, &Author::new(3).verified(1, 0, &[], "")).await,
-        Affected::default()
-    );
+    assert_eq!(related(&store, &deletion).await.affected, of(true));
+    assert_eq!(related(&store, &Author::new(3).verified(1, 0, &[], "")).await, Related::default());
     store.close().await;
 }
 

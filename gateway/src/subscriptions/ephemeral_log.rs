@@ -50,7 +50,7 @@ impl EphemeralLog {
 mod tests {
     use super::*;
     use crate::{
-        pipeline::{Audience, Origin},
+        pipeline::{Audience, Origin, Reach},
         protocol::{VerifiedEvent, test_events::Author},
     };
 
@@ -59,8 +59,7 @@ mod tests {
         EphemeralEvent {
             event: VerifiedEvent::verify(event).unwrap(),
             topics: Vec::new().into(),
-            is_local: false,
-            audience: Audience::first(false),
+            reach: Reach::first(Audience::Public),
             origin: Origin::Upstream { stream: "s".into(), url: "wss://a".into() },
         }
     }

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     clock::unix_now,
-    pipeline::{EphemeralEvent, EventReader, LogEntry, Scope, SharedViewer, StoreError},
+    pipeline::{EphemeralEvent, EventReader, LogEntry, Owners, Scope, SharedViewer, StoreError},
     protocol::{Event, Filter},
 };
 pub use ephemeral_log::EphemeralPosition;
@@ -38,6 +38,8 @@ pub struct Interest {
     pub scope: Scope,
     /// Read access of its connection.
     pub viewer: SharedViewer,
+    /// Learns which of their messages are delivered.
+    pub owners: Owners,
 }
 
 impl Interest {
@@ -47,9 +49,13 @@ impl Interest {
     }
 
     fn wants_unexpired(&self, entry: &LogEntry) -> bool {
-        self.scope.sees(entry)
-            && self.matches(&entry.event)
-            && self.scope.may_show(entry, &self.viewer.load())
+        let LogEntry { event, reach, topic, .. } = entry;
+        let wants = self.matches(event)
+            && self.viewer.load().receives(&self.scope, event, reach, topic.as_slice());
+        if wants {
+            self.owners.record_fetched(event);
+        }
+        wants
     }
 
     fn matches(&self, event: &Event) -> bool {
@@ -59,12 +65,8 @@ impl Interest {
 
     /// Whether to deliver an ephemeral event to this subscription.
     fn wants_ephemeral(&self, passed: &EphemeralEvent) -> bool {
-        let in_scope = match &self.scope {
-            Scope::All => passed.audience.includes(&self.viewer.load(), &passed.topics),
-            Scope::Topic(name) => passed.topics.contains(name),
-        };
-        let event = passed.event.shared();
-        in_scope && self.matches(event) && self.viewer.load().may_read(event)
+        let EphemeralEvent { event, reach, topics, .. } = passed;
+        self.matches(event) && self.viewer.load().receives(&self.scope, event, reach, topics)
     }
 }
 

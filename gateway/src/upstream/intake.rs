@@ -268,14 +268,15 @@ impl IntakeSource {
         let origin = Origin::Upstream { stream: self.stream.clone(), url: self.url.clone() };
         let target = self.target.clone();
         let (id, created_at) = (event.id, event.created_at);
-        // A deletion request counts as private, because it may name private events.
-        let is_private = kinds::is_for_parties_only(event.kind) || event.kind == kinds::DELETION;
+        // Reconciliations leave these out. A deletion request may name private events.
+        let is_hidden = kinds::is_for_parties_only(event.kind) || event.kind == kinds::DELETION;
         let is_early = created_at > unix_now();
         let rules = self.intake.ingest.rules_version();
-        let outcome = self.intake.ingest.submit(Candidate { event, origin, target }).await;
+        let (outcome, remark) =
+            self.intake.ingest.submit_explained(Candidate { event, origin, target }).await;
         self.taken.count(&outcome);
         (self.observer)(&outcome);
-        if can_skip_repeat(&outcome, is_private, is_early) {
+        if can_skip_repeat(&outcome, is_hidden || remark.is_some(), is_early) {
             self.refusals.insert(rules, &self.url, &id);
         }
         settled(&outcome, created_at)
@@ -294,7 +295,7 @@ fn can_skip_repeat(outcome: &Outcome, is_private: bool, is_early: bool) -> bool 
         // Dated in the future: it may be accepted later.
         Outcome::Refused(_) if is_early => false,
         Outcome::Refused(_) | Outcome::Shadowed => outcome.is_settled(),
-        // Private messages (NIP-17) are left out of reconciliations, so the relay would offer them again.
+        // What is not public is left out of reconciliations, so the relay would offer them again.
         Outcome::Stored(_) | Outcome::Joined(_) | Outcome::Duplicate => is_private,
         Outcome::Passed => false,
     }

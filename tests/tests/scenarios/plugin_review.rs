@@ -103,13 +103,18 @@ async fn approved_events_go_where_they_would_have_gone() {
         .start()
         .await;
     let keys = Keys::generate();
-    let [private, own, remote] =
-        ["hold private", "hold own", "hold remote"].map(|text| events::note(&keys, text));
+    let [private, early, own, remote] = ["hold private", "hold early", "hold own", "hold remote"]
+        .map(|text| events::note(&keys, text));
+    let reply =
+        events::event(&keys, 1, "hold reply", &[&["e", &private.id.to_hex()]], events::now());
     let cached = events::event(&Keys::generate(), 1, "hold cached", &[], events::now() - 9_999);
     for (url, event) in [
         (gateway.topic_url("den"), &private),
+        (gateway.url(), &private),
+        (gateway.url(), &reply),
+        (gateway.url(), &early),
+        (gateway.topic_url("den"), &early),
         (gateway.url(), &own),
-        (gateway.topic_url("den"), &own),
         (gateway.url(), &cached),
     ] {
         hold(&mut RawClient::connect(&url).await, event).await;
@@ -117,7 +122,7 @@ async fn approved_events_go_where_they_would_have_gone() {
     let mut there = RawClient::connect(&neighbor.topic_url("town")).await;
     there.publish_accepted(&remote).await;
     for id in poll_until("all are held", SOON, async || {
-        Some(queue(&gateway).await).filter(|ids| ids.len() == 4)
+        Some(queue(&gateway).await).filter(|ids| ids.len() == 6)
     })
     .await
     {
@@ -133,7 +138,7 @@ async fn approved_events_go_where_they_would_have_gone() {
         .await;
     RawClient::connect(&gateway.topic_url("den"))
         .await
-        .assert_stored(&events::ids([&private, &own]))
+        .assert_stored(&events::ids([&private, &reply, &early]))
         .await;
     let mut page = RawClient::connect_from_page(&gateway.url(), "https://page.example.org").await;
     assert_eq!(page.count(&[json!({})]).await, 3);

@@ -599,13 +599,13 @@ async fn an_event_that_becomes_public_is_delivered_to_new_readers() {
         two.at_root().await.publish_accepted(&event).await;
         is_news_for(&mut clients, [false; 4], &event).await;
     }
-    // Published on `/` without a topic.
+    // A copy on `/` is no deliberate act.
     let passing = events::event(&keys, 20_001, "passing too", &[], events::now());
     for event in [events::note(&keys, "for all"), passing] {
         two.at("family").await.publish_accepted(&event).await;
         is_news_for(&mut clients, [true, true, false, false], &event).await;
         two.at_root().await.publish_accepted(&event).await;
-        is_news_for(&mut clients, [false, false, true, true], &event).await;
+        is_news_for(&mut clients, [false; 4], &event).await;
     }
 }
 

@@ -48,7 +48,7 @@ pub async fn sorted_ids(client: &mut RawClient, filter: Value) -> Vec<String> {
     ids
 }
 
-async fn in_topic(gateway: &Gateway, topic: &str) -> Vec<String> {
+pub async fn in_topic(gateway: &Gateway, topic: &str) -> Vec<String> {
     sorted_ids(&mut RawClient::connect(&gateway.topic_url(topic)).await, json!({})).await
 }
 
@@ -234,8 +234,8 @@ async fn topic_urls_routes_and_settings_override_the_rule() {
 /// Checks that a web page gets the answers for a topic that is not joined.
 pub async fn assert_not_joined(gateway: &Gateway, name: &str, origin: &str) {
     let mut page = RawClient::connect_from_page(&gateway.topic_url(name), origin).await;
-    let advice =
-        format!("this topic is not joined; run `nostr-gateway topic join '{name}'` and reconnect");
+    let advice = "this topic is not joined, or this client may not use it; run `nostr-gateway status` to \
+                  see what to do, and reconnect";
     let refusal = format!("restricted: {advice}");
     assert_eq!(page.refused_req("req", &[json!({})]).await, refusal);
     assert_eq!(page.refused_count("count", &[json!({})]).await, refusal);
@@ -245,7 +245,7 @@ pub async fn assert_not_joined(gateway: &Gateway, name: &str, origin: &str) {
     let headers = [("Origin", origin), ("Accept", "application/nostr+json")];
     let document = http::request(&gateway.relay, "GET", &format!("/topic/{name}"), &headers).await;
     assert_eq!((document.status, document.header("access-control-allow-origin")), (200, Some("*")));
-    assert!(document.body.contains(&advice), "{document:?}");
+    assert!(document.body.contains(advice), "{document:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,6 +255,8 @@ async fn users_learn_how_to_join_a_topic() {
     for name in ["cats", "den"] {
         assert_not_joined(&gateway, name, "https://client.example").await;
     }
+    let status = gateway.command(&["status"]).await.stdout;
+    assert!(status.contains("nostr-gateway topic join 'cats'"), "{status}");
     for (name, warns) in [("#cats", true), ("Cats", true), ("cats", false)] {
         let joined = gateway.command(&["topic", "join", name]).await;
         joined.assert_success();

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duration};
 
-use nostr_gateway_tests::GatewayBuilder;
-use serde_json::Value;
+use nostr_gateway_tests::{GatewayBuilder, RawClient};
+use serde_json::{Value, json};
 
 use crate::{GATEWAY, any};
 
@@ -14,18 +14,92 @@ struct Sample {
     endpoint: &'static str,
     owners: usize,
     held: usize,
+    sites: usize,
 }
 
 /// Each sample is the one before it after an upgrade. Format 14 adds an owner with a replaced follow list,
-/// format 15 an event in the review queue.
+/// format 15 an event in the review queue, format 16 a web site that may use `den`.
 const SAMPLES: &[Sample] = &[
-    Sample { archive: "format-12.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 0, held: 0 },
-    Sample { archive: "format-13.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 0, held: 0 },
-    Sample { archive: "format-14.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 1, held: 0 },
-    Sample { archive: "format-15.tar.xz", ids: IDS, endpoint: ENDPOINT, owners: 1, held: 1 },
+    Sample {
+        archive: "format-12.tar.xz",
+        ids: IDS,
+        endpoint: ENDPOINT,
+        owners: 0,
+        held: 0,
+        sites: 0,
+    },
+    Sample {
+        archive: "format-13.tar.xz",
+        ids: IDS,
+        endpoint: ENDPOINT,
+        owners: 0,
+        held: 0,
+        sites: 0,
+    },
+    Sample {
+        archive: "format-14.tar.xz",
+        ids: IDS,
+        endpoint: ENDPOINT,
+        owners: 1,
+        held: 0,
+        sites: 0,
+    },
+    Sample {
+        archive: "format-15.tar.xz",
+        ids: IDS,
+        endpoint: ENDPOINT,
+        owners: 1,
+        held: 1,
+        sites: 0,
+    },
+    Sample {
+        archive: "format-16.tar.xz",
+        ids: IDS,
+        endpoint: ENDPOINT,
+        owners: 1,
+        held: 1,
+        sites: 1,
+    },
 ];
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
+
+fn unpack(archive: &str, builder: &GatewayBuilder) {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(archive);
+    let directory = builder.data_dir();
+    let parent = directory.parent().unwrap();
+    fs::create_dir_all(parent).unwrap();
+    // The archive contains the folder `data`.
+    let unpacked = Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(parent).output();
+    let unpacked = unpacked.unwrap();
+    assert!(unpacked.status.success(), "{unpacked:?}");
+}
+
+/// Each event of this sample of format 15 has its audience as its content: a name, and for a local event the reason.
+#[tokio::test]
+async fn stored_events_get_their_audience() {
+    let _place = any().await;
+    let builder = GatewayBuilder::new(GATEWAY, "upgrade").default_sharing("global");
+    unpack("format-15-audiences.tar.xz", &builder);
+    let gateway = builder.start().await;
+    let exported = gateway.command(&["export"]).await.stdout;
+    let events: Vec<Value> =
+        exported.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(events.len(), 19);
+    let mut page = RawClient::connect_from_page(&gateway.url(), "https://client.example").await;
+    for event in events {
+        let (id, expected) = (event["id"].as_str().unwrap(), event["content"].as_str().unwrap());
+        let place = gateway.command(&["where", id, "--json"]).await.json();
+        let found = match place["audience"].as_str().unwrap() {
+            "local" => format!("local {}", place["local"]["reason"].as_str().unwrap()),
+            name => name.to_owned(),
+        };
+        assert_eq!(found, expected, "{event}");
+        let is_open =
+            !["private", "parties", "local personal"].contains(&expected) && event["kind"] != 14;
+        assert_eq!(page.count(&[json!({"ids": [id]})]).await, u64::from(is_open), "{event}");
+    }
+}
 
 #[tokio::test]
 async fn data_of_earlier_releases_opens_completely() {
@@ -33,15 +107,7 @@ async fn data_of_earlier_releases_opens_completely() {
     for sample in SAMPLES {
         let builder =
             GatewayBuilder::new(GATEWAY, "upgrade").start_within(Duration::from_secs(120));
-        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(sample.archive);
-        let directory = builder.data_dir();
-        let parent = directory.parent().unwrap();
-        fs::create_dir_all(parent).unwrap();
-        // The archive contains the folder `data`.
-        let unpacked = Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(parent).output();
-        let unpacked = unpacked.unwrap();
-        assert!(unpacked.status.success(), "{unpacked:?}");
-
+        unpack(sample.archive, &builder);
         let mut gateway = builder.start().await;
         assert_eq!(gateway.endpoint, sample.endpoint, "the identity must be kept");
         let status = gateway.status().await;
@@ -51,6 +117,7 @@ async fn data_of_earlier_releases_opens_completely() {
         };
         let topics = names(&status["topics"], "name");
         assert!(["cats", "den"].iter().all(|name| topics.contains(*name)), "{topics:?}");
+        assert_eq!(status["sites"].as_array().unwrap().len(), sample.sites);
         let plugins = gateway.command(&["plugin", "list", "--json"]).await.stdout;
         assert!(["blocklist", "rate-limit"].iter().all(|id| plugins.contains(id)), "{plugins}");
         let owners = gateway.command(&["owner", "list", "--json"]).await.json()["owners"].take();

@@ -8,9 +8,10 @@ use std::{
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 
+use super::Marks;
 use crate::{
     admin::api::{CommandError, CommandErrorKind, Line},
-    pipeline::{EventReader, LocalReason, LogEntry, Seq},
+    pipeline::{Audience, EventReader, LogEntry, Seq, StoreError},
     protocol::{Filter, TopicName},
 };
 
@@ -27,6 +28,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// When the filter has `search` or `limit`.
 pub(super) fn export(
     reader: Arc<dyn EventReader>,
+    marks: Marks,
     filter: Option<Filter>,
     topic: Option<TopicName>,
 ) -> Result<stream::BoxStream<'static, Line>, CommandError> {
@@ -35,27 +37,11 @@ pub(super) fn export(
         return Err(CommandError::new(CommandErrorKind::Wrong, why));
     }
     let until = *reader.head().borrow();
-    Ok(Exporting::new(reader, filter, topic, until).lines())
-}
-
-/// Ends the line of a local event, so that an import does not share it. Other programs ignore the field.
-const LOCAL_MARK: &str = r#","local":true}"#;
-
-/// Whether an event has that field, even if another program has formatted it.
-pub(super) fn is_marked_local(json: &str) -> bool {
-    json.contains("\"local\"")
-        && serde_json::from_str::<serde_json::Value>(json).is_ok_and(|event| event["local"] == true)
-}
-
-fn line(entry: &LogEntry) -> Arc<str> {
-    let json = entry.event.json();
-    match (LocalReason::of_log_name(&entry.origin), json.strip_suffix('}')) {
-        (None | Some(LocalReason::Held { .. }), _) | (_, None) => json.clone(),
-        (Some(_), Some(fields)) => format!("{fields}{LOCAL_MARK}").into(),
-    }
+    Ok(Exporting { marks, ..Exporting::new(reader, filter, topic, until) }.lines())
 }
 
 struct Exporting {
+    marks: Marks,
     reader: Arc<dyn EventReader>,
     filter: Option<Filter>,
     topic: Option<TopicName>,
@@ -74,7 +60,17 @@ impl Exporting {
         until: Seq,
     ) -> Self {
         let silence = SILENCE;
-        Self { reader, filter, topic, after: 0, until, count: 0, over: false, silence }
+        Self {
+            marks: Marks::default(),
+            reader,
+            filter,
+            topic,
+            after: 0,
+            until,
+            count: 0,
+            over: false,
+            silence,
+        }
     }
 
     fn lines(self) -> stream::BoxStream<'static, Line> {
@@ -88,21 +84,15 @@ impl Exporting {
     async fn next(&mut self) -> Option<Line> {
         let (mut events, mut bytes, begun) = (Vec::new(), 0, Instant::now());
         while !self.over && self.after < self.until && bytes < LINE {
-            let page = match self.reader.log_after(self.after, PAGE).await {
-                Ok(page) => page,
+            match self.page().await {
+                Ok(page) => {
+                    bytes += page.iter().map(|line| line.len()).sum::<usize>();
+                    events.extend(page);
+                }
                 Err(error) => {
                     self.over = true;
                     return Some(Line::Refused(CommandError::new(CommandErrorKind::Failed, error)));
                 }
-            };
-            let Some(last) = page.last() else {
-                self.after = self.until;
-                break;
-            };
-            self.after = last.seq;
-            for entry in page.iter().filter(|entry| self.wants(entry)) {
-                bytes += entry.event.json().len();
-                events.push(line(entry));
             }
             if begun.elapsed() >= self.silence {
                 return Some(self.step(events));
@@ -118,6 +108,16 @@ impl Exporting {
         Some(Line::Done(json!({ "exported": self.count })))
     }
 
+    /// The lines of the next page of the log.
+    async fn page(&mut self) -> Result<Vec<Arc<str>>, StoreError> {
+        let mut page = self.reader.log_after(self.after, PAGE).await?;
+        self.after = page.last().map_or(self.until, |last| last.seq);
+        page.retain(|entry| self.wants(entry));
+        let events =
+            page.iter().map(|entry| (&*entry.event, entry.reach.audience == Audience::Public));
+        self.marks.lines(&*self.reader, events.collect()).await
+    }
+
     fn step(&mut self, events: Vec<Arc<str>>) -> Line {
         self.count += events.len() as u64;
         Line::Progress(json!({ "events": events, "position": self.after, "of": self.until }))
@@ -126,7 +126,7 @@ impl Exporting {
     /// An event that is added to another topic later has another entry in the log.
     fn wants(&self, entry: &LogEntry) -> bool {
         let is_news = match &self.topic {
-            None => entry.first,
+            None => entry.is_first(),
             Some(topic) => entry.topic.as_ref() == Some(topic),
         };
         is_news

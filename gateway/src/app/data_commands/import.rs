@@ -2,12 +2,12 @@
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
-use super::export::is_marked_local;
+use super::{IngestAccess, Marks};
 use crate::{
     admin::api::Imported,
     clock::unix_now,
     pipeline::{
-        Candidate, Ingest, LocalReason, Origin, Outcome, Target,
+        Candidate, Ingest, Origin, Outcome, Target,
         refusals::{Cause, Grounds, Subject},
     },
     protocol::{Event, Prefix, Reason, TopicName},
@@ -22,13 +22,14 @@ const MAX_REPORTED: usize = 10;
 /// Imports events, one per line, as if a client had published them: deletions, bans and plugins apply.
 /// Without `topics`, the routes choose the topics.
 pub(super) async fn import(
-    ingest: &Ingest,
+    access: &IngestAccess,
+    marks: &Marks,
     lines: &str,
     first: u64,
     topics: Option<Vec<TopicName>>,
 ) -> Imported {
-    let mut imported = Imported::default();
-    let target = topics.map_or(Target::Routed, Target::Topics);
+    let (ingest, mut imported) = (&access.ingest, Imported::default());
+    let target = topics.map_or(Target::ROUTED, Target::Topics);
     let mut lines = (first..).zip(lines.lines());
     let mut in_flight = FuturesUnordered::new();
     loop {
@@ -45,13 +46,11 @@ pub(super) async fn import(
                     ingest.refusals().record(Subject::of(&event, &Origin::Import), grounds);
                 }
                 Ok(event) => {
-                    let is_named = matches!(&target, Target::Topics(topics) if !topics.is_empty());
-                    let target = match !is_named && is_marked_local(line) {
-                        true => Target::Local(LocalReason::Fetched),
-                        false => target.clone(),
-                    };
+                    let target = marks.target(line, &event, &target, &access.private);
+                    let is_isolated =
+                        matches!(&target, Target::Marked(marked) if marked.topics.is_empty());
                     let candidate = Candidate { event, origin: Origin::Import, target };
-                    in_flight.push(submit(ingest, number, candidate));
+                    in_flight.push(submit(ingest, (number, is_isolated), candidate));
                 }
                 Err(error) => {
                     let grounds = Grounds::malformed(&format!("line {number}: {error}"));
@@ -60,7 +59,10 @@ pub(super) async fn import(
                 }
             }
         }
-        let Some((number, outcome)) = in_flight.next().await else { return imported };
+        let Some(((number, is_isolated), outcome)) = in_flight.next().await else {
+            return imported;
+        };
+        imported.isolated += u64::from(is_isolated && matches!(outcome, Outcome::Stored(_)));
         match outcome {
             Outcome::Stored(_) | Outcome::Passed => imported.added += 1,
             Outcome::Joined(_) | Outcome::Duplicate => imported.known += 1,
@@ -76,8 +78,8 @@ pub(super) async fn import(
     }
 }
 
-async fn submit(ingest: &Ingest, number: u64, candidate: Candidate) -> (u64, Outcome) {
-    (number, ingest.submit(candidate).await)
+async fn submit<T>(ingest: &Ingest, label: T, candidate: Candidate) -> (T, Outcome) {
+    (label, ingest.submit(candidate).await)
 }
 
 impl Imported {

@@ -8,9 +8,10 @@ use std::{
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 
+use super::Marks;
 use crate::{
     admin::api::{CommandError, CommandErrorKind, Line},
-    pipeline::{EventReader, ScanItem, Scope, StoreError, Viewer},
+    pipeline::{EventReader, Role, ScanItem, Scope, StoreError, Viewer},
     protocol::{Event, EventId, Filter, client_message::Completeness},
 };
 
@@ -40,7 +41,7 @@ impl MatchPager {
     pub fn new(reader: Arc<dyn EventReader>, filter: Filter, scope: Scope) -> Self {
         let over = filter.matches_nothing();
         let left = filter.limit.unwrap_or(u64::MAX);
-        let viewer = Arc::new(Viewer::operator());
+        let viewer = Arc::new(Role::Operator.into());
         Self { reader, filter, scope, viewer, left, of_last_second: HashSet::new(), over }
     }
 
@@ -147,27 +148,29 @@ impl MatchPager {
     }
 
     /// Streams the events as lines of the reply.
-    pub fn lines(self) -> stream::BoxStream<'static, Line> {
-        let state = Some((self, VecDeque::new(), 0));
+    pub fn lines(self, marks: Marks) -> stream::BoxStream<'static, Line> {
+        let state = Some((self, marks, VecDeque::new(), 0));
         stream::unfold(state, |state| async move {
-            let (mut matches, mut page, found) = state?;
-            if page.is_empty() {
-                match matches.next().await {
-                    Err(error) => {
-                        let line =
-                            Line::Refused(CommandError::new(CommandErrorKind::Failed, error));
-                        return Some((line, None));
-                    }
-                    Ok(next) if next.is_empty() => {
-                        return Some((Line::Done(json!({ "found": found })), None));
-                    }
-                    Ok(next) => page.extend(next),
+            let (mut matches, marks, mut page, found) = state?;
+            let events = async {
+                if page.is_empty() {
+                    page.extend(matches.next().await?);
                 }
-            }
-            let some = beginning(&mut page);
-            let events: Vec<_> = some.iter().map(|event| &**event.json()).collect();
-            let line = Line::Progress(json!({ "events": events }));
-            Some((line, Some((matches, page, found + some.len()))))
+                let some = beginning(&mut page);
+                marks
+                    .lines(&*matches.reader, some.iter().map(|event| (event, false)).collect())
+                    .await
+            };
+            Some(match events.await {
+                Err(error) => {
+                    (Line::Refused(CommandError::new(CommandErrorKind::Failed, error)), None)
+                }
+                Ok(events) if events.is_empty() => (Line::Done(json!({ "found": found })), None),
+                Ok(events) => {
+                    let line = Line::Progress(json!({ "events": events }));
+                    (line, Some((matches, marks, page, found + events.len())))
+                }
+            })
         })
         .boxed()
     }
@@ -190,7 +193,7 @@ pub(super) mod tests {
     use super::*;
     use crate::{
         metrics::Metrics,
-        pipeline::{EventWriter, Origin, Write},
+        pipeline::{Audience, EventWriter, Origin, Placement, Write},
         protocol::test_events::Author,
         store::{StorageConfig, Store},
         tasks,
@@ -214,9 +217,9 @@ pub(super) mod tests {
                     let (at, text) = event(n);
                     let write = Write {
                         event: Author::new(1).verified(at, 1, &[], &text),
-                        topics: Vec::new(),
-                        private: false,
-                        local: None,
+                        placement: Placement::new(Audience::Public, Vec::new()),
+                        is_known: true,
+                        hold: None,
                         vanish: false,
                         in_flight: 1,
                         origin: Origin::Import,
@@ -265,7 +268,7 @@ pub(super) mod tests {
         });
         let store = store.await;
         let matches = MatchPager::new(store.clone(), Filter::default(), Scope::All);
-        let lines: Vec<Line> = matches.lines().collect().await;
+        let lines: Vec<Line> = matches.lines(Marks::default()).collect().await;
         let mut ids = HashSet::new();
         for line in &lines[..lines.len() - 1] {
             let Line::Progress(value) = line else { panic!("{line:?}") };

@@ -1,14 +1,16 @@
-//! Commands on the stored data: import, export, scan, delete, sync, backup, reviews, bans and refusals. They
+//! Commands on the stored data: import, export, scan, share, delete, sync, backup, reviews, bans and refusals. They
 //! work in the running gateway and, without one, directly on a data directory.
 
 mod backup;
 mod delete;
 mod export;
 mod import;
+mod marks;
 mod matches;
 mod refused;
 mod review;
 mod rules;
+mod share;
 mod sync;
 mod wait_for_index;
 
@@ -28,6 +30,7 @@ use crate::{
     store::{Store, refusals::RefusalLog},
     upstream::{self, EgressPolicy, RelayClientOptions, one_time_sync::SyncRequest},
 };
+use marks::Marks;
 use matches::MatchPager;
 
 /// Runs the commands.
@@ -77,19 +80,29 @@ impl DataCommands {
                 for name in topics.iter().flatten() {
                     ingest_access.check(name)?;
                 }
-                let imported = import::import(&ingest_access.ingest, &events, first, topics).await;
+                let imported =
+                    import::import(ingest_access, &self.marks().await?, &events, first, topics)
+                        .await;
                 Ok(Reply::Done(json!(imported)))
+            }
+            Command::Share { id, topic } => {
+                let ingest_access = self.ingest_access.as_ref().ok_or_else(only_running)?;
+                share::share(&self.store, ingest_access, event_id(&id)?, topic)
+                    .await
+                    .map(Reply::Done)
             }
             Command::Export { filter, topic } => {
                 self.check(topic.as_ref()).await?;
                 let filter = filter.as_deref().map(read).transpose()?;
-                export::export(self.store.clone(), filter, topic).map(Reply::Lines)
+                export::export(self.store.clone(), self.marks().await?, filter, topic)
+                    .map(Reply::Lines)
             }
             Command::Scan { filter, topic, count } => {
                 let matches = self.matches(&filter, topic).await?;
                 let indexed =
                     wait_for_index::wait_until_indexed(self.store.clone(), matches.is_search())?;
-                let lines = if count { matches.counted() } else { matches.lines() };
+                let lines =
+                    if count { matches.counted() } else { matches.lines(self.marks().await?) };
                 let all = indexed.chain(lines).scan(false, |is_over, line| {
                     let line = (!*is_over).then_some(line);
                     *is_over = matches!(line, Some(Line::Refused(_)));
@@ -152,6 +165,12 @@ impl DataCommands {
             Command::Backup { file, with_key } => Ok(Reply::Lines(self.backup(file, with_key))),
             _ => Err(only_running()),
         }
+    }
+
+    async fn marks(&self) -> Result<Marks, CommandError> {
+        Marks::load(&self.data_dir)
+            .await
+            .map_err(|error| CommandError::new(CommandErrorKind::Failed, error))
     }
 
     fn moderator(&self) -> Result<&Moderator, CommandError> {

@@ -11,7 +11,8 @@ use crate::{
 
 /// Replies with one progress line for each event.
 pub(super) async fn list(store: &Store) -> Result<Reply, CommandError> {
-    let line = |PendingReview { event, reason, topics, received_at, .. }| {
+    let line = |PendingReview { event, reason, placement, received_at, .. }| {
+        let topics = placement.topics;
         let event: Value = serde_json::from_str(event.json()).unwrap_or_default();
         Line::Progress(
             json!({ "event": event, "reason": reason, "topics": topics, "received_at": received_at }),

@@ -12,6 +12,7 @@ use crate::{
         GlobalArgs, Output,
         json_fields::{list, number, text},
     },
+    plural::pluralize,
 };
 
 #[derive(Debug, Args)]
@@ -71,6 +72,10 @@ pub(in crate::cli) fn status_rows(sharing: &Value) -> Vec<(&'static str, String)
             "owner",
             format!("{}, inbox {}", text(&owner["npub"]), inbox::state(&owner["inbox"])),
         ));
+        if let count @ 1.. = number(&owner["unfetched_messages"]) {
+            let messages = pluralize(count, "direct message", "direct messages");
+            rows.push(("", format!("{messages} that no client has fetched yet")));
+        }
         rows.extend(list(&owner["shrunk"]).iter().map(|list| ("warning", lists::warning(list))));
     }
     if let Some(id) = sharing["last_event"]["id"].as_str() {

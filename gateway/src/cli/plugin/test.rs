@@ -27,7 +27,7 @@ use crate::{
     },
     clock, files,
     metrics::Metrics,
-    pipeline::{EventWriter, Write},
+    pipeline::{Audience, EventWriter, Placement, Write},
     plugins::{
         HostServices,
         package::{install::Package, manifest::World},
@@ -275,16 +275,12 @@ impl TestEnvironment {
             return Ok(());
         };
         let (done, wait) = mpsc::sync_channel(1);
-        store.write(Write {
-            event: VerifiedEvent::clone(event),
-            topics: arrival.topics.clone(),
-            private: false,
-            local: None,
-            vanish: false,
-            in_flight: 1,
-            origin: arrival.origin.clone(),
-            done: Box::new(move |committed| drop(done.send(committed))),
-        })?;
+        store.write(Write::direct(
+            VerifiedEvent::clone(event),
+            Placement::new(Audience::Public, arrival.topics.clone()),
+            arrival.origin.clone(),
+            Box::new(move |committed| drop(done.send(committed))),
+        ))?;
         let committed =
             wait.recv().map_err(|_| CommandFailure("the store has stopped".to_owned()))?;
         committed.map(drop)?;

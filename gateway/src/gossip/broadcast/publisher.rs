@@ -12,8 +12,11 @@ use super::send_queue::Outgoing;
 use crate::{
     clock::unix_now,
     metrics::{CauseLabels, Metrics},
-    pipeline::{EphemeralEvent, EventReader, LogEntry, PrivateTopics, Seq, origin::swarm_name},
-    protocol::{Event, TopicName, frame::MAX_GOSSIP_BYTES, kinds},
+    pipeline::{
+        Audience, EphemeralEvent, EventReader, LogEntry, PrivateTopics, Seq, WayOut,
+        origin::swarm_name,
+    },
+    protocol::{Event, TopicName, frame::MAX_GOSSIP_BYTES},
 };
 
 /// Log entries read at a time.
@@ -88,7 +91,7 @@ struct TopicQueue {
     topic: TopicName,
     /// The origin in the log of events that came from this topic.
     swarm: String,
-    is_for_replicas: bool,
+    way_out: WayOut,
     queue: mpsc::Sender<Outgoing>,
     neighbors: watch::Receiver<usize>,
     /// Since when there are no neighbors.
@@ -153,11 +156,11 @@ impl LogPublisher {
             Some((queue, neighbors)) => {
                 let swarm = swarm_name(&topic);
                 let name = topic.clone();
-                let is_for_replicas = self.private.is_for_replicas(&topic);
+                let way_out = self.private.way_out(&topic);
                 let lane = TopicQueue {
                     topic,
                     swarm,
-                    is_for_replicas,
+                    way_out,
                     queue,
                     neighbors,
                     lonely: None,
@@ -238,7 +241,9 @@ impl LogPublisher {
         let now = unix_now();
         for topic in ephemerals.topics.iter() {
             let Some(lane) = self.lanes.get(topic) else { continue };
-            if ephemerals.origin.topic() == Some(topic) || lane.withholds(&ephemerals.event, now) {
+            if ephemerals.origin.topic() == Some(topic)
+                || lane.withholds(&ephemerals.event, ephemerals.reach.audience, now)
+            {
                 continue;
             }
             if ephemerals.event.json().len() > MAX_GOSSIP_BYTES {
@@ -265,20 +270,24 @@ impl TopicQueue {
         self.lonely.get_or_insert_with(Instant::now).elapsed() >= ALONE
     }
 
-    fn withholds(&self, event: &Event, now: u64) -> bool {
-        kinds::is_withheld_from_peers(event, now, self.is_for_replicas)
+    fn withholds(&self, event: &Event, audience: Audience, now: u64) -> bool {
+        audience.barred_from(self.way_out, event, now).is_some()
     }
 
     fn outgoing(&self, event: &Arc<Event>, is_ephemeral: bool) -> Outgoing {
-        let (event, is_for_replicas) = (Arc::clone(event), self.is_for_replicas);
-        Outgoing { event, is_ephemeral, is_for_replicas, since: Instant::now() }
+        Outgoing {
+            event: Arc::clone(event),
+            is_ephemeral,
+            way_out: self.way_out,
+            since: Instant::now(),
+        }
     }
 
     /// Queues an entry if it is for this topic. False when the queue is full.
     fn offer(&self, entry: &LogEntry, now: u64) -> bool {
         if entry.topic.as_ref() != Some(&self.topic)
             || *entry.origin == *self.swarm
-            || self.withholds(&entry.event, now)
+            || self.withholds(&entry.event, entry.reach.audience, now)
         {
             return true;
         }

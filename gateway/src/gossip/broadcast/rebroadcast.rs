@@ -11,6 +11,7 @@ use super::send_queue::Outgoing;
 use crate::{
     clock::unix_now,
     gossip::topics::state::TopicState,
+    pipeline::WayOut,
     protocol::{Event, frame::MAX_GOSSIP_BYTES},
 };
 
@@ -78,7 +79,7 @@ impl Rebroadcaster {
 }
 
 fn to_outgoing(event: Arc<Event>) -> Outgoing {
-    Outgoing { event, is_ephemeral: false, is_for_replicas: false, since: Instant::now() }
+    Outgoing { event, is_ephemeral: false, way_out: WayOut::PublicTopic, since: Instant::now() }
 }
 
 #[cfg(test)]

@@ -5,10 +5,12 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::protocol::{
-    Event,
-    frame::{self, MAX_ANNOUNCED},
-    kinds,
+use crate::{
+    pipeline::WayOut,
+    protocol::{
+        Event,
+        frame::{self, MAX_ANNOUNCED},
+    },
 };
 
 /// Queue length of a topic. When it is full, the publisher continues from the log later.
@@ -47,7 +49,7 @@ pub struct Outgoing {
     pub event: Arc<Event>,
     /// Not stored, so peers cannot fetch it: it is sent in full or not at all.
     pub is_ephemeral: bool,
-    pub is_for_replicas: bool,
+    pub way_out: WayOut,
     /// When it was queued.
     pub since: Instant,
 }
@@ -57,7 +59,7 @@ impl Outgoing {
     fn too_late(&self, now: Instant, unix: u64) -> Option<&'static str> {
         if self.is_ephemeral && now.saturating_duration_since(self.since) > EPHEMERAL {
             Some("ephemeral too old")
-        } else if kinds::is_withheld_from_peers(&self.event, unix, self.is_for_replicas) {
+        } else if self.way_out.bars(&self.event, unix).is_some() {
             Some("expired")
         } else {
             None
@@ -319,7 +321,7 @@ pub mod tests {
         Outgoing {
             event: event.into(),
             is_ephemeral,
-            is_for_replicas: false,
+            way_out: WayOut::PublicTopic,
             since: Instant::now(),
         }
     }

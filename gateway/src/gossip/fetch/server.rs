@@ -30,7 +30,7 @@ use crate::{
     },
     metrics::{CauseLabels, Metrics},
     pipeline::{EventReader, JoinedTopics, PrivateTopics, Seq},
-    protocol::{EventId, TopicName, kinds},
+    protocol::{EventId, TopicName},
     tasks::Tasks,
 };
 
@@ -423,11 +423,7 @@ impl Shared {
             for event in found {
                 let json = event.json();
                 if json.len() > answer.longest
-                    || kinds::is_withheld_from_peers(
-                        &event,
-                        now,
-                        self.private.is_for_replicas(topic),
-                    )
+                    || self.private.way_out(topic).bars(&event, now).is_some()
                 {
                     answer.too_long.push((event.created_at, event.id));
                 } else {
@@ -481,7 +477,12 @@ impl Shared {
                 if !missing.contains(&event.id) {
                     continue;
                 }
-                if kinds::is_withheld_from_peers(event, now, self.private.is_for_replicas(topic)) {
+                if entry
+                    .reach
+                    .audience
+                    .barred_from(self.private.way_out(topic), event, now)
+                    .is_some()
+                {
                     answer.too_long.push((event.created_at, event.id));
                 } else {
                     let _permit = self.requests.acquire().await;

@@ -290,6 +290,7 @@ impl Membership {
         // topic's tasks may take a while to stop.
         let forgotten = private_topic.keep().forget_secrets().await;
         self.private_registry.remove(name);
+        self.private.set_joined(name, false);
         if let Some(swarm) = self.swarms.get(name) {
             self.end(&swarm).await;
         }
@@ -363,7 +364,7 @@ impl Membership {
 
     async fn enter_private(&self, private_topic: Arc<PrivateTopic>) {
         let name = private_topic.topic().name.clone();
-        self.private.insert(&name);
+        self.private.set_joined(&name, true);
         let mut first = Vec::new();
         for entry in private_topic.keep().peers() {
             let Ok(peer) = configured_peers::parse(entry) else { continue };

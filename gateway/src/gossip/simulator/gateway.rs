@@ -17,7 +17,7 @@ use crate::{
         discovery::{dht_slot::Slot, join_retry, reconnect, rounds},
         fetch::schedule::FetchRequest,
     },
-    pipeline::Outcome,
+    pipeline::{Outcome, WayOut},
     protocol::{
         Event, EventId,
         frame::{self, GossipFrame, MAX_GOSSIP_BYTES},
@@ -263,7 +263,12 @@ impl World {
         let since = self.instant();
         let here = &mut self.nodes[node];
         here.events.insert(event.id, (*event).clone());
-        here.waiting.push(Outgoing { event, is_ephemeral: false, is_for_replicas: false, since });
+        here.waiting.push(Outgoing {
+            event,
+            is_ephemeral: false,
+            way_out: WayOut::PublicTopic,
+            since,
+        });
         self.plan(node, Duration::ZERO, SimEvent::Send);
     }
 

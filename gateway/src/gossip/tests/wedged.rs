@@ -50,7 +50,7 @@ async fn a_gossip_instance_that_accepts_no_messages_is_replaced() {
         let event = Arc::new(event(1, "never said"));
         let since = tokio::time::Instant::now();
         queue
-            .try_send(Outgoing { event, is_ephemeral: false, is_for_replicas: false, since })
+            .try_send(Outgoing { event, is_ephemeral: false, way_out: WayOut::PublicTopic, since })
             .unwrap();
         let rebroadcasts = mpsc::channel(1).1;
         let mut outbound = TopicSender::new(waits, rebroadcasts, state.clone(), a.metrics.clone());

@@ -6,6 +6,7 @@ import { moderation } from "./moderation.js";
 import { owners } from "./owners.js";
 import { plugins } from "./plugins.js";
 import { refused } from "./refused.js";
+import { siteRequest } from "./sites.js";
 import { start } from "./start.js";
 import { topic } from "./topic.js";
 import { topics } from "./topics.js";
@@ -38,6 +39,8 @@ let timer = 0;
 
 const alerts = region((/** @type {string[][]} */ all) => all.map(([tone, text]) =>
     notice(tone, text.split("`").map((part, index) => (index % 2 ? code(part) : part)))), byId("alerts"));
+const requests = region((/** @type {{sites: Site[], role: Overview["role"]}} */ { sites, role }) =>
+    sites.map((site) => siteRequest(site, role, () => update())), byId("requests"));
 const health = region((/** @type {string[]} */ [tone, text]) => {
     byId("health").className = `badge ${tone}`;
     return text;
@@ -114,6 +117,7 @@ async function update(isPeriodic = false) {
         failure = error;
     }
     session.show(overview.role);
+    requests.show({ sites: overview.status?.sites.filter(({ state }) => state === "requested") ?? [], role: overview.role });
     const before = current?.view;
     const view = openView();
     const isDue = !isPeriodic || !view.isCostly || view !== before || number % COSTLY_UPDATE_EVERY === 0;

@@ -97,6 +97,11 @@ function outcomeOf({ here, sent, missing_there, reasons_there }) {
     return `did not get it (${Object.keys(reasons_there).join("; ") || "not sent, or no answer"}).`;
 }
 
+/** @type {(owner: Owner) => HTMLElement} */
+export const unfetched = ({ npub, unfetched_messages: count }) =>
+    notice("warn", `No client has fetched ${plural(count, "direct message")} for ${short(npub)} yet. Add `, code(`${clientUrl()}/`),
+        " to the DM relays in your client. Jumble also needs Settings → System → “Allow insecure connections”.");
+
 /** @type {(owner: Owner, refresh: () => Promise<void>) => Child} */
 function inboxOf(owner, refresh) {
     const { inbox, pubkey: key, npub } = owner;
@@ -106,7 +111,7 @@ function inboxOf(owner, refresh) {
         if (await signAndPublish(owner, event).finally(refresh)) toast(done);
     }
     const turnOn = () => confirm("Turn the inbox on?",
-        ["Other gateways can then deliver direct messages to this one. Everyone can see that you have an inbox, and when it is online. Afterwards, add ", code(`${clientUrl()}/`), " to the DM relays in your client."],
+        ["Other gateways can then deliver direct messages to this one. Everyone can see that you have an inbox, and when it is online. Afterwards, add ", code(`${clientUrl()}/`), " to the DM relays in your client. In Jumble, do that under Messages, which also publishes the key that senders need (kind 10044), and turn on Settings → System → “Allow insecure connections”."],
         "Sign and turn on", () => change("inbox_on", "The inbox is on."));
     const turnOff = () => confirm("Turn the inbox off?", "Other gateways can no longer deliver direct messages to this one.",
         "Sign and turn off", () => change("inbox_off", "The inbox is off."));
@@ -157,6 +162,7 @@ export function owners(context) {
     const cards = region((/** @type {{owner: Owner, lists: ListHistory[]}[]} */ all) => all.map(({ owner, lists }) =>
         card(h("span", { title: owner.npub }, short(owner.npub)),
             inboxOf(owner, refresh),
+            owner.unfetched_messages > 0 && unfetched(owner),
             h("h3", {}, "Lists"),
             listsOf(owner, lists, refresh),
             owner.configured ? muted("Set in relay.owners.") : button("Remove owner", () => remove(owner), { about: short(owner.npub) }))));

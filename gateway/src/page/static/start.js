@@ -2,14 +2,14 @@
 import { base, clientUrl, ownerCommand, request } from "./api.js";
 import { fill, h, region } from "./dom.js";
 import { liveNotes, whereabouts } from "./notes.js";
-import { addOwnerForm } from "./owners.js";
+import { addOwnerForm, unfetched } from "./owners.js";
 import { qrCode } from "./pictures.js";
 import { Relay, allowAuthentication } from "./relay.js";
 import { card, choices, columns, configFile, copyable, facts, form, identifier, link, muted, notice, p, signInNotice, stack, topicLink } from "./widgets.js";
 
 /** @type {[string, string][]} */
 const RECIPES = [
-    ["Jumble", "Settings → Relays → Read & Write Relays → Add, then Save. When you post, leave “Protected” off."],
+    ["Jumble", "Settings → Relays → Read & Write Relays → Add, then Save. Turn on Settings → System → “Allow insecure connections”. Leave “Protected” off, except in private topics."],
     ["noStrudel", "Settings → Mailboxes → add it to the outbox and the inbox relays."],
     ["Snort", "Settings → Relays → Add, then Save. “Use Local Relay” is only a cache."],
     ["Notedeck", "Settings → Configure relays → Add relay."],
@@ -24,7 +24,7 @@ export function start(context) {
     const { overview, description } = context;
     const isLoopback = LOOPBACK.test(base.hostname);
     const owners = region((/** @type {Owner[]} */ all) => all.length
-        ? [p("This gateway belongs to", all.map(({ pubkey }) => [" ", identifier("npub", pubkey)]), "."), p(link("owners", "See where your notes went"))]
+        ? [p("This gateway belongs to", all.map(({ pubkey }) => [" ", identifier("npub", pubkey)]), "."), all.filter((owner) => owner.unfetched_messages > 0).map(unfetched), p(link("owners", "See where your notes went"))]
         : [p("Nobody yet. An owner's notes are shared at once and kept forever, and so are old versions of their follow list."), addOwnerForm(context)]);
     const test = testNote(context);
     const connect = card("Add this relay to your client",

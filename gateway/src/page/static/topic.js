@@ -4,8 +4,9 @@ import { h, region } from "./dom.js";
 import { plural, short } from "./format.js";
 import { liveNotes } from "./notes.js";
 import { network, qrCode } from "./pictures.js";
+import { allowedSites } from "./sites.js";
 import { stateOf } from "./topics.js";
-import { button, card, code, columns, configFile, confirm, copyable, dialog, facts, link, muted, notice, p, row, signInNotice, stack, table, toast } from "./widgets.js";
+import { button, card, code, columns, confirm, copyable, dialog, facts, link, muted, notice, p, row, signInNotice, stack, table, toast } from "./widgets.js";
 
 /** @type {Record<string, string>} */
 const FOUND_BY = { dht: "DHT", mdns: "local network", configured: "link or setting", remembered: "known before", incoming: "it found us" };
@@ -54,6 +55,7 @@ export function topic(context) {
             secret?.is_admin && [button("Invite one gateway", () => invite(true), { primary: true }), button("Invite several", () => invite(false))],
             button("Leave", () => leave(secret?.is_admin ?? false))),
     ]);
+    const sites = region((/** @type {Site[]} */ allowed) => allowedSites(allowed, overview.role, refresh));
     const picture = region(network);
     const peers = region((/** @type {Peer[]} */ all) => table(
         ["Neighbor", "Found by", "Connection"],
@@ -76,16 +78,17 @@ export function topic(context) {
                     card("Use and share",
                         p("A client with this URL reads and writes only this topic:"),
                         copyable(clientUrl(name), "topic URL"),
-                        joined.private && h("details", {},
-                            h("summary", {}, "Using it from a web client"),
-                            p("Apps on this machine can read this topic, but web sites cannot. To allow the site of your client, add it to ", configFile(overview), ", and restart the gateway:"),
-                            h("pre", {}, '[relay]\ntrusted_origins = ["https://client.example.org"]')),
+                        joined.private && [sites.element, h("details", {},
+                            h("summary", {}, "Using it from Jumble"),
+                            p("Turn on Settings → System → “Allow insecure connections”. Search for the URL, choose “Go to relay”, allow the site here, and reload Jumble. Post with “Protected” on."),
+                            notice("warn", "A client can also send a note to public relays by itself, which the gateway cannot prevent. Jumble does so with reactions and reposts, and with notes that are not protected. To prevent it, all members list only their gateway under Settings → Relays → Read & Write Relays."))],
                         isOperator ? actions.element : signInNotice("invite others or leave")),
                     card("Neighbors", picture.element, peers.element, search.element)),
                 card("Live notes", liveNotes(context, { topic: name }))),
         ],
         async update({ status }) {
             state.show(status?.topics.find((other) => other.name === name) ?? joined);
+            sites.show(status?.sites.filter((site) => site.topic === name && site.state === "allowed") ?? []);
             /** @type {{peers: Peer[], private?: PrivateTopic, topic?: {steps?: Record<string, {error: string | null, result: string | null}>}}} */
             const reply = await (isOperator ? command("topic_show", { name }) : command("peers"));
             const here = reply.peers.filter((peer) => Object.hasOwn(peer.topics, name));

@@ -14,13 +14,14 @@ interface Overview { role: "visitor" | "local" | "operator"; now: number; status
 interface Status {
     version: string; uptime_s: number; trouble: string | null; data_dir: string; relay_url: string;
     endpoint: string; addresses: string[]; store: { events: number; bytes: number };
-    topics: Topic[]; upstreams: Stream[]; plugins: PluginSummary[];
+    topics: Topic[]; sites: Site[]; upstreams: Stream[]; plugins: PluginSummary[];
     config: { file: string | null; errors: string[]; needs_restart: string[] };
 }
 interface Topic {
     name: string; private: boolean; how: string; state: string; reason: string | null;
     neighbors: { id: string; found_by: string }[];
 }
+interface Site { origin: string; topic: string; state: "allowed" | "requested" | "not_joined" }
 interface PrivateTopic { is_admin: boolean; is_admitted: boolean; members: { id: string }[] }
 interface Peer { id: string; topics: Record<string, string>; path?: string; address?: string; rtt_ms?: number }
 interface Problem { state: string; reason?: string | null; trouble?: string | null; error?: string | null }
@@ -37,7 +38,7 @@ interface Refusal {
 interface Ban { key?: string; event?: string; address?: string; reason: string }
 interface Held { event: NostrEvent; reason: string; received_at: number }
 interface Owner {
-    npub: string; pubkey: string; configured: boolean;
+    npub: string; pubkey: string; configured: boolean; unfetched_messages: number;
     inbox: { problem: string | null; expires_at: number | null } | null;
 }
 interface ListVersion { version: number; created_at: number; entries: number }

@@ -8,10 +8,10 @@ use tokio::time::timeout;
 use super::*;
 use crate::{
     pipeline::{
-        Affected, Context, Decision, Direction, DiscardReason, JoinedTopics, PolicyWorker,
-        Presence, Removal, Routes, StoreError, Withheld, Write, WriteOutcome, config::LimitsConfig,
+        Context, Decision, Direction, DiscardReason, JoinedTopics, PolicyWorker, Presence, Removal,
+        Routes, StoreError, Withheld, Write, WriteOutcome, config::LimitsConfig,
     },
-    protocol::{VerifiedEvent, test_events::Author},
+    protocol::{TopicName, VerifiedEvent, test_events::Author},
 };
 
 /// A writer that commits when the test tells it to.
@@ -38,10 +38,6 @@ impl EventWriter for Slow {
     fn presence(&self, event: &Event, _topics: &[TopicName]) -> Result<Presence, StoreError> {
         let is_known = self.known.lock().contains(&event.id);
         Ok(if is_known { Presence::Known } else { Presence::Unknown })
-    }
-
-    fn affected(&self, _event: &Event) -> Result<Affected, StoreError> {
-        Ok(Affected::default())
     }
 
     fn write(&self, write: Write) -> Result<(), StoreError> {
@@ -105,7 +101,7 @@ fn candidate(content: &str) -> Candidate {
     let event = Author::new(1).sign(unix_now(), 1, &[], content);
     let origin =
         Origin::Client { connection: 1, address: [127, 0, 0, 1].into(), viewer: Arc::default() };
-    Candidate { event, origin, target: Target::Routed }
+    Candidate { event, origin, target: Target::ROUTED }
 }
 
 fn again(candidate: &Candidate) -> Candidate {

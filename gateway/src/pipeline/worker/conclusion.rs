@@ -2,15 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{
-    Obstacle, PendingDecision, Shared, answer, client, deleted, own_topic, removed, vanished,
-};
+use super::{Obstacle, PendingDecision, Shared, answer, deleted, removed, vanished};
 use crate::{
     pipeline::{
-        Affected, Context, Decision, Direction, DiscardReason, EphemeralEvent, LocalReason,
-        LocalWrite, MAX_IN_FLIGHT, Origin, Outcome, PendingReview, PolicyWorker, StoreError,
+        Audience, Context, Decision, Direction, DiscardReason, EphemeralEvent, LocalReason,
+        MAX_IN_FLIGHT, Origin, Outcome, PendingReview, PolicyWorker, Presence, StoreError, Target,
         Withheld, Write, WriteOutcome,
         answer::Answer,
+        placement::{Placed, PluginChoice, WayIn},
         refusals::{Cause, Grounds},
     },
     protocol::{Event, Prefix, Reason, TopicName, VerifiedEvent, kinds},
@@ -32,107 +31,83 @@ pub(super) fn conclude(
         }
         _ => None,
     };
-    match decision {
-        Decision::Accept | Decision::Hold { route: None, .. } => {}
+    let route = match decision {
+        Decision::Accept => None,
+        Decision::Route(route) => Some(route),
+        Decision::Hold { route, .. } => route,
         Decision::Reject(reason) => {
             let refused = rejected(Withheld::Because(reason), policy);
             if refused.outcome.is_settled() {
-                record_refusal(&deciding.event, &deciding.origin, shared);
+                record_refusal(&deciding.event, &deciding.way.origin, shared);
             }
             return deciding.answer(refused);
         }
         Decision::ShadowReject => {
-            record_refusal(&deciding.event, &deciding.origin, shared);
+            record_refusal(&deciding.event, &deciding.way.origin, shared);
             return deciding.answer(rejected(Withheld::Silently, policy));
         }
-        Decision::Route(chosen) | Decision::Hold { route: Some(chosen), .. } => {
-            let mut topics = shared.routing.ours(&chosen);
-            deciding.for_all = false;
-            if kinds::barred_from_public_topics(&deciding.event, deciding.received_at).is_some() {
-                topics.retain(|topic| shared.routing.private.contains(topic));
-            }
-            if deciding.confined {
-                topics.retain(|topic| deciding.affected.topics.contains(topic));
-            }
-            // An event from a swarm stays in the topic that delivered it.
-            if let Some(own) = own_topic(&deciding.event, &deciding.origin)
-                && !topics.contains(own)
-            {
-                topics.push(own.clone());
-            }
-            deciding.topics = topics;
-        }
-    }
-
-    // An event published for everyone does not become private by affecting events in a private topic.
-    let stays_public = deciding.for_all && deciding.affected.public;
-    let confined = deciding.confined;
-    let is_private = |topics: &[TopicName]| {
-        confined || shared.routing.private.are_all_private(topics) && !stays_public
     };
-    let was_private = is_private(&deciding.topics);
-    if let Err(stays) = filter_outbound_topics(&mut deciding, policy) {
-        // Without its private topics the event would be public. A client that published it to topics did not
-        // want that either.
-        if was_private || deciding.for_topics {
-            return deciding.answer(rejected(stays, policy));
-        }
+    if let Err(refused) = choose_topics(&mut deciding, route, shared, policy) {
+        return deciding.answer(refused);
     }
-    let private = is_private(&deciding.topics);
-    if let Some(reason) = review
-        && (deciding.is_hidden || !deciding.is_duplicate)
-    {
-        return hold_for_review(deciding, reason, private, shared);
-    }
-    let is_copy = deciding.is_repeated
-        && matches!(deciding.local, Some(LocalReason::Localhost | LocalReason::CachingClient));
-    if is_copy && deciding.is_ephemeral() {
-        return deciding.answer(Answer::accepted(Outcome::Shadowed));
-    }
-    // Without its private topics a new event would be public, so it keeps them.
-    let local = deciding
-        .local
-        .filter(|_| !private || is_copy)
-        .map(|reason| keep_local(&mut deciding, reason));
-    let is_ephemeral = deciding.is_ephemeral();
-    let hides_newer = client(&deciding.origin).is_some_and(|viewer| {
-        let Affected { topics, public, .. } = &deciding.affected;
-        !public && !topics.is_empty() && !topics.iter().any(|t| viewer.may_read_topic(t))
+    let placement = &deciding.placed.placement;
+    let is_unchanged = deciding.related.present.as_ref().is_some_and(|present| {
+        matches!(deciding.presence, Presence::Known | Presence::KnownElsewhere)
+            && deciding.placed.hold.is_none()
+            && present.audience == placement.audience
+            && placement.topics.iter().all(|topic| present.topics.contains(topic))
     });
+    if let Some(reason) = review
+        && (deciding.is_hidden || !is_unchanged)
+    {
+        return hold_for_review(deciding, reason, shared);
+    }
+    let is_ephemeral = deciding.is_ephemeral();
     let PendingDecision {
-        event, origin, mut topics, is_hidden, obstacle, vanish, reply, held, ..
+        event,
+        way,
+        related,
+        placed,
+        is_hidden,
+        obstacle,
+        vanish,
+        reply,
+        permits,
+        ..
     } = deciding;
+    let (WayIn { origin, .. }, Placed { mut placement, hold, remark, .. }) = (way, placed);
+    let hides_newer = origin.viewer().is_some_and(|viewer| {
+        related.affected.iter().any(|version| !viewer.may_read_placed(&event, version))
+    });
+    let answer = move |result: Answer| answer(reply, result.remarking(remark));
     match obstacle {
         None => {}
         Some(Obstacle::Banned) => {
             // The ban may have been lifted since.
             let reason = shared.moderation.refusal(&event).unwrap_or(Reason::blocked("banned"));
-            return answer(reply, shadowed(Cause::Ban, reason));
+            return answer(shadowed(Cause::Ban, reason));
         }
         // The store refuses it, and must not record it as discarded in these topics.
-        Some(Obstacle::Deleted) => topics.clear(),
+        Some(Obstacle::Deleted) => placement.topics.clear(),
     }
     if is_ephemeral {
-        let Some((topics, audience)) = shared.recent.record(&event.id, topics, private) else {
+        let Some((topics, reach)) = shared.recent.record(&event.id, placement) else {
             let known = if is_hidden { Outcome::Shadowed } else { Outcome::Duplicate };
-            return answer(reply, Answer::accepted(known));
+            return answer(Answer::accepted(known));
         };
         // Sending fails only when there are no subscribers.
-        let _ = shared.ephemerals.send(EphemeralEvent {
-            event,
-            topics: topics.into(),
-            is_local: local.is_some(),
-            audience,
-            origin,
-        });
-        return answer(reply, Answer::accepted(Outcome::Passed));
+        let _ =
+            shared.ephemerals.send(EphemeralEvent { event, topics: topics.into(), reach, origin });
+        return answer(Answer::accepted(Outcome::Passed));
     }
 
-    if event.kind == kinds::DELETION && origin.topic().is_some_and(|own| !topics.contains(own)) {
+    if event.kind == kinds::DELETION
+        && origin.topic().is_some_and(|own| !placement.topics.contains(own))
+    {
         // The event is stored, but not in this topic, whose members would offer it again and again.
         record_refusal(&event, &origin, shared);
     }
-    let is_client = client(&origin).is_some();
+    let is_client = origin.viewer().is_some();
     let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
         let accepted = Answer::accepted;
         let superseded =
@@ -150,21 +125,22 @@ pub(super) fn conclude(
             }
             // Not recorded: peers, relays and files have old versions all the time.
             Ok(WriteOutcome::Superseded) => {
-                Answer { outcome: Outcome::Refused(superseded()), grounds: None }
+                Answer { outcome: Outcome::Refused(superseded()), grounds: None, remark: None }
             }
             Ok(WriteOutcome::Deleted) => Answer::verified(Cause::Deleted, deleted()),
             Ok(WriteOutcome::Vanished) => Answer::verified(Cause::Deleted, vanished()),
             Ok(WriteOutcome::Removed) => Answer::verified(Cause::Deleted, removed()),
             Err(error) => not_stored(&error),
         };
-        answer(reply, outcome);
+        answer(outcome);
         // Release the permits here: the submitter may be stalled while other copies wait.
-        drop(held);
+        drop(permits);
     });
     // Events that wait for external answers will not reach the store soon.
     let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
         .saturating_sub(shared.aside.load(Ordering::Relaxed));
-    let write = Write { event, topics, private, local, vanish, in_flight, origin, done };
+    let is_known = related.present.is_some();
+    let write = Write { event, placement, is_known, hold, vanish, in_flight, origin, done };
     if let Err(error) = shared.writer.write(write) {
         // The write took the reply with it, so the submitter sees a closed channel.
         tracing::error!(%error, "the store no longer accepts events");
@@ -190,7 +166,7 @@ fn shadowed(cause: Cause, reason: Reason) -> Answer {
 }
 
 /// Puts an event into the review queue instead of the store.
-fn hold_for_review(deciding: PendingDecision, reason: String, private: bool, shared: &Shared) {
+fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
     let refused = |text: &'static str, grounds| {
         Answer::with(Outcome::Refused(Reason::blocked(text)), grounds)
     };
@@ -199,13 +175,21 @@ fn hold_for_review(deciding: PendingDecision, reason: String, private: bool, sha
         return deciding.answer(refused("rejected by the policy of this relay", grounds));
     }
     let grounds = Grounds::of_review("held for review", &reason);
-    let PendingDecision { event, origin, topics, local, received_at, reply, held, .. } = deciding;
-    let (writer, from) = (shared.writer.clone(), origin.topic().cloned());
-    // The approval replaces the wait of a new author's first events.
-    let local = local.filter(|reason| !matches!(reason, LocalReason::Held { .. }));
-    let origin = local.map_or_else(|| origin.log_name(), LocalReason::log_name);
+    let PendingDecision { event, way, placed, reply, permits, .. } = deciding;
+    let (writer, from) = (shared.writer.clone(), way.origin.topic().cloned());
+    let mut placement = placed.placement;
+    // The approval replaces the wait.
+    if let Some(hold) = placed.hold {
+        (placement.audience, placement.topics) = match hold.then {
+            Audience::Public | Audience::Local(LocalReason::Held) => {
+                (Audience::Public, hold.topics)
+            }
+            local => (local, Vec::new()),
+        };
+    }
+    let (origin, received_at) = (way.origin.log_name(), way.received_at);
     let review =
-        PendingReview { event: Event::clone(&event), reason, origin, topics, private, received_at };
+        PendingReview { event: Event::clone(&event), reason, origin, placement, received_at };
     let done = move |queued| {
         let outcome = match queued {
             Ok(true) => {
@@ -221,49 +205,55 @@ fn hold_for_review(deciding: PendingDecision, reason: String, private: bool, sha
             Err(error) => not_stored(&error),
         };
         answer(reply, outcome);
-        drop(held);
+        drop(permits);
     };
     shared.writer.hold_for_review(review, Box::new(done));
 }
 
-/// Takes an event out of its topics. Requests to delete and to vanish stay in those of their targets.
-fn keep_local(deciding: &mut PendingDecision, reason: LocalReason) -> LocalWrite {
-    let topics = deciding.topics.clone();
-    let is_request = matches!(deciding.event.kind, kinds::DELETION | kinds::VANISH);
-    deciding.topics.retain(|topic| is_request && deciding.affected.topics.contains(topic));
-    LocalWrite { reason, topics }
-}
-
-/// Asks the policy which topics the event may enter, and removes the others. This happens before the event is
-/// stored in them, because other members can fetch it from then on. The topic that delivered the event is not
-/// checked.
+/// Places the event with the route of a plugin, and without the topics that plugins keep it out of.
 ///
 /// # Errors
-/// When no topic is left.
-fn filter_outbound_topics(
+/// With the answer if the event is refused.
+fn choose_topics(
     deciding: &mut PendingDecision,
+    route: Option<Vec<TopicName>>,
+    shared: &Shared,
     policy: &mut dyn PolicyWorker,
-) -> Result<(), Withheld> {
-    if deciding.is_released
-        || deciding.topics.is_empty()
-        || !policy.has_plugins_for(Direction::ToTopics)
-    {
+) -> Result<(), Answer> {
+    let refused = |reason| Answer::verified(Cause::Access, reason);
+    let mut plugins = PluginChoice { route, withheld: Vec::new() };
+    if plugins.route.is_some() {
+        deciding.place(&plugins, shared).map_err(refused)?;
+    }
+    let WayIn { origin, target, received_at, .. } = &deciding.way;
+    if target.is_decided() || !policy.has_plugins_for(Direction::ToTopics) {
         return Ok(());
     }
-    let PendingDecision { event, origin, topics, received_at, .. } = deciding;
+    // Asked before the event is stored in the topics, because other members can fetch it from then on.
+    let wanted = &deciding.placed.wanted;
     let own = origin.topic();
-    let out: Vec<_> = topics.iter().filter(|topic| Some(*topic) != own).cloned().collect();
+    let out: Vec<_> = wanted.topics.iter().filter(|topic| Some(*topic) != own).cloned().collect();
     if out.is_empty() {
         return Ok(());
     }
     let received_at = *received_at;
     let context = Context { direction: Direction::ToTopics, origin, topics: &out, received_at };
-    let left = policy.check_outbound(event, &context);
-    let may = left.as_deref().unwrap_or_default();
-    topics.retain(|topic| Some(topic) == own || may.contains(topic));
-    match left {
-        Err(stays) if topics.is_empty() => Err(stays),
-        _ => Ok(()),
+    let is_named = origin.viewer().is_some() && !matches!(target, Target::Routed(_));
+    let allowed = match policy.check_outbound(&deciding.event, &context) {
+        Ok(allowed) => allowed,
+        // The sender meant it for these topics only.
+        Err(how)
+            if out.len() == wanted.topics.len() && (is_named || wanted.audience.is_private()) =>
+        {
+            return Err(rejected(how, policy));
+        }
+        Err(_) => Vec::new(),
+    };
+    plugins.withheld = out.into_iter().filter(|topic| !allowed.contains(topic)).collect();
+    if plugins.withheld.is_empty() {
+        Ok(())
+    } else {
+        deciding.place(&plugins, shared).map_err(refused)
     }
 }
 

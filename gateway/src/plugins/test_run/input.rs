@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     pipeline::{
-        Direction, Origin, PeerId, PrivateTopics, RotationMember, RotationQuestion, Viewer,
+        Direction, Origin, PeerId, PrivateTopics, Role, RotationMember, RotationQuestion, Viewer,
     },
     plugins::package::manifest::{OriginKind, Way, World},
     protocol::{Event, PublicKey, TopicName, VerifiedEvent, compute_id},
@@ -154,7 +154,7 @@ impl Line {
         let origin = match self.origin.unwrap_or(OriginKind::Client) {
             OriginKind::Client => {
                 let keys = self.authenticated.into_iter().collect();
-                let viewer = Arc::new(Viewer::new(keys, false, &PrivateTopics::default()));
+                let viewer = Arc::new(Viewer::new(Role::Remote, keys, &PrivateTopics::default()));
                 let address = self.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
                 Origin::Client { connection: 1, address, viewer }
             }

@@ -58,7 +58,7 @@ fn a_plugin_sees_the_authenticated_keys() {
     let mut plugins = Plugins::new().fixture("a", "").load();
     assert_eq!(plugins.answer("keys"), "blocked: []");
     let keys = [PublicKey([0xab; 32]), PublicKey([1; 32])].into();
-    let viewer = Arc::new(Viewer::new(keys, false, &Default::default()));
+    let viewer = Arc::new(Viewer::new(crate::pipeline::Role::Remote, keys, &Default::default()));
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let origin = Origin::Client { connection: 1, address, viewer };
     let expected = format!("[\"{}\", \"{}\"]", "01".repeat(32), "ab".repeat(32));

@@ -1,11 +1,14 @@
 //! Authenticates clients (NIP-42), with one or several keys, and checks what they may read and write.
 
-use futures_util::FutureExt;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, OptionFuture},
+};
 
 use super::{CompletedTask, Session, SessionEnd};
 use crate::{
     clock::unix_now,
-    pipeline::{Origin, Scope},
+    pipeline::{Role, Scope, WayOut},
     protocol::{
         Event, EventId, Filter, OwnUrls, Prefix, PublicKey, Reason, VerifiedEvent, client_message,
         hex, kinds,
@@ -105,10 +108,18 @@ impl Session {
         }
         self.viewer.add_key(key);
         self.relay.root.authenticated(key);
-        if let Origin::Client { viewer, .. } = &mut self.origin {
-            *viewer = self.viewer.load_full();
-        }
+        self.note_private_use();
         Ok(())
+    }
+
+    /// Tells the rule for `/` if this client uses a private topic.
+    pub(super) fn note_private_use(&self) {
+        if let Scope::Topic(name) = &self.scope
+            && self.relay.private.way_out(name) == WayOut::PrivateTopic
+            && self.viewer.load().may_read_topic(name)
+        {
+            self.relay.root.uses_private_topic(self.app);
+        }
     }
 
     /// Whether to send the challenge as soon as the client connects.
@@ -151,15 +162,50 @@ impl Session {
         filters.iter().all(is_refused).then(|| Reason::new(Prefix::AuthRequired, text))
     }
 
+    /// The answer that replaces an empty result, if a web page asks only for drafts, wallets or app data that
+    /// another client wrote.
+    pub(super) fn refusal_of_personal(
+        &self,
+        filters: &[Filter],
+    ) -> OptionFuture<BoxFuture<'static, Option<Reason>>> {
+        let is_personal = |filter: &Filter| {
+            self.may_hide_personal(filter)
+                && filter.kinds.iter().flatten().all(|kind| kinds::is_hidden_from_pages(*kind))
+        };
+        let query = || {
+            let (reader, viewer) = (self.relay.reader.clone(), self.viewer.load_full());
+            let filters = filters.to_vec();
+            async move {
+                let hides = reader.hides_personal(filters, viewer).await.unwrap_or_default();
+                let text =
+                    "these kinds are visible only to their author, and to the site that wrote them";
+                hides.then(|| Reason::new(Prefix::AuthRequired, text))
+            }
+            .boxed()
+        };
+        (self.scope == Scope::All && filters.iter().all(is_personal)).then(query).into()
+    }
+
+    fn may_hide_personal(&self, filter: &Filter) -> bool {
+        let viewer = self.viewer.load();
+        viewer.role() == Role::Page
+            && filter.kinds.iter().flatten().any(|kind| kinds::is_hidden_from_pages(*kind))
+            && filter
+                .authors
+                .as_ref()
+                .is_none_or(|all| all.iter().any(|key| !viewer.keys().contains(key)))
+    }
+
     /// Whether the filter asks for messages of an account that has not authenticated.
     pub(super) fn needs_auth_for(&self, filter: &Filter) -> bool {
         names_messages(filter) && (self.is_unknown() || self.viewer.load().is_stranger_to(filter))
     }
 
-    /// Whether the query asks for messages that may be missing from its result.
+    /// Whether the query asks for messages or personal events that may be missing from its result.
     pub(super) fn withholds(&self, filters: &[Filter]) -> bool {
         filters.iter().any(|filter| {
             names_messages(filter) && !self.viewer.load().reads_all_messages_in(filter)
+                || self.may_hide_personal(filter)
         })
     }
 
@@ -170,10 +216,15 @@ impl Session {
     /// Why this connection may not access the topic of its URL, or `None`.
     fn refusal_of_topic(&self) -> Option<Reason> {
         let Scope::Topic(name) = &self.scope else { return None };
-        if self.is_unjoined {
-            return Some(Reason::restricted(not_joined(name)));
+        let (viewer, is_private) = (self.viewer.load(), self.relay.private.contains(name));
+        // The operator may have let its site in since it connected.
+        if is_private && viewer.may_read_topic(name) {
+            return None;
         }
-        if !self.relay.private.contains(name) || self.viewer.load().may_read_topic(name) {
+        if self.is_unjoined {
+            return Some(Reason::restricted(not_joined(name, &viewer)));
+        }
+        if !is_private {
             return None;
         }
         let prefix = if self.is_unknown() { Prefix::AuthRequired } else { Prefix::Restricted };

@@ -19,6 +19,7 @@ use crate::{
 const PARTING: Duration = Duration::from_secs(5);
 
 const TOPIC_LEFT: &str = "the gateway has left this topic";
+const DISALLOWED: &str = "this site may no longer use this topic";
 
 /// Why a session ends.
 pub(super) enum SessionEnd {
@@ -29,6 +30,8 @@ pub(super) enum SessionEnd {
     Stopping,
     /// The gateway left the topic of the connection's URL.
     TopicLeft,
+    /// The operator no longer lets this web site use that topic.
+    Disallowed,
     TooLong,
     Idle,
     Protocol,
@@ -69,10 +72,12 @@ impl Session {
                 None
             }
             SessionEnd::Stopping => Some((CloseCode::Away, "the gateway is shutting down")),
-            SessionEnd::TopicLeft => {
+            SessionEnd::TopicLeft | SessionEnd::Disallowed => {
+                let why =
+                    if matches!(end, SessionEnd::TopicLeft) { TOPIC_LEFT } else { DISALLOWED };
                 // Many clients show notices, but not close reasons.
-                let _ = self.send(client_message::notice(TOPIC_LEFT)).await;
-                Some((CloseCode::Away, TOPIC_LEFT))
+                let _ = self.send(client_message::notice(why)).await;
+                Some((CloseCode::Away, why))
             }
             SessionEnd::TooLong => {
                 let max = self.relay.config.max_message_bytes;

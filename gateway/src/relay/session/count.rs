@@ -74,8 +74,9 @@ impl Session {
         if filters.iter().any(|filter| self.needs_auth_for(filter)) {
             self.challenge().await?;
         }
-        let waiting =
-            Waiting { refusal_if_empty: self.refusal_if_empty(&filters), id, filters, query };
+        let of_personal = self.refusal_of_personal(&filters).await.flatten();
+        let refusal_if_empty = self.refusal_if_empty(&filters).or(of_personal);
+        let waiting = Waiting { refusal_if_empty, id, filters, query };
         self.counting.get_or_insert_default().waiting.push_back(waiting);
         Ok(())
     }
@@ -129,7 +130,7 @@ impl Session {
         let refusal = self.counting.as_mut().and_then(|counting| counting.refusal_if_empty.take());
         let answer = match result {
             Some(Ok(Count { count: 0, .. })) if let Some(reason) = &refusal => {
-                client_message::closed(&id, reason)
+                return self.answer(Some(reason.prefix), client_message::closed(&id, reason)).await;
             }
             Some(Ok(Count { count, approximate, hll })) => {
                 client_message::count(&id, count, approximate, hll.as_ref())

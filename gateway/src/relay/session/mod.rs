@@ -75,12 +75,9 @@ const PAGE: usize = 500;
 pub(super) struct ClientInfo {
     pub connection: u64,
     pub address: IpAddr,
-    /// A local program, or a web page in `relay.trusted_origins`. It may read private topics without
-    /// authenticating.
-    pub trusted: bool,
     pub viewer: SharedViewer,
     pub scope: Scope,
-    /// The URL names a topic that is not joined, so every request is refused.
+    /// The URL names a topic that is not joined, or a private one that the client may not know of.
     pub is_unjoined: bool,
     pub app: ClientApp,
     /// Set if the connection's URL names a public topic.
@@ -110,7 +107,7 @@ async fn open(
     visitor: Box<ClientInfo>,
     relay: Arc<Relay>,
 ) -> Session {
-    let ClientInfo { connection, address, trusted, viewer, scope, is_unjoined, app, visit, rates } =
+    let ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates } =
         *visitor;
     let mut config = WebSocketConfig::default();
     config.max_message_size = Some(relay.config.max_message_bytes);
@@ -126,7 +123,7 @@ async fn open(
     };
     let feed = relay.subscriptions.connect(connection, direct);
     let socket = WebSocketStream::from_raw_socket(*stream, Role::Server, Some(config)).await;
-    tracing::debug!(%address, trusted, ?scope, "connected");
+    tracing::debug!(%address, role = ?viewer.load().role(), ?scope, "connected");
     let open = Gauges { metrics: relay.metrics.clone(), subscriptions: 0 };
     open.metrics.connections.inc();
     // A silent connection ends after twice the timeout, which is divided into equal intervals.
@@ -250,6 +247,7 @@ impl Session {
         let (stop, idle) = (pin!(token.cancelled()), pin!(sleep(self.idle)));
         let mut waits = SessionTimers { stop, idle };
         let mut unflushed = 0;
+        self.note_private_use();
         if self.demands_auth()
             && let Err(end) = Box::pin(self.challenge()).await
         {
@@ -286,11 +284,14 @@ impl Session {
                 SessionEvent::Stop if self.visit.as_ref().is_some_and(Visit::is_over) => {
                     return SessionEnd::TopicLeft;
                 }
+                SessionEvent::Stop if self.viewer.has_lost_access() => {
+                    return SessionEnd::Disallowed;
+                }
                 SessionEvent::Stop => return SessionEnd::Stopping,
-
                 SessionEvent::Idle if self.pings == self.max_pings => return SessionEnd::Idle,
                 SessionEvent::Idle => {
                     self.pings += 1;
+                    self.note_private_use();
                     waits.idle.as_mut().reset(Instant::now() + self.idle);
                     self.out.ping().await.map_err(SessionEnd::from)
                 }

@@ -4,7 +4,9 @@ use futures_util::FutureExt;
 
 use super::{CompletedTask, Session, SessionEnd};
 use crate::{
-    pipeline::{Candidate, PublishResult, Scope, Target, refusals::Cause},
+    pipeline::{
+        Candidate, Origin, PublishResult, Scope, Target, owners::explained, refusals::Cause,
+    },
     protocol::{Event, EventId, Reason, client_message},
 };
 
@@ -41,6 +43,9 @@ impl Session {
         }
         let (id, bytes) = (event.id, event.json().len());
         self.bytes_in_flight += bytes;
+        if let Origin::Client { viewer, .. } = &mut self.origin {
+            *viewer = self.viewer.load_full();
+        }
         let (relay, origin, app) = (self.relay.clone(), self.origin.clone(), self.app);
         let done = move |result| CompletedTask::Published(Published { id, result, bytes });
         self.in_flight.push(match &self.scope {
@@ -48,7 +53,8 @@ impl Session {
             Scope::Topic(name) => {
                 let candidate =
                     Candidate { event, origin, target: Target::Topics(vec![name.clone()]) };
-                async move { done((relay.ingest.submit(candidate).await, None)) }.boxed()
+                async move { done(explained(relay.ingest.submit_explained(candidate).await)) }
+                    .boxed()
             }
         });
         Ok(None)

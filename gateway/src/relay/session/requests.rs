@@ -9,11 +9,14 @@ use crate::{
     clock::unix_now,
     pipeline::{ScanItem, Seq, StoreError},
     protocol::{
-        Filter, Prefix, Reason,
+        Event, Filter, Prefix, Reason,
         client_message::{self, Completeness, MessageError, Verb},
     },
     subscriptions::{Delivery, FeedBatch, Interest, Lagged},
 };
+
+/// Finds gift wraps in canonical JSON without parsing every event.
+const GIFT_WRAP_FIELD: &str = r#""kind":1059,"#;
 
 impl Session {
     pub(super) async fn open_subscription(
@@ -59,7 +62,12 @@ impl Session {
             self.challenge().await?;
         }
         self.generation += 1;
-        let interest = Interest { filters, scope: self.scope.clone(), viewer: self.viewer.clone() };
+        let interest = Interest {
+            filters,
+            scope: self.scope.clone(),
+            viewer: self.viewer.clone(),
+            owners: self.relay.owners.clone(),
+        };
         let (interest, generation) = (Arc::new(interest), self.generation);
         let ephemerals_after = Some(self.feed.ephemeral_position());
         let subscription = Subscription { interest, generation, ephemerals_after, _held: held };
@@ -99,7 +107,14 @@ impl Session {
         let id = scanning.subscription.clone();
         match item {
             Some(ScanItem::Events(events)) => {
+                let may_read_messages = !self.viewer.load().keys().is_empty();
                 for json in events {
+                    if may_read_messages
+                        && json.contains(GIFT_WRAP_FIELD)
+                        && let Ok(wrap) = Event::parse(&json)
+                    {
+                        self.relay.owners.record_fetched(&wrap);
+                    }
                     self.out.event(&id, &json).await?;
                 }
                 Ok(())
@@ -107,7 +122,13 @@ impl Session {
             Some(ScanItem::End { at, mut completeness }) => {
                 self.scanning = None;
                 let filters = self.open.get(&id).map_or(&[][..], |open| &open.interest.filters);
-                if !has_events && let Some(reason) = self.refusal_if_empty(filters) {
+                let refusal = match self.refusal_if_empty(filters) {
+                    _ if has_events => None,
+                    None => self.refusal_of_personal(filters).await.flatten(),
+                    refusal => refusal,
+                };
+                if let Some(reason) = refusal {
+                    Box::pin(self.challenge()).await?;
                     let subscription = id.to_string();
                     return Box::pin(self.refuse(MessageError::Closed {
                         verb: Verb::Req,

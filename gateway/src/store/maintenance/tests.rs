@@ -11,7 +11,10 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::{
-    pipeline::{EventReader, EventWriter, Origin, Presence, ScanItem, Scope, Write, WriteOutcome},
+    pipeline::{
+        Audience, EventReader, EventWriter, Origin, Placement, Presence, ScanItem, Scope, Write,
+        WriteOutcome,
+    },
     protocol::{Event, Filter, TopicName, VerifiedEvent, kinds, test_events::Author},
     store::Store,
 };
@@ -62,9 +65,9 @@ impl Bench {
             let write = |event: VerifiedEvent| {
                 let (done, outcome) = oneshot::channel();
                 let write = Write {
-                    topics: topics.clone(),
-                    private: false,
-                    local: None,
+                    placement: Placement::new(Audience::Public, topics.clone()),
+                    is_known: true,
+                    hold: None,
                     vanish: event.kind == kinds::VANISH,
                     in_flight: 0,
                     event,

@@ -10,7 +10,7 @@ use std::{
     path::Path,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::JoinHandle,
 };
@@ -18,7 +18,7 @@ use std::{
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{discarded, notify::StopFlag, open, search::Search};
-use crate::{protocol::PublicKey, tasks};
+use crate::{pipeline::Audience, protocol::PublicKey, tasks};
 use bloom::{BloomFilter, Rebuild};
 use newest::{AuthorNumbers, Newest};
 use topic_versions::Versions;
@@ -31,6 +31,8 @@ pub(super) struct MemoryIndex {
     pub ids: BloomFilter,
     /// Authors who vanished (NIP-62).
     pub vanished: BloomFilter,
+    /// A private event is or was stored, or waits for its review.
+    pub has_private: AtomicBool,
     pub newest: Newest,
     pub authors: AuthorNumbers,
     pub versions: Versions,
@@ -107,6 +109,13 @@ impl MemoryIndex {
             }
         }
         Ok(())
+    }
+
+    /// Must be called before an event with this audience is committed.
+    pub fn note_audience(&self, audience: Audience) {
+        if matches!(audience, Audience::Private | Audience::Isolated) {
+            self.has_private.store(true, Ordering::Release);
+        }
     }
 
     /// Counts removed events, which still take up space here.

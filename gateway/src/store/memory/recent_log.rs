@@ -56,7 +56,7 @@ struct EntryPositions {
 impl Entries {
     fn add(&mut self, entry: LogEntry) {
         let (id, seq) = (entry.event.id, entry.seq);
-        if entry.first {
+        if entry.is_first() {
             self.events.insert(id, EntryPositions { first: seq, later: Vec::new() });
         } else if let Some(steps) = self.events.get_mut(&id) {
             steps.later.push(seq);
@@ -67,7 +67,7 @@ impl Entries {
 
     fn drop_oldest(&mut self) -> bool {
         let Some(oldest) = self.list.pop_front() else { return false };
-        if oldest.first {
+        if oldest.is_first() {
             self.events.remove(&oldest.event.id);
         }
         self.bytes -= oldest.event.json().len();
@@ -125,9 +125,8 @@ impl RecentEvent<'_> {
         self.steps().any(|step| step.topic.as_ref() == Some(topic))
     }
 
-    /// Whether the event is only in private topics.
-    pub fn is_private(&self) -> bool {
-        !self.steps().any(|step| matches!(step.audience, Audience::Everybody { .. }))
+    pub fn is_public(&self) -> bool {
+        self.steps().any(|step| step.reach.audience == Audience::Public)
     }
 
     fn steps(&self) -> impl Iterator<Item = &LogEntry> {
@@ -236,7 +235,10 @@ impl RecentLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::test_events::Author;
+    use crate::{
+        pipeline::{Previous, Reach},
+        protocol::test_events::Author,
+    };
 
     fn events(count: u64) -> Vec<Arc<Event>> {
         let event = Author::new(1).sign(1, 1, &[], "");
@@ -249,9 +251,10 @@ mod tests {
     }
 
     fn entry(seq: Seq, event: &Arc<Event>, topic: &str, first: bool) -> LogEntry {
-        let audience = if first { Audience::first(false) } else { Audience::Empty };
+        let reach =
+            Reach::after(if first { Previous::None } else { Previous::Same }, Audience::Public);
         let topic = TopicName::new(topic).ok();
-        LogEntry { seq, event: event.clone(), topic, first, audience, origin: "client".into() }
+        LogEntry { seq, event: event.clone(), topic, reach, origin: "client".into() }
     }
 
     /// The topics in which the event is found; `None` if it is not found.

@@ -11,10 +11,12 @@ pub enum ClientFact {
     Author(i64, PublicKey),
     /// The key has authenticated here.
     User(PublicKey),
+    /// The program uses a private topic.
+    UsesPrivate(i64),
 }
 
 impl ClientFact {
-    pub const KINDS: usize = 3;
+    pub const KINDS: usize = 4;
 
     pub fn kind(self) -> usize {
         self.columns().0.into()
@@ -25,6 +27,7 @@ impl ClientFact {
             Self::Caches(client) => (0, client, [0; 32]),
             Self::Author(client, key) => (1, client, key.0),
             Self::User(key) => (2, 0, key.0),
+            Self::UsesPrivate(program) => (3, program, [0; 32]),
         }
     }
 }
@@ -37,7 +40,8 @@ impl Store {
             let fact = match row.get(0)? {
                 0 => ClientFact::Caches(client),
                 1 => ClientFact::Author(client, key),
-                _ => ClientFact::User(key),
+                2 => ClientFact::User(key),
+                _ => ClientFact::UsesPrivate(client),
             };
             Ok((fact, row.get::<_, i64>(3)?.cast_unsigned()))
         })

@@ -2,8 +2,9 @@
 
 pub mod client_facts;
 pub mod deliveries;
+pub mod held_events;
 pub mod list_versions;
-pub mod local_events;
+pub(super) mod unfetched;
 
 use std::collections::BTreeSet;
 

@@ -6,17 +6,17 @@ use rusqlite::{Connection, Row};
 
 use super::lookup::{is_member, place_of, places_of, topic_number};
 use crate::{
-    pipeline::{Audience, LogEntry, Seq, StoreError},
+    pipeline::{Audience, LogEntry, Previous, Reach, Seq, StoreError, WriterId},
     protocol::{Event, EventId, TopicName, VerifiedEvent},
-    store::{deletion_audience, event_rows::topics_of, visibility},
+    store::{audience, deletion_targets, event_rows::topics_of},
 };
 
-pub(super) const FIRSTS: &str = "SELECT row, row, topics.name, origins.name, private, json FROM events \
+pub(super) const FIRSTS: &str = "SELECT row, row, topics.name, origins.name, audience, json, writer FROM events \
          JOIN origins USING (origin) LEFT JOIN topics USING (topic) \
          WHERE row > ?1 ORDER BY row";
 
 /// The topic is NULL in an entry that only made the event public.
-pub(super) const JOINS: &str = "SELECT seq, event, topics.name, origins.name, private, json, first.name FROM joins \
+pub(super) const JOINS: &str = "SELECT seq, event, topics.name, origins.name, audience, json, writer, first.name FROM joins \
          JOIN events ON events.row = joins.event \
          JOIN origins ON origins.origin = joins.origin \
          LEFT JOIN topics ON topics.topic = joins.topic \
@@ -27,7 +27,10 @@ pub(super) const JOINS: &str = "SELECT seq, event, topics.name, origins.name, pr
 pub(super) const JOINED_BEFORE: &str = "SELECT name FROM joins JOIN topics USING (topic) \
          WHERE seq > ?1 AND seq < ?2 AND event = ?1 ORDER BY seq";
 
-pub(super) const TEXT: &str = "SELECT json FROM events WHERE row = ?1";
+pub(in crate::store) const TEXT: &str = "SELECT json FROM events WHERE row = ?1";
+
+/// Prefix of the saved origin in the log entry with which a local event becomes public.
+pub(in crate::store) const RELEASED: &str = "released/";
 
 /// Bytes of JSON after which a page of the log ends.
 const PAGE_BYTES: usize = 4 << 20;
@@ -46,7 +49,7 @@ pub(in crate::store) fn log_after(
     let mut joins = snapshot.prepare_cached(JOINS)?;
     let (mut firsts, mut joins) = (firsts.query([after])?, joins.query([after])?);
     let (mut first, mut join) =
-        (first_entry(&snapshot, firsts.next()?)?, later_entry(&snapshot, joins.next()?)?);
+        (log_entry(&snapshot, firsts.next()?)?, log_entry(&snapshot, joins.next()?)?);
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < max && bytes < PAGE_BYTES {
         let join_is_next = match (&first, &join) {
@@ -56,9 +59,9 @@ pub(in crate::store) fn log_after(
             (None, None) => break,
         };
         let next = if join_is_next {
-            std::mem::replace(&mut join, later_entry(&snapshot, joins.next()?)?)
+            std::mem::replace(&mut join, log_entry(&snapshot, joins.next()?)?)
         } else {
-            std::mem::replace(&mut first, first_entry(&snapshot, firsts.next()?)?)
+            std::mem::replace(&mut first, log_entry(&snapshot, firsts.next()?)?)
         };
         bytes += next.as_ref().map_or(0, |entry| entry.event.json().len());
         entries.extend(next);
@@ -66,39 +69,28 @@ pub(in crate::store) fn log_after(
     Ok(entries)
 }
 
-fn first_entry(
+/// Reads a row of [`FIRSTS`] or [`JOINS`].
+fn log_entry(
     connection: &Connection,
     row: Option<&Row<'_>>,
 ) -> Result<Option<LogEntry>, StoreError> {
     let Some(row) = row else { return Ok(None) };
-    let event = stored_event(row, 5)?.shared().clone();
-    let (topic, usual) =
-        (topic_name(row, 2)?, visibility::first_audience(row.get(4)?, row.get(0)?));
-    let audience = deletion_audience::first_audience(connection, &event, topic.as_ref(), usual)?;
-    log_entry(row, event, audience).map(Some)
-}
-
-fn later_entry(
-    connection: &Connection,
-    row: Option<&Row<'_>>,
-) -> Result<Option<LogEntry>, StoreError> {
-    let Some(row) = row else { return Ok(None) };
-    let event = stored_event(row, 5)?.shared().clone();
-    let before = || topics_before(connection, row, &event);
-    let audience = visibility::later_audience(row.get(4)?, row.get(0)?, before)?;
-    log_entry(row, event, audience).map(Some)
-}
-
-fn log_entry(row: &Row<'_>, event: Arc<Event>, audience: Audience) -> Result<LogEntry, StoreError> {
-    let seq: i64 = row.get(0)?;
-    Ok(LogEntry {
-        seq: seq.cast_unsigned(),
-        event,
-        topic: topic_name(row, 2)?,
-        first: seq == row.get::<_, i64>(1)?,
-        audience,
-        origin: row.get::<_, Box<str>>(3)?.into(),
-    })
+    let (seq, value): (i64, i64) = (row.get(0)?, row.get(4)?);
+    let (event, topic) = (stored_event(row, 5)?.shared().clone(), topic_name(row, 2)?);
+    let saved_origin: Box<str> = row.get(3)?;
+    let released = saved_origin.strip_prefix(RELEASED);
+    let audience = audience::decode_at(value, event.kind, seq, topic.is_some());
+    let mut reach =
+        Reach { writer: row.get::<_, Option<i64>>(6)?.map(WriterId), ..Reach::first(audience) };
+    if seq == row.get::<_, i64>(1)? {
+        reach.parties = deletion_targets::other_parties(connection, &event, audience)?;
+    } else if audience == Audience::Private || audience::became_public_at(value, seq) {
+        reach.previous = Previous::Private(topics_before(connection, row, &event)?);
+    } else {
+        reach.previous = if released.is_some() { Previous::Local } else { Previous::Same };
+    }
+    let origin = released.unwrap_or(&saved_origin).into();
+    Ok(Some(LogEntry { seq: seq.cast_unsigned(), event, topic, reach, origin }))
 }
 
 fn topic_name(row: &Row<'_>, column: usize) -> rusqlite::Result<Option<TopicName>> {
@@ -113,7 +105,7 @@ fn topics_before(
     event: &Event,
 ) -> rusqlite::Result<Vec<TopicName>> {
     let (seq, of): (i64, i64) = (row.get(0)?, row.get(1)?);
-    let (own, first) = (topic_name(row, 2)?, topic_name(row, 6)?);
+    let (own, first) = (topic_name(row, 2)?, topic_name(row, 7)?);
     let mut others = topics_of(connection, (event.created_at.cast_signed(), of))?;
     for topic in own.iter().chain(&first) {
         others.remove(topic);
@@ -129,8 +121,8 @@ fn topics_before(
     Ok(before)
 }
 
-/// The given events that are in the topic, with their rows, oldest first. Skips events that are only in
-/// private topics, unless the topic `is_private` itself: a public one may have been private once.
+/// The given events that are in the topic, with their rows, oldest first. Skips events that are not
+/// public, unless the topic `is_private` itself: a public one may have been private once.
 pub(in crate::store) fn fetch(
     connection: &Connection,
     topic: &TopicName,
@@ -144,7 +136,7 @@ pub(in crate::store) fn fetch(
     let mut found = Vec::new();
     for place in places_of(&snapshot, ids)? {
         if is_member(&snapshot, topic, place.created_at, place.row)?
-            && (is_private || !visibility::of_row(&snapshot, place.row)?)
+            && (is_private || audience::of_row(&snapshot, place.row)? == Audience::Public)
         {
             let json: Box<str> = text.query_row([place.row], |row| row.get(0))?;
             // Skip unreadable events.

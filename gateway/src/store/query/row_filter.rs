@@ -10,9 +10,9 @@ use super::{
     second_index::SecondIndexScan,
 };
 use crate::{
-    pipeline::{StoreError, Viewer},
+    pipeline::{Relation, StoreError, Viewer, WriterId},
     protocol::{EventId, VerifiedEvent, kinds},
-    store::{deletion_audience, visibility},
+    store::{audience, deletion_targets},
 };
 
 /// Columns of the row that [`RowFilter::take`] passes on.
@@ -21,9 +21,10 @@ pub(super) const ID_COLUMN: usize = 5;
 pub(super) const JSON_COLUMN: usize = 6;
 
 pub(super) const WITHOUT_TEXT: &str =
-    "SELECT author, kind, created_at, expires_at, private, id FROM events WHERE row = ?1";
+    "SELECT author, kind, created_at, expires_at, audience, id FROM events WHERE row = ?1";
 pub(super) const WITH_TEXT: &str =
-    "SELECT author, kind, created_at, expires_at, private, id, json FROM events WHERE row = ?1";
+    "SELECT author, kind, created_at, expires_at, audience, id, json FROM events WHERE row = ?1";
+pub(super) const WRITER: &str = "SELECT writer FROM events WHERE row = ?1";
 pub(super) const TAGGED: &str =
     "SELECT 1 FROM tags WHERE key = ?1 AND created_at = ?2 AND event = ?3";
 
@@ -144,59 +145,61 @@ impl<'q> RowFilter<'q> {
         {
             return Ok(None);
         }
-        let sees_all = self.viewer.sees_all();
-        match self.conditions.topic {
-            Some(topic) => {
-                if self.ask_topic && !self.member.exists([topic, created_at, place.row])? {
-                    return Ok(None);
-                }
-                // The topic may be public now, but have been private when the event was stored.
-                if !sees_all
-                    && visibility::is_private(row.get(4)?)
-                    && !readable(&mut self.readable, self.connection, self.viewer)?.contains(&topic)
-                {
-                    return Ok(None);
-                }
-            }
-            // Events that are only in private topics are visible to readers of these topics. A deletion
-            // request is also visible to its author and to everyone who could read its targets.
-            None => {
-                if !sees_all && visibility::is_private(row.get(4)?) {
-                    let readable = readable(&mut self.readable, self.connection, self.viewer)?;
-                    let mut reads = false;
-                    for topic in readable {
-                        reads = reads || self.member.exists([*topic, created_at, place.row])?;
-                    }
-                    if !reads && kind == kinds::DELETION && !self.viewer.keys().is_empty() {
-                        let event = event_of(self.connection, place.row)?;
-                        reads = match event {
-                            Some(event) => {
-                                deletion_audience::may_read(self.connection, self.viewer, &event)?
-                            }
-                            None => false,
-                        };
-                    }
-                    if !reads {
-                        return Ok(None);
-                    }
-                }
-            }
+        if let Some(topic) = self.conditions.topic
+            && self.ask_topic
+            && !self.member.exists([topic, created_at, place.row])?
+        {
+            return Ok(None);
         }
+        let audience = audience::decode(row.get(4)?, kind);
+        let event = || {
+            if self.has_text {
+                parse(text(row)?).map(Some)
+            } else {
+                event_of(self.connection, place.row)
+            }
+        };
+        let is_related = |relation| -> Result<bool, StoreError> {
+            let (connection, viewer) = (self.connection, self.viewer);
+            Ok(match relation {
+                Relation::TopicReader => {
+                    let readable = readable(&mut self.readable, connection, viewer)?;
+                    // The topic of the query may be public now, but have been private.
+                    if let Some(topic) = self.conditions.topic {
+                        return Ok(readable.contains(&topic));
+                    }
+                    for topic in readable {
+                        if self.member.exists([*topic, created_at, place.row])? {
+                            return Ok(true);
+                        }
+                    }
+                    false
+                }
+                Relation::Party => match event()? {
+                    Some(request) if kind == kinds::DELETION => {
+                        deletion_targets::is_party(connection, viewer, &request)?
+                    }
+                    message => message.is_some_and(|message| viewer.is_party(&message)),
+                },
+                Relation::Author => {
+                    !viewer.keys().is_empty()
+                        && event()?.is_some_and(|event| viewer.is_author(&event))
+                }
+                Relation::Writer => {
+                    let mut select = connection.prepare_cached(WRITER)?;
+                    let writer: Option<i64> = select.query_row([place.row], |row| row.get(0))?;
+                    viewer.is_writer(writer.map(WriterId))
+                }
+            })
+        };
         if !self.conditions.tags.is_empty() {
             let json = text(row)?;
             if !self.conditions.tags.iter().all(|tag| tag.holds(json)) {
                 return Ok(None);
             }
         }
-        if !sees_all && kinds::is_for_parties_only(kind) {
-            let event = if self.has_text {
-                Some(parse(text(row)?)?)
-            } else {
-                event_of(self.connection, place.row)?
-            };
-            if !event.is_some_and(|event| self.viewer.may_read(&event)) {
-                return Ok(None);
-            }
+        if !self.viewer.may_read(kind, audience, is_related)? {
+            return Ok(None);
         }
         Ok(Some(take(row)?))
     }

@@ -6,14 +6,14 @@ use super::lookup::topic_number;
 use crate::{
     pipeline::{Span, StoreError, TopicIds},
     protocol::{EventId, TopicName, kinds::TopicPart},
-    store::{discarded, visibility},
+    store::discarded,
 };
 
 /// Newest first, from the topic's own index, without reading other topics.
 pub(super) const REST: &str = "SELECT memberships.created_at, events.id FROM memberships \
          CROSS JOIN events ON events.row = memberships.event \
          WHERE memberships.topic = ?1 AND memberships.part = ?5 \
-         AND memberships.created_at BETWEEN ?2 AND ?3 AND events.private <> ?4 \
+         AND memberships.created_at BETWEEN ?2 AND ?3 AND (?4 OR events.audience = 0 OR events.audience > 1) \
          ORDER BY memberships.created_at DESC";
 
 /// The same for the two small parts, from an index that contains only these.
@@ -21,7 +21,7 @@ pub(super) const SMALL: &str = "SELECT memberships.created_at, events.id \
          FROM memberships INDEXED BY memberships_of_part \
          CROSS JOIN events ON events.row = memberships.event \
          WHERE memberships.topic = ?1 AND memberships.part = ?5 AND memberships.part < 2 \
-         AND memberships.created_at BETWEEN ?2 AND ?3 AND events.private <> ?4 \
+         AND memberships.created_at BETWEEN ?2 AND ?3 AND (?4 OR events.audience = 0 OR events.audience > 1) \
          ORDER BY memberships.created_at DESC";
 
 pub(super) const GONE: &str = "SELECT created_at, id FROM gone \
@@ -48,15 +48,14 @@ pub(in crate::store) fn topic_ids(
     let until = i64::try_from(span.until).unwrap_or(i64::MAX);
     let mut from = i64::try_from(span.from).unwrap_or(i64::MAX);
     let mut ids = Vec::new();
-    let private = visibility::hidden(is_private);
     // If one query drops older ids because of `max`, the next one does not read them.
-    let mut read = |sql: &str, hidden: i64| -> rusqlite::Result<()> {
+    let mut read = |sql: &str, visible: i64| -> rusqlite::Result<()> {
         let mut statement = snapshot.prepare_cached(sql)?;
-        let mut rows = statement.query(params![topic, from, until, hidden, part.number()])?;
+        let mut rows = statement.query(params![topic, from, until, visible, part.number()])?;
         from = newest(&mut rows, max, from, &mut ids)?;
         Ok(())
     };
-    read(if part == TopicPart::Rest { REST } else { SMALL }, private)?;
+    read(if part == TopicPart::Rest { REST } else { SMALL }, is_private.into())?;
     read(GONE, discarded::visible_causes(is_private))?;
     let mut ids: Vec<_> = ids.into_iter().filter(|(at, _)| *at >= from).collect();
     ids.sort_unstable();

@@ -33,7 +33,7 @@ impl Store {
             let guard = self.tail.read_guard();
             for id in ids {
                 match guard.find(id).filter(|held| held.is_in(&topic)) {
-                    Some(held) if is_private || !held.is_private() => {
+                    Some(held) if is_private || held.is_public() => {
                         found.push((held.row(), held.event().clone()));
                     }
                     Some(_) => {}

@@ -8,3 +8,5 @@ pub(super) mod plugin_lookup;
 pub(super) mod pool;
 pub(super) mod presence;
 pub(super) mod reader_pool;
+pub(super) mod related;
+mod restricted;

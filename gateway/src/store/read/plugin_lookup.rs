@@ -1,14 +1,14 @@
 //! Store queries of plugins: limited index scans on the connection of the calling thread.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
 use crate::{
     clock::unix_now,
-    pipeline::{AuthorStats, Lookup, LookupBudget, LookupError},
-    protocol::{Event, EventId, PublicKey, kinds},
-    store::{Store, event_rows, visibility},
+    pipeline::{Audience, AuthorStats, Lookup, LookupBudget, LookupError, Role, Viewer},
+    protocol::{Event, EventId, PublicKey},
+    store::{Store, audience, event_rows, query},
 };
 
 /// NIP-01 and NIP-02.
@@ -27,9 +27,7 @@ pub(in crate::store) const OF_KIND: &str = "SELECT created_at FROM events INDEXE
 pub(in crate::store) const SINCE: &str =
     "SELECT created_at FROM events INDEXED BY events_by_time WHERE created_at >= ?1";
 pub(in crate::store) const FIRST_SEEN: &str = "SELECT first_seen FROM authors WHERE pubkey = ?1";
-pub(in crate::store) const PUBLIC_EVENT: &str =
-    "SELECT json FROM events WHERE row = ?1 AND private <> ?2";
-pub(in crate::store) const NEWEST: &str = "SELECT json FROM events INDEXED BY events_by_author \
+pub(in crate::store) const NEWEST: &str = "SELECT row FROM events INDEXED BY events_by_author \
      WHERE author = ?1 AND kind = ?2 ORDER BY created_at DESC LIMIT 1";
 
 impl From<rusqlite::Error> for LookupError {
@@ -54,18 +52,8 @@ impl Lookup for Store {
     fn event(&self, id: &EventId, cost: &mut LookupBudget) -> Result<Option<Event>, LookupError> {
         self.run_lookup(|connection| {
             cost.spend(1)?;
-            let mut select = connection.prepare_cached(PUBLIC_EVENT)?;
-            let text: Option<String> = select
-                .query_row(
-                    (event_rows::row_of(connection, id)?, visibility::hidden(false)),
-                    |row| row.get(0),
-                )
-                .optional()?;
-            let Some(text) = text else { return Ok(None) };
-            cost.spend(text.len() as u64 / TEXT_OF_A_ROW)?;
-            Ok(Event::parse(&text).ok().filter(|event| {
-                !event.is_expired(unix_now()) && !kinds::is_for_parties_only(event.kind)
-            }))
+            let event = self.readable(connection, event_rows::row_of(connection, id)?, cost)?;
+            Ok(event.filter(|event| !event.is_expired(unix_now())))
         })
     }
 
@@ -195,13 +183,33 @@ impl Store {
     ) -> Result<Option<Event>, LookupError> {
         cost.spend(1)?;
         let Some(number) = self.memory.author(connection, author)? else { return Ok(None) };
-        let text: Option<String> = connection
-            .prepare_cached(NEWEST)?
-            .query_row(params![number, kind], |row| row.get(0))
-            .optional()?;
+        let mut select = connection.prepare_cached(NEWEST)?;
+        let row = select.query_row(params![number, kind], |row| row.get(0)).optional()?;
+        self.readable(connection, row, cost)
+    }
+
+    /// A stored event, if every client may read it. For others, a verdict could tell strangers what they contain.
+    fn readable(
+        &self,
+        connection: &Connection,
+        row: Option<i64>,
+        cost: &mut LookupBudget,
+    ) -> Result<Option<Event>, LookupError> {
+        let Some(row) = row else { return Ok(None) };
+        // The event may be removed at any moment.
+        let snapshot = connection.unchecked_transaction()?;
+        let text: Option<String> =
+            snapshot.prepare_cached(query::TEXT)?.query_row([row], |row| row.get(0)).optional()?;
         let Some(text) = text else { return Ok(None) };
         cost.spend(text.len() as u64 / TEXT_OF_A_ROW)?;
-        Ok(Event::parse(&text).ok())
+        let event = Event::parse(&text).ok();
+        if audience::of_row(&snapshot, row)? == Audience::Public {
+            return Ok(event);
+        }
+        let private = self.private.get().cloned().unwrap_or_default();
+        let viewer = Viewer::new(Role::Page, BTreeSet::new(), &private);
+        let placement = audience::placement_of(&snapshot, row)?;
+        Ok(event.filter(|event| viewer.may_read_placed(event, &placement)))
     }
 }
 

@@ -123,7 +123,7 @@ impl Index {
     }
 
     fn add_all(&mut self, entries: &[LogEntry], until: Seq) -> rusqlite::Result<()> {
-        for entry in entries.iter().filter(|entry| entry.first) {
+        for entry in entries.iter().filter(|entry| entry.is_first()) {
             self.add_event(entry.seq.cast_signed(), &entry.event)?;
         }
         self.connection
@@ -351,7 +351,10 @@ pub(super) fn remove_file(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{pipeline::Audience, protocol::test_events::Author};
+    use crate::{
+        pipeline::{Audience, Reach},
+        protocol::test_events::Author,
+    };
 
     /// The database deletes its record of removed rows once the index has removed them.
     #[test]
@@ -375,7 +378,6 @@ mod tests {
 
     #[test]
     fn a_burst_is_merged_afterwards() {
-        use crate::pipeline::Audience;
         let dir = tempfile::tempdir().unwrap();
         let mut index = Index::open(&dir.path().join("search.db"), 1, 0).unwrap();
         let event = crate::protocol::test_events::Author::new(1).verified(1, 1, &[], "a few words");
@@ -386,8 +388,7 @@ mod tests {
                 seq,
                 event: event.shared().clone(),
                 topic: None,
-                first: true,
-                audience: Audience::first(false),
+                reach: Reach::first(Audience::Public),
                 origin: "client".into(),
             };
             index
@@ -417,8 +418,7 @@ mod tests {
             seq,
             event: author.verified(seq, 1, &[], &format!("{words} n{seq}")).shared().clone(),
             topic: None,
-            first: true,
-            audience: Audience::Everybody { but: Vec::new() },
+            reach: Reach::first(Audience::Public),
             origin: "client".into(),
         };
         (first..first + count).map(entry).collect()

@@ -11,7 +11,9 @@ use tokio::sync::oneshot;
 use super::*;
 use crate::{
     metrics::Metrics,
-    pipeline::{EventReader, EventWriter, Origin, ScanItem, Scope, StoreError, Write},
+    pipeline::{
+        Audience, EventReader, EventWriter, Origin, Placement, ScanItem, Scope, StoreError, Write,
+    },
     protocol::{Event, Filter, VerifiedEvent, kinds, test_events::Author},
     store::{StorageConfig, Store},
     tasks,
@@ -32,9 +34,9 @@ async fn write(store: &Arc<Store>, events: &[VerifiedEvent]) {
         let write = |event: VerifiedEvent| {
             let (done, outcome) = oneshot::channel();
             let write = Write {
-                topics: Vec::new(),
-                private: false,
-                local: None,
+                placement: Placement::new(Audience::Public, Vec::new()),
+                is_known: true,
+                hold: None,
                 vanish: event.kind == kinds::VANISH,
                 in_flight: 0,
                 event,
@@ -371,9 +373,9 @@ async fn longest_lag_beside_replacing(store: &Arc<Store>, round: u64) -> Duratio
         tasks::thread("publishing", move || {
             for n in round * EVENTS..(round + 1) * EVENTS {
                 let write = Write {
-                    topics: Vec::new(),
-                    private: false,
-                    local: None,
+                    placement: Placement::new(Audience::Public, Vec::new()),
+                    is_known: true,
+                    hold: None,
                     vanish: false,
                     in_flight: 4_096,
                     event: event(n),

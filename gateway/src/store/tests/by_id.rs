@@ -89,11 +89,17 @@ impl World {
             21..50 => self.again(),
             _ => self.note(),
         };
-        let topics = TOPICS.into_iter().filter(|_| self.random.random_bool(0.4)).map(topic);
+        let topics =
+            Vec::from_iter(TOPICS.into_iter().filter(|_| self.random.random_bool(0.4)).map(topic));
+        let is_private = self.random.random_bool(0.3);
         WriteCommand::Write(Box::new(Write {
-            topics: topics.collect(),
-            private: self.random.random_bool(0.3),
-            local: None,
+            placement: if is_private {
+                Placement::private(topics)
+            } else {
+                Placement::new(Audience::Public, topics)
+            },
+            is_known: true,
+            hold: None,
             vanish: event.kind == kinds::VANISH,
             in_flight: 2 * AT_ONCE,
             origin: client(),

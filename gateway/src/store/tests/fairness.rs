@@ -20,7 +20,7 @@ async fn with_events(dir: &tempfile::TempDir, text: &str, count: u64) -> Arc<Sto
 }
 
 fn viewer(client: QueryClient) -> Arc<Viewer> {
-    SharedViewer::new(client, false, &PrivateTopics::default()).load_full()
+    SharedViewer::new(client, Role::Remote.into(), &PrivateTopics::default()).load_full()
 }
 
 fn all(filters: usize) -> Vec<Filter> {

@@ -92,7 +92,7 @@ async fn events_of_a_formerly_private_topic_stay_hidden() {
     assert_eq!(ids(&store, TopicPart::Profiles).await, [profile.id, newer.id]);
     assert_eq!(store.fetch(topic("x"), all.clone()).await.unwrap().len(), 2);
     assert_eq!(store.discarded_ids(topic("x"), all.clone()).await.unwrap().len(), 2);
-    let reader = Viewer::new([].into(), true, &private);
+    let reader = viewer(&[], true, &private);
     let seen = async |viewer: &Viewer| {
         let (filter, viewer) = (Filter::parse("{}").unwrap(), Arc::new(viewer.clone()));
         let IdSet::All(ids) =
@@ -112,7 +112,7 @@ async fn events_of_a_formerly_private_topic_stay_hidden() {
     assert!(ids(&store, TopicPart::Profiles).await.is_empty());
     assert!(store.fetch(topic("x"), all.clone()).await.unwrap().is_empty());
     assert!(store.discarded_ids(topic("x"), all).await.unwrap().is_empty());
-    let public = Viewer::new([].into(), true, &PrivateTopics::default());
+    let public = viewer(&[], true, &PrivateTopics::default());
     let IdSet::All(seen) = store
         .ids(Filter::parse("{}").unwrap(), Scope::Topic(topic("x")), Arc::new(public), 99)
         .await

@@ -25,10 +25,10 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
         let done = done.clone();
         let write = Write {
             event: event.clone(),
-            topics: Vec::new(),
-            private: false,
+            placement: Placement::new(Audience::Public, Vec::new()),
             in_flight: 2 * events.len(),
-            local: None,
+            is_known: true,
+            hold: None,
             vanish: event.kind == kinds::VANISH,
             origin: client(),
             done: Box::new(move |result| {

@@ -80,10 +80,10 @@ async fn authors_without_events_are_deleted() {
             let done = done.clone();
             let write = Write {
                 event: event(n),
-                topics: Vec::new(),
-                private: false,
+                placement: Placement::new(Audience::Public, Vec::new()),
                 in_flight: 1_000,
-                local: None,
+                is_known: true,
+                hold: None,
                 vanish: false,
                 origin: Origin::Import,
                 done: Box::new(move |result| drop(done.send(result))),

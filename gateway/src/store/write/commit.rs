@@ -15,17 +15,16 @@ use super::{
     wal_batch::WalBatcher,
 };
 use crate::{
-    pipeline::{Audience, DiscardReason, LogEntry, Seq, Write, WriteOutcome},
+    pipeline::{DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome},
     protocol::{Event, EventId, TopicName, kinds, lists},
     store::{
-        deletion_audience, discarded, event_rows,
+        audience, deletion_targets, discarded, event_rows,
         memory::{
             self, MemoryIndex, bloom::prefix, recent_log::RecentLog, topic_versions::ChangeTracker,
         },
         open,
-        owners::{list_versions, local_events},
+        owners::{held_events, list_versions, unfetched},
         totals::WHOLE_STORE,
-        visibility,
     },
 };
 
@@ -152,7 +151,8 @@ impl Writer<'_> {
         write: &Write,
         entries: &mut Vec<LogEntry>,
     ) -> rusqlite::Result<WriteOutcome> {
-        let event = &write.event;
+        let Write { event, placement, .. } = write;
+        self.memory.note_audience(placement.audience);
         if self.memory.ids.may_contain(prefix(&event.id.0))
             && let Some(row) = event_rows::row_of(connection, &event.id)?
         {
@@ -186,7 +186,7 @@ impl Writer<'_> {
             match older_version(connection, event, author, identifier)? {
                 PreviousVersion::None => {}
                 PreviousVersion::Newer => {
-                    if has_history && !write.private {
+                    if has_history && !placement.audience.is_private() {
                         list_versions::save(connection, event)?;
                     }
                     self.record_discarded(connection, write, DiscardReason::Replaced)?;
@@ -194,7 +194,7 @@ impl Writer<'_> {
                 }
                 PreviousVersion::Replaceable(row) => {
                     // Restoring a private version would publish it.
-                    if has_history && !visibility::of_row(connection, row)? {
+                    if has_history && !audience::of_row(connection, row)?.is_private() {
                         list_versions::replace(
                             connection,
                             &remove::read_event(connection, row)?,
@@ -223,42 +223,28 @@ impl Writer<'_> {
             _ => {}
         }
 
-        let (first, others) = match write.topics.split_first() {
-            Some((first, others)) => (Some(first), others),
-            None => (None, &[][..]),
-        };
+        let first = placement.topics.first();
         let row = self.next_position();
         self.insert(connection, row, author, write, first, identifier)?;
-        local_events::hold(connection, write)?;
+        held_events::hold(connection, write)?;
+        unfetched::add(connection, event, &self.memory.owners)?;
         entries.push(LogEntry {
             seq: row.cast_unsigned(),
             event: event.shared().clone(),
             topic: first.cloned(),
-            first: true,
-            audience: deletion_audience::first_audience(
-                connection,
-                event,
-                first,
-                Audience::first(write.private),
-            )?,
-            origin: write.log_name().into(),
+            reach: Reach {
+                writer: placement.writer,
+                parties: deletion_targets::other_parties(connection, event, placement.audience)?,
+                ..Reach::first(placement.audience)
+            },
+            origin: write.origin.log_name().into(),
         });
         if let Some(topic) = first {
             self.add_membership(connection, row, event, topic)?;
         }
-        let mut seen_in = Vec::from_iter(first.filter(|_| write.private).cloned());
-        for topic in others {
-            if !self.add_membership(connection, row, event, topic)? {
-                continue;
-            }
-            let audience = if write.private {
-                let but = seen_in.clone();
-                seen_in.push(topic.clone());
-                Audience::Readers { but }
-            } else {
-                Audience::Empty
-            };
-            self.append_join_entry(connection, row, write, Some(topic), audience, entries)?;
+        if placement.topics.len() > 1 {
+            let present = Placement { topics: Vec::from_iter(first.cloned()), ..placement.clone() };
+            self.add_topics(connection, row, write, present, entries)?;
         }
         Ok(WriteOutcome::New(row.cast_unsigned()))
     }
@@ -270,9 +256,10 @@ impl Writer<'_> {
         write: &Write,
         why: DiscardReason,
     ) -> rusqlite::Result<()> {
-        for topic in &write.topics {
+        let is_private = write.placement.audience.is_private();
+        for topic in &write.placement.topics {
             let topic = self.topics.get_or_insert(connection, topic.as_str())?;
-            discarded::add(connection, &self.changed, topic, &write.event, write.private, why)?;
+            discarded::add(connection, &self.changed, topic, &write.event, is_private, why)?;
         }
         Ok(())
     }
@@ -319,15 +306,15 @@ impl Writer<'_> {
             Some(name) => Some(self.topics.get_or_insert(connection, name.as_str())?),
             None => None,
         };
-        let origin = self.origins.get_or_insert(connection, &write.log_name())?;
+        let origin = self.origins.get_or_insert(connection, &write.origin.log_name())?;
         // Before the commit, because lookups that see the event rely on these.
         self.memory.ids.insert(prefix(&event.id.0));
         self.memory.newest.raise(author, event.kind, created_at);
         connection
             .prepare_cached(
-                "INSERT INTO events (row, author, created_at, kind, topic, origin, private, \
-                 expires_at, identifier, id, json) \
-                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
+                "INSERT INTO events (row, author, created_at, kind, topic, origin, audience, \
+                 expires_at, identifier, id, json, writer) \
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
             )?
             .execute(params![
                 row,
@@ -336,11 +323,12 @@ impl Writer<'_> {
                 event.kind,
                 topic,
                 origin,
-                write.private,
+                audience::encode(write.placement.audience, write.placement.is_from_relay),
                 event.expires_at().map(|at| i64::try_from(at).unwrap_or(i64::MAX)),
                 identifier,
                 event.id.0,
                 &**event.json(),
+                write.placement.writer.map(|writer| writer.0),
             ])?;
         self.changed.totals.add(WHOLE_STORE, event.kind, event.json().len());
         self.new_tags.add(connection, event, row)

@@ -7,10 +7,12 @@ use super::{
     tombstones::{self, Deleted},
 };
 use crate::{
-    pipeline::{DiscardReason, Origin, Write, WriteOutcome},
+    pipeline::{
+        Audience, DiscardReason, Origin, Write, WriteOutcome, placement::limit_of_deletion,
+    },
     protocol::{Event, EventId, kinds},
     store::{
-        deletion_audience, event_rows, memory::topic_versions::ChangeTracker, owners::list_versions,
+        deletion_targets, event_rows, memory::topic_versions::ChangeTracker, owners::list_versions,
     },
 };
 
@@ -33,7 +35,7 @@ pub(in crate::store) fn delete(
                     if !allowed {
                         continue;
                     }
-                    deletion_audience::remember(connection, row, &event, request.created_at)?;
+                    deletion_targets::remember(connection, row, &event, request.created_at)?;
                     // Prevent an older version from taking its place.
                     if let Some(identifier) = event.identifier() {
                         let (by, at) = (&event.pubkey, event.created_at);
@@ -49,9 +51,9 @@ pub(in crate::store) fn delete(
             }
             Deleted::Address { kind, identifier } => {
                 let until = request.created_at;
-                if let Some(row) = deletion_audience::version(connection, by, kind, identifier)? {
+                if let Some(row) = deletion_targets::version(connection, by, kind, identifier)? {
                     let event = remove::read_event(connection, row)?;
-                    deletion_audience::remember(connection, row, &event, request.created_at)?;
+                    deletion_targets::remember(connection, row, &event, request.created_at)?;
                 }
                 remove::remove_older_version(connection, changed, by, kind, identifier, until)?;
                 tombstones::delete_address(connection, by, kind, identifier, until)?;
@@ -85,21 +87,23 @@ pub(in crate::store) fn confine(
     connection: &Connection,
     write: &Write,
 ) -> rusqlite::Result<Option<Write>> {
-    let Write { event, topics, origin, in_flight, .. } = write;
+    let Write { event, placement, origin, in_flight, .. } = write;
     // If a topic delivered the request, it is already known there.
-    if event.kind != kinds::DELETION || write.private || origin.topic().is_some() {
+    if event.kind != kinds::DELETION || placement.audience.is_private() || origin.topic().is_some()
+    {
         return Ok(None);
     }
-    let affected = deletion_audience::affected(connection, event)?;
-    if !affected.confined {
-        return Ok(None);
+    let targets = deletion_targets::related(connection, event)?.affected;
+    let Some(mut limit) = limit_of_deletion(event, &targets) else { return Ok(None) };
+    limit.topics.retain(|topic| placement.topics.contains(topic));
+    if limit.topics.is_empty() {
+        limit.audience = Audience::Parties;
     }
-    let topics = topics.iter().filter(|topic| affected.topics.contains(topic)).cloned().collect();
     Ok(Some(Write {
         event: event.clone(),
-        topics,
-        private: true,
-        local: None,
+        placement: limit,
+        is_known: false,
+        hold: None,
         vanish: false,
         in_flight: *in_flight,
         origin: origin.clone(),
@@ -118,7 +122,8 @@ pub(in crate::store) fn equalize_timing(
     let Origin::Client { viewer, .. } = &write.origin else { return Ok(()) };
     let may_reveal = match committed {
         WriteOutcome::Duplicate => {
-            viewer.may_read(&write.event) && write.event.kind != kinds::DELETION
+            viewer.may_read_placed(&write.event, &write.placement)
+                && write.event.kind != kinds::DELETION
         }
         WriteOutcome::Deleted => false,
         _ => true,
@@ -169,7 +174,7 @@ pub(in crate::store) fn apply_stored_requests(connection: &mut Connection) -> ru
         let Some(Ok(request)) = json.map(|json| Event::parse(&json)) else { continue };
         match request.kind {
             kinds::DELETION => {
-                deletion_audience::restrict_stored(&transaction, &changed, row, &request)?;
+                deletion_targets::restrict_stored(&transaction, &changed, row, &request)?;
                 if !is_carried_out {
                     delete(&transaction, &changed, &request, |_| {})?;
                 }

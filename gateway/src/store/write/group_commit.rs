@@ -197,6 +197,7 @@ impl WriteCommand {
 mod tests {
     use super::*;
     use crate::pipeline::Write;
+    use crate::pipeline::{Audience, Placement};
 
     #[test]
     fn a_commit_waits_longer_for_more_events_in_flight() {
@@ -217,9 +218,9 @@ mod tests {
     fn write_from(origin: Origin, in_flight: usize) -> WriteCommand {
         WriteCommand::Write(Box::new(Write {
             event: crate::protocol::test_events::Author::new(1).verified(1, 1, &[], ""),
-            topics: Vec::new(),
-            private: false,
-            local: None,
+            placement: Placement::new(Audience::Public, Vec::new()),
+            is_known: true,
+            hold: None,
             vanish: false,
             in_flight,
             origin,

@@ -35,7 +35,7 @@ impl LastEvents {
     /// Records a new event, unless its time would tell when a private message came.
     pub fn add(&mut self, write: &Write) {
         let (event, origin) = (&write.event, write.origin.kind());
-        let is_secret = write.private
+        let is_secret = write.placement.audience.is_private()
             || kinds::is_confidential(event.kind)
             || kinds::deletes_confidential(event);
         if !is_secret && !self.origins.contains(&origin) {

@@ -8,6 +8,7 @@ use crate::{
     store::{
         discarded, event_rows,
         memory::{MemoryIndex, topic_versions::ChangeTracker},
+        owners::unfetched,
         tag_keys::{tag_key, tag_keys},
         totals::WHOLE_STORE,
     },
@@ -37,6 +38,9 @@ pub(in crate::store) fn remove_row(
         statement.execute(params![key, created_at, row])?;
     }
     discarded::add_row(connection, row, &event, why)?;
+    if event.kind == kinds::GIFT_WRAP {
+        unfetched::remove(connection, &event.id)?;
+    }
     if why == DiscardReason::Removed {
         discarded::add_removed(connection, &event)?;
     }

@@ -15,7 +15,7 @@ use tokio::{
 use super::{Backfill, BackfillError, Coverage, fetch::Fetch};
 use crate::{
     clock::unix_now,
-    pipeline::{self, EventReader, Scope, Span, Viewer},
+    pipeline::{self, EventReader, Role, Scope, Span},
     protocol::{
         EventId, Filter, Prefix,
         id_set::{Difference, IdSet},
@@ -90,7 +90,8 @@ impl Backfill<'_> {
         let mut fetch = Fetch::new(self, wanted);
         self.status_tracker.catch_up(|status| status.way = Some("negentropy"));
         let (link, source, reader) = (self.link, self.source, &*self.past.reader);
-        let reconciler = Reconciler { link, source, reader, filter: &wanted.filter };
+        let reconciler =
+            Reconciler { link, source, reader, filter: &wanted.filter, gets_local: false };
         while let Some((window, ids)) = reconciler.next_window(&mut open).await? {
             total += ids.len();
             if is_new && open.is_empty() && total < MIN_IDS {
@@ -131,6 +132,8 @@ pub(in crate::upstream) struct Reconciler<'a> {
     pub source: &'a IntakeSource,
     pub reader: &'a dyn EventReader,
     pub filter: &'a Filter,
+    /// The relay may learn the ids of local events.
+    pub gets_local: bool,
 }
 
 impl Reconciler<'_> {
@@ -159,8 +162,8 @@ impl Reconciler<'_> {
         };
         let mut common: Option<Vec<(u64, EventId)>> = None;
         for scope in scopes {
-            // This viewer sees no private messages (NIP-17): they are looked up before they are fetched.
-            let viewer = Arc::new(Viewer::default());
+            // The relay offers what is hidden from it; `IntakeSource::is_refused` skips that later.
+            let viewer = Arc::new(Role::Relay { gets_local: self.gets_local }.into());
             let ids = self.reader.ids(filter.clone(), scope, viewer, MAX_IDS_IN_MEMORY).await?;
             let pipeline::IdSet::All(mut ids) = ids else {
                 return match can_split(span) {

@@ -8,7 +8,7 @@ use super::{
     lists::{FOLLOWS, RELAY_LIST},
 };
 use crate::{
-    pipeline::{EventReader, PrivateTopics, ScanItem, Scope, Seq, StoreError, Viewer},
+    pipeline::{EventReader, PrivateTopics, Role, ScanItem, Scope, Seq, StoreError, Viewer},
     protocol::{Event, Filter, PublicKey, kinds},
 };
 
@@ -72,7 +72,7 @@ impl ListReader {
                 ..Filter::default()
             };
             // Includes lists in private topics, because they are the operator's own.
-            let viewer = Arc::new(Viewer::new(BTreeSet::new(), true, &self.private));
+            let viewer = Arc::new(Viewer::new(Role::Program, BTreeSet::new(), &self.private));
             let mut scan = self.reader.scan(vec![filter], Scope::All, viewer);
             let given_up = || StoreError("reading lists from the store was interrupted".to_owned());
             loop {

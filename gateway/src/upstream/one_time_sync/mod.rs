@@ -21,7 +21,7 @@ use super::{
     seen::SeenEvents,
 };
 use crate::{
-    pipeline::{EventReader, Ingest, LocalReason, Outcome, PrivateTopics, StoreError, Target},
+    pipeline::{EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target},
     protocol::{Filter, TopicName, id_set::Difference},
     tasks::Tasks,
 };
@@ -244,8 +244,8 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
         topics: wanted.topic.iter().cloned().collect(),
         target: match &wanted.topic {
             Some(topic) => Target::Topics(vec![topic.clone()]),
-            None if wanted.local => Target::Local(LocalReason::Fetched),
-            None => Target::Routed,
+            None if wanted.local => Target::FETCHED,
+            None => Target::ROUTED,
         },
         seen: SeenEvents::new(0),
         taken: Default::default(),

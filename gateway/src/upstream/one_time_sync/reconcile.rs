@@ -19,7 +19,8 @@ use crate::{
 impl SyncRun<'_> {
     fn reconciler(&self) -> Reconciler<'_> {
         let (reader, filter) = (&*self.parts.reader, &self.wanted.filter);
-        Reconciler { link: &self.link, source: &self.source, reader, filter }
+        let gets_local = self.wanted.local || filter.authors.is_some();
+        Reconciler { link: &self.link, source: &self.source, reader, filter, gets_local }
     }
 
     fn span(&self) -> Span {

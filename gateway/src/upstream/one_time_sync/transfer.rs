@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use super::{RelaySyncError, SyncRun, count};
 use crate::{
     clock::unix_now,
-    pipeline::{LocalReason, ScanItem, Scope, StoreError, Viewer, Withheld},
-    protocol::{Event, EventId, Filter, Prefix, kinds},
+    pipeline::{Role, ScanItem, Scope, StoreError, WayOut, Withheld},
+    protocol::{Event, EventId, Filter, Prefix},
     upstream::{
         backfill::{BackfillError, request_ids},
         client::RelayClientError,
@@ -88,12 +88,12 @@ impl SyncRun<'_> {
         Ok(())
     }
 
-    /// Reads events that are public.
+    /// Reads the events that a relay may get. Local ones are sent only if the filter asks for their author.
     async fn read(&self, ids: Vec<EventId>) -> Result<Vec<Arc<Event>>, RelaySyncError> {
         let wanted = ids.len();
         let filter = Filter { limit: Some(wanted as u64), ids: Some(ids), ..Filter::default() };
-        let mut scan =
-            self.parts.reader.scan(vec![filter], Scope::All, Arc::new(Viewer::default()));
+        let relay = Role::Relay { gets_local: self.wanted.filter.authors.is_some() };
+        let mut scan = self.parts.reader.scan(vec![filter], Scope::All, Arc::new(relay.into()));
         let mut events = Vec::with_capacity(wanted);
         loop {
             match scan.next().await {
@@ -107,7 +107,7 @@ impl SyncRun<'_> {
         }
         let now = unix_now();
         let (stay, leave): (Vec<_>, Vec<_>) = events.into_iter().partition(|event| {
-            kinds::barred_from_public_topics(event, now).is_some()
+            WayOut::Relay.bars(event, now).is_some()
                 || self.link.limits().refusal_of_expiring(event).is_some()
         });
         self.counts.change().stayed += stay.len() as u64;
@@ -116,13 +116,6 @@ impl SyncRun<'_> {
 
     /// Sends one event, and retries if the relay is rate-limiting or fails.
     async fn offer(&self, event: Arc<Event>, origin: Arc<str>) -> Result<(), RelaySyncError> {
-        // Local events are sent only if the filter asks for their author.
-        let stays =
-            |reason| reason == LocalReason::Personal || self.wanted.filter.authors.is_none();
-        if self.wanted.topic.is_none() && LocalReason::of_log_name(&origin).is_some_and(stays) {
-            self.counts.change().stayed += 1;
-            return Ok(());
-        }
         let topics = self.wanted.topic.iter().cloned().collect();
         let asked = self.parts.gate.check(&event, &SYNC_NAME.into(), topics, &origin).await;
         if let Err(stays) = asked {

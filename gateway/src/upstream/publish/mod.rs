@@ -27,7 +27,7 @@ use crate::{
     metrics::{Metrics, StreamOutcomeLabels},
     pipeline::{
         DroppedEvent, EphemeralEvent, EventReader, PublishCursor, Receipt, Seq, StoreError,
-        StreamRelay, UpstreamStore, Withheld, local::real_origin, upstream_store::MAX_DROPPED,
+        StreamRelay, UpstreamStore, Withheld, upstream_store::MAX_DROPPED,
     },
     protocol::{Event, EventId, Prefix, Reason, pow},
 };
@@ -337,7 +337,7 @@ impl RelayPublisher {
             };
             if let SendOutcome::Acked(ack) = &done
                 && seq > 0
-                && real_origin(&origin) == "client"
+                && &*origin == "client"
             {
                 record_receipt(&mut receipts.lock(), event.id, ack);
             }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use crate::{
     pipeline::{
-        Audience, EphemeralEvent, LocalReason, LogEntry, Origin, PrivateTopics, PublishCursor,
-        local::RELEASED, origin::is_from_relay,
+        EphemeralEvent, LogEntry, Origin, Previous, PrivateTopics, PublishCursor, Reach, WayOut,
+        origin::is_from_relay,
     },
-    protocol::{Event, Filter, TopicName, kinds, stream_filter},
+    protocol::{Event, Filter, TopicName, stream_filter},
 };
 
 use super::queue::QueuedEvent;
@@ -26,52 +26,39 @@ impl PublishSelection {
     /// Whether this log entry is a reason to send its event. An event in several topics may have several such
     /// entries. `now` is in Unix seconds.
     pub fn wants(&self, entry: &LogEntry, from: &PublishCursor, now: u64) -> bool {
-        let is_shared = match &entry.topic {
-            None if entry.origin.starts_with(RELEASED) => self.topics.is_empty(),
-            None if LocalReason::of_log_name(&entry.origin).is_some() => false,
-            topic => self.is_in_scope(&entry.audience, topic.as_slice()),
-        };
         // Events stored before the stream started are selected by their creation time.
         (entry.seq > from.started_at || entry.event.created_at >= from.since)
-            && is_shared
             && !is_from_relay(&entry.origin, &self.stream, &self.url)
-            && self.may_cross(&entry.event, now)
+            && self.selects(&entry.event, &entry.reach, entry.topic.as_slice(), now)
     }
 
     /// The same for an ephemeral event.
     pub fn wants_ephemeral(&self, ephemeral: &EphemeralEvent, now: u64) -> bool {
         let is_theirs =
             matches!(&ephemeral.origin, Origin::Upstream { url, .. } if *url == self.url);
-        !is_theirs
-            && !ephemeral.is_local
-            && self.is_in_scope(&ephemeral.audience, &ephemeral.topics)
-            && self.may_cross(&ephemeral.event, now)
+        !is_theirs && self.selects(&ephemeral.event, &ephemeral.reach, &ephemeral.topics, now)
     }
 
     /// Whether a selected event may no longer be sent.
     pub fn is_withdrawn(&self, queued_event: &QueuedEvent, now: u64) -> bool {
         // Events without a log position were selected a moment ago.
         let has_place = queued_event.seq > 0;
-        kinds::barred_from_public_topics(&queued_event.event, now).is_some()
+        WayOut::Relay.bars(&queued_event.event, now).is_some()
             || has_place
                 && queued_event.topic.as_ref().is_some_and(|topic| self.private.contains(topic))
     }
 
-    /// Whether the event is public and in the scope of this stream.
-    fn is_in_scope(&self, audience: &Audience, joined: &[TopicName]) -> bool {
-        if self.topics.is_empty() {
-            return matches!(audience, Audience::Everybody { .. });
-        }
-        if matches!(audience, Audience::Readers { .. } | Audience::Parties(_)) {
-            return false;
-        }
+    /// Whether the event has just become public, or has entered a topic of this stream.
+    fn selects(&self, event: &Event, reach: &Reach, joined: &[TopicName], now: u64) -> bool {
         // A topic may have become private since the stream was configured.
-        joined.iter().any(|topic| self.topics.contains(topic) && !self.private.contains(topic))
-    }
-
-    fn may_cross(&self, event: &Event, now: u64) -> bool {
-        // Events that are barred from public topics are not sent to relays either.
-        kinds::barred_from_public_topics(event, now).is_none()
+        let is_sent = |topic| self.topics.contains(topic) && !self.private.contains(topic);
+        let is_new = if self.topics.is_empty() {
+            reach.previous != Previous::Same
+        } else {
+            joined.iter().any(is_sent)
+        };
+        is_new
+            && reach.audience.barred_from(WayOut::Relay, event, now).is_none()
             && stream_filter::belongs_to(&self.filter, event)
     }
 }
@@ -79,7 +66,10 @@ impl PublishSelection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{VerifiedEvent, test_events::Author};
+    use crate::{
+        pipeline::Audience,
+        protocol::{VerifiedEvent, test_events::Author},
+    };
 
     fn topic(name: &str) -> TopicName {
         TopicName::new(name).unwrap()
@@ -95,13 +85,17 @@ mod tests {
         }
     }
 
-    fn entry(event: Event, topic: Option<TopicName>, audience: Audience, origin: &str) -> LogEntry {
+    fn entry(event: Event, topic: Option<TopicName>, reach: Reach, origin: &str) -> LogEntry {
         let event = Arc::new(event);
-        LogEntry { seq: 10, event, topic, first: true, audience, origin: origin.into() }
+        LogEntry { seq: 10, event, topic, reach, origin: origin.into() }
     }
 
-    fn public() -> Audience {
-        Audience::first(false)
+    fn public() -> Reach {
+        Reach::first(Audience::Public)
+    }
+
+    fn joined() -> Reach {
+        Reach::after(Previous::Same, Audience::Public)
     }
 
     const FROM: PublishCursor = PublishCursor { seq: 0, started_at: 0, since: 0 };
@@ -117,14 +111,14 @@ mod tests {
         assert!(all.wants(&entry(note(), None, public(), "client"), &FROM, NOW));
         let in_topic = |audience| entry(note(), Some(topic("x")), audience, "topic/x");
         assert!(all.wants(&in_topic(public()), &FROM, NOW));
-        assert!(!all.wants(&in_topic(Audience::Empty), &FROM, NOW), "it joined one more topic");
-        let shared = Audience::Everybody { but: vec![topic("family")] };
+        assert!(!all.wants(&in_topic(joined()), &FROM, NOW), "it joined one more topic");
+        let shared = Reach::after(Previous::Private(vec![topic("family")]), Audience::Public);
         assert!(all.wants(&entry(note(), None, shared, "client"), &FROM, NOW), "it became public");
     }
 
     #[test]
     fn events_of_private_topics_are_not_sent() {
-        let private = Audience::Readers { but: Vec::new() };
+        let private = Reach::first(Audience::Private);
         let entry = entry(note(), Some(topic("family")), private, "topic/family");
         for topics in [&[][..], &["family"], &["family", "x"]] {
             assert!(!choice("{}", topics).wants(&entry, &FROM, NOW), "{topics:?}");
@@ -136,7 +130,7 @@ mod tests {
         let cats = choice("{}", &["cats"]);
         let step = |name, audience| entry(note(), name, audience, "client");
         assert!(cats.wants(&step(Some(topic("cats")), public()), &FROM, NOW));
-        assert!(cats.wants(&step(Some(topic("cats")), Audience::Empty), &FROM, NOW), "it joined");
+        assert!(cats.wants(&step(Some(topic("cats")), joined()), &FROM, NOW), "it joined");
         assert!(!cats.wants(&step(Some(topic("dogs")), public()), &FROM, NOW));
         assert!(!cats.wants(&step(None, public()), &FROM, NOW));
     }
@@ -150,10 +144,9 @@ mod tests {
         }
         assert!(all.wants(&from("upstream/s/wss://b"), &FROM, NOW), "to the other relays it does");
         let ephemerals = |url: &str| EphemeralEvent {
-            is_local: false,
             event: VerifiedEvent::verify(Author::new(1).sign(NOW, 20_001, &[], "")).unwrap(),
             topics: Vec::new().into(),
-            audience: public(),
+            reach: public(),
             origin: Origin::Upstream { stream: "s".into(), url: url.into() },
         };
         assert!(!all.wants_ephemeral(&ephemerals("wss://a"), NOW));

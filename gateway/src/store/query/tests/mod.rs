@@ -41,13 +41,17 @@ impl World {
         scope: &Scope,
         viewer: &Viewer,
     ) -> Vec<&'w VerifiedEvent> {
-        let in_scope = |held: &Held| match scope {
-            Scope::Topic(name) => {
-                held.topics.contains(name.as_str())
-                    && (!held.private || viewer.may_read_topic(name))
-            }
-            Scope::All => {
-                !held.private || held.topics.iter().any(|name| viewer.may_read_topic(&topic(name)))
+        // The parties of a message read it in any topic.
+        let is_message = |event: &Event| crate::protocol::kinds::is_for_parties_only(event.kind);
+        let in_scope = |held: &Held| {
+            let is_open = !held.private || is_message(&held.event);
+            match scope {
+                Scope::Topic(name) => {
+                    held.topics.contains(name.as_str()) && (is_open || viewer.may_read_topic(name))
+                }
+                Scope::All => {
+                    is_open || held.topics.iter().any(|name| viewer.may_read_topic(&topic(name)))
+                }
             }
         };
         let says = |held: &Held| filter.words().is_none_or(|search| says(&held.event, search));
@@ -55,7 +59,9 @@ impl World {
             .iter()
             .filter(|held| filter.matches(&held.event) && in_scope(held) && says(held))
             .map(|held| &held.event)
-            .filter(|event| !event.is_expired(1_000_000_000) && viewer.may_read(event))
+            .filter(|event| {
+                !event.is_expired(1_000_000_000) && (!is_message(event) || viewer.is_party(event))
+            })
             .collect()
     }
 

@@ -11,7 +11,10 @@ use rusqlite::Connection;
 
 use crate::{
     metrics::Metrics,
-    pipeline::{EventReader, EventWriter, Origin, PeerId, PrivateTopics, Viewer, Write},
+    pipeline::{
+        Audience, EventReader, EventWriter, Origin, PeerId, Placement, PrivateTopics, Role, Viewer,
+        Write,
+    },
     protocol::{EventId, Filter, PublicKey, TopicName, VerifiedEvent, hex, kinds, search::Search},
     store::{StorageConfig, Store, open},
 };
@@ -138,10 +141,13 @@ pub(super) fn write(
     let topics: Vec<_> = topics.iter().map(|name| topic(name)).collect();
     let write = Write {
         in_flight: 1,
-        private: private.are_all_private(&topics),
+        placement: Placement::new(
+            if private.are_all_private(&topics) { Audience::Private } else { Audience::Public },
+            topics,
+        ),
         event: event.clone(),
-        topics,
-        local: None,
+        is_known: true,
+        hold: None,
         vanish: false,
         origin: match event.kind {
             // An event from a topic stays in it, whatever it deletes.
@@ -324,8 +330,8 @@ impl World {
     pub fn viewer(&self, dice: &mut Dice) -> Viewer {
         match dice.roll(4) {
             0 | 1 => Viewer::default(),
-            2 => Viewer::new([self.authors[0]].into(), false, &self.private),
-            _ => Viewer::new(BTreeSet::new(), true, &self.private),
+            2 => Viewer::new(Role::Remote, [self.authors[0]].into(), &self.private),
+            _ => Viewer::new(Role::Program, BTreeSet::new(), &self.private),
         }
     }
 }

@@ -4,16 +4,18 @@ use rusqlite::{Connection, params};
 
 use super::Writer;
 use crate::{
-    pipeline::{Audience, LocalReason, LogEntry, Seq, Write, WriteOutcome, local::RELEASED},
+    pipeline::{
+        Audience, LocalReason, LogEntry, Placement, Previous, Reach, Seq, Write, WriteOutcome,
+    },
     protocol::{Event, TopicName, kinds::TopicPart},
-    store::{event_rows, owners::local_events, visibility},
+    store::{audience, event_rows, owners::held_events, query::RELEASED},
 };
 
 /// The topic id in log entries without a topic. Real ids start at 1.
 const NO_TOPIC: i64 = 0;
 
 impl Writer<'_> {
-    /// Handles a stored event that arrived again, perhaps for other topics.
+    /// Gives a stored event that arrived again the placement that the pipeline has computed.
     pub(super) fn join_topics(
         &mut self,
         connection: &Connection,
@@ -21,109 +23,108 @@ impl Writer<'_> {
         write: &Write,
         entries: &mut Vec<LogEntry>,
     ) -> rusqlite::Result<WriteOutcome> {
-        let origin = local_events::origin_of(connection, row)?;
-        let was_local = LocalReason::of_log_name(&origin).is_some();
-        // A copy from a cache changes nothing. Above all, a private event stays private.
-        if write.local.is_some() {
-            if was_local || origin == "client" && !visibility::of_row(connection, row)? {
-                local_events::hold(connection, write)?;
-            }
+        let (mut present, wanted) = (audience::placement_of(connection, row)?, &write.placement);
+        if !write.is_known && present.audience != Audience::Public {
             return Ok(WriteOutcome::Duplicate);
         }
+        // A public event that came from others is not held: a client that writes it back is only copying it.
+        if write.hold.is_some()
+            && (present.audience != Audience::Public
+                || event_rows::origin_of(connection, row)? == "client")
+        {
+            held_events::hold(connection, write)?;
+        }
         let before = entries.len();
-        if was_local {
-            self.release(connection, row, write, entries)?;
-        }
-        let mut private = visibility::of_row(connection, row)?;
-        let mut seen_in = if private {
-            let place = (write.event.created_at.cast_signed(), row);
-            event_rows::topics_of(connection, place)?.into_iter().collect()
-        } else {
-            Vec::new()
-        };
-        for topic in &write.topics {
-            if !self.add_membership(connection, row, &write.event, topic)? {
-                continue;
+        match (present.audience, wanted.audience) {
+            (Audience::Local(reason), Audience::Public) if reason != LocalReason::Waiting => {
+                // It becomes what it would be if this write had come first. A log entry tells the streams.
+                let origin = self.origins.get_or_insert(connection, &write.origin.log_name())?;
+                let sql = "UPDATE events SET origin = ?2, audience = 0 WHERE row = ?1";
+                connection.prepare_cached(sql)?.execute((row, origin))?;
+                let reach = Reach::after(Previous::Local, Audience::Public);
+                self.append_join_entry(connection, row, write, None, reach, entries)?;
+                present.audience = Audience::Public;
             }
-            let but = seen_in.clone();
-            let audience = match (private, write.private) {
-                (false, _) => Audience::Empty,
-                (true, true) => Audience::Readers { but },
-                (true, false) => Audience::Everybody { but },
-            };
-            let at =
-                self.append_join_entry(connection, row, write, Some(topic), audience, entries)?;
-            if private && !write.private {
-                self.make_public(connection, row, at, &seen_in)?;
-                private = false;
+            (Audience::Local(_), Audience::Isolated)
+            | (Audience::Local(_) | Audience::Isolated | Audience::Parties, Audience::Private) => {
+                audience::set(connection, row, wanted)?;
+                present.audience = wanted.audience;
             }
-            seen_in.push(topic.clone());
+            (Audience::Private, Audience::Private)
+                if wanted.is_from_relay && !present.is_from_relay =>
+            {
+                audience::set(connection, row, wanted)?;
+            }
+            _ => {}
         }
-        // Published again, now in public, but in no new topic.
-        if private && !write.private {
-            let audience = Audience::Everybody { but: seen_in.clone() };
-            let at = self.append_join_entry(connection, row, write, None, audience, entries)?;
-            self.make_public(connection, row, at, &seen_in)?;
-        }
+        self.add_topics(connection, row, write, present, entries)?;
         Ok(match entries.get(before..).and_then(<[_]>::last) {
             Some(entry) => WriteOutcome::Joined(entry.seq),
             None => WriteOutcome::Duplicate,
         })
     }
 
-    /// Makes a local event what it would be if this write had come first. A log entry tells the streams.
-    fn release(
+    /// Adds an event to the topics of the write, with a log entry for each. The first of them makes a private
+    /// event public if the write says so.
+    pub(super) fn add_topics(
         &mut self,
         connection: &Connection,
         row: i64,
         write: &Write,
+        mut present: Placement,
         entries: &mut Vec<LogEntry>,
     ) -> rusqlite::Result<()> {
-        let origin = self.origins.get_or_insert(connection, &write.log_name())?;
-        let place = (write.event.created_at.cast_signed(), row);
-        let private = write.private && event_rows::topics_of(connection, place)?.is_empty();
-        connection
-            .prepare_cached("UPDATE events SET origin = ?2, private = ?3 WHERE row = ?1")?
-            .execute((row, origin, private))?;
-        if !write.private {
-            self.append_join_entry(connection, row, write, None, Audience::Empty, entries)?;
+        let is_public = write.placement.audience == Audience::Public;
+        for topic in write.placement.topics.iter().map(Some).chain([None]) {
+            let becomes_public = is_public && present.audience != Audience::Public;
+            let has_entry = match topic {
+                Some(topic) => self.add_membership(connection, row, &write.event, topic)?,
+                None => becomes_public,
+            };
+            if !has_entry {
+                continue;
+            }
+            let previous = if becomes_public || present.audience == Audience::Private {
+                Previous::Private(present.topics.clone())
+            } else {
+                Previous::Same
+            };
+            if becomes_public {
+                present.audience = Audience::Public;
+            }
+            let reach =
+                Reach { writer: present.writer, ..Reach::after(previous, present.audience) };
+            let at = self.append_join_entry(connection, row, write, topic, reach, entries)?;
+            if becomes_public {
+                audience::make_public(connection, row, at)?;
+                // One of its topics may be public by now, and has gained an event.
+                for topic in &present.topics {
+                    self.changed.topic(self.topics.get_or_insert(connection, topic.as_str())?);
+                }
+            }
+            present.topics.extend(topic.cloned());
         }
         Ok(())
     }
 
-    /// Makes an event public, from this sequence number on, that was only in these private topics. Marks them
-    /// as changed, because one of them may be public by now.
-    fn make_public(
-        &mut self,
-        connection: &Connection,
-        row: i64,
-        at: Seq,
-        topics: &[TopicName],
-    ) -> rusqlite::Result<()> {
-        for topic in topics {
-            self.changed.topic(self.topics.get_or_insert(connection, topic.as_str())?);
-        }
-        visibility::make_public(connection, row, at)
-    }
-
-    /// Appends a log entry for a stored event that was added to a topic, became public, or was released.
-    /// Returns its sequence number.
-    pub(super) fn append_join_entry(
+    /// Appends a log entry for a stored event that was added to a topic or became public. Returns its sequence
+    /// number.
+    fn append_join_entry(
         &mut self,
         connection: &Connection,
         row: i64,
         write: &Write,
         topic: Option<&TopicName>,
-        audience: Audience,
+        reach: Reach,
         entries: &mut Vec<LogEntry>,
     ) -> rusqlite::Result<Seq> {
-        let is_release = topic.is_none() && audience == Audience::Empty;
-        let origin = format!("{}{}", if is_release { RELEASED } else { "" }, write.log_name());
+        let origin = write.origin.log_name();
+        let prefix = if reach.previous == Previous::Local { RELEASED } else { "" };
         let topic_number = match topic {
             Some(topic) => self.topics.get_or_insert(connection, topic.as_str())?,
             None => NO_TOPIC,
         };
-        let origin_number = self.origins.get_or_insert(connection, &origin)?;
+        let origin_number = self.origins.get_or_insert(connection, &format!("{prefix}{origin}"))?;
         let position = self.next_position();
         connection
             .prepare_cached(
@@ -134,8 +135,7 @@ impl Writer<'_> {
             seq: position.cast_unsigned(),
             event: write.event.shared().clone(),
             topic: topic.cloned(),
-            first: false,
-            audience,
+            reach,
             origin: origin.into(),
         });
         Ok(position.cast_unsigned())

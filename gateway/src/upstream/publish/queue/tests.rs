@@ -1,12 +1,15 @@
 //! What happens to events after the relay's answers.
 
 use super::*;
-use crate::{pipeline::Audience, protocol::test_events::Author};
+use crate::{
+    pipeline::{Audience, Previous, Reach},
+    protocol::test_events::Author,
+};
 
 fn entry(seq: Seq, origin: &str) -> LogEntry {
     let event = Arc::new(Author::new(1).sign(seq, 1, &[], "note"));
-    let audience = Audience::first(false);
-    LogEntry { seq, event, topic: None, first: true, audience, origin: origin.into() }
+    let reach = Reach::first(Audience::Public);
+    LogEntry { seq, event, topic: None, reach, origin: origin.into() }
 }
 
 /// A queue with events at these positions.
@@ -345,7 +348,11 @@ fn events_dropped_locally_do_not_count_against_the_relay() {
 fn an_event_in_several_topics_is_sent_once() {
     let now = Instant::now();
     let mut publish_queue = publish_queue(1..=1, now);
-    let again = LogEntry { seq: 2, first: false, ..entry(1, "topic/y") };
+    let again = LogEntry {
+        seq: 2,
+        reach: Reach::after(Previous::Same, Audience::Public),
+        ..entry(1, "topic/y")
+    };
     publish_queue.take(&again, now);
     publish_queue.read_to(2);
     assert_eq!(sent(&mut publish_queue, now), [1]);

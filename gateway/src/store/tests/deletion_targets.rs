@@ -1,7 +1,7 @@
 //! Topics and readers of deletion requests, depending on their targets.
 
 use super::*;
-use crate::pipeline::PeerId;
+use crate::pipeline::{PeerId, placement::limit_of_deletion};
 
 /// A store with events for every audience, by the first author.
 struct World {
@@ -60,16 +60,21 @@ impl World {
         world
     }
 
+    /// If all targets are known: whether they limit the request's audience, and the topics that it follows.
     async fn place(&self, request: &VerifiedEvent) -> Option<(bool, Vec<String>)> {
-        let Affected { topics, confined, resolved, .. } = affected(&self.store, request).await;
-        let names = topics.iter().map(ToString::to_string).collect();
-        resolved.then_some((confined, names))
+        let Related { affected, has_unknown_target, .. } = related(&self.store, request).await;
+        let limit = limit_of_deletion(request, &affected);
+        let is_known = limit.as_ref().is_some_and(|limit| limit.topics.is_empty())
+            || !has_unknown_target && !affected.is_empty();
+        let is_limited = limit.is_some();
+        let topics =
+            limit.map_or(affected, |limit| vec![limit]).into_iter().flat_map(|one| one.topics);
+        is_known.then(|| (is_limited, topics.map(|topic| topic.to_string()).collect()))
     }
 
     /// Whether these keys can read an event on `/`. `trusted` means a program on this machine.
     async fn reads(&self, keys: &[u8], trusted: bool, event: &VerifiedEvent) -> bool {
-        let keys = keys.iter().map(|key| Author::new(*key).pubkey()).collect();
-        let viewer = Arc::new(Viewer::new(keys, trusted, &self.private));
+        let viewer = Arc::new(viewer(keys, trusted, &self.private));
         let filter = Filter { ids: Some(vec![event.id]), ..Filter::default() };
         let count = self.store.count(vec![filter.clone()], Scope::All, viewer.clone()).await;
         let mut scan = self.store.scan(vec![filter], Scope::All, viewer);
@@ -124,8 +129,9 @@ async fn a_request_enters_only_topics_of_all_its_targets() {
     {
         assert_eq!(world.place(&deletion(author, 20, &targets)).await, expected, "{n}");
     }
-    let mixed = affected(&world.store, &deletion(ALICE, 20, &[family, &unknown])).await;
-    assert!(mixed.confined && mixed.topics == [topic("family")]);
+    let mixed = deletion(ALICE, 20, &[family, &unknown]);
+    let limit = limit_of_deletion(&mixed, &related(&world.store, &mixed).await.affected);
+    assert_eq!(limit, Some(Placement::private(vec![topic("family")])));
 
     // A `k` tag shows the kind of an unknown target.
     for (kind, expected) in [("4", nowhere.clone()), ("1059", nowhere), ("1", None)] {
@@ -214,14 +220,15 @@ async fn a_request_is_visible_to_readers_of_all_its_targets() {
             assert_eq!(reads, expected, "{keys:?} {trusted} {:?}", request.tags);
         }
         // The log shows the same, from memory and from the database.
-        let keys = keys.iter().map(|key| Author::new(*key).pubkey()).collect();
-        let viewer = Viewer::new(keys, trusted, &world.private);
+        let viewer = viewer(keys, trusted, &world.private);
         for log in
             [world.store.recent_log_after(0).unwrap(), world.store.log_after(0, 99).await.unwrap()]
         {
             let shown = requests.each_ref().map(|request| {
                 let mut entries = log.iter().filter(|entry| entry.event.id == request.id);
-                entries.any(|entry| Scope::All.sees(entry) && Scope::All.may_show(entry, &viewer))
+                entries.any(|entry| {
+                    viewer.receives(&Scope::All, &entry.event, &entry.reach, entry.topic.as_slice())
+                })
             });
             assert_eq!(shown, expected);
         }
@@ -260,8 +267,7 @@ async fn hidden_events_are_not_revealed() {
     let request = deletion(ALICE, 20, &[message]);
     write(&world.store, &request, &[]).await;
     let hidden = async |keys: &[u8], trusted, event: &VerifiedEvent| {
-        let keys = keys.iter().map(|key| Author::new(*key).pubkey()).collect();
-        let viewer = Viewer::new(keys, trusted, &world.private);
+        let viewer = viewer(keys, trusted, &world.private);
         let (store, event) = (world.store.clone(), event.clone());
         tasks::blocking(move || store.hides(&event, &viewer)).await.unwrap().unwrap()
     };

@@ -1,17 +1,5 @@
-//! Audience of deletion requests (NIP-09).
-//!
-//! A request shows the ids and kinds of its targets to everyone who reads it. It is one signed event and
-//! cannot be split. So it enters only topics that all of its targets were in, and only keys that could read
-//! each target can read it:
-//!
-//! | Targets | Topics of the request | Readers of the request |
-//! |---|---|---|
-//! | one never leaves this gateway: a direct message, a protected event | none | its author, and the common parties of the targets |
-//! | one is only in private topics | the private topics that all such targets share | their readers, and its author |
-//! | all are public | those of the targets | everyone |
-//! | one is unknown here, the others are public | also those of any other event | everyone |
-//!
-//! A `k` tag with a confidential kind counts as a target of the first row, whether it is stored or not.
+//! Looks up the targets of deletion requests (NIP-09), and who could read them. A request reveals their ids,
+//! so its audience follows theirs ([`limit_of_deletion`]).
 //!
 //! A target counts only if the author of the request may delete or read it. Otherwise anyone could find out
 //! what is stored here by naming ids. It still counts after its deletion, because requests are repeated and
@@ -23,16 +11,18 @@ use rusqlite::{Connection, OptionalExtension, params};
 use sha2::{Digest, Sha256};
 
 use super::{
-    discarded, event_rows,
+    audience, discarded, event_rows,
     memory::topic_versions::ChangeTracker,
-    visibility,
     write::{
         remove,
         tombstones::{self, Deleted},
     },
 };
 use crate::{
-    pipeline::{Affected, Audience, DiscardReason, Origin, Viewer, viewer::parties},
+    pipeline::{
+        Audience, DiscardReason, Origin, Placement, Related, Viewer, placement::limit_of_deletion,
+        viewer::parties,
+    },
     protocol::{Event, EventId, PublicKey, TopicName, kinds},
 };
 
@@ -42,96 +32,73 @@ const MAX_ROWS: i64 = 100;
 /// Only its author can read a request with more targets, because each target is looked up for each viewer.
 const MAX_SHARED_TARGETS: usize = 100;
 
-/// Where a target is, or was before its removal.
-enum Target {
-    /// Never in any topic.
-    Local,
-    Private(BTreeSet<TopicName>),
-    Public(BTreeSet<TopicName>),
+/// The targets of a deletion request. A repeated request keeps the placement of its first copy, because its
+/// targets are deleted by now.
+pub(super) fn related(connection: &Connection, request: &Event) -> rusqlite::Result<Related> {
+    let Some(row) = event_rows::row_of(connection, &request.id)? else {
+        return of_targets(connection, request);
+    };
+    let present = audience::placement_of(connection, row)?;
+    Ok(Related { affected: vec![present.clone()], present: Some(present), ..Related::default() })
 }
 
-/// Topics and privacy of a deletion request.
-pub(super) fn affected(connection: &Connection, request: &Event) -> rusqlite::Result<Affected> {
-    if kinds::deletes_confidential(request) {
-        return Ok(local());
-    }
-    // A repeated request keeps the topics of the first copy, because its targets are deleted by now.
-    if let Some(row) = event_rows::row_of(connection, &request.id)? {
-        let private = visibility::of_row(connection, row)?;
-        let topics = event_rows::topics_of(connection, (request.created_at.cast_signed(), row))?;
-        let topics = topics.into_iter().collect();
-        return Ok(Affected { topics, public: !private, confined: private, resolved: true });
-    }
-    of_targets(connection, request)
-}
-
-/// The same, based only on the targets.
-fn of_targets(connection: &Connection, request: &Event) -> rusqlite::Result<Affected> {
-    let mut public: Option<BTreeSet<TopicName>> = None;
-    let mut private: Option<BTreeSet<TopicName>> = None;
-    let mut unknown = false;
+fn of_targets(connection: &Connection, request: &Event) -> rusqlite::Result<Related> {
+    let mut related = Related::default();
     for named in tombstones::named(request) {
         match find(connection, request, &named)? {
-            None => unknown = true,
-            Some(Target::Local) => return Ok(local()),
-            Some(Target::Private(topics)) => {
-                private = Some(match private.take() {
-                    None => topics,
-                    Some(shared) => &shared & &topics,
-                });
-            }
-            Some(Target::Public(topics)) => {
-                public.get_or_insert_with(BTreeSet::new).extend(topics);
-            }
+            None => related.has_unknown_target = true,
+            Some(target) => related.affected.push(target),
         }
     }
-    let confined = private.is_some();
-    let resolved = !unknown && (confined || public.is_some());
-    let is_public = !confined && public.is_some();
-    let topics = private.or(public).unwrap_or_default().into_iter().collect();
-    Ok(Affected { topics, public: is_public, confined, resolved })
-}
-
-fn local() -> Affected {
-    Affected { confined: true, resolved: true, ..Affected::default() }
+    Ok(related)
 }
 
 fn find(
     connection: &Connection,
     request: &Event,
     named: &Deleted<'_>,
-) -> rusqlite::Result<Option<Target>> {
+) -> rusqlite::Result<Option<Placement>> {
     let author = &request.pubkey;
-    let held = match named {
+    let unshared = || Ok(Some(Placement::new(Audience::Parties, Vec::new())));
+    let stored = match named {
         Deleted::Id(id) => event_rows::row_of(connection, id)?,
         Deleted::Address { kind, identifier } => version(connection, author, *kind, identifier)?,
     };
-    if let Some(row) = held {
+    if let Some(row) = stored {
         let event = remove::read_event(connection, row)?;
         if !tombstones::may_delete(&event, author) && !readers(&event).any(|key| key == *author) {
             return Ok(None);
         }
-        if kinds::barred_for_good(&event).is_some() {
-            return Ok(Some(Target::Local));
-        }
-        let topics = event_rows::topics_of(connection, (event.created_at.cast_signed(), row))?;
-        let is_private = visibility::of_row(connection, row)?;
-        return Ok(Some(if is_private { Target::Private(topics) } else { Target::Public(topics) }));
+        let placement = audience::placement_of(connection, row)?;
+        return if is_unshared(&event, placement.audience) {
+            unshared()
+        } else {
+            Ok(Some(placement))
+        };
     }
     if is_saved_reader(connection, author, named, author)? {
-        return Ok(Some(Target::Local));
+        return unshared();
     }
     let Deleted::Id(id) = named else { return Ok(None) };
-    match former_topics(connection, id)? {
-        Some(Target::Private(topics)) => {
-            for topic in &topics {
+    match discarded::former_placement(connection, id)? {
+        Some(former) if former.audience == Audience::Private => {
+            for topic in &former.topics {
                 if has_written(connection, author, topic)? {
-                    return Ok(Some(Target::Private(topics)));
+                    return Ok(Some(former));
                 }
             }
             Ok(None)
         }
-        found => Ok(found),
+        former => Ok(former),
+    }
+}
+
+/// Whether no member of any topic has got the event from here.
+fn is_unshared(event: &Event, audience: Audience) -> bool {
+    match audience {
+        Audience::Private => kinds::barred_from_private_topics(event, 0).is_some(),
+        Audience::Parties | Audience::Isolated => true,
+        Audience::Local(_) | Audience::Public => kinds::barred_for_good(event).is_some(),
     }
 }
 
@@ -149,25 +116,6 @@ pub(super) fn version(
         )?
         .query_row(params![author.0, kind, identifier], |found| found.get(0))
         .optional()
-}
-
-/// Topics of an event that is no longer stored, according to the table `gone`.
-fn former_topics(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<Target>> {
-    let mut statement = connection.prepare_cached(
-        "SELECT topics.name, gone.cause < ?3 FROM gone INDEXED BY gone_by_id \
-         JOIN topics ON topics.topic = gone.topic WHERE substr(gone.id, 1, 8) = ?1 AND gone.id = ?2",
-    )?;
-    let mut rows = statement.query(params![&id.0[..8], id.0, discarded::visible_causes(false)])?;
-    let (mut public, mut private) = (BTreeSet::new(), BTreeSet::new());
-    while let Some(row) = rows.next()? {
-        let topics = if row.get(1)? { &mut public } else { &mut private };
-        topics.extend(TopicName::new(&row.get::<_, String>(0)?).ok());
-    }
-    Ok(match (public.is_empty(), private.is_empty()) {
-        (false, _) => Some(Target::Public(public)),
-        (true, false) => Some(Target::Private(private)),
-        (true, true) => None,
-    })
 }
 
 /// Whether this author has an event in the topic. The table `gone` does not record authors.
@@ -197,14 +145,15 @@ pub(super) fn remember(
     event: &Event,
     deleted_at: u64,
 ) -> rusqlite::Result<()> {
-    let is_local = kinds::barred_for_good(event).is_some();
-    if is_local {
+    let audience = audience::of_row(connection, row)?;
+    let is_unshared = is_unshared(event, audience);
+    if is_unshared {
         for reader in readers(event).take(MAX_READERS) {
             tombstones::delete_id(connection, &event.id, &complement(&reader), deleted_at)?;
         }
     }
     if let Some(identifier) = event.identifier()
-        && (is_local || visibility::of_row(connection, row)?)
+        && (is_unshared || audience.is_private())
     {
         let address = Deleted::Address { kind: event.kind, identifier };
         let id = mark_id(&event.pubkey, &address);
@@ -271,8 +220,15 @@ fn named_readers(request: &Event) -> impl Iterator<Item = PublicKey> {
 }
 
 /// Keys other than the author's that may read a request without topics. Some are missing if more than
-/// [`MAX_ROWS`] keys asked to delete the same target. [`may_read`] has no such limit.
-fn others(connection: &Connection, request: &Event) -> rusqlite::Result<Vec<PublicKey>> {
+/// [`MAX_ROWS`] keys asked to delete the same target. [`is_party`] has no such limit.
+pub(super) fn other_parties(
+    connection: &Connection,
+    request: &Event,
+    audience: Audience,
+) -> rusqlite::Result<Vec<PublicKey>> {
+    if request.kind != kinds::DELETION || audience != Audience::Parties {
+        return Ok(Vec::new());
+    }
     let mut statement =
         connection.prepare_cached("SELECT pubkey FROM deleted_ids WHERE id = ?1 LIMIT ?2")?;
     let mut common: Option<BTreeSet<PublicKey>> = None;
@@ -297,8 +253,8 @@ fn others(connection: &Connection, request: &Event) -> rusqlite::Result<Vec<Publ
     Ok(others.into_iter().collect())
 }
 
-/// Whether a viewer who can read none of its topics may read a private deletion request.
-pub(super) fn may_read(
+/// Whether one of the viewer's keys made the request, or could read all of its targets.
+pub(super) fn is_party(
     connection: &Connection,
     viewer: &Viewer,
     request: &Event,
@@ -315,40 +271,6 @@ pub(super) fn may_read(
     Ok(false)
 }
 
-/// The audience of an event's first log entry: `usual`, except for a private deletion request without topics.
-pub(super) fn first_audience(
-    connection: &Connection,
-    event: &Event,
-    topic: Option<&TopicName>,
-    usual: Audience,
-) -> rusqlite::Result<Audience> {
-    match usual {
-        Audience::Readers { .. } if event.kind == kinds::DELETION && topic.is_none() => {
-            Ok(Audience::Parties(others(connection, event)?))
-        }
-        usual => Ok(usual),
-    }
-}
-
-/// Whether this viewer may not learn that the event is or was stored.
-pub(super) fn hides(
-    connection: &Connection,
-    event: &Event,
-    viewer: &Viewer,
-) -> rusqlite::Result<bool> {
-    let reads = |topics: &BTreeSet<TopicName>| topics.iter().any(|t| viewer.may_read_topic(t));
-    let Some(row) = event_rows::row_of(connection, &event.id)? else {
-        let former = former_topics(connection, &event.id)?;
-        return Ok(matches!(former, Some(Target::Private(topics)) if !reads(&topics)));
-    };
-    if !visibility::of_row(connection, row)? {
-        return Ok(false);
-    }
-    let topics = event_rows::topics_of(connection, (event.created_at.cast_signed(), row))?;
-    let is_reader = event.kind == kinds::DELETION && may_read(connection, viewer, event)?;
-    Ok(!is_reader && !reads(&topics))
-}
-
 /// Restricts a stored request that an earlier version made public.
 pub(super) fn restrict_stored(
     connection: &Connection,
@@ -357,21 +279,21 @@ pub(super) fn restrict_stored(
     request: &Event,
 ) -> rusqlite::Result<()> {
     let is_confidential = kinds::deletes_confidential(request);
-    let affected = if is_confidential { local() } else { of_targets(connection, request)? };
-    if !affected.confined {
-        return Ok(());
-    }
+    let targets = of_targets(connection, request)?.affected;
+    let Some(mut limit) = limit_of_deletion(request, &targets) else { return Ok(()) };
     let place = (request.created_at.cast_signed(), row);
-    let origin: String = connection
-        .prepare_cached("SELECT name FROM events JOIN origins USING (origin) WHERE row = ?1")?
-        .query_row([row], |found| found.get(0))?;
+    let origin = event_rows::origin_of(connection, row)?;
     let brought_by = Origin::of_log_name(&origin).topic().cloned();
     // If another topic delivered the request, all members of that topic already know it.
-    if !is_confidential && brought_by.is_some_and(|topic| !affected.topics.contains(&topic)) {
+    if !is_confidential && brought_by.is_some_and(|topic| !limit.topics.contains(&topic)) {
         return Ok(());
     }
-    for topic in event_rows::topics_of(connection, place)? {
-        if affected.topics.contains(&topic) {
+    let topics = event_rows::topics_of(connection, place)?;
+    if !limit.topics.iter().any(|topic| topics.contains(topic)) {
+        limit.audience = Audience::Parties;
+    }
+    for topic in topics {
+        if limit.topics.contains(&topic) {
             continue;
         }
         let number: i64 = connection
@@ -388,6 +310,5 @@ pub(super) fn restrict_stored(
         // Other members have the request and would offer it again and again.
         discarded::add(connection, changed, number, request, false, DiscardReason::Refused)?;
     }
-    connection.prepare_cached("UPDATE events SET private = 1 WHERE row = ?1")?.execute([row])?;
-    Ok(())
+    audience::set(connection, row, &limit)
 }

@@ -1,0 +1,100 @@
+//! Keeps the audience of events in files: `export` and `scan` add fields for it, and `import` reads them.
+//! Other programs ignore these fields.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use serde_json::{Value, json};
+
+use crate::{
+    pipeline::{
+        Audience, EventReader, LocalReason, Placement, PrivateTopics, StoreError, Target,
+        TopicStore,
+    },
+    protocol::{Event, TopicName, hex, kinds, private::epochs::Epochs},
+    store::JoinedTable,
+};
+
+/// The private topics by name, each with its admin's public key: two admins may use the same name. A topic
+/// that is only in the configuration has none.
+#[derive(Default)]
+pub(super) struct Marks(BTreeMap<TopicName, String>);
+
+impl Marks {
+    pub async fn load(data_dir: &Path) -> Result<Self, StoreError> {
+        let saved = JoinedTable::new(data_dir).private().await?;
+        let admins = saved.into_iter().map(|topic| {
+            let admin = Epochs::topic_of(&topic.state).map(|topic| hex::encode(&topic.admin));
+            (topic.name, admin.unwrap_or_default())
+        });
+        Ok(Self(admins.collect()))
+    }
+
+    /// The events as lines. Each comes with whether it is known to be public.
+    pub async fn lines(
+        &self,
+        reader: &dyn EventReader,
+        events: Vec<(&Event, bool)>,
+    ) -> Result<Vec<Arc<str>>, StoreError> {
+        let ids: Vec<_> =
+            events.iter().filter(|(_, is_public)| !is_public).map(|(e, _)| e.id).collect();
+        let placements =
+            if ids.is_empty() { Default::default() } else { reader.restricted(ids).await? };
+        let line = |(event, _): (&Event, bool)| {
+            let mark = placements.get(&event.id).and_then(|placement| self.mark(event, placement));
+            match (mark, event.json().strip_suffix('}')) {
+                (Some(mark), Some(fields)) => format!("{fields},{mark}}}").into(),
+                _ => event.json().clone(),
+            }
+        };
+        Ok(events.into_iter().map(line).collect())
+    }
+
+    fn mark(&self, event: &Event, placement: &Placement) -> Option<String> {
+        match placement.audience {
+            // A held event is about to be shared. For the others, the event itself shows the audience.
+            Audience::Public | Audience::Local(LocalReason::Held | LocalReason::Barred) => None,
+            Audience::Parties if kinds::barred_for_good(event).is_some() => None,
+            Audience::Local(reason) if reason != LocalReason::Waiting => {
+                Some(r#""local":true"#.to_owned())
+            }
+            Audience::Local(_) | Audience::Parties | Audience::Private | Audience::Isolated => {
+                let topic = |name| json!({ "topic": name, "admin": self.0.get(name) });
+                let topics = Value::from_iter(placement.topics.iter().map(topic));
+                let relayed = if placement.is_from_relay { r#","relayed":true"# } else { "" };
+                Some(format!(r#""private":{topics}{relayed}"#))
+            }
+        }
+    }
+
+    /// The target of an imported line, also if another program has formatted it. `usual` is that of the command.
+    pub fn target(
+        &self,
+        line: &str,
+        event: &Event,
+        usual: &Target,
+        private: &PrivateTopics,
+    ) -> Target {
+        let has_mark = line.contains("\"local\"") || line.contains("\"private\"");
+        let fields: Value =
+            has_mark.then(|| serde_json::from_str(line).ok()).flatten().unwrap_or_default();
+        // Any other value is a mark that this version cannot read, so the event enters no topic.
+        if !matches!(fields["private"], Value::Null | Value::Bool(false)) {
+            let named = fields["private"].as_array().into_iter().flatten();
+            let topics = named.filter_map(|mark| {
+                let name = TopicName::new(mark["topic"].as_str()?).ok()?;
+                let is_same = self.0.get(&name).map(String::as_str) == mark["admin"].as_str();
+                (is_same && private.contains(&name)).then_some(name)
+            });
+            let is_from_relay = fields["relayed"] == true;
+            return Target::Marked(Placement {
+                is_from_relay,
+                ..Placement::private(topics.collect())
+            });
+        }
+        // Naming a topic shares copies and old events, but no drafts and no events of groups.
+        let is_shared = matches!(usual, Target::Topics(topics) if !topics.is_empty())
+            && kinds::personal_kind(event).is_none()
+            && !kinds::is_for_group(event);
+        if fields["local"] == true && !is_shared { Target::FETCHED } else { usual.clone() }
+    }
+}

@@ -1,0 +1,125 @@
+//! Lets web sites use private topics, and lists those that may or want to.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use url::Url;
+
+use crate::{
+    admin::api::{CommandError, CommandErrorKind},
+    pipeline::{JoinedTopics, PrivateTopics, SiteRequests, StoreError, sites::is_site},
+    protocol::TopicName,
+    store::Store,
+};
+
+pub(super) struct Sites {
+    store: Arc<Store>,
+    private: PrivateTopics,
+    joined: JoinedTopics,
+    pub requests: SiteRequests,
+    /// Keeps the database and the list in memory in step.
+    changing: tokio::sync::Mutex<()>,
+}
+
+/// The origin of an address as users copy it, also with a path or without a scheme.
+fn site_of(text: &str) -> Option<String> {
+    let text = text.trim();
+    let url = if text.contains("://") {
+        Url::parse(text)
+    } else {
+        Url::parse(&format!("https://{text}"))
+    };
+    let url = url.ok()?;
+    let site =
+        format!("{}://{}", url.scheme(), &url[url::Position::BeforeHost..url::Position::AfterPort]);
+    Some(site.to_lowercase()).filter(|site| is_site(site))
+}
+
+impl Sites {
+    /// Loads the allowed sites. The private topics must be known by now.
+    pub async fn load(
+        store: Arc<Store>,
+        private: PrivateTopics,
+        joined: JoinedTopics,
+    ) -> Result<Self, StoreError> {
+        for (topic, site) in store.sites().await? {
+            // A later topic of the same name must not inherit it.
+            if !private.set_site(&topic, &site, true) {
+                store.save_site(topic, site, false).await?;
+            }
+        }
+        Ok(Self {
+            store,
+            private,
+            joined,
+            requests: SiteRequests::default(),
+            changing: Default::default(),
+        })
+    }
+
+    /// Allows or disallows a site. Either answers its request.
+    pub async fn change(
+        &self,
+        name: TopicName,
+        origin: &str,
+        is_allowed: bool,
+    ) -> Result<Value, CommandError> {
+        let why = "not the address of a web site; write it like https://client.example";
+        let site =
+            site_of(origin).ok_or_else(|| CommandError::new(CommandErrorKind::Wrong, why))?;
+        let was_requested = self.requests.remove(&site, &name);
+        if !self.private.contains(&name) && (is_allowed || !was_requested) {
+            let why = if self.joined.contains(name.as_str()) {
+                format!("{name:?} is a public topic, which every web site may use")
+            } else {
+                format!("there is no private topic {name:?} on this gateway")
+            };
+            return Err(CommandError::new(CommandErrorKind::Unknown, why));
+        }
+        let _lock = self.changing.lock().await;
+        // Access ends even if the disk is full, and begins only when that is saved.
+        let was_allowed = !is_allowed && self.private.set_site(&name, &site, false);
+        let saved = self.store.save_site(name.clone(), site.clone(), is_allowed).await;
+        saved.map_err(|error| CommandError::new(CommandErrorKind::Failed, error))?;
+        let has_changed = was_allowed || is_allowed && self.private.set_site(&name, &site, true);
+        Ok(json!({ "name": name, "origin": site, "already": !has_changed }))
+    }
+
+    /// Each site with a topic: `allowed`, `requested`, or `not_joined` if there is no such topic here.
+    pub fn status(&self) -> Vec<Value> {
+        let row = |topic: &TopicName, site: &str, state| json!({ "origin": site, "topic": topic, "state": state });
+        let mut rows = Vec::from_iter(
+            self.private.sites().iter().map(|(topic, site)| row(topic, site, "allowed")),
+        );
+        for request in self.requests.all() {
+            if !self.joined.contains(request.topic.as_str()) {
+                let state =
+                    if self.private.contains(&request.topic) { "requested" } else { "not_joined" };
+                rows.push(row(&request.topic, &request.site, state));
+            }
+        }
+        rows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_become_origins() {
+        for (text, site) in [
+            ("https://client.example", Some("https://client.example")),
+            (" HTTPS://Client.Example:443/notes?x#y\n", Some("https://client.example")),
+            ("client.example", Some("https://client.example")),
+            ("http://user:secret@localhost:5173/", Some("http://localhost:5173")),
+            ("https://bücher.example", Some("https://xn--bcher-kva.example")),
+            ("tauri://localhost", Some("tauri://localhost")),
+            ("file:///home/page.html", None),
+            ("*", None),
+            ("", None),
+        ] {
+            assert_eq!(site_of(text).as_deref(), site, "{text}");
+        }
+    }
+}

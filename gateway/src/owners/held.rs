@@ -1,0 +1,113 @@
+//! Shares held events when their time is over, and saves what was learned about clients.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::{OwnerService, clients::MAX_FACTS};
+use crate::{
+    clock::unix_now,
+    pipeline::{Audience, Hold, LocalReason, Origin, StoreError, Target},
+    protocol::EventId,
+    store::owners::{client_facts::ClientFact, held_events::HeldEvent},
+};
+
+/// A cache shows itself within this time, because it also writes old events.
+const NEW_AUTHOR_WAIT: Duration = Duration::from_secs(5);
+/// Time for a client to open another connection, authenticate, and send the copy for a private topic.
+const PRIVATE_COPY_WAIT: Duration = Duration::from_secs(2);
+/// The same for an ephemeral event, which waits in memory, and is soon worthless.
+pub(super) const EPHEMERAL_WAIT: Duration = Duration::from_millis(500);
+/// Changes in this time are handled together.
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
+
+fn time_left(held: &HeldEvent) -> Duration {
+    let is_new_author = held.hold.then == Audience::Local(LocalReason::Held);
+    if is_new_author { NEW_AUTHOR_WAIT } else { PRIVATE_COPY_WAIT }.saturating_sub(held.age)
+}
+
+impl OwnerService {
+    /// Runs until the gateway stops.
+    pub(super) async fn release_loop(self: Arc<Self>) {
+        let rounds = async {
+            loop {
+                self.save_facts().await;
+                // The store logs why it fails.
+                let next = self.release_due().await.unwrap_or(Some(NEW_AUTHOR_WAIT));
+                let changed = async {
+                    tokio::select! {
+                        () = self.clients_changed.notified() => {}
+                        () = self.setup.store.owners().has_fetched() => {}
+                    }
+                };
+                tokio::select! {
+                    () = sleep(next.unwrap_or(Duration::MAX)) => {}
+                    () = changed, if next != Some(Duration::ZERO) => sleep(MIN_ROUND_INTERVAL).await,
+                }
+            }
+        };
+        self.setup.tasks.token().run_until_cancelled(rounds).await;
+        self.save_facts().await;
+    }
+
+    async fn save_facts(&self) {
+        let store = &self.setup.store;
+        let facts = self.clients.lock().take_unsaved();
+        if !facts.is_empty()
+            && let Err(error) = store.save_client_facts(facts, MAX_FACTS).await
+        {
+            tracing::debug!(%error, "cannot save what is known about clients");
+        }
+        let fetched = store.owners().take_fetched();
+        if !fetched.is_empty()
+            && let Err(error) = store.mark_fetched(fetched).await
+        {
+            tracing::debug!(%error, "cannot save which messages clients have fetched");
+        }
+    }
+
+    /// Returns the time until the next event is due.
+    async fn release_due(&self) -> Result<Option<Duration>, StoreError> {
+        let held = self.setup.store.held_events().await?;
+        let (due, pending): (Vec<_>, Vec<_>) =
+            held.into_iter().partition(|held| time_left(held).is_zero());
+        if due.is_empty() {
+            return Ok(pending.iter().map(time_left).min());
+        }
+        let released = join_all(due.into_iter().map(|held| self.release(held))).await;
+        self.setup.store.end_hold(released.into_iter().collect::<Result<_, _>>()?).await?;
+        Ok(Some(Duration::ZERO))
+    }
+
+    /// Returns the id, and the reason for which the event stays local if it was not shared.
+    async fn release(&self, held: HeldEvent) -> Result<(EventId, LocalReason), StoreError> {
+        let HeldEvent { id, hold: Hold { client, then, topics }, .. } = held;
+        let ended = Ok((id, LocalReason::CachingClient));
+        let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
+        match then {
+            Audience::Local(LocalReason::Held) if is_cache() => return ended,
+            Audience::Local(reason) if reason != LocalReason::Held => return Ok((id, reason)),
+            _ => {}
+        }
+        let stored = self.setup.store.locate(id).await?;
+        let Some(stored) = stored.filter(|stored| !stored.placement.audience.is_private()) else {
+            return ended;
+        };
+        let (event, origin) = (Arc::unwrap_or_clone(stored.event), Origin::of_log_name("client"));
+        let author = event.pubkey;
+        if then != Audience::Public {
+            self.learn(ClientFact::Author(client, author));
+        }
+        let outcome = self.submit(event, origin, Target::Released(topics)).await;
+        if !outcome.is_settled() {
+            return Err(StoreError(outcome.ok().1.into_owned()));
+        }
+        if self.setup.store.owners().contains(&author) {
+            self.cards_changed.notify_one();
+            // `where` and `status` show a full queue.
+            let _ = self.queue_for_relays(id, author).await;
+        }
+        ended
+    }
+}

@@ -1,0 +1,114 @@
+//! Tests drafts, credentials, events of groups and copies against web pages that did not write them.
+
+use nostr_gateway_tests::{
+    REPLY_TIMEOUT, RawClient,
+    events::{self, event, note, now},
+    poll_until,
+};
+use nostr_sdk::Keys;
+use serde_json::json;
+
+use crate::{
+    any,
+    sharing::{builder, in_topic, npub, sorted_ids},
+};
+
+const SITE: &str = "https://client.example";
+const OTHER: &str = "https://other.example";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_page_reads_and_shares_only_what_it_wrote() {
+    let _place = any().await;
+    let owner = Keys::generate();
+    let gateway =
+        builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner))).start().await;
+    let (url, town) = (gateway.url(), gateway.topic_url("town"));
+    let mut own = RawClient::connect_from_page(&url, SITE).await;
+    let mut other = RawClient::connect_from_page(&url, OTHER).await;
+    // Nothing is hidden yet, so a client that dislikes AUTH does not get one.
+    assert!(other.req("live", &[json!({"kinds": [78, 30_024, 24_242, 23_195]})]).await.is_empty());
+    assert!(other.req("drafts", &[json!({"kinds": [30_024]})]).await.is_empty());
+    let personal = [78, 30_024, 30_298].map(|kind| event(&owner, kind, "secret", &[], now()));
+    let readable =
+        [event(&owner, 9, "", &[&["h", "group"]], now()), event(&Keys::generate(), 1, "", &[], 9)];
+    let passing = [24_242, 23_195].map(|kind| event(&owner, kind, "", &[], now()));
+    for event in personal.iter().chain(&readable).chain(&passing) {
+        let (accepted, text) = own.publish(event).await;
+        assert!(accepted && text.starts_with("stored here only: "), "{}: {text}", event.kind);
+    }
+    assert_eq!(other.live("live").await["kind"], 23_195, "Wallet Connect is for its recipient");
+    assert_eq!(sorted_ids(&mut other, json!({})).await, events::ids(&readable));
+    assert_eq!(
+        sorted_ids(&mut own, json!({})).await,
+        events::ids(personal.iter().chain(&readable))
+    );
+    // The answer is the same whatever the draft contains.
+    for word in ["secret", "absent"] {
+        let filter = [json!({"kinds": [30_024], "search": word})];
+        assert!(other.refused_req("q", &filter).await.starts_with("auth-required: "));
+        assert!(other.refused_count("q", &filter).await.starts_with("auth-required: "));
+    }
+    // Sandboxed pages share one origin, so none of them is the writer.
+    let mut sandboxed = RawClient::connect_from_page(&url, "null").await;
+    let anonymous = event(&owner, 1_234, "", &[], now());
+    sandboxed.publish_accepted(&anonymous).await;
+    assert_eq!(sandboxed.count(&[json!({"ids": [anonymous.id]})]).await, 0);
+
+    let mut at_town = RawClient::connect_from_page(&town, OTHER).await;
+    for event in personal.iter().chain(&readable) {
+        other.publish_accepted(event).await;
+        at_town.publish_accepted(event).await;
+    }
+    at_town.publish_rejected(&passing[0], "restricted").await;
+    assert!(in_topic(&gateway, "town").await.is_empty());
+    RawClient::connect_from_page(&town, SITE).await.publish_accepted(&readable[1]).await;
+    at_town.authenticate(&owner, &url).await;
+    at_town.publish_accepted(&readable[0]).await;
+    assert_eq!(in_topic(&gateway, "town").await, events::ids(&readable));
+    let mut author = RawClient::connect_from_page(&url, OTHER).await;
+    author.authenticate(&owner, &url).await;
+    assert_eq!(author.count(&[json!({"kinds": [78, 1_234, 30_024, 30_298]})]).await, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ok_says_when_no_topic_applies() {
+    let _place = any().await;
+    let owner = Keys::generate();
+    let owned = builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner)));
+    let gateway = owned.set("topics", "default", "[]").start().await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+    assert!(client.publish(&note(&owner, "")).await.1.contains("topics.default"));
+    assert_eq!(client.publish(&event(&owner, 1, "", &[&["t", "town"]], now())).await.1, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_count_as_unfetched_until_their_recipient_gets_them() {
+    let _place = any().await;
+    let owner = Keys::generate();
+    let gateway =
+        builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner))).start().await;
+    let mut sender = RawClient::connect(&gateway.url()).await;
+    let wraps = [events::wrap_for(&owner), events::wrap_for(&owner)];
+    for wrap in &wraps {
+        sender.publish_accepted(wrap).await;
+    }
+    let gateway = gateway.restart().await;
+    let reaches = async |count: u64| {
+        poll_until(&format!("{count} are unfetched"), REPLY_TIMEOUT, async || {
+            let owners = gateway.command(&["owner", "list", "--json"]).await.json();
+            (owners["owners"][0]["unfetched_messages"] == count).then_some(())
+        })
+        .await;
+    };
+    let mut client = RawClient::connect(&gateway.url()).await;
+    client.authenticate(&owner, &gateway.url()).await;
+    assert_eq!(client.count(&[json!({"kinds": [1_059]})]).await, 2);
+    let status = gateway.command(&["status"]).await.stdout;
+    assert!(status.contains("2 direct messages that no client has fetched"), "{status}");
+    client.req("stored", &[json!({"ids": [wraps[0].id]})]).await;
+    reaches(1).await;
+    client.req("live", &[json!({"kinds": [1_059]})]).await;
+    client.publish_accepted(&events::wrap_for(&owner)).await;
+    client.live("live").await;
+    reaches(0).await;
+}

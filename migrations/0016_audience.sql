@@ -26,10 +26,11 @@ UPDATE events SET
         -- Confidential kinds, and protected events.
         WHEN kind IN (13, 14, 15, 444, 446, 447, 448, 449, 3302, 3303, 3308, 3313, 9467, 9733)
             OR instr(json, '["-"') THEN -18
-        -- Personal kinds, unless a stream brought them.
+        -- Personal kinds.
         WHEN kind IN (78, 82, 1234, 7374, 7375, 7376, 9009, 9021, 10013, 13302, 13303, 17375, 30024, 30078,
                       30174, 30298, 30300, 30350, 30403, 31234, 44200)
-            AND origins.name NOT GLOB 'upstream/*' THEN -10
+            THEN iif(origins.name GLOB 'upstream/*', -20, -10)
+        WHEN origins.name GLOB 'upstream/*' AND instr(json, '["h",') THEN -20
         WHEN local_origins.name IS NOT NULL AND instr(json, '["h",') THEN -17
         ELSE coalesce(local_origins.audience, events.audience)
     END,
@@ -38,7 +39,7 @@ UPDATE events SET
     WHERE origins.origin = events.origin
         AND (local_origins.name IS NOT NULL
             OR events.audience = 1 AND (events.topic IS NULL OR origins.name GLOB 'upstream/*')
-            OR events.topic IS NULL AND (kind NOT IN (0, 1, 3, 5, 6, 7) OR instr(json, '["-"')));
+            OR events.topic IS NULL AND (kind NOT IN (0, 1, 3, 5, 6, 7) OR instr(json, '["-"') OR instr(json, '["h",')));
 
 -- Tells at the start whether any answer can be private.
 CREATE INDEX events_private ON events (audience) WHERE audience IN (1, -1, -2);
@@ -59,6 +60,17 @@ DELETE FROM held_events WHERE id IN (
     SELECT held_events.id FROM held_events
     JOIN events ON substr(events.id, 1, 8) = substr(held_events.id, 1, 8) AND events.id = held_events.id
     WHERE events.audience IN (-10, -17, -18));
+
+-- The topics of private events that are no longer stored, by their id or a hash of their address.
+CREATE TABLE removed_private (
+    row    INTEGER PRIMARY KEY,
+    key    BLOB NOT NULL UNIQUE,
+    topics TEXT NOT NULL
+) STRICT;
+-- Replaced, deleted, evicted or removed by the operator.
+INSERT INTO removed_private (key, topics)
+    SELECT id, json_group_array(name) FROM gone JOIN topics USING (topic)
+    WHERE cause IN (19, 20, 22, 23) GROUP BY id;
 
 -- Members used to refuse protected events of private topics. Now they fetch them again.
 DELETE FROM gone WHERE cause = 17;

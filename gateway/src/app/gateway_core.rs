@@ -198,6 +198,7 @@ pub(super) fn routes(config: &Config) -> Routes {
         rules: rules.collect(),
         tagged_also_default: config.topics.tagged_also_default,
         default: config.topics.default.clone(),
+        shares_groups: config.topics.from == crate::pipeline::config::SharedAuthors::All,
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::{OwnerService, clients::MAX_FACTS};
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, Hold, LocalReason, Origin, StoreError, Target},
+    pipeline::{Audience, Hold, LocalReason, Origin, Placement, StoreError, Target},
     protocol::EventId,
     store::owners::{client_facts::ClientFact, held_events::HeldEvent},
 };
@@ -85,16 +85,25 @@ impl OwnerService {
         let HeldEvent { id, hold: Hold { client, then, topics }, .. } = held;
         let ended = Ok((id, LocalReason::CachingClient));
         let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
-        match then {
-            Audience::Local(LocalReason::Held) if is_cache() => return ended,
-            Audience::Local(reason) if reason != LocalReason::Held => return Ok((id, reason)),
-            _ => {}
-        }
-        let stored = self.setup.store.locate(id).await?;
-        let Some(stored) = stored.filter(|stored| !stored.placement.audience.is_private()) else {
-            return ended;
+        let local = match then {
+            Audience::Local(LocalReason::Held) => is_cache().then_some(LocalReason::CachingClient),
+            Audience::Local(reason) => Some(reason),
+            _ => None,
         };
+        let Some(stored) = self.setup.store.locate(id).await? else { return ended };
+        let Placement { audience, is_from_relay, .. } = stored.placement;
         let (event, origin) = (Arc::unwrap_or_clone(stored.event), Origin::of_log_name("client"));
+        if let Some(reason) = local {
+            // Open subscriptions have not got it yet.
+            if audience == Audience::Local(LocalReason::Waiting) {
+                let placement = Placement::new(Audience::Local(reason), Vec::new());
+                self.submit(event, origin, Target::Approved(placement)).await;
+            }
+            return Ok((id, reason));
+        }
+        if audience.is_private() && !is_from_relay {
+            return ended;
+        }
         let author = event.pubkey;
         if then != Audience::Public {
             self.learn(ClientFact::Author(client, author));

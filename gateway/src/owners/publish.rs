@@ -80,9 +80,13 @@ impl OwnerService {
             return self.refuse(Subject::of(&event, &origin), grounds);
         }
         let evidence = self.evidence(&event, &origin, app, now);
-        let is_shareable = kinds::barred_for_good(&event).is_none() && !routing.is_personal(&event);
+        let is_shareable =
+            kinds::barred_for_good(&event).is_none() && routing.local_reason(&event).is_none();
         let local = rule::decide(self.setup.from, app, evidence).filter(|_| is_shareable);
+        // A cache also writes its user's old events, which the relays already have.
+        let is_cached = !evidence.is_fresh && app.host == RelayHost::Localhost;
         let waits = is_shareable
+            && !(is_cached && local.is_none())
             && origin.viewer().is_some_and(|viewer| self.uses_private(viewer, app, now));
         if waits && evidence.is_ephemeral {
             Box::pin(sleep(EPHEMERAL_WAIT)).await;
@@ -109,10 +113,7 @@ impl OwnerService {
             if matches!(kind, inbox::CARD | kinds::DELETION) {
                 self.cards_changed.notify_one();
             }
-            // A cache also writes its user's old events, which the relays already have.
-            if (evidence.is_fresh || app.host != RelayHost::Localhost)
-                && let Err(reason) = Box::pin(self.queue_for_relays(id, author)).await
-            {
+            if !is_cached && let Err(reason) = Box::pin(self.queue_for_relays(id, author)).await {
                 return (outcome, Some(format!("not sent to your relays: {}", reason.text).into()));
             }
         }
@@ -171,7 +172,6 @@ impl OwnerService {
             client_caches: clients.knows(ClientFact::Caches(app.id), now),
             is_fresh: event.created_at.abs_diff(now) <= MAX_FRESH_AGE_S,
             is_ephemeral: event.class() == kinds::Class::Ephemeral,
-            is_for_group: kinds::is_for_group(event),
         }
     }
 

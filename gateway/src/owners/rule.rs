@@ -19,14 +19,12 @@ pub struct Evidence {
     pub client_caches: bool,
     pub is_fresh: bool,
     pub is_ephemeral: bool,
-    pub is_for_group: bool,
 }
 
 /// Why the event stays local; `None` if it is shared at once.
 pub fn decide(from: SharedAuthors, app: ClientApp, event: Evidence) -> Option<LocalReason> {
     match from {
         SharedAuthors::All => None,
-        _ if event.is_for_group => Some(LocalReason::Group),
         // A cache also gets what its user wrote for a private topic or a closed relay.
         _ if app.host == RelayHost::Localhost && event.client_caches && !event.is_authenticated => {
             Some(LocalReason::Localhost)

@@ -42,6 +42,8 @@ pub enum LocalReason {
     /// Until it is known whether its client sends it to a private topic, too. It is read like an
     /// [`Audience::Isolated`] event.
     Waiting,
+    /// A personal event or one of a group that a stream without topics has brought. Only streams pass it on.
+    Mirrored,
 }
 
 impl LocalReason {
@@ -54,7 +56,7 @@ impl LocalReason {
             Self::CachingClient => "caching_client",
             Self::NotOwner => "not_owner",
             Self::Held | Self::Waiting => "held",
-            Self::Fetched => "fetched",
+            Self::Fetched | Self::Mirrored => "fetched",
             Self::Group => "group",
             Self::Barred => "kind",
         }
@@ -74,6 +76,7 @@ impl LocalReason {
             Self::Held => "an author's first events are shared after five seconds",
             Self::Fetched => "it was read from a relay for an owner, or imported as local",
             Self::Group => "it has an h tag, so it is for the members of a group (NIP-29)",
+            Self::Mirrored => "a stream brought it, and it is personal or for a group",
             Self::Barred => "such events are not shared",
             Self::Waiting => "it waits a moment, in case its client sends it to a private topic",
         }
@@ -140,6 +143,7 @@ impl Audience {
     pub fn barred_from(self, way: WayOut, event: &Event, now: u64) -> Option<&'static str> {
         let by_audience = match (self, way) {
             (Self::Public, _)
+            | (Self::Local(LocalReason::Mirrored), WayOut::Relay)
             | (Self::Private | Self::Parties, WayOut::PrivateTopic | WayOut::Replicas) => None,
             (Self::Local(reason), _) => Some(reason.text()),
             (Self::Private | Self::Parties, WayOut::PublicTopic | WayOut::Relay)

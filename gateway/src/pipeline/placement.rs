@@ -95,7 +95,7 @@ pub(super) fn place(
         return Err(Reason::blocked(why));
     }
     wanted.writer = placing.client().and_then(Viewer::writer).or(wanted.writer);
-    wanted.is_from_relay |= matches!(way.origin, Origin::Upstream { .. });
+    wanted.is_from_relay |= placing.is_from_relay();
     let (mut placement, mut hold) = placing.hold(&wanted);
     if placement.audience == Audience::Public {
         placement.writer = None;
@@ -126,7 +126,12 @@ pub fn limit_of_deletion(request: &Event, targets: &[Placement]) -> Option<Place
     let is_unshared = |target: &Placement| {
         matches!(target.audience, Audience::Parties | Audience::Local(LocalReason::Barred))
     };
-    let topics = if kinds::deletes_confidential(request) || targets.iter().any(is_unshared) {
+    // Replicas have confidential events, too.
+    let are_in_topics =
+        !targets.is_empty() && targets.iter().all(|t| t.audience == Audience::Private);
+    let topics = if kinds::deletes_confidential(request) && !are_in_topics
+        || targets.iter().any(is_unshared)
+    {
         Vec::new()
     } else {
         common_topics(targets.iter().filter(|target| target.audience.is_private()))?
@@ -163,7 +168,7 @@ impl Placing<'_> {
         let answer = self.as_answer();
         let mut placement = match (&answer, &self.way.target) {
             (Some((topic, _)), _) => Placement::private(self.allowed(topic.iter().cloned())),
-            (_, Target::Marked(marked)) => Placement {
+            (_, Target::Marked(marked)) if marked.audience.is_private() => Placement {
                 is_from_relay: marked.is_from_relay,
                 ..Placement::private(self.allowed(self.way.topics.clone()))
             },
@@ -172,7 +177,11 @@ impl Placing<'_> {
             }
             (
                 _,
-                Target::Routed(_) | Target::Topics(_) | Target::Shared(_) | Target::Released(_),
+                Target::Routed(_)
+                | Target::Topics(_)
+                | Target::Marked(_)
+                | Target::Shared(_)
+                | Target::Released(_),
             ) => self.by_topics(),
         };
         if kinds::is_for_parties_only(self.event.kind) {
@@ -205,8 +214,12 @@ impl Placing<'_> {
                 return None;
             }
             Target::Topics(topics) => !topics.is_empty(),
-            // What it answers became private during the hold, and its client is no longer known.
-            Target::Released(_) => false,
+            // What it answers became private during the hold. Its client may use the topic if it is trusted, or
+            // has written that, too.
+            Target::Released(_) => related.present.as_ref().is_some_and(|present| {
+                present.writer.is_none()
+                    || related.answered.iter().all(|target| target.writer == present.writer)
+            }),
             Target::Marked(_) | Target::Shared(_) | Target::Approved(_) => return None,
         };
         if !way.origin.is_explicit()
@@ -261,8 +274,7 @@ impl Placing<'_> {
         }
         let local = self.local_reason();
         // Plugins choose among topics only where the sender has not chosen a private one.
-        let is_fixed = self.names_private_topics()
-            && !matches!(way.origin, Origin::Upstream { .. })
+        let is_fixed = self.names_private_topics() && !self.is_from_relay()
             || matches!(way.target, Target::Shared(_));
         let mut topics = match &self.plugins.route {
             Some(route) if !is_fixed => routing.ours(route),
@@ -310,14 +322,19 @@ impl Placing<'_> {
             Target::Topics(topics) if topics.is_empty() && self.way.origin == Origin::Import => {
                 None
             }
+            Target::Topics(topics)
+                if topics.is_empty() && self.is_from_relay() && self.plugins.route.is_none() =>
+            {
+                return self.routing.local_reason(self.event).map(|_| LocalReason::Mirrored);
+            }
             Target::Topics(_)
             | Target::Marked(_)
             | Target::Shared(_)
             | Target::Released(_)
             | Target::Approved(_) => return None,
         };
-        if self.routing.is_personal(self.event) {
-            return Some(LocalReason::Personal);
+        if let Some(reason) = self.routing.local_reason(self.event) {
+            return Some(reason);
         }
         // Other local targets may be copies of what relays have, so their deletion is shared.
         let mut of_targets = self.related.affected.iter().map(|target| match target.audience {
@@ -343,7 +360,7 @@ impl Placing<'_> {
             Audience::Parties | Audience::Private | Audience::Isolated => false,
         };
         let present = self.related.present.as_ref().map(|present| present.audience);
-        let waits = rule.waits
+        let waits = (rule.waits || present == Some(Audience::Local(LocalReason::Waiting)))
             && may_become_private
             && self.event.class() != kinds::Class::Ephemeral
             && !self.is_resolved()
@@ -375,7 +392,13 @@ impl Placing<'_> {
             }
             Audience::Local(_) => authority != Authority::None,
             // Its topic was not joined when it was first imported.
-            Audience::Isolated if matches!(self.way.target, Target::Marked(_)) => true,
+            Audience::Isolated if matches!(self.way.target, Target::Marked(_)) => {
+                wanted.audience.is_private()
+            }
+            // A timeline in a private topic brought it back during its hold. A client's copy would have ended that.
+            Audience::Private if matches!(self.way.target, Target::Released(_)) => {
+                present.is_from_relay
+            }
             Audience::Parties | Audience::Private | Audience::Isolated => {
                 authority == Authority::Deliberate
             }
@@ -384,6 +407,9 @@ impl Placing<'_> {
             return None;
         }
         let audience = match (present.audience, wanted.audience) {
+            (Audience::Local(LocalReason::Waiting), wanted) if self.way.target.is_decided() => {
+                wanted
+            }
             (Audience::Public, _) | (_, Audience::Local(_)) => present.audience,
             (Audience::Private, Audience::Isolated | Audience::Parties) => Audience::Private,
             (_, wanted) => wanted,
@@ -397,7 +423,7 @@ impl Placing<'_> {
     /// The present placement. A topic may have been left, or become public, since the event entered it.
     fn unchanged(&self, present: &Placement) -> Placement {
         let mut same = present.clone();
-        same.is_from_relay |= matches!(self.way.origin, Origin::Upstream { .. });
+        same.is_from_relay |= self.is_from_relay();
         same.topics.retain(|topic| self.routing.private.contains(topic));
         if same.audience == Audience::Private && same.topics.is_empty() {
             same.audience = Audience::Isolated;
@@ -452,6 +478,10 @@ impl Placing<'_> {
     fn names_private_topics(&self) -> bool {
         matches!(self.way.target, Target::Topics(_))
             && self.routing.private.are_all_private(&self.way.topics)
+    }
+
+    fn is_from_relay(&self) -> bool {
+        matches!(self.way.origin, Origin::Upstream { .. })
     }
 
     fn is_request(&self) -> bool {

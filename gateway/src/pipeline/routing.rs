@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use arc_swap::ArcSwap;
 
-use super::{JoinedTopics, PrivateTopics};
+use super::{JoinedTopics, LocalReason, PrivateTopics};
 use crate::protocol::{Event, Filter, TopicName, kinds};
 
 /// The routing rules: all matching `[[route]]` entries, else joined topics named by a `t` tag, else
@@ -24,6 +24,8 @@ pub struct Routes {
     pub default: Vec<TopicName>,
     /// Events with the tag of a topic also go to the default topics.
     pub tagged_also_default: bool,
+    /// Events of groups (NIP-29) are ordinary events.
+    pub shares_groups: bool,
 }
 
 impl Routing {
@@ -67,6 +69,15 @@ impl Routing {
         self.ours(topics.iter().chain(&routes.default))
     }
 
+    /// Why the event stays local unless its sender names a topic, whatever the sender.
+    pub fn local_reason(&self, event: &Event) -> Option<LocalReason> {
+        if self.is_personal(event) {
+            return Some(LocalReason::Personal);
+        }
+        (kinds::is_for_group(event) && !self.routes.load().shares_groups)
+            .then_some(LocalReason::Group)
+    }
+
     /// Whether the event is for its author alone. A route that lists its kind overrides this.
     pub fn is_personal(&self, event: &Event) -> bool {
         kinds::personal_kind(event).is_some_and(|kind| {
@@ -103,6 +114,7 @@ mod tests {
     fn routes_take_effect_only_if_all_their_topics_exist() {
         let name = |name: &str| TopicName::new(name).unwrap();
         let to = |topic: &str| Routes {
+            shares_groups: false,
             tagged_also_default: false,
             rules: vec![(Filter::default(), vec![name(topic)])],
             default: Vec::new(),

@@ -1,6 +1,6 @@
 //! What the sender of an event asks for. `placement.rs` decides what it gets.
 
-use super::{LocalReason, Placement, Routing};
+use super::{Audience, LocalReason, Placement, Routing};
 use crate::protocol::{Event, TopicName};
 
 /// The topics that an event is for.
@@ -10,13 +10,14 @@ pub enum Target {
     Routed(SharingRule),
     /// Received from these topics, or sent to them by a client, an import or a stream.
     Topics(Vec<TopicName>),
-    /// Imported with the mark of a private event.
+    /// Imported with the mark of a private event, or of a public one, which is routed if it has no topics.
     Marked(Placement),
     /// The operator's command `share`.
     Shared(TopicName),
     /// A held event enters the topics that the policy chose when it was stored.
     Released(Vec<TopicName>),
-    /// The same for an event that the operator approved; see [`super::Ingest::approve`].
+    /// The same for an event that the operator approved (see [`super::Ingest::approve`]), or that stays local
+    /// after its hold.
     Approved(Placement),
 }
 
@@ -48,6 +49,11 @@ impl Target {
         match self {
             Self::Routed(SharingRule { local: Some(LocalReason::Fetched), .. }) => Vec::new(),
             Self::Routed(_) => routing.route(event, now),
+            Self::Marked(Placement { audience: Audience::Public, topics, .. })
+                if topics.is_empty() =>
+            {
+                routing.route(event, now)
+            }
             Self::Topics(topics) => topics.clone(),
             Self::Shared(topic) => vec![topic.clone()],
             Self::Released(topics)

@@ -198,7 +198,9 @@ impl Viewer {
         mut is: impl FnMut(Relation) -> Result<bool, E>,
     ) -> Result<bool, E> {
         let is_hidden = match (self.identity.role, audience) {
-            (Role::Operator, _) | (_, Audience::Public) => return Ok(true),
+            (Role::Operator, _)
+            | (_, Audience::Public)
+            | (Role::Relay { .. }, Audience::Local(LocalReason::Mirrored)) => return Ok(true),
             (Role::Relay { gets_local }, Audience::Local(reason)) => {
                 return Ok(gets_local && !reason.is_inherent() && reason != LocalReason::Waiting);
             }

@@ -5,7 +5,7 @@
 //! | 0 | public |
 //! | above 1 | public since the log entry with this sequence number, and private before |
 //! | 1, -1 | private; -1 if a relay has delivered the event |
-//! | -2 | isolated |
+//! | -2, -4 | isolated; -4 if a relay has delivered the event |
 //! | -3 | the parties |
 //! | -10 and below | local, for a reason in [`LOCAL_REASONS`] |
 //!
@@ -24,21 +24,36 @@ const PRIVATE: i64 = 1;
 const PRIVATE_FROM_RELAY: i64 = -1;
 const ISOLATED: i64 = -2;
 const PARTIES: i64 = -3;
+const ISOLATED_FROM_RELAY: i64 = -4;
 const FIRST_LOCAL: i64 = -10;
 /// In the order of their values. Only append.
-const LOCAL_REASONS: [LocalReason; 10] = {
+const LOCAL_REASONS: [LocalReason; 11] = {
     use LocalReason::*;
-    [Personal, Localhost, Old, CachingClient, NotOwner, Held, Fetched, Group, Barred, Waiting]
+    [
+        Personal,
+        Localhost,
+        Old,
+        CachingClient,
+        NotOwner,
+        Held,
+        Fetched,
+        Group,
+        Barred,
+        Waiting,
+        Mirrored,
+    ]
 };
 
 pub(super) const ANY_PRIVATE: &str = "SELECT 1 FROM events INDEXED BY events_private \
-     WHERE audience IN (1, -1, -2) UNION ALL SELECT 1 FROM review_queue WHERE audience IN (1, -1, -2)";
+     WHERE audience IN (1, -1, -2) UNION ALL SELECT 1 FROM review_queue WHERE audience IN (1, -1, -2) \
+     UNION ALL SELECT 1 FROM removed_private";
 
 pub(super) fn encode(audience: Audience, is_from_relay: bool) -> i64 {
     match audience {
         Audience::Public => 0,
         Audience::Private if is_from_relay => PRIVATE_FROM_RELAY,
         Audience::Private => PRIVATE,
+        Audience::Isolated if is_from_relay => ISOLATED_FROM_RELAY,
         Audience::Isolated => ISOLATED,
         Audience::Parties => PARTIES,
         Audience::Local(reason) => {
@@ -80,7 +95,7 @@ pub(super) fn became_public_at(value: i64, position: i64) -> bool {
 pub(super) fn placement(value: i64, kind: u16, writer: Option<i64>) -> Placement {
     Placement {
         writer: writer.map(WriterId),
-        is_from_relay: value == PRIVATE_FROM_RELAY,
+        is_from_relay: matches!(value, PRIVATE_FROM_RELAY | ISOLATED_FROM_RELAY),
         ..Placement::new(decode(value, kind), Vec::new())
     }
 }

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 
 use rusqlite::{Connection, OptionalExtension, params};
-use sha2::{Digest, Sha256};
 
 use super::{
     audience, discarded, event_rows,
     memory::topic_versions::ChangeTracker,
+    removed_private,
     write::{
         remove,
         tombstones::{self, Deleted},
@@ -96,7 +96,7 @@ fn find(
 /// Whether no member of any topic has got the event from here.
 fn is_unshared(event: &Event, audience: Audience) -> bool {
     match audience {
-        Audience::Private => kinds::barred_from_private_topics(event, 0).is_some(),
+        Audience::Private => false,
         Audience::Parties | Audience::Isolated => true,
         Audience::Local(_) | Audience::Public => kinds::barred_for_good(event).is_some(),
     }
@@ -178,7 +178,7 @@ fn mark_id(author: &PublicKey, target: &Deleted<'_>) -> EventId {
     match target {
         Deleted::Id(id) => *id,
         Deleted::Address { kind, identifier } => {
-            EventId(Sha256::digest(format!("{kind}:{author}:{identifier}")).into())
+            removed_private::address_key(author, *kind, identifier)
         }
     }
 }

@@ -19,6 +19,7 @@ pub mod owners;
 mod query;
 mod read;
 pub mod refusals;
+mod removed_private;
 mod review_queue;
 mod search;
 mod sites;

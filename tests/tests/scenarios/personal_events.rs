@@ -1,9 +1,10 @@
 //! Tests drafts, credentials, events of groups and copies against web pages that did not write them.
 
 use nostr_gateway_tests::{
-    REPLY_TIMEOUT, RawClient,
+    REPLY_TIMEOUT, RawClient, ScriptedRelay,
     events::{self, event, note, now},
     poll_until,
+    scripted::Script,
 };
 use nostr_sdk::Keys;
 use serde_json::json;
@@ -92,6 +93,7 @@ async fn messages_count_as_unfetched_until_their_recipient_gets_them() {
     for wrap in &wraps {
         sender.publish_accepted(wrap).await;
     }
+    gateway.interrupt().await;
     let gateway = gateway.restart().await;
     let reaches = async |count: u64| {
         poll_until(&format!("{count} are unfetched"), REPLY_TIMEOUT, async || {
@@ -111,4 +113,27 @@ async fn messages_count_as_unfetched_until_their_recipient_gets_them() {
     client.publish_accepted(&events::wrap_for(&owner)).await;
     client.live("live").await;
     reaches(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_mirror_drafts_without_showing_them_to_pages() {
+    let _place = any().await;
+    let (from, to) = (
+        ScriptedRelay::start(Script::default()).await,
+        ScriptedRelay::start(Script::default()).await,
+    );
+    let stream = |name: &str, relay: &ScriptedRelay| {
+        format!("[[upstream]]\nname = '{name}'\ndirection = '{name}'\nurls = ['{}']\n", relay.url())
+    };
+    let gateway =
+        builder("gateway").table(&(stream("down", &from) + &stream("up", &to))).start().await;
+    let draft = event(&Keys::generate(), 31_234, "", &[&["d", "x"]], now() + 5);
+    RawClient::connect(&from.url()).await.publish_accepted(&draft).await;
+    poll_until("the other relay has it", REPLY_TIMEOUT, async || {
+        let ids = RawClient::connect(&to.url()).await.stored_ids(&[json!({})]).await;
+        (ids == [draft.id.to_hex()]).then_some(())
+    })
+    .await;
+    let mut page = RawClient::connect_from_page(&gateway.url(), "https://other.example").await;
+    assert_eq!(page.count(&[json!({})]).await, 0);
 }

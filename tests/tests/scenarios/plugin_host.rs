@@ -134,10 +134,11 @@ async fn an_event_rejected_for_a_private_topic_does_not_become_public() {
     let secret = |content| events::event(&keys, 30_000, content, &[&["d", content]], events::now());
     let (stays, goes, silent) = (secret("out:reject:no"), secret("out:"), secret("out:shadow"));
     let mut client = RawClient::connect(&gateway.url()).await;
-    client.publish_accepted(&goes).await;
+    let ok = client.publish(&goes).await;
+    assert!(ok.0, "{ok:?}");
     let (accepted, reason) = client.publish(&stays).await;
     assert_eq!((accepted, reason.as_str()), (false, "blocked: topics [\"family\"] no"));
-    assert_eq!(client.publish(&silent).await, (true, String::new()));
+    assert_eq!(client.publish(&silent).await, ok);
     assert_eq!(held(&gateway.url(), &[&stays, &goes, &silent]).await, ids(&[&goes]));
 }
 

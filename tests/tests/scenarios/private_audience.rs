@@ -214,3 +214,84 @@ async fn files_keep_events_in_their_own_private_topic() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wait_ends_as_its_client_meant() {
+    let _place = any().await;
+    let owner = Keys::generate();
+    let relay = ScriptedRelay::start(Script::default()).await;
+    let gateway = owned_by(&owner, "gateway", "").await;
+    let mut watcher = RawClient::connect_from_page(&gateway.url(), SITE).await;
+    watcher.req("live", &[json!({})]).await;
+    let mut den = program(&gateway.topic_url("den"), "member").await;
+    let mut root = program(&gateway.url(), "member").await;
+    let mut other = program(&gateway.url(), "other").await;
+
+    let secret = note(&owner, "another program writes it back, and a reply comes early");
+    let reply = answer(&owner, 1, "e", &secret);
+    root.publish_accepted(&secret).await;
+    root.publish_accepted(&reply).await;
+    other.publish_accepted(&secret).await;
+    den.publish_accepted(&secret).await;
+    wait_until_located(&gateway, &reply, "/topics/0/name", "den").await;
+
+    let old = event(&Keys::generate(), 1, "stays local", &[], now() - 3_600);
+    root.publish_accepted(&old).await;
+    assert_eq!(watcher.live("live").await["id"], old.id.to_hex());
+
+    let public = note(&owner, "a timeline in the private topic brings it back");
+    RawClient::connect(&relay.url()).await.publish_accepted(&public).await;
+    root.publish_accepted(&public).await;
+    gateway.command(&["sync", &relay.url(), "--topic", "den"]).await.assert_success();
+    assert_eq!(watcher.live("live").await["id"], public.id.to_hex());
+    assert_eq!(in_topic(&gateway, "town").await, events::ids([&public]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_private_events_are_remembered() {
+    let _place = any().await;
+    let owner = Keys::generate();
+    let mut gateway = owned_by(&owner, "gateway", "").await;
+    let article = |age| event(&owner, 30_023, "", &[&["d", "plan"]], now() - age);
+    RawClient::connect(&gateway.topic_url("den")).await.publish_accepted(&article(9)).await;
+    let isolated = note(&owner, "of an unknown topic");
+    let mut line = events::value(&isolated);
+    line["private"] = json!([{"topic": "unknown"}]);
+    let file = gateway.config_file().with_extension("jsonl");
+    std::fs::write(&file, line.to_string()).unwrap();
+    gateway.command(&["import", file.to_str().unwrap()]).await.assert_success();
+    gateway.command(&["delete", "{}", "--yes"]).await.assert_success();
+    gateway.interrupt().await;
+    let gateway = gateway.restart().await;
+
+    let address = format!("30023:{}:plan", owner.public_key());
+    let in_den = [event(&owner, 1_111, "", &[&["A", &address]], now()), article(0)];
+    let mut client = program(&gateway.url(), "other").await;
+    for event in in_den.iter().chain([&answer(&owner, 7, "e", &isolated), &isolated]) {
+        client.publish_accepted(event).await;
+        assert_eq!(locate(&gateway, event).await["audience"], "private");
+    }
+    assert_eq!(in_topic(&gateway, "den").await, events::ids(&in_den));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_shares_what_was_shared_and_nothing_else() {
+    let _place = any().await;
+    let owner = Keys::generate();
+    let (old, new) = (owned_by(&owner, "old", "").await, builder("new").start().await);
+    let for_group = |text| event(&owner, 9, text, &[&["h", "group"]], now());
+    let (secret, in_group) = (note(&owner, "secret"), for_group("local"));
+    let public = [answer(&owner, 1, "e", &secret), for_group("public")];
+    RawClient::connect(&old.topic_url("den")).await.publish_accepted(&secret).await;
+    RawClient::connect(&old.url()).await.publish_accepted(&in_group).await;
+    for event in &public {
+        RawClient::connect(&old.topic_url("town")).await.publish_accepted(event).await;
+    }
+    let file = old.config_file().with_extension("jsonl");
+    let lines = old.command(&["export"]).await.stdout + &events::json(&for_group("unmarked"));
+    std::fs::write(&file, lines).unwrap();
+    for _ in 0..2 {
+        new.command(&["import", file.to_str().unwrap()]).await.assert_success();
+        assert_eq!(in_topic(&new, "town").await, events::ids(&public));
+    }
+}

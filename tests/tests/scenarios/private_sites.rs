@@ -48,7 +48,7 @@ async fn a_site_is_allowed_at_once_for_one_topic_until_that_is_undone() {
         json!([{"origin": SITE, "topic": "den", "state": "allowed"}])
     );
 
-    let gateway = gateway.restart_in_place().await;
+    let mut gateway = gateway.restart_in_place().await;
     let url = gateway.topic_url("den");
     assert_not_joined(&gateway, "diary", SITE).await;
     assert_not_joined(&gateway, "den", "http://client.example").await;
@@ -70,5 +70,6 @@ async fn a_site_is_allowed_at_once_for_one_topic_until_that_is_undone() {
     let (messages, close) = page.read_until_close().await;
     assert_eq!(messages, [r#"["NOTICE","this site may no longer use this topic"]"#]);
     assert_eq!(close.unwrap().0, 1_001);
+    gateway.interrupt().await;
     assert_eq!(sites(&gateway.restart().await).await, json!([]));
 }

@@ -637,15 +637,14 @@ async fn a_public_profile_stays_public_after_entering_a_private_topic() {
     let mut family = two.at("family").await;
     assert_eq!(family.stored_ids(&[json!({"kinds": [0]})]).await, [second.id.to_hex()]);
 
-    // An event that was only in a private topic stays there.
+    // A profile does not become private by the version that it replaces.
     let other = Keys::generate();
     let at = |text: &str, ago| events::event(&other, 0, text, &[], events::now() - ago);
     family.publish_accepted(&at("private", 20)).await;
     let newer = at("newer", 10);
     two.at_root().await.publish_accepted(&newer).await;
     let [.., page] = &mut clients;
-    page.expect_silence().await;
-    assert_eq!(page.stored_ids(&[json!({"kinds": [0]})]).await, [second.id.to_hex()]);
+    page.wait_for(|message| message[2]["id"] == newer.id.to_hex(), "the new profile").await;
     assert_eq!(
         family.stored_ids(&[json!({"authors": [other.public_key().to_hex()]})]).await,
         [newer.id.to_hex()]

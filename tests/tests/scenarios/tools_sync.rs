@@ -53,7 +53,7 @@ async fn sync_transfers_missing_events_and_withholds_private_ones() {
     let both = ["sync", &b.url(), "--direction", "both"];
     let dry = a.command(&[&both[..], &["--dry-run", "--json"]].concat()).await.json();
     let counts = [&dry["missing_here"], &dry["missing_there"], &dry["received"], &dry["sent"]];
-    assert_eq!(counts, [150, 101, 0, 0], "{dry}");
+    assert_eq!(counts, [150, 100, 0, 0], "{dry}");
     assert_eq!(dry["by"], "negentropy");
     let old = ["sync", &b.url(), "--since", "1h", "--dry-run"];
     assert_eq!(a.command(&old).await.stdout, "0 events of the relay are missing here\n");
@@ -66,7 +66,7 @@ async fn sync_transfers_missing_events_and_withholds_private_ones() {
     assert_eq!(client.count(&[json!({})]).await, 450);
     let again = a.command(&[&both[..], &["--json"]].concat()).await.json();
     let counts = [&again["received"], &again["sent"], &again["stayed"]];
-    assert_eq!(counts, [0, 0, 1], "{again}");
+    assert_eq!(counts, [0, 0, 0], "{again}");
 
     // Stored events can also join another topic by a sync.
     let village = ["sync", &b.url(), "--topic", "village", "--json"];

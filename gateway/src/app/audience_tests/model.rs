@@ -105,8 +105,10 @@ pub fn after(
     let (level, topics): (_, BTreeSet<_>) = match answered {
         _ if kind == Message => (Parties, named.into_iter().collect()),
         Some(to) if may_answer && kind != Draft => {
+            let writer = known.and_then(|known| known.writer).filter(|c| *c != Client::Program);
+            let may_enter = way != Release || writer.is_none() || writer == to.writer;
             let usable =
-                to.topics.iter().filter(|t| way != Release && client.is_none_or(|c| c.may_use(t)));
+                to.topics.iter().filter(|t| may_enter && client.is_none_or(|c| c.may_use(t)));
             let usable: BTreeSet<_> = usable.copied().collect();
             (Private, if usable.len() == 1 { usable } else { [].into() })
         }
@@ -122,7 +124,8 @@ pub fn after(
     };
     let may_widen = match known.level {
         Public | Parties => true,
-        Private => is_deliberate || known.topics.is_empty() && matches!(way, Marked(_)),
+        Private if known.topics.is_empty() => is_deliberate || matches!(way, Marked(_)),
+        Private => is_deliberate || way == Release && known.is_from_relay,
         Local => match client {
             Some(client) => {
                 matches!(client, Client::Program | Client::Author) || known.writer == Some(client)
@@ -134,7 +137,7 @@ pub fn after(
         known.topics.extend(topics);
         known.level = if known.level == Public { Public } else { level };
     }
-    known.is_from_relay |= is_from_relay && known.level == Private && !known.topics.is_empty();
+    known.is_from_relay |= is_from_relay && known.level == Private;
     Some(known)
 }
 

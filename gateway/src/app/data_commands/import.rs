@@ -7,7 +7,7 @@ use crate::{
     admin::api::Imported,
     clock::unix_now,
     pipeline::{
-        Candidate, Ingest, Origin, Outcome, Target,
+        Audience, Candidate, Ingest, Origin, Outcome, Target,
         refusals::{Cause, Grounds, Subject},
     },
     protocol::{Event, Prefix, Reason, TopicName},
@@ -47,8 +47,7 @@ pub(super) async fn import(
                 }
                 Ok(event) => {
                     let target = marks.target(line, &event, &target, &access.private);
-                    let is_isolated =
-                        matches!(&target, Target::Marked(marked) if marked.topics.is_empty());
+                    let is_isolated = matches!(&target, Target::Marked(marked) if marked.audience == Audience::Isolated);
                     let candidate = Candidate { event, origin: Origin::Import, target };
                     in_flight.push(submit(ingest, (number, is_isolated), candidate));
                 }

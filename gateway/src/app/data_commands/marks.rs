@@ -10,7 +10,11 @@ use crate::{
         Audience, EventReader, LocalReason, Placement, PrivateTopics, StoreError, Target,
         TopicStore,
     },
-    protocol::{Event, TopicName, hex, kinds, private::epochs::Epochs},
+    protocol::{
+        Event, TopicName, hex, kinds,
+        private::epochs::Epochs,
+        references::{self, Reference},
+    },
     store::JoinedTable,
 };
 
@@ -35,12 +39,27 @@ impl Marks {
         reader: &dyn EventReader,
         events: Vec<(&Event, bool)>,
     ) -> Result<Vec<Arc<str>>, StoreError> {
-        let ids: Vec<_> =
-            events.iter().filter(|(_, is_public)| !is_public).map(|(e, _)| e.id).collect();
+        let answered = |event: &Event| {
+            let named =
+                if self.0.is_empty() { Vec::new() } else { Vec::from_iter(references::of(event)) };
+            named.into_iter().filter_map(|reference| match reference {
+                Reference::Id(id) => Some(id),
+                Reference::Address(_) => None,
+            })
+        };
+        let own = events.iter().filter(|(_, is_public)| !is_public).map(|(event, _)| event.id);
+        let ids: Vec<_> = own.chain(events.iter().flat_map(|(event, _)| answered(event))).collect();
         let placements =
             if ids.is_empty() { Default::default() } else { reader.restricted(ids).await? };
-        let line = |(event, _): (&Event, bool)| {
-            let mark = placements.get(&event.id).and_then(|placement| self.mark(event, placement));
+        let is_private =
+            |id| placements.get(&id).is_some_and(|to| to.audience == Audience::Private);
+        let line = |(event, is_public): (&Event, bool)| {
+            let mark = match placements.get(&event.id).filter(|_| !is_public) {
+                Some(placement) => self.mark(event, placement),
+                // Without a mark, `import` would not share it.
+                None => (is_local_by_nature(event) || answered(event).any(is_private))
+                    .then(|| r#""public":true"#.to_owned()),
+            };
             match (mark, event.json().strip_suffix('}')) {
                 (Some(mark), Some(fields)) => format!("{fields},{mark}}}").into(),
                 _ => event.json().clone(),
@@ -74,7 +93,8 @@ impl Marks {
         usual: &Target,
         private: &PrivateTopics,
     ) -> Target {
-        let has_mark = line.contains("\"local\"") || line.contains("\"private\"");
+        let has_mark =
+            ["\"local\"", "\"private\"", "\"public\""].iter().any(|mark| line.contains(mark));
         let fields: Value =
             has_mark.then(|| serde_json::from_str(line).ok()).flatten().unwrap_or_default();
         // Any other value is a mark that this version cannot read, so the event enters no topic.
@@ -91,10 +111,24 @@ impl Marks {
                 ..Placement::private(topics.collect())
             });
         }
-        // Naming a topic shares copies and old events, but no drafts and no events of groups.
-        let is_shared = matches!(usual, Target::Topics(topics) if !topics.is_empty())
-            && kinds::personal_kind(event).is_none()
-            && !kinds::is_for_group(event);
-        if fields["local"] == true && !is_shared { Target::FETCHED } else { usual.clone() }
+        let public = |topics| Target::Marked(Placement::new(Audience::Public, topics));
+        let named = if let Target::Topics(topics) = usual { Some(topics) } else { None };
+        match named {
+            // Naming a topic shares copies and old events, but no drafts and no events of groups.
+            _ if fields["local"] == true
+                && (named.is_none_or(Vec::is_empty) || is_local_by_nature(event)) =>
+            {
+                Target::FETCHED
+            }
+            None if fields["public"] == true => public(Vec::new()),
+            Some(topics) if fields["public"] == true && !topics.is_empty() => {
+                public(topics.clone())
+            }
+            _ => usual.clone(),
+        }
     }
+}
+
+fn is_local_by_nature(event: &Event) -> bool {
+    kinds::personal_kind(event).is_some() || kinds::is_for_group(event)
 }

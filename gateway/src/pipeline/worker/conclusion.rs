@@ -22,10 +22,11 @@ pub(super) fn conclude(
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
 ) {
-    // Requests to delete and to vanish must not wait.
+    // Requests to delete and to vanish must not wait, and what the operator shares is approved.
     let review = match &decision {
         Decision::Hold { reason, .. }
-            if !matches!(deciding.event.kind, kinds::DELETION | kinds::VANISH) =>
+            if !matches!(deciding.event.kind, kinds::DELETION | kinds::VANISH)
+                && !matches!(deciding.way.target, Target::Shared(_)) =>
         {
             Some(reason.clone())
         }

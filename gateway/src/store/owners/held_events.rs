@@ -40,6 +40,10 @@ pub(in crate::store) fn hold(connection: &Connection, write: &Write) -> rusqlite
     Ok(())
 }
 
+pub(in crate::store) fn cancel(connection: &Connection, id: &EventId) -> rusqlite::Result<()> {
+    connection.prepare_cached("DELETE FROM held_events WHERE id = ?1")?.execute([id.0]).map(drop)
+}
+
 impl Store {
     pub async fn locate(&self, id: EventId) -> Result<Option<LocatedEvent>, StoreError> {
         self.query(move |connection| {
@@ -75,7 +79,6 @@ impl Store {
     /// Ends the hold of these events. Each one that is still held stays local, for the reason beside it.
     pub async fn end_hold(&self, ended: Vec<(EventId, LocalReason)>) -> Result<(), StoreError> {
         let changed = self.change(move |connection| {
-            let mut delete = connection.prepare_cached("DELETE FROM held_events WHERE id = ?1")?;
             for (id, reason) in &ended {
                 if let Some(row) = event_rows::row_of(connection, id)?
                     && let Audience::Local(LocalReason::Held | LocalReason::Waiting) =
@@ -87,7 +90,7 @@ impl Store {
                         &Placement::new(Audience::Local(*reason), Vec::new()),
                     )?;
                 }
-                delete.execute([id.0])?;
+                cancel(connection, id)?;
             }
             Ok(ended.len())
         });

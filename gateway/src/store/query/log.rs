@@ -15,7 +15,7 @@ pub(super) const FIRSTS: &str = "SELECT row, row, topics.name, origins.name, aud
          JOIN origins USING (origin) LEFT JOIN topics USING (topic) \
          WHERE row > ?1 ORDER BY row";
 
-/// The topic is NULL in an entry that only made the event public.
+/// The topic is NULL in an entry that only widened the audience of the event.
 pub(super) const JOINS: &str = "SELECT seq, event, topics.name, origins.name, audience, json, writer, first.name FROM joins \
          JOIN events ON events.row = joins.event \
          JOIN origins ON origins.origin = joins.origin \
@@ -86,6 +86,8 @@ fn log_entry(
         reach.parties = deletion_targets::other_parties(connection, &event, audience)?;
     } else if audience == Audience::Private || audience::became_public_at(value, seq) {
         reach.previous = Previous::Private(topics_before(connection, row, &event)?);
+    } else if matches!(audience, Audience::Local(_)) {
+        reach.previous = Previous::Private(Vec::new());
     } else {
         reach.previous = if released.is_some() { Previous::Local } else { Previous::Same };
     }

@@ -13,7 +13,7 @@ use crate::{
     store::{
         Store, audience, deletion_targets, discarded, event_rows,
         memory::{MemoryIndex, bloom::prefix},
-        review_queue,
+        removed_private, review_queue,
     },
 };
 
@@ -87,6 +87,9 @@ fn unstored_private(
     if found.is_none() && memory.ids.may_contain(prefix(&id.0)) {
         found = discarded::former_placement(connection, id)?;
     }
+    if found.is_none() {
+        found = removed_private::find(connection, id)?;
+    }
     Ok(found.filter(|found| matches!(found.audience, Audience::Private | Audience::Isolated)))
 }
 
@@ -98,6 +101,12 @@ fn answered(
     let mut answered = Vec::new();
     if kinds::is_list_or_profile(event.kind) {
         return Ok(answered);
+    }
+    if let Some(identifier) = event.identifier()
+        && deletion_targets::version(connection, &event.pubkey, event.kind, identifier)?.is_none()
+    {
+        let key = removed_private::address_key(&event.pubkey, event.kind, identifier);
+        answered.extend(removed_private::find(connection, &key)?);
     }
     for reference in references::of(event) {
         let row = match &reference {
@@ -116,7 +125,11 @@ fn answered(
             (None, Reference::Id(id)) => {
                 answered.extend(unstored_private(connection, memory, &id)?)
             }
-            _ => {}
+            (None, Reference::Address(at)) => {
+                let key = removed_private::address_key(&at.author, at.kind, &at.identifier);
+                answered.extend(removed_private::find(connection, &key)?);
+            }
+            (Some(_), _) => {}
         }
     }
     Ok(answered)

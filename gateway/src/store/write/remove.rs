@@ -9,6 +9,7 @@ use crate::{
         discarded, event_rows,
         memory::{MemoryIndex, topic_versions::ChangeTracker},
         owners::unfetched,
+        removed_private,
         tag_keys::{tag_key, tag_keys},
         totals::WHOLE_STORE,
     },
@@ -38,6 +39,7 @@ pub(in crate::store) fn remove_row(
         statement.execute(params![key, created_at, row])?;
     }
     discarded::add_row(connection, row, &event, why)?;
+    removed_private::add(connection, row, &event, why)?;
     if event.kind == kinds::GIFT_WRAP {
         unfetched::remove(connection, &event.id)?;
     }

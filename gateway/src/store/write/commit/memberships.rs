@@ -34,6 +34,9 @@ impl Writer<'_> {
         {
             held_events::hold(connection, write)?;
         }
+        if wanted.audience.is_private() && write.origin.is_explicit() {
+            held_events::cancel(connection, &write.event.id)?;
+        }
         let before = entries.len();
         match (present.audience, wanted.audience) {
             (Audience::Local(reason), Audience::Public) if reason != LocalReason::Waiting => {
@@ -45,15 +48,24 @@ impl Writer<'_> {
                 self.append_join_entry(connection, row, write, None, reach, entries)?;
                 present.audience = Audience::Public;
             }
+            (Audience::Local(LocalReason::Waiting), Audience::Local(reason))
+                if reason != LocalReason::Waiting =>
+            {
+                audience::set(connection, row, wanted)?;
+                let after = Reach::after(Previous::Private(Vec::new()), wanted.audience);
+                let reach = Reach { writer: present.writer, ..after };
+                self.append_join_entry(connection, row, write, None, reach, entries)?;
+            }
             (Audience::Local(_), Audience::Isolated)
             | (Audience::Local(_) | Audience::Isolated | Audience::Parties, Audience::Private) => {
                 audience::set(connection, row, wanted)?;
                 present.audience = wanted.audience;
             }
-            (Audience::Private, Audience::Private)
+            (Audience::Private | Audience::Isolated, _)
                 if wanted.is_from_relay && !present.is_from_relay =>
             {
-                audience::set(connection, row, wanted)?;
+                present.is_from_relay = true;
+                audience::set(connection, row, &present)?;
             }
             _ => {}
         }

@@ -33,8 +33,8 @@ faults ROUNDS="200":
 
 # Looks for inputs that break a parser, guided by coverage: `just fuzz event 600`
 fuzz PARSER SECONDS="60":
-    RUSTC_WORKSPACE_WRAPPER="{{justfile_directory()}}/gateway/coverage/rustc" FUZZ_SECONDS={{SECONDS}} \
-        cargo test --workspace --lib fuzz::{{PARSER}} -- --exact --nocapture
+    RUSTC_WORKSPACE_WRAPPER="{{justfile_directory()}}/gateway/fuzz/rustc" FUZZ_SECONDS={{SECONDS}} \
+        cargo test --workspace --lib parsers::{{PARSER}} -- --exact --nocapture
 
 # Client libraries against the gateway: nostr-tools, NDK, nostr-sdk; `just clients ndk` runs one
 clients *LIBRARY:

@@ -1,39 +1,24 @@
 //! nostr-gateway: a local Nostr relay that shares events with other gateways over gossip topics.
 //!
-//! `ARCHITECTURE.md` gives an overview. [`pipeline`] connects all parts, with the types of [`protocol`].
-
-/// Chosen for events, which are many small allocations on several threads.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+//! `ARCHITECTURE.md` gives an overview. Programs can build on [`config::Config`], [`app::App`] and
+//! [`protocol`]; all other items are internal.
 
 pub mod admin;
-pub mod allocator;
 pub mod app;
-#[cfg(test)]
-mod architecture;
-pub mod audit;
-pub mod ca_certs;
 pub mod cli;
 pub mod config;
-pub mod data_dir;
-pub mod files;
-#[cfg(test)]
-mod fuzz;
-pub mod gossip;
-pub mod metrics;
 pub mod owners;
 pub mod page;
-pub mod permissions;
-pub mod pipeline;
-pub mod plugins;
-mod plural;
-pub mod relay;
-pub mod secrets;
-pub mod service_manager;
-pub mod store;
-pub mod subscriptions;
-mod text_encoding;
-pub mod upstream;
 
+pub use nostr_gateway_gossip as gossip;
+pub use nostr_gateway_pipeline::{self as pipeline, audit, metrics};
+pub use nostr_gateway_plugin_host as plugins;
 pub use nostr_gateway_protocol as protocol;
-pub use nostr_gateway_util::{clock, tasks};
+pub use nostr_gateway_relay::{self as relay, subscriptions};
+pub use nostr_gateway_secrets as secrets;
+pub use nostr_gateway_store::{self as store, data_dir};
+pub use nostr_gateway_sys::{
+    allocator, ca_certs, clock, files, permissions, service_manager, tasks,
+};
+use nostr_gateway_sys::{plural, text_encoding};
+pub use nostr_gateway_upstream as upstream;

@@ -40,7 +40,7 @@ use server::{CpuSeconds, Process, Used};
 use signing::Place;
 
 use nostr_gateway_protocol as protocol;
-use nostr_gateway_util::{
+use nostr_gateway_sys::{
     clock::unix_now,
     progress::{self, Progress},
     tasks,

@@ -1,4 +1,4 @@
-//! Fuzz checks for the parsers of the protocol. `gateway/src/fuzz.rs` runs them.
+//! Fuzz checks for the parsers of the protocol.
 
 use std::{slice, sync::LazyLock};
 

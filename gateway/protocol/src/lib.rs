@@ -32,14 +32,28 @@ pub mod topic;
 pub mod topic_link;
 
 // `just fuzz` instruments this package, so every test program with it needs the callbacks.
-#[cfg(feature = "test-utils")]
-use edge_coverage as _;
 pub use event::{
     Event, EventError, EventId, PublicKey, Tag, VerifiedEvent, Verifier, VerifyError, compute_id,
 };
 pub use filter::{Filter, FilterError};
 pub use network::{Network, is_global};
+#[cfg(feature = "test-utils")]
+use nostr_gateway_fuzz as _;
 pub use reason::{Prefix, Reason};
 pub use relay_url::{OwnUrls, normal_url};
 pub use search::Search;
 pub use topic::{TopicName, TopicNameError};
+
+#[cfg(test)]
+nostr_gateway_fuzz::parsers! {
+    address: crate::fuzz::address,
+    event: crate::fuzz::event,
+    filter: crate::fuzz::filter,
+    frame: crate::fuzz::frame,
+    message: crate::fuzz::message,
+    relay_message: crate::fuzz::relay_message,
+    search: crate::fuzz::search,
+    invite: crate::private::fuzz::invite,
+    member: crate::private::fuzz::member,
+    saved_topic: crate::private::fuzz::saved_topic,
+}

@@ -40,6 +40,18 @@ const COMMAND_FILTER: &str = "error,nostr_gateway=warn,plugin=warn";
 /// The filter for `plugin test`.
 const PLUGIN_TEST_FILTER: &str = "error,plugin=debug";
 
+/// The parts of the gateway that are packages, with their log targets.
+const PACKAGES: [(&str, &str); 8] = [
+    ("gossip", "gossip"),
+    ("pipeline", "pipeline"),
+    ("plugins", "plugin_host"),
+    ("relay", "relay"),
+    ("secrets", "secrets"),
+    ("store", "store"),
+    ("subscriptions", "relay::subscriptions"),
+    ("upstream", "upstream"),
+];
+
 /// Sets up logging for `run`.
 pub(super) fn init(format: LogFormat) -> Result<(), LoggingError> {
     let filter = filter(std::env::var(VARIABLE), DEFAULT)?;
@@ -93,8 +105,15 @@ fn init_with(filter: EnvFilter) -> Result<(), LoggingError> {
 }
 
 fn parse(text: &str) -> Result<EnvFilter, LoggingError> {
+    // Filters may name a part like a module, as in `nostr_gateway::relay=debug`.
+    let by_package = text.split(',').flat_map(|directive| {
+        PACKAGES.iter().filter_map(move |(module, package)| {
+            let rest = directive.trim().strip_prefix("nostr_gateway::")?.strip_prefix(module)?;
+            Some(format!(",nostr_gateway_{package}{rest}"))
+        })
+    });
     EnvFilter::builder()
-        .parse(text)
+        .parse(text.to_owned() + &by_package.collect::<String>())
         .map_err(|error| LoggingError::Invalid { text: text.to_owned(), error })
 }
 
@@ -112,6 +131,12 @@ mod tests {
             error.starts_with("RUST_LOG: \"info,iroh=loud\" cannot be understood ("),
             "{error}"
         );
+    }
+
+    #[test]
+    fn filters_may_name_packages_like_modules() {
+        let filter = parse("info,nostr_gateway::plugins::chain=debug").unwrap().to_string();
+        assert!(filter.contains("nostr_gateway_plugin_host::chain=debug"), "{filter}");
     }
 
     #[test]

@@ -38,7 +38,7 @@ use std::{io, path::PathBuf, process::ExitCode};
 
 use clap::{Args, Parser, Subcommand};
 use nostr_gateway_bench as bench;
-use nostr_gateway_util::progress;
+use nostr_gateway_sys::progress;
 
 use crate::config::{ConfigErrors, Flags, Loaded, Sources, load};
 

@@ -66,7 +66,7 @@ async fn series_exist_before_their_first_use() {
     a.wait_for_metric("nostr_gateway_topic_delay_seconds_count", 2, SOON).await;
     let used = scrape(&a).await;
     let new: Vec<_> = used.keys().filter(|series| !fresh.contains_key(*series)).collect();
-    assert!(new.is_empty(), "gateway/src/metrics/series.rs lacks {new:?}");
+    assert!(new.is_empty(), "gateway/pipeline/src/metrics/series.rs lacks {new:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

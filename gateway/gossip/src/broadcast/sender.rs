@@ -1,0 +1,336 @@
+//! Sends the events of one topic to iroh-gossip, with a bounded queue, a rate limit and a timeout.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use iroh_gossip::api::{ApiError, GossipSender};
+use nostr_gateway_pipeline::metrics::{CauseLabels, Metrics, TopicLabels};
+use nostr_gateway_protocol::{
+    frame::MAX_GOSSIP_BYTES,
+    private::seal::{MAX_SEALABLE_BYTES, Sealer},
+};
+use nostr_gateway_sys::clock::unix_now;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, timeout},
+};
+
+use super::send_queue::{ANNOUNCE_INTERVAL, Outgoing, SendQueue};
+use crate::topics::state::TopicState;
+
+/// Timeout of one broadcast. After it, gossip counts as stuck.
+const BROADCAST: Duration = Duration::from_secs(5);
+
+/// Why sending ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SendError {
+    /// Gossip closed the topic.
+    Closed,
+    /// Gossip accepted no message in time.
+    Wedged,
+}
+
+/// Sends frames to the neighbors.
+pub trait FrameSink {
+    /// # Errors
+    /// When the topic is closed.
+    fn send(&self, frame: Bytes) -> impl Future<Output = Result<(), ApiError>> + Send;
+}
+
+impl FrameSink for GossipSender {
+    fn send(&self, frame: Bytes) -> impl Future<Output = Result<(), ApiError>> + Send {
+        self.broadcast(frame)
+    }
+}
+
+/// The sending side of one topic. It outlives a subscription: the next one sends what is left.
+pub struct TopicSender {
+    queue: mpsc::Receiver<Outgoing>,
+    /// Fetched events, which gossip-only neighbors need in full.
+    rebroadcasts: mpsc::Receiver<Outgoing>,
+    send_queue: SendQueue,
+    /// When events were last taken off the queues.
+    taken: Instant,
+    /// In a private topic: encrypts frames for the epoch to publish in.
+    seal: Option<Sealer>,
+    state: Arc<TopicState>,
+    metrics: Arc<Metrics>,
+}
+
+impl TopicSender {
+    pub fn new(
+        queue: mpsc::Receiver<Outgoing>,
+        rebroadcasts: mpsc::Receiver<Outgoing>,
+        state: Arc<TopicState>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let now = Instant::now();
+        let (send_queue, seal) = (SendQueue::new(now), None);
+        Self { queue, rebroadcasts, send_queue, taken: now, seal, state, metrics }
+    }
+
+    /// Switches to another epoch of a private topic: frames are encrypted for it, and sent while its swarm
+    /// has neighbors. Queued events are sent there, too.
+    pub fn switch_epoch(&mut self, state: Arc<TopicState>, seal: Sealer) {
+        self.state = state;
+        self.seal = Some(seal);
+    }
+
+    /// Sends until gossip fails. Cancel safe: no frame is lost.
+    pub async fn run(&mut self, frame_sink: &impl FrameSink) -> SendError {
+        let labels = TopicLabels { topic: self.state.name().to_string() };
+        // Created once, so that a frame sent just after the topic was left does not recreate its metric.
+        let sent = self.metrics.frames_sent.get_or_create_owned(&labels);
+        let mut neighbors = self.state.count();
+        loop {
+            // Without neighbors, a broadcast is lost. The log keeps the events for the first neighbor.
+            let _ = neighbors.wait_for(|count| *count > 0).await;
+            if !self.send_queue.has_frames() {
+                let idle = self.send_queue.is_empty();
+                self.fill_queue(idle).await;
+                if idle {
+                    // The neighbors may have left meanwhile.
+                    continue;
+                }
+            }
+            let Some((bytes, at)) = self.next_sealed() else { continue };
+            // Sleeping until a past time would take up to 2 ms, because timers count whole milliseconds.
+            if at > Instant::now() {
+                tokio::time::sleep_until(at).await;
+            }
+            match timeout(BROADCAST, frame_sink.send(bytes)).await {
+                Ok(Ok(())) => {
+                    self.send_queue.sent(Instant::now());
+                    sent.inc();
+                }
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "gossip closed the topic");
+                    return SendError::Closed;
+                }
+                Err(_) => {
+                    self.dropped("broadcast timed out");
+                    tracing::warn!("gossip accepted no message for {BROADCAST:?}; rejoining");
+                    return SendError::Wedged;
+                }
+            }
+        }
+    }
+
+    /// Turns all queued events into frames. With `wait`, waits for the first one.
+    async fn fill_queue(&mut self, wait: bool) {
+        if self.send_queue.is_loaded() {
+            let enough = self.taken + ANNOUNCE_INTERVAL;
+            if wait {
+                // The events stay in the queues meanwhile.
+                tokio::time::sleep_until(enough).await;
+            } else if Instant::now() < enough {
+                return;
+            }
+        }
+        // All members of a private topic support the sync protocol.
+        let gossip_only = self.seal.is_none() && self.state.has_gossip_only_neighbor();
+        let max = self.send_queue.set_gossip_only_neighbor(gossip_only);
+        let (mut batch, mut rebroadcasts) = (Vec::new(), Vec::new());
+        if wait {
+            tokio::select! {
+                Some(event) = self.queue.recv() => batch.push(event),
+                Some(event) = self.rebroadcasts.recv() => rebroadcasts.push(event),
+                else => std::future::pending().await,
+            }
+        }
+        while batch.len() < max
+            && let Ok(next) = self.queue.try_recv()
+        {
+            batch.push(next);
+        }
+        while batch.len() + rebroadcasts.len() < max
+            && let Ok(next) = self.rebroadcasts.try_recv()
+        {
+            rebroadcasts.push(next);
+        }
+        self.taken = Instant::now();
+        let metrics = &self.metrics;
+        let longest = if self.seal.is_some() { MAX_SEALABLE_BYTES } else { MAX_GOSSIP_BYTES };
+        let dropped = |cause| dropped(metrics, cause);
+        self.send_queue.add(batch, longest, self.taken, unix_now(), dropped);
+        self.send_queue.push_rebroadcast(rebroadcasts);
+    }
+
+    /// Like [`Self::next`], but encrypted if the topic is private.
+    fn next_sealed(&mut self) -> Option<(Bytes, Instant)> {
+        let (bytes, at) = self.next()?;
+        let Some(seal) = &self.seal else { return Some((bytes, at)) };
+        match seal.seal(&bytes) {
+            Ok(sealed) => Some((sealed.into(), at)),
+            Err(_) => {
+                // Unexpected, because frames are planned with room for the encryption.
+                self.dropped("too long to seal");
+                self.send_queue.pop();
+                None
+            }
+        }
+    }
+
+    fn next(&mut self) -> Option<(Bytes, Instant)> {
+        let metrics = &self.metrics;
+        self.send_queue.next(Instant::now(), unix_now(), |cause| dropped(metrics, cause))
+    }
+
+    fn dropped(&self, cause: &'static str) {
+        dropped(&self.metrics, cause);
+    }
+}
+
+fn dropped(metrics: &Metrics, cause: &'static str) {
+    metrics.frames_dropped.get_or_create(&CauseLabels { cause }).inc();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::send_queue::{
+            EPHEMERAL, Frame, MAX_GOSSIP_ONLY_QUEUE, QUEUE, QueueKind, full_event,
+            tests::{announced, event, tagged},
+        },
+        *,
+    };
+
+    fn state() -> Arc<TopicState> {
+        let name = nostr_gateway_protocol::TopicName::new("t").unwrap();
+        Arc::new(TopicState::new(name, Arc::default()))
+    }
+
+    fn outbound(queue: mpsc::Receiver<Outgoing>, state: Arc<TopicState>) -> TopicSender {
+        TopicSender::new(queue, mpsc::channel(1).1, state, Arc::default())
+    }
+
+    /// Accepts everything, but the topic is left meanwhile.
+    struct LeftMeanwhile(Arc<TopicState>);
+
+    impl FrameSink for LeftMeanwhile {
+        async fn send(&self, _: Bytes) -> Result<(), ApiError> {
+            self.0.remove_metrics();
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frame_sent_while_leaving_does_not_recreate_metrics() {
+        let metrics = Arc::new(Metrics::default());
+        let name = nostr_gateway_protocol::TopicName::new("left").unwrap();
+        let state = Arc::new(TopicState::new(name, metrics.clone()));
+        state.up(iroh::SecretKey::from_bytes(&[1; 32]).public());
+        let (queue, receiver) = mpsc::channel(8);
+        let mut outbound =
+            TopicSender::new(receiver, mpsc::channel(1).1, state.clone(), metrics.clone());
+        queue.try_send(event(1, 500, false)).unwrap();
+        let saying = LeftMeanwhile(state);
+        let _ = timeout(BROADCAST / 2, outbound.run(&saying)).await;
+        assert!(outbound.send_queue.is_empty(), "it was sent");
+        assert!(!metrics.render().contains("left"), "{}", metrics.render());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outdated_events_are_not_sent() {
+        let state = state();
+        let (queue, receiver) = mpsc::channel(8);
+        let mut outbound = outbound(receiver, state);
+        let before = Instant::now();
+        let (old, stored) = (event(1, 500, true), event(2, 500, false));
+        assert_eq!((old.since, stored.since), (before, before));
+        tokio::time::advance(EPHEMERAL * 2).await;
+        let expired = tagged(3, 1, r#"["expiration","2"]"#, 500);
+        for event in [old, stored.clone(), expired, event(4, 500, true)] {
+            queue.try_send(event).unwrap();
+        }
+        outbound.fill_queue(true).await;
+        assert_eq!(outbound.send_queue.frames.len(), 2);
+        assert_eq!(outbound.next().unwrap().0, full_event(&stored));
+        assert_eq!(outbound.next().unwrap().0, full_event(&stored), "it stays until it was sent");
+        outbound.send_queue.pop();
+        // A planned frame can become outdated, too.
+        let Some(Frame::Whole(ephemeral)) = outbound.send_queue.frames.front_mut() else {
+            panic!("whole")
+        };
+        ephemeral.since = before;
+        assert!(outbound.next().is_none());
+    }
+
+    /// Accepts nothing, like gossip that waits for a frozen neighbor.
+    struct Stuck;
+
+    impl FrameSink for Stuck {
+        async fn send(&self, _: Bytes) -> Result<(), ApiError> {
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_send_timeout_ends_the_subscription_and_keeps_the_frame() {
+        let state = state();
+        state.up(iroh::SecretKey::from_bytes(&[1; 32]).public());
+        let (queue, receiver) = mpsc::channel(8);
+        let mut outbound = outbound(receiver, state);
+        queue.try_send(event(1, 500, false)).unwrap();
+        let started_at = Instant::now();
+        assert_eq!(outbound.run(&Stuck).await, SendError::Wedged);
+        assert_eq!(started_at.elapsed().as_secs(), BROADCAST.as_secs());
+        assert_eq!(outbound.send_queue.frames.len(), 1, "the next subscription sends it");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn gossip_only_neighbors_get_full_events_after_the_ids() {
+        let state = state();
+        let peer = |n: u8| iroh::SecretKey::from_bytes(&[n; 32]).public();
+        let (queue, receiver) = mpsc::channel(QUEUE);
+        let (rebroadcaster, rebroadcasts) = mpsc::channel(2);
+        let mut outbound = TopicSender::new(receiver, rebroadcasts, state.clone(), Arc::default());
+        let load = |of: usize| {
+            (0..20)
+                .map(|n| event(of + n, if n == 0 { 5_000 } else { 300 }, false))
+                .for_each(|event| queue.try_send(event).unwrap());
+        };
+        // A neighbor that was not tried yet may be gossip-only.
+        state.up(peer(1));
+        load(100);
+        rebroadcaster.try_send(event(1, 300, false)).unwrap();
+        outbound.fill_queue(true).await;
+        assert_eq!(outbound.send_queue.frames.iter().map(announced).collect::<Vec<_>>(), [20]);
+        assert_eq!(outbound.send_queue.whole_too.len(), 20, "all that fit, and the fetched one");
+        let line = |outbound: &mut TopicSender| {
+            outbound.next().unwrap();
+            outbound.send_queue.line
+        };
+        assert_eq!(line(&mut outbound), QueueKind::Frames);
+        outbound.send_queue.pop();
+        assert_eq!(line(&mut outbound), QueueKind::WholeToo);
+        // Further ids do not wait for full events.
+        load(200);
+        tokio::time::advance(ANNOUNCE_INTERVAL).await;
+        outbound.fill_queue(false).await;
+        assert_eq!(line(&mut outbound), QueueKind::Frames);
+        assert_eq!(outbound.send_queue.whole_too.len(), 39);
+        outbound.send_queue.frames.clear();
+        // Once all neighbors can fetch, no event is sent in full after its id.
+        state.set_supports_sync(peer(1), true);
+        load(300);
+        rebroadcaster.try_send(event(2, 300, false)).unwrap();
+        tokio::time::advance(ANNOUNCE_INTERVAL).await;
+        outbound.fill_queue(false).await;
+        assert_eq!((outbound.send_queue.frames.len(), outbound.send_queue.whole_too.len()), (1, 0));
+        // Events that do not fit stay in the queue.
+        state.set_supports_sync(peer(1), false);
+        outbound.send_queue.frames.clear();
+        outbound
+            .send_queue
+            .whole_too
+            .extend((0..MAX_GOSSIP_ONLY_QUEUE).map(|n| event(n, 300, false)));
+        load(400);
+        tokio::time::advance(ANNOUNCE_INTERVAL).await;
+        outbound.fill_queue(false).await;
+        assert_eq!(
+            (outbound.send_queue.frames.len(), outbound.send_queue.whole_too.len()),
+            (0, MAX_GOSSIP_ONLY_QUEUE)
+        );
+    }
+}

@@ -1,0 +1,224 @@
+//! Pool of connections to peers, reused between requests.
+//!
+//! Both sides may send requests over a connection, whichever side opened it. When a peer comes back at a new
+//! address and connects to us, we can use that connection at once, while iroh still tries its old address.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use iroh::{
+    EndpointId,
+    endpoint::{Connection, WeakConnectionHandle},
+};
+use nostr_gateway_protocol::frame::SYNC_ALPN;
+use parking_lot::Mutex;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, timeout},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::net::stack::StackHandle;
+
+/// Connections kept open for later requests.
+const MAX_IDLE: usize = 64;
+/// Peers whose inbound connections are tracked. Above this number, closed connections are removed; the server
+/// accepts fewer.
+const MAX_TRACKED_INBOUND: usize = 512;
+/// Outbound connections waiting for the server. Beyond that, the peer's requests on them are not served.
+const SERVE_QUEUE_LEN: usize = 64;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// While dialing, the time between two checks for a connection from the peer.
+const INBOUND_CHECK: Duration = Duration::from_millis(500);
+/// A peer that connects this long after we did has lost our connection, and did not just dial at the same time.
+const REPLACED_AFTER: Duration = Duration::from_secs(3);
+
+/// Connections to peers, shared by all topics.
+pub struct ConnectionPool {
+    net: Arc<StackHandle>,
+    kept: Mutex<HashMap<EndpointId, PoolState>>,
+    /// The newest connection that each peer opened, and when.
+    inbound: Mutex<HashMap<EndpointId, (WeakConnectionHandle, Instant)>>,
+    opened: mpsc::Sender<OutboundConnection>,
+}
+
+/// A connection that we opened. The peer may send requests over it too, until the token is cancelled.
+pub struct OutboundConnection {
+    pub connection: Connection,
+    pub over: CancellationToken,
+}
+
+/// A connection in use. If we opened it, dropping the guard stops serving the peer's requests on it.
+#[derive(Clone)]
+struct Held {
+    connection: Connection,
+    since: Instant,
+    _over: Option<Arc<DropGuard>>,
+}
+
+/// Locked while connecting, so that concurrent requests to a peer share one connection.
+type Line<C> = Arc<tokio::sync::Mutex<Dialled<C>>>;
+
+struct Dialled<C> {
+    open: Option<C>,
+    /// Time and error of the last failed attempt.
+    failed: Option<(Instant, String)>,
+}
+
+impl<C> Default for Dialled<C> {
+    fn default() -> Self {
+        Self { open: None, failed: None }
+    }
+}
+
+struct PoolState {
+    line: Line<Held>,
+    used: Instant,
+}
+
+impl ConnectionPool {
+    /// The receiver gets every connection that we open, so that the server can serve the peer's requests.
+    pub fn new(net: Arc<StackHandle>) -> (Self, mpsc::Receiver<OutboundConnection>) {
+        let (opened, queue) = mpsc::channel(SERVE_QUEUE_LEN);
+        (Self { net, kept: Mutex::default(), inbound: Mutex::default(), opened }, queue)
+    }
+
+    /// Records a connection that a peer opened.
+    pub fn add_inbound(&self, connection: &Connection) {
+        let mut inbound = self.inbound.lock();
+        if inbound.len() >= MAX_TRACKED_INBOUND {
+            inbound.retain(|_, (connection, _)| open(connection).is_some());
+        }
+        inbound.insert(connection.remote_id(), (connection.weak_handle(), Instant::now()));
+    }
+
+    /// Returns an open connection to a peer, or connects.
+    ///
+    /// # Errors
+    /// If the peer cannot be reached in time. The text is for debug logs.
+    pub async fn connect(&self, peer: EndpointId) -> Result<Connection, String> {
+        let line = self.line(peer);
+        let dial = async {
+            let endpoint = self.net.endpoint();
+            let connect = timeout(CONNECT_TIMEOUT, endpoint.connect(peer, SYNC_ALPN));
+            tokio::select! {
+                biased;
+                inbound = self.wait_for_inbound(&peer) => Ok(inbound),
+                connected = connect => match connected {
+                    Ok(Ok(connection)) => Ok(self.listen(connection)),
+                    Ok(Err(error)) => Err(error.to_string()),
+                    Err(_) => Err("timed out".to_owned()),
+                },
+            }
+        };
+        let is_open = |held: &Held| {
+            held.connection.close_reason().is_none()
+                && self.find_inbound(&peer).is_none_or(|(_, at)| at < held.since + REPLACED_AFTER)
+        };
+        connect_shared(&line, is_open, dial).await.map(|held| held.connection)
+    }
+
+    /// A peer that has moved connects to us while we still dial its old address.
+    async fn wait_for_inbound(&self, peer: &EndpointId) -> Held {
+        loop {
+            if let Some((connection, since)) = self.find_inbound(peer) {
+                return Held { connection, since, _over: None };
+            }
+            tokio::time::sleep(INBOUND_CHECK).await;
+        }
+    }
+
+    /// Returns the newest connection that the peer opened, if it is still open.
+    fn find_inbound(&self, peer: &EndpointId) -> Option<(Connection, Instant)> {
+        self.inbound.lock().get(peer).and_then(|(connection, at)| Some((open(connection)?, *at)))
+    }
+
+    fn listen(&self, connection: Connection) -> Held {
+        let over = CancellationToken::new();
+        let opened = OutboundConnection { connection: connection.clone(), over: over.clone() };
+        let listened = self.opened.try_send(opened).is_ok();
+        Held {
+            connection,
+            since: Instant::now(),
+            _over: listened.then(|| Arc::new(over.drop_guard())),
+        }
+    }
+
+    fn line(&self, peer: EndpointId) -> Line<Held> {
+        let mut kept = self.kept.lock();
+        if kept.len() >= MAX_IDLE && !kept.contains_key(&peer) {
+            // Requests in flight are not interrupted: a connection closes when its last user drops it.
+            let oldest = kept.iter().min_by_key(|(_, kept)| kept.used).map(|(peer, _)| *peer);
+            oldest.and_then(|peer| kept.remove(&peer));
+        }
+        let used = Instant::now();
+        let kept = kept.entry(peer).or_insert_with(|| PoolState { line: Line::default(), used });
+        kept.used = used;
+        kept.line.clone()
+    }
+}
+
+fn open(connection: &WeakConnectionHandle) -> Option<Connection> {
+    connection.upgrade().filter(|connection| connection.close_reason().is_none())
+}
+
+/// Returns the open connection, or dials. Callers that wait for the same attempt share its failure. Otherwise
+/// each would wait for its own timeout, one after the other.
+async fn connect_shared<C: Clone>(
+    line: &Line<C>,
+    is_open: impl Fn(&C) -> bool,
+    dial: impl Future<Output = Result<C, String>>,
+) -> Result<C, String> {
+    let started_at = Instant::now();
+    let mut line = line.lock().await;
+    if let Some(open) = line.open.as_ref().filter(|open| is_open(open)) {
+        return Ok(open.clone());
+    }
+    if let Some((at, error)) = &line.failed
+        && started_at < *at
+    {
+        return Err(error.clone());
+    }
+    match dial.await {
+        Ok(open) => Ok(line.open.insert(open).clone()),
+        Err(error) => {
+            line.failed = Some((Instant::now(), error.clone()));
+            Err(error)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_callers_share_a_failed_attempt_and_later_ones_retry() {
+        let (line, dialled) = (Line::<u8>::default(), AtomicUsize::new(0));
+        let dead = || async {
+            dialled.fetch_add(1, Ordering::Relaxed);
+            sleep(CONNECT_TIMEOUT).await;
+            Err("timed out".to_owned())
+        };
+        let late = async {
+            sleep(CONNECT_TIMEOUT / 2).await;
+            connect_shared(&line, |_| true, dead()).await
+        };
+        let begin = Instant::now();
+        let all = tokio::join!(
+            connect_shared(&line, |_| true, dead()),
+            connect_shared(&line, |_| true, dead()),
+            late
+        );
+        assert!(all.0.is_err() && all.0 == all.1 && all.1 == all.2);
+        assert_eq!(dialled.load(Ordering::Relaxed), 1);
+        assert!(begin.elapsed() < 2 * CONNECT_TIMEOUT);
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(connect_shared(&line, |_| true, async { Ok(7) }).await, Ok(7));
+        assert_eq!(connect_shared(&line, |_| true, dead()).await, Ok(7));
+        assert_eq!(connect_shared(&line, |_| false, async { Ok(8) }).await, Ok(8));
+    }
+}

@@ -1,0 +1,234 @@
+//! Fetches the events that neighbors announced in a topic: each event once, from any neighbor that has it.
+
+use std::{collections::HashSet, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use iroh::EndpointId;
+use nostr_gateway_pipeline::{
+    Candidate, EventReader, Ingest, Origin, Outcome, Target,
+    metrics::{CauseLabels, Metrics},
+};
+use nostr_gateway_protocol::{Event, EventId};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    claims::Claim,
+    connection_pool::ConnectionPool,
+    reputation::{PeerReputation, TransferDirection},
+    request::{self, ResponseItem},
+    schedule::{FetchRequest, Schedule},
+    wire::{self, MAX_IDS, Request},
+};
+use crate::{broadcast::rebroadcast::Rebroadcaster, peer_id, topics::state::TopicState};
+
+/// Timeout of one request, and then of storing its events.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Events of one request in the pipeline: all that it can ask for.
+const MAX_IN_PIPELINE: usize = MAX_IDS;
+/// The next request may start before the last events are stored, so that a busy store does not slow down
+/// fetching: with up to this many events in the pipeline, after responses of up to `SMALL` bytes.
+const MAX_UNSTORED: usize = 320;
+const SMALL: usize = 256 << 10;
+
+/// How long reconciliations leave the events of a fetch to it.
+const CLAIM: Duration = Duration::from_secs(1);
+/// How long a fetch leaves announced events to reconciliations that are fetching them.
+const CLAIM_WAIT: Duration = Duration::from_secs(2);
+
+/// Event ids that a neighbor announced.
+#[derive(Debug)]
+pub struct Announcement {
+    /// The neighbor that delivered the announcement, and the likeliest peer to have the events.
+    pub peer: EndpointId,
+    pub ids: Vec<EventId>,
+}
+
+/// The events of a response while they pass through the pipeline.
+#[derive(Default)]
+struct Answer<'p> {
+    events: FuturesUnordered<BoxFuture<'p, (EventId, Outcome)>>,
+    /// Total size of their JSON.
+    bytes: usize,
+    /// Held until the pipeline has decided about all events.
+    _claim: Option<Claim>,
+}
+
+impl Answer<'_> {
+    /// Waits until the pipeline has decided about all events.
+    async fn stored(mut self, mut job: FetchRequest) -> FetchRequest {
+        let decided = async {
+            while let Some((id, outcome)) = self.events.next().await {
+                job.record_outcome(id, &outcome);
+            }
+        };
+        // Events without a result are requested again, and are known by then.
+        let _ = timeout(REQUEST_TIMEOUT, decided).await;
+        job
+    }
+}
+
+/// Fetches the announced events of one topic.
+pub struct AnnouncementFetcher {
+    pub state: Arc<TopicState>,
+    pub reader: Arc<dyn EventReader>,
+    pub ingest: Ingest,
+    pub connections: Arc<ConnectionPool>,
+    pub trust: Arc<PeerReputation>,
+    /// Rebroadcasts fetched events to neighbors that support only gossip.
+    pub rebroadcaster: Rebroadcaster,
+    /// The largest accepted event, in bytes.
+    pub max_event_bytes: usize,
+    pub metrics: Arc<Metrics>,
+}
+
+impl AnnouncementFetcher {
+    /// Fetches events until shutdown or the end of the topic. Asks the neighbor that announced them, then
+    /// others, and gives up after a few attempts. A later reconciliation finds what is still missing.
+    pub async fn run(self, mut queue: mpsc::Receiver<Announcement>, token: CancellationToken) {
+        let mut schedule = Schedule::new(self.metrics.clone());
+        let (mut asking, mut storing) = (FuturesUnordered::new(), FuturesUnordered::new());
+        // Events being stored whose requests no longer count as in flight.
+        let mut early = 0;
+        loop {
+            let now = Instant::now();
+            let neighbors = self.state.neighbors();
+            while let Some(job) = schedule.start(&neighbors, now) {
+                asking.push(self.attempt(job));
+            }
+            let wake = schedule.wake(now);
+            tokio::select! {
+                () = token.cancelled() => return,
+                Some((mut job, answer)) = asking.next(), if !asking.is_empty() => {
+                    let mut count = answer.events.len();
+                    // Rebroadcasting to gossip-only neighbors takes time as well.
+                    let waits = answer.bytes > SMALL
+                        || early + count > MAX_UNSTORED
+                        || self.state.has_gossip_only_neighbor();
+                    match waits {
+                        true => count = 0,
+                        false => schedule.answered(&mut job),
+                    }
+                    early += count;
+                    storing.push(answer.stored(job).map(move |job| (job, count)));
+                }
+                Some((job, count)) = storing.next(), if !storing.is_empty() => {
+                    early -= count;
+                    schedule.ended(job, Instant::now());
+                }
+                announcement = queue.recv() => {
+                    let Some(Announcement { peer, ids }) = announcement else { return };
+                    schedule.add(peer, ids, Instant::now());
+                }
+                () = sleep_until(wake.unwrap_or(now)), if wake.is_some() => {}
+            }
+        }
+    }
+
+    /// Sends one request to one peer for the events that are still missing.
+    async fn attempt(&self, mut job: FetchRequest) -> (FetchRequest, Answer<'_>) {
+        let mut answer = Answer::default();
+        // Look up again for each attempt: events also arrive by gossip and from other peers.
+        let topic = self.state.name().clone();
+        let missing: HashSet<_> = match self.reader.missing(topic, job.ids().to_vec()).await {
+            Ok(missing) => missing.into_iter().collect(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot look up announced events");
+                return (job, answer);
+            }
+        };
+        job.retain(&missing);
+        if self.trust.is_banned(&job.peer()) {
+            job.exclude_peer();
+            return (job, answer);
+        }
+        // Events that a reconciliation is fetching are checked again later.
+        let (mut wanted, mut others) = (job.wanted().into_iter(), Vec::new());
+        let claim = self.state.claims.take(&mut wanted, &mut others, MAX_IDS, CLAIM, CLAIM_WAIT);
+        let wanted = claim.ids.clone();
+        answer = Answer { _claim: Some(claim), ..Answer::default() };
+        if wanted.is_empty() {
+            return (job, answer);
+        }
+        let fetched = timeout(REQUEST_TIMEOUT, self.fetch(&mut job, wanted, &mut answer)).await;
+        match fetched.unwrap_or_else(|_| Err("took too long".to_owned())) {
+            Ok(0) => self.count("not there"),
+            Ok(_) => self.count("fetched"),
+            Err(error) => {
+                self.count("failed");
+                tracing::debug!(peer = %job.peer().fmt_short(), error, "fetching events failed");
+            }
+        }
+        (job, answer)
+    }
+
+    /// Returns the number of received events.
+    async fn fetch<'p>(
+        &'p self,
+        job: &mut FetchRequest,
+        wanted: Vec<EventId>,
+        answer: &mut Answer<'p>,
+    ) -> Result<usize, String> {
+        let peer = job.peer();
+        let connection = self.connections.connect(peer).await?;
+        let request = Request { topic: self.state.name().clone(), ids: wanted };
+        let stream =
+            request::send_request(&self.state, &connection, &wire::encode_request(&request, None))
+                .await?;
+        let wanted = request.ids.into_iter().collect();
+        let mut pieces = pin!(request::pieces(stream, wanted, self.max_event_bytes));
+        let mut received = 0;
+        loop {
+            tokio::select! {
+                Some((id, outcome)) = answer.events.next(), if !answer.events.is_empty() => {
+                    job.record_outcome(id, &outcome);
+                }
+                piece = pieces.next(), if answer.events.len() < MAX_IN_PIPELINE => match piece {
+                    Some(Ok(ResponseItem::Event(event))) => {
+                        received += 1;
+                        answer.bytes += event.json().len();
+                        answer.events.push(self.submit(event, peer).boxed());
+                    }
+                    Some(Ok(ResponseItem::Skipped(size))) => {
+                        self.trust.record_bytes(peer, TransferDirection::In, size);
+                    }
+                    Some(Ok(ResponseItem::End(rest))) => {
+                        // This peer has discarded them; others may still have them.
+                        rest.gone.iter().for_each(|(_, id)| job.exclude_peer_for(*id));
+                        return Ok(received);
+                    }
+                    Some(Err(error)) => {
+                        if error.is_violation() {
+                            job.exclude_peer();
+                            self.trust.report_violation(peer, "answer");
+                        }
+                        return Err(error.to_string());
+                    }
+                    None => return Ok(received),
+                },
+            }
+        }
+    }
+
+    async fn submit(&self, event: Event, peer: EndpointId) -> (EventId, Outcome) {
+        let id = event.id;
+        let topic = self.state.name().clone();
+        let target = Target::Topics(vec![topic.clone()]);
+        let origin = Origin::Fetch { topic, peer: peer_id(&peer) };
+        let copy = self.rebroadcaster.should_rebroadcast(&event).then(|| event.clone());
+        let outcome = self.ingest.submit(Candidate { event, origin, target }).await;
+        if let Some(event) = copy
+            && matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_))
+        {
+            self.rebroadcaster.send(event.into()).await;
+        }
+        (id, outcome)
+    }
+
+    fn count(&self, cause: &'static str) {
+        self.metrics.fetches.get_or_create(&CauseLabels { cause }).inc();
+    }
+}

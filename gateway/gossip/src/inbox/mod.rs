@@ -1,0 +1,69 @@
+//! Carries gift wraps to the inbox of another gateway (`docs/inbox.md`).
+//!
+//! Each inbox, and each connection to one, has an endpoint of its own, so that neither can be linked to the
+//! gateway's identity in topics. These endpoints publish no addresses: the card says how to reach an inbox.
+
+mod quota;
+mod sender;
+mod server;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use iroh::{
+    Endpoint, RelayMode, RelayUrl, SecretKey,
+    endpoint::{PortmapperConfig, QuicTransportConfig, VarInt, presets},
+    tls::CaTlsConfig,
+};
+use nostr_gateway_protocol::inbox;
+use nostr_gateway_sys::ca_certs;
+use url::Url;
+
+pub use sender::InboxConnection;
+pub use server::InboxServer;
+
+use super::{config::EndpointConfig, net::endpoint};
+
+/// Limit on the unread data of a connection, in bytes.
+const RECEIVE_WINDOW: u32 = 64 << 10;
+
+/// The iroh relays of the configuration.
+pub fn configured_relays(config: &EndpointConfig) -> Vec<Url> {
+    let Ok(mode) = endpoint::relay_mode(&config.iroh_relays) else { return Vec::new() };
+    mode.relay_map().urls::<Vec<_>>().into_iter().map(Url::from).collect()
+}
+
+/// Opens an endpoint at this iroh relay. Without a socket, it has no IP address that it could tell its peers.
+async fn bind(
+    config: &EndpointConfig,
+    key: SecretKey,
+    relay: Option<Url>,
+    socket: Option<SocketAddr>,
+) -> Result<Endpoint, String> {
+    let transport = QuicTransportConfig::builder()
+        .receive_window(VarInt::from_u32(RECEIVE_WINDOW))
+        .datagram_receive_buffer_size(None)
+        .max_concurrent_bidi_streams(VarInt::from_u32(1))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .build();
+    let authorities = ca_certs::read(&config.ca_file).await?;
+    let mut builder = Endpoint::builder(presets::Minimal)
+        .secret_key(key)
+        .alpns(vec![inbox::ALPN.to_vec()])
+        .relay_mode(
+            relay.map_or(RelayMode::Disabled, |url| RelayMode::custom([RelayUrl::from(url)])),
+        )
+        .transport_config(transport)
+        .ca_tls_config(CaTlsConfig::embedded().with_extra_roots(authorities))
+        .portmapper_config(PortmapperConfig::Disabled)
+        .clear_ip_transports();
+    if let Some(mut socket) = socket {
+        // The address in a card may be that of a router.
+        socket.set_ip(match socket {
+            _ if !config.bind.ip().is_unspecified() => config.bind.ip(),
+            SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+            SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+        });
+        builder = builder.bind_addr(socket).map_err(|error| error.to_string())?;
+    }
+    builder.bind().await.map_err(|error| format!("{error:#}"))
+}

@@ -1,0 +1,449 @@
+//! Peer-to-peer networking: the iroh endpoint, peer discovery, gossip topics, and synchronization of events.
+//!
+//! Each topic has its own group of tasks: the topic itself, discovery, saved peers, fetching of announced
+//! events, and reconciliation with neighbors. One publisher sends new events from the store's log to all
+//! topics. A private topic has a swarm and a discovery for each epoch that it reads (`private/`). Topics are
+//! joined and left at run time ([`Membership`]).
+
+mod broadcast;
+pub mod config;
+mod directory;
+mod discovery;
+pub mod doctor;
+mod error;
+mod fetch;
+#[cfg(test)]
+mod fuzz;
+pub mod inbox;
+mod net;
+mod private;
+mod probe;
+#[cfg(test)]
+mod simulator;
+mod sync;
+#[cfg(test)]
+mod tests;
+mod topics;
+
+use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+
+use ed25519_dalek::SigningKey;
+use futures_util::future::{join, join_all};
+use iroh::{EndpointId, SecretKey, Watcher as _, address_lookup::memory::MemoryLookup};
+use nostr_gateway_pipeline::{
+    EventReader, EventWriter, Ingest, JoinedTopics, PeerId, PeerStore, PrivateTopics,
+    RotationPolicy, SecretStore, TopicStore, VisitPolicy,
+    metrics::{Metrics, PhaseLabels},
+};
+use nostr_gateway_protocol::{TopicName, limits::Limits, private::MemberId};
+use nostr_gateway_sys::tasks::Tasks;
+use serde::Serialize;
+use tokio::{sync::mpsc, time::timeout};
+use zeroize::Zeroizing;
+
+pub use directory::Directory;
+pub use discovery::method::{DiscoveryMethod, FoundBy, MethodStatus};
+pub use error::GossipError;
+pub use net::{connection_tracker::Path as PeerPath, log_filter::HideDroppedEndpoint};
+pub use private::PrivateStatus;
+pub use sync::SyncProgress;
+pub use topics::{
+    membership::{Joining, Membership, TopicError, VisitRules},
+    phase::TopicPhase,
+    state::{NeighborStatus, TopicStatus},
+};
+
+use broadcast::publisher::LogPublisher;
+use config::{DiscoveryConfig, EndpointConfig, SyncConfig};
+use directory::DirectoryServer;
+use discovery::{dht_client::DhtHandle, join_retry::JoinRetrier, reconnect::Reconnector};
+use fetch::{ConnectionPool, SyncServer, reputation::PeerReputation};
+use net::{
+    address_filter::Published,
+    connection_tracker::ConnectionTracker,
+    health::StackHealth,
+    monitor::NetworkMonitor,
+    port_mapping::PortMapping,
+    stack::{StackBuilder, StackHandle, StackSupervisor},
+    watchdog::GossipWatchdog,
+};
+use private::PrivateTopicRegistry;
+use sync::{SyncContext, SyncContextConfig};
+use topics::{
+    failed::FailedTopics,
+    launcher::TopicLauncher,
+    left::LeftTopics,
+    registry::{TopicEntry, TopicRegistry},
+};
+
+/// The largest gossip message in bytes, header included. All members must use the same limit, because a
+/// larger message breaks the neighbor that receives it.
+const GOSSIP_MESSAGE: usize = 4_096;
+
+/// How much longer a fetched event may be than `limits.max_event_bytes`: a peer's JSON may have fields that
+/// our canonical form drops.
+const MAX_EXTRA_BYTES: usize = 1_024;
+
+/// Shutdown deadlines: for our tasks, for leaving the topics, for closing the endpoint.
+const STOP_TASKS: Duration = Duration::from_secs(2);
+const LEAVE: Duration = Duration::from_secs(2);
+const CLOSE: Duration = Duration::from_secs(1);
+
+/// Configuration and services for [`Gossip::start`].
+pub struct StartGossip<'a> {
+    pub endpoint: &'a EndpointConfig,
+    pub discovery: &'a DiscoveryConfig,
+    pub sync: &'a SyncConfig,
+    /// Holds the endpoint's key.
+    pub secrets: Arc<dyn SecretStore>,
+    /// Where an earlier version may have left `endpoint.key`.
+    pub data_dir: &'a Path,
+    /// The configured topics. Updated as topics are joined and left.
+    pub joined: JoinedTopics,
+    pub private: PrivateTopics,
+    /// The topics to show in the directory.
+    pub listed: &'a [TopicName],
+    /// Stores which topics were joined by command or visit.
+    pub kept: Arc<dyn TopicStore>,
+    /// Stores the neighbors of earlier runs.
+    pub peers: Arc<dyn PeerStore>,
+    pub visits: VisitRules,
+    /// Decides which topics a visit may join.
+    pub visit_policy: Arc<dyn VisitPolicy>,
+    pub limits: &'a Limits,
+    pub ingest: Ingest,
+    pub reader: Arc<dyn EventReader>,
+    pub writer: Arc<dyn EventWriter>,
+    /// Decides when private topics rotate their secret, and the time between two decisions.
+    pub rotation: Option<(Arc<dyn RotationPolicy>, Duration)>,
+    pub metrics: Arc<Metrics>,
+    /// Parent of the task group that is created here.
+    pub tasks: &'a Tasks,
+}
+
+/// The running peer-to-peer network.
+pub struct Gossip {
+    id: EndpointId,
+    net: Arc<StackHandle>,
+    supervisor: Arc<StackSupervisor>,
+    membership: Arc<Membership>,
+    links: ConnectionTracker,
+    dht: Option<DhtHandle>,
+    health: Arc<StackHealth>,
+    metrics: Arc<Metrics>,
+    tasks: Tasks,
+}
+
+/// A peer that is a neighbor in at least one topic.
+#[derive(Debug, Clone, Serialize)]
+pub struct PeerStatus {
+    /// Its endpoint id, hexadecimal.
+    pub id: String,
+    /// The topics in which it is a neighbor, and how it was found in each.
+    pub topics: BTreeMap<TopicName, FoundBy>,
+    /// The network path to it; `null` for a moment while a connection is opened or lost.
+    #[serde(flatten)]
+    pub path: Option<PeerPath>,
+}
+
+impl Gossip {
+    /// Opens the endpoint and joins all topics, including those of the last run. Returns once the sockets are
+    /// open. Names are resolved and neighbors are found in the background, even if there is no network yet.
+    ///
+    /// # Errors
+    /// When the endpoint's key cannot be loaded, the UDP address cannot be bound, a setting is malformed, or
+    /// the topics of the last run cannot be read.
+    pub async fn start(start: StartGossip<'_>) -> Result<Self, GossipError> {
+        let key = net::identity::load_or_create(&*start.secrets, start.data_dir).await?;
+        let (configured, addresses) =
+            discovery::configured_peers::parse_all(&start.discovery.peers)?;
+        let private_registry = PrivateTopicRegistry::new(MemberId(*key.public().as_bytes()));
+        let known = addresses.clone();
+        let links = ConnectionTracker::default();
+        let hints = MemoryLookup::with_provenance("remembered");
+        let plan = StackBuilder {
+            endpoint: start.endpoint.clone(),
+            discovery: start.discovery.clone(),
+            key: key.clone(),
+            configured: addresses,
+            remembered: hints.clone(),
+            links: links.clone(),
+        };
+        let net = StackHandle::new(plan.build().await?, links.clone());
+        let id = net.endpoint().id();
+        let tasks = start.tasks.child();
+        let trust =
+            Arc::new(PeerReputation::new(start.sync.max_bytes_per_minute, start.metrics.clone()));
+        let (connections, opened) = ConnectionPool::new(net.clone());
+        let connections = Arc::new(connections);
+        let max_event_bytes = start.limits.max_event_bytes + MAX_EXTRA_BYTES;
+        let sync_context = SyncContext::new(SyncContextConfig {
+            me: id,
+            reader: start.reader.clone(),
+            writer: start.writer,
+            ingest: start.ingest.clone(),
+            connections: connections.clone(),
+            trust: trust.clone(),
+            max_event_bytes,
+            max_future_s: start.limits.max_future_s,
+            max_past_s: start.limits.max_past_s,
+            interval: Duration::from_secs(start.sync.interval_s),
+            metrics: start.metrics.clone(),
+        });
+        let server = SyncServer::new(
+            start.joined.clone(),
+            start.private.clone(),
+            private_registry.clone(),
+            start.reader.clone(),
+            sync_context.clone(),
+            trust.clone(),
+            start.metrics.clone(),
+        );
+        let swarms: Arc<TopicRegistry> = Arc::default();
+        let health: Arc<StackHealth> = Arc::default();
+        let metrics = start.metrics.clone();
+        tasks.spawn("connections", server.clone().listen(opened, tasks.clone()));
+        let supervisor = StackSupervisor::new(
+            plan,
+            net.clone(),
+            (server, DirectoryServer::new(start.listed, swarms.clone(), start.reader.clone())),
+            swarms.clone(),
+            health.clone(),
+            metrics,
+        );
+        tracing::info!(%id, addresses = ?net.endpoint().bound_sockets(), "endpoint open");
+
+        let token = || tasks.token().clone();
+        tasks.spawn("join requests", net.join_requests().clone().listen(links.clone(), token()));
+        let monitor = NetworkMonitor::new(net.clone(), swarms.clone());
+        tasks
+            .spawn("network monitor", monitor.run(start.endpoint.bind.ip().is_loopback(), token()));
+        let watchdog = GossipWatchdog {
+            net: net.clone(),
+            topics: swarms.clone(),
+            health: health.clone(),
+            metrics: start.metrics.clone(),
+        };
+        tasks.spawn("gossip watchdog", watchdog.run(token()));
+        let published = Published::of(start.endpoint, start.discovery);
+        let dht = (start.discovery.dht)
+            .then(|| DhtHandle::start(start.discovery, net.clone(), published, &tasks));
+        // Other machines cannot reach a loopback address, so it needs no port mapping.
+        if !start.endpoint.bind.ip().is_loopback() {
+            let configured = start.endpoint.external_addresses.clone();
+            let mapping = PortMapping { net: net.clone(), configured, dht: dht.clone() };
+            tasks.spawn("port mapping", mapping.run(tasks.token().clone()));
+        }
+        let local = (start.discovery.mdns)
+            .then(|| discovery::mdns::start(net.clone(), &start.discovery.mdns_service, &tasks));
+        let (join_retries, retry_requests) = mpsc::channel(discovery::join_retry::QUEUE);
+        let launcher = TopicLauncher {
+            net: net.clone(),
+            connections,
+            trust,
+            sync_context: sync_context.clone(),
+            me: signing_key(&key),
+            id,
+            config: Arc::new(start.discovery.clone()),
+            configured: configured.into(),
+            dht: dht.clone(),
+            local,
+            peers: start.peers,
+            links: links.clone(),
+            hints,
+            max_event_bytes,
+            max_roster_age_s: start.sync.max_roster_age_s,
+            ingest: start.ingest.clone(),
+            reader: start.reader.clone(),
+            metrics: start.metrics.clone(),
+            join_retries,
+            budgets: Arc::default(),
+            health,
+            tasks: tasks.clone(),
+        };
+        let health = launcher.health.clone();
+        tasks.spawn("watch", supervisor.clone().run(tasks.token().clone()));
+        let (publisher, lanes) = LogPublisher::new(
+            start.reader,
+            start.ingest.subscribe_ephemeral(),
+            start.private.clone(),
+            start.metrics.clone(),
+        );
+        tasks.spawn("publisher", publisher.run(tasks.token().clone()));
+        let join_retrier = JoinRetrier { net: net.clone(), swarms: swarms.clone() };
+        tasks.spawn("join retries", join_retrier.run(retry_requests, tasks.token().clone()));
+        let reconnector = Reconnector {
+            net: net.clone(),
+            swarms: swarms.clone(),
+            links: links.clone(),
+            join_retries: launcher.join_retries.clone(),
+        };
+        tasks.spawn("lost neighbors", reconnector.run(tasks.token().clone()));
+        let membership = Arc::new(Membership {
+            launcher,
+            private_registry,
+            known,
+            net: net.clone(),
+            links: links.clone(),
+            secrets: start.secrets,
+            swarms,
+            joined: start.joined,
+            private: start.private,
+            store: start.kept,
+            lanes,
+            visits: start.visits,
+            visit_policy: start.visit_policy,
+            asking: tokio::sync::Mutex::default(),
+            left: LeftTopics::default(),
+            failed: FailedTopics::new(start.metrics.clone()),
+            changing: Arc::default(),
+        });
+        membership.start().await?;
+        let restoring = membership.clone().restore_later(tasks.token().clone());
+        tasks.spawn("private topics", restoring);
+        tasks.spawn("idle topics", membership.clone().leave_idle(tasks.token().clone()));
+        if let Some((policy, pause)) = start.rotation {
+            let swarms = membership.swarms.clone();
+            let asking = private::run(swarms, policy, pause, tasks.token().clone());
+            tasks.spawn("rotation policy", asking);
+        }
+        let metrics = start.metrics;
+        Ok(Self { id, net, supervisor, membership, links, dht, health, metrics, tasks })
+    }
+
+    /// Joins and leaves topics.
+    pub fn membership(&self) -> &Arc<Membership> {
+        &self.membership
+    }
+
+    /// Our endpoint id.
+    pub fn endpoint_id(&self) -> PeerId {
+        peer_id(&self.id)
+    }
+
+    /// The known addresses of this gateway: of local interfaces, as seen from outside, and configured ones.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.net.endpoint().addr().ip_addrs().copied().collect()
+    }
+
+    /// The iroh relays that we are connected to.
+    pub fn iroh_relays(&self) -> Vec<String> {
+        let mut relays = self.net.endpoint().home_relay_status();
+        let relays = relays.get();
+        let connected = relays.iter().filter(|relay| relay.is_connected());
+        connected.map(|relay| relay.url().to_string()).collect()
+    }
+
+    /// The status of all topics, in alphabetical order, including those that could not be rejoined.
+    pub fn status(&self) -> Vec<TopicStatus> {
+        let mut topics: Vec<_> =
+            self.membership.swarms.all().iter().map(TopicEntry::status).collect();
+        topics.extend(self.membership.failed.all());
+        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics
+    }
+
+    /// The status of a joined topic.
+    pub fn topic(&self, name: &TopicName) -> Option<TopicStatus> {
+        self.membership.swarms.get(name).map(|swarm| swarm.status())
+    }
+
+    /// The status of a topic that could not be rejoined.
+    pub fn failed_topic(&self, name: &TopicName) -> Option<TopicStatus> {
+        self.membership.failed.get(name)
+    }
+
+    /// The neighbors in all topics, ordered by id.
+    pub fn peers(&self) -> Vec<PeerStatus> {
+        let mut peers: BTreeMap<EndpointId, BTreeMap<TopicName, FoundBy>> = BTreeMap::new();
+        for swarm in self.membership.swarms.all() {
+            for (id, found_by) in swarm.state.sources() {
+                peers.entry(id).or_default().insert(swarm.state.name().clone(), found_by);
+            }
+        }
+        let status = |(id, topics): (EndpointId, _)| PeerStatus {
+            id: id.to_string(),
+            topics,
+            path: self.links.path(&id),
+        };
+        peers.into_iter().map(status).collect()
+    }
+
+    /// Asks the neighbors which topics they list.
+    pub async fn discover(&self) -> Directory {
+        directory::discover(&self.net.endpoint(), &self.membership.swarms).await
+    }
+
+    /// Updates the metrics that are not updated with each change.
+    pub fn measure(&self) {
+        // Under the lock of the list, because a topic that is left removes its metrics afterwards.
+        self.membership.swarms.each(|swarm| {
+            self.metrics.add_topic(swarm.state.name().as_str(), &[]);
+            let now = swarm.state.phase();
+            for phase in TopicPhase::ALL {
+                let labels =
+                    PhaseLabels { topic: swarm.state.name().to_string(), state: phase.name() };
+                let gauge = self.metrics.topic_state.get_or_create_owned(&labels);
+                gauge.set(i64::from(phase == now));
+            }
+        });
+        self.membership.failed.measure();
+    }
+
+    /// The part that has failed and is being replaced, if any. For health checks.
+    pub fn problem(&self) -> Option<&'static str> {
+        self.health.problem()
+    }
+
+    /// Leaves the topics, notifies the neighbors, and closes the endpoint. Takes at most seven seconds.
+    pub async fn shutdown(&self) {
+        // First cancel the parent token, so that all topics stop at the same time.
+        let ended = self.tasks.stop(STOP_TASKS).await;
+        let topics = self.membership.swarms.all();
+        let topics = join_all(topics.iter().map(|swarm| swarm.tasks.stop(STOP_TASKS))).await;
+        if !ended || topics.contains(&false) {
+            tracing::warn!("some tasks of the topics did not stop in time");
+        }
+        // Before the endpoint closes, so that the neighbors do not have to wait for a timeout.
+        match timeout(LEAVE, self.net.gossip().shutdown()).await {
+            Ok(Ok(())) => tracing::info!("left all topics"),
+            _ => tracing::warn!("could not notify neighbors before leaving"),
+        }
+        // Also directly, because the router first waits for gossip, which may be blocked.
+        let (router, endpoint) = (self.supervisor.router(), self.net.endpoint());
+        if timeout(CLOSE, join(router.shutdown(), endpoint.close())).await.is_err() {
+            tracing::debug!("some peers did not confirm that their connections are closed");
+        }
+    }
+}
+
+/// Where this gateway makes itself known, for the operator.
+pub fn announced(endpoint: &EndpointConfig, discovery: &DiscoveryConfig) -> String {
+    let dht = match Published::of(endpoint, discovery) {
+        Published::None => "in the Mainline DHT, with its iroh relay",
+        _ => "in the Mainline DHT, with its IP addresses",
+    };
+    match (discovery.dht, discovery.mdns) {
+        (true, true) => format!("{dht}, and on the local network"),
+        (true, false) => dht.to_owned(),
+        (false, true) => "on the local network".to_owned(),
+        (false, false) => "neither in the DHT nor on the local network".to_owned(),
+    }
+}
+
+/// Converts an endpoint id to the pipeline's type.
+fn peer_id(id: &EndpointId) -> PeerId {
+    PeerId(*id.as_bytes())
+}
+
+/// The key that signs discovery records. It is the endpoint's own, which proves who published a record.
+fn signing_key(key: &SecretKey) -> SigningKey {
+    SigningKey::from_bytes(&Zeroizing::new(key.to_bytes()))
+}
+
+#[cfg(test)]
+nostr_gateway_fuzz::parsers! {
+    fetch: crate::fuzz::fetch,
+    record: crate::fuzz::record,
+    sync: crate::fuzz::sync,
+}

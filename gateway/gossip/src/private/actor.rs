@@ -1,0 +1,338 @@
+//! The actor of one private topic. It joins the swarms of the topic's epochs, does handshakes with members,
+//! and passes on changes.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use iroh::EndpointId;
+use nostr_gateway_protocol::private::{
+    MemberId,
+    epochs::{Command, Input},
+};
+use nostr_gateway_sys::clock::unix_now;
+use tokio::{
+    sync::{mpsc, watch},
+    time::{Instant, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
+
+use super::{
+    epoch_sender::{self, PublishTarget},
+    epoch_swarm::{EpochSwarm, SwarmContext},
+    error::PrivateTopicError,
+    handshake,
+    handshake_queue::HandshakeQueue,
+    state::PrivateTopic,
+};
+use crate::{
+    broadcast::sender::TopicSender,
+    discovery::{
+        join_attempts::JoinAttempts,
+        method::{DiscoveryMethod, FoundBy},
+        rounds,
+    },
+    fetch::ConnectionPool,
+    topics::state::{Activity, ActivityGuard},
+};
+
+/// With fewer neighbors than this in the newest swarm, the actor looks for members.
+const LOW_NEIGHBORS: usize = 4;
+/// Delays between search rounds: at first, alone, with few neighbors, with enough.
+const INITIAL_ROUND_DELAY: Duration = Duration::from_millis(250);
+const ALONE: Duration = Duration::from_secs(2);
+const WITH_FEW: Duration = Duration::from_secs(10);
+const WITH_ENOUGH: Duration = Duration::from_secs(60);
+/// The first rounds come in quick succession.
+const INITIAL_ROUNDS: u32 = 8;
+/// Members tried in one round.
+const MEMBERS_PER_ROUND: usize = 6;
+/// Concurrent handshakes. A member that is offline occupies one until dialing times out.
+const MAX_CONCURRENT_HANDSHAKES: usize = 16;
+/// The topic is shown as rotating for at most this long.
+const ROTATING: Duration = Duration::from_secs(15);
+/// The delay after the end of an epoch could not be saved.
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// After a start or a change of the network, an admin first tries to get a newer roster from members, instead
+/// of renewing an outdated one.
+const RENEW_DELAY: Duration = Duration::from_secs(5);
+/// How often the handshakes that confirm an expired roster are saved.
+const SAVE_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Runs one private topic.
+pub struct PrivateTopicActor {
+    pub private_topic: Arc<PrivateTopic>,
+    pub parts: SwarmContext,
+    pub connections: Arc<ConnectionPool>,
+    pub outbound: TopicSender,
+    /// Endpoints that may be members.
+    pub found: mpsc::Receiver<Vec<EndpointId>>,
+    /// The peers of the invite by which we joined.
+    pub first: Vec<EndpointId>,
+}
+
+struct Swarms {
+    epoch_swarms: Vec<EpochSwarm>,
+    /// How many swarms were joined so far.
+    entered: u64,
+    places: watch::Sender<Option<PublishTarget>>,
+    /// Whether the roster has expired, and whether the epoch is confirmed, as last checked.
+    validity: (bool, bool),
+}
+
+impl PrivateTopicActor {
+    /// Runs until the topic is left or the gateway stops.
+    pub async fn run(mut self, token: CancellationToken) {
+        let (places, heard) = watch::channel(None);
+        let mut swarms =
+            Swarms { epoch_swarms: Vec::new(), entered: 0, places, validity: (false, true) };
+        let private_topic = self.private_topic.clone();
+        let newest = Box::new(move || private_topic.publishes_in());
+        let speaking = epoch_sender::run(self.outbound, heard, newest, token.clone());
+        let span = tracing::Span::current();
+        self.parts.tasks.spawn("sender", speaking.instrument(span));
+        let (private_topic, parts) = (&self.private_topic, &self.parts);
+        let connections = &self.connections;
+        let mut inbound = HandshakeQueue::new(parts.id);
+        let mut meetings = FuturesUnordered::new();
+        let mut rotating: Option<(ActivityGuard, Instant)> = None;
+        let limit = Duration::from_millis(parts.config.timeout_ms);
+        let mut inviting = JoinAttempts::new(DiscoveryMethod::Invite, limit);
+        let mut asking = JoinAttempts::new(DiscoveryMethod::Members, limit);
+        let mut rounds_done = 0;
+        let mut next_round_at = Instant::now();
+        // Handle the epochs that ended while the gateway was not running.
+        let mut no_tick_before = tick(private_topic, false).await;
+        let (mut no_renewal_before, mut save_at) = (Instant::now() + RENEW_DELAY, Instant::now());
+        follow(private_topic, parts, &mut swarms).await;
+        let mut restarts = parts.state.search.restarts();
+        loop {
+            if swarms.validity != validity(private_topic) {
+                follow(private_topic, parts, &mut swarms).await;
+            }
+            if swarms.validity == (true, true) && Instant::now() >= save_at {
+                // If this fails, a restart only needs new confirmations.
+                drop(private_topic.save().await);
+                save_at = Instant::now() + SAVE_INTERVAL;
+            }
+            while meetings.len() < MAX_CONCURRENT_HANDSHAKES
+                && let Some(peer) = inbound.next()
+            {
+                meetings.push(async move {
+                    (peer, start_handshakes(private_topic, connections, peer).await)
+                });
+            }
+            // Only the first round shows which members need a handshake.
+            let handshakes_done = rounds_done > 0 && meetings.is_empty() && inbound.is_empty();
+            if rotating
+                .as_ref()
+                .is_some_and(|(_, since)| handshakes_done || since.elapsed() > ROTATING)
+            {
+                rotating = None;
+            }
+            let expires = private_topic.valid_until().filter(|end| unix_now() < *end);
+            let renews = private_topic.renew_at().map(|at| until(at).max(no_renewal_before));
+            let ends = [private_topic.next_tick().map(until), expires.map(until), renews];
+            let ends = ends.into_iter().flatten().min();
+            let ends = ends.unwrap_or_else(|| Instant::now() + WITH_ENOUGH).max(no_tick_before);
+            tokio::select! {
+                () = token.cancelled() => break,
+                () = private_topic.changed.notified() => {
+                    let before = swarms.places.borrow().is_some();
+                    if follow(private_topic, parts, &mut swarms).await && before {
+                        let shown = parts.state.busy(Activity::Rotation);
+                        rotating = Some((shown, Instant::now()));
+                    }
+                    rounds_done = 0;
+                    next_round_at = Instant::now();
+                }
+                () = parts.state.search.restarted(restarts) => {
+                    restarts = parts.state.search.restarts();
+                    (rounds_done, next_round_at) = (0, Instant::now());
+                    no_renewal_before = Instant::now() + RENEW_DELAY;
+                }
+                () = private_topic.near.notified() => inbound.push_update(parts.state.neighbors()),
+                () = private_topic.far.notified() => {
+                    inbound.push_update(parts.state.neighbors());
+                    inbound.push_update(members(private_topic));
+                }
+                Some(peers) = self.found.recv() => inbound.push(peers),
+                Some((peer, met)) = meetings.next(), if !meetings.is_empty() => {
+                    inbound.finish(peer);
+                    match met {
+                        Ok(()) => {
+                            if let Some(epoch_swarm) = swarms.epoch_swarms.last() {
+                                let by = parts.state.found_by(&peer);
+                                epoch_swarm.state.found(peer, by.unwrap_or(FoundBy::Member));
+                                epoch_swarm.join(peer);
+                            }
+                        }
+                        Err(error) => tracing::debug!(
+                            peer = %peer.fmt_short(), error, "no handshake with a possible member"
+                        ),
+                    }
+                }
+                () = inviting.finished(&parts.state) => {}
+                () = asking.finished(&parts.state) => {}
+                () = sleep_until(ends) => {
+                    no_tick_before = tick(private_topic, Instant::now() >= no_renewal_before).await;
+                }
+                () = sleep_until(next_round_at) => {
+                    let neighbors = newest_neighbors(&swarms);
+                    let pause = match neighbors.len() {
+                        _ if rounds_done < INITIAL_ROUNDS => INITIAL_ROUND_DELAY * (rounds_done + 1),
+                        0 => rounds::backed_off_delay(0, parts.state.search.unchanged_for()).max(ALONE),
+                        few if few < LOW_NEIGHBORS => WITH_FEW,
+                        _ => WITH_ENOUGH,
+                    };
+                    rounds_done += 1;
+                    next_round_at = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
+                    if neighbors.len() < LOW_NEIGHBORS {
+                        let members = members(private_topic);
+                        let is_new = |peer: &EndpointId| !neighbors.contains(peer);
+                        let named = self.first.iter().filter(|peer| !members.contains(peer));
+                        let named = sample_peers(named.copied().filter(is_new).collect());
+                        let chosen = members.iter().copied().filter(is_new).collect();
+                        let chosen = sample_peers(chosen);
+                        // Until a member admits us, only the peers of the invite are known.
+                        if !self.first.is_empty() && (members.is_empty() || !named.is_empty()) {
+                            named.iter().for_each(|peer| parts.state.found(*peer, FoundBy::Invite));
+                            inviting.record_join(&parts.state, "", &named);
+                        }
+                        if self.first.is_empty() || !members.is_empty() {
+                            asking.record_join(&parts.state, "", &chosen);
+                        }
+                        inbound.push(named.into_iter().chain(chosen));
+                    }
+                }
+            }
+        }
+        for epoch_swarm in swarms.epoch_swarms {
+            epoch_swarm.leave().await;
+        }
+    }
+}
+
+/// Joins and leaves swarms to match the epochs. Returns whether the swarm to publish in has changed.
+async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut Swarms) -> bool {
+    let (reads, publishes) = private_topic.swarms();
+    for epoch in &reads {
+        if !swarms.epoch_swarms.iter().any(|epoch_swarm| epoch_swarm.epoch == *epoch)
+            && let Some(keys) = private_topic.keys(*epoch)
+        {
+            swarms.epoch_swarms.push(parts.join_epoch(
+                private_topic.topic(),
+                *epoch,
+                &keys,
+                swarms.entered,
+            ));
+            swarms.entered += 1;
+        }
+    }
+    // In the order of the epochs, the newest last.
+    let order =
+        |epoch_swarm: &EpochSwarm| reads.iter().position(|epoch| *epoch == epoch_swarm.epoch);
+    swarms.epoch_swarms.sort_by_key(|epoch_swarm| order(epoch_swarm).unwrap_or(0));
+    let before = std::mem::replace(&mut swarms.validity, validity(private_topic));
+    match swarms.validity {
+        now if now == before => {}
+        // It is about to renew it.
+        _ if private_topic.is_admin() => {}
+        (_, false) => tracing::warn!(
+            "the roster has expired; sending no events until the admin or two members confirm it"
+        ),
+        (true, true) => {
+            tracing::warn!("the roster has expired; the admin's gateway should renew it")
+        }
+        (false, true) => tracing::info!("the roster was renewed"),
+    }
+    if !before.1 && swarms.validity.1 {
+        // Reconcile what was not exchanged.
+        parts.state.lagged();
+    }
+    let publishes = publishes.filter(|_| swarms.validity.1);
+    let place = swarms
+        .epoch_swarms
+        .iter()
+        .find(|epoch_swarm| Some(epoch_swarm.epoch) == publishes)
+        .map(EpochSwarm::place);
+    let same = |old: &Option<PublishTarget>| match (old, &place) {
+        (Some(old), Some(new)) => Arc::ptr_eq(&old.line, &new.line),
+        (None, None) => true,
+        _ => false,
+    };
+    let is_new = !same(&swarms.places.borrow());
+    if is_new {
+        swarms.places.send_replace(place);
+        if let Some(epoch) = publishes {
+            tracing::info!(epoch = epoch.number, "publishing in a new epoch");
+        }
+    }
+    let ended =
+        swarms.epoch_swarms.extract_if(.., |epoch_swarm| !reads.contains(&epoch_swarm.epoch));
+    for epoch_swarm in ended.collect::<Vec<_>>() {
+        tracing::info!(epoch = epoch_swarm.epoch.number, "left the swarm of an epoch");
+        epoch_swarm.leave().await;
+    }
+    is_new
+}
+
+fn validity(private_topic: &PrivateTopic) -> (bool, bool) {
+    let has_expired = private_topic.valid_until().is_some_and(|end| end <= unix_now());
+    (has_expired, private_topic.is_confirmed())
+}
+
+/// Handles epochs that have ended, and renews the roster. Returns the earliest time for the next call.
+async fn tick(private_topic: &Arc<PrivateTopic>, may_renew: bool) -> Instant {
+    let is_due = may_renew && private_topic.renew_at().is_some_and(|at| at <= unix_now());
+    let input = if is_due { Input::Command(Command::Renew) } else { Input::Tick };
+    match private_topic.step(input).await {
+        Ok(_) => return Instant::now(),
+        // The task is about to be cancelled.
+        Err(PrivateTopicError::Left) => {}
+        Err(error) => tracing::warn!(%error, "cannot save the state of a private topic"),
+    }
+    Instant::now() + SAVE_RETRY_DELAY
+}
+
+async fn start_handshakes(
+    private_topic: &Arc<PrivateTopic>,
+    connections: &ConnectionPool,
+    peer: EndpointId,
+) -> Result<(), String> {
+    let connection = connections.connect(peer).await?;
+    let (mut send, _receive) =
+        handshake::initiate(private_topic, &connection).await.map_err(|error| error.to_string())?;
+    let _ = send.finish();
+    Ok(())
+}
+
+fn members(private_topic: &PrivateTopic) -> Vec<EndpointId> {
+    private_topic.others().into_iter().filter_map(endpoint).collect()
+}
+
+pub fn member(endpoint: &EndpointId) -> MemberId {
+    MemberId(*endpoint.as_bytes())
+}
+
+fn endpoint(member: MemberId) -> Option<EndpointId> {
+    EndpointId::from_bytes(&member.0).ok()
+}
+
+fn newest_neighbors(swarms: &Swarms) -> Vec<EndpointId> {
+    swarms.epoch_swarms.last().map(|epoch_swarm| epoch_swarm.state.neighbors()).unwrap_or_default()
+}
+
+/// Selects a few peers at random, so that none is preferred because of its id.
+fn sample_peers(peers: Vec<EndpointId>) -> Vec<EndpointId> {
+    let mut keyed: Vec<_> = peers.into_iter().map(|peer| (rand::random::<u64>(), peer)).collect();
+    keyed.sort_unstable_by_key(|(key, _)| *key);
+    keyed.into_iter().map(|(_, peer)| peer).take(MEMBERS_PER_ROUND).collect()
+}
+
+/// Returns when a time in Unix seconds has passed, within limits.
+fn until(unix: u64) -> Instant {
+    let left = unix.saturating_sub(unix_now()).min(3_600);
+    Instant::now() + Duration::from_secs(left).max(Duration::from_millis(200))
+}

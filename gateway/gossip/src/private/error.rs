@@ -1,0 +1,22 @@
+//! Errors of changes to a private topic.
+
+use nostr_gateway_pipeline::{SecretError, StoreError};
+
+/// Why a change failed. Nothing of it was sent to any peer.
+#[derive(Debug, thiserror::Error)]
+pub enum PrivateTopicError {
+    #[error(transparent)]
+    Secrets(#[from] SecretError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("this would delete the topic's admin key")]
+    AdminKeyHere,
+    #[error("this would delete the topic's secret, possibly with its admin key")]
+    SecretHere,
+    #[error("the topic's secret, possibly with its admin key, is missing and would be given up")]
+    SecretAway,
+    #[error("this gateway has left the topic")]
+    Left,
+    #[error("the gateway is stopping")]
+    Stopping,
+}

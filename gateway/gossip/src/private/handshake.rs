@@ -1,0 +1,290 @@
+//! The handshake that begins every direct stream of a private topic: both sides identify the topic, update to
+//! the newest roster and prove that they have its secret ("Direct streams" in `docs/private-topics.md`).
+
+use std::{sync::Arc, time::Duration};
+
+use iroh::endpoint::{Connection, RecvStream, SendStream};
+use nostr_gateway_protocol::private::{
+    MemberId,
+    epochs::{EpochId, Input, Output, Refusal},
+    message::{Handover, MAX_HELLO_BYTES, MAX_MESSAGE_BYTES, Message, Position},
+    proof::{Binding, EXPORTER_LABEL, Role},
+};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use super::{
+    error::PrivateTopicError,
+    state::{PrivateTopic, PrivateTopicRegistry},
+};
+
+/// Timeout of a whole handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest message that contains only a position, in bytes.
+const MAX_POSITION_BYTES: usize = 1_024;
+
+/// The most messages between the positions and the proof: a hand-over or admissions, and further ones if
+/// something changed meanwhile.
+const MAX_BETWEEN: usize = 3;
+
+/// Why a handshake failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HandshakeError {
+    /// The same for all reasons: the topic is unknown, or the peer is not a member.
+    #[error("unknown topic, or not a member")]
+    Unknown,
+    #[error("malformed message")]
+    Malformed,
+    #[error(transparent)]
+    Refused(Refusal),
+    /// The roster changed during the handshake. Another stream will find both sides up to date.
+    #[error("the two sides do not have the same roster yet")]
+    Apart,
+    #[error("the peer does not have the secret")]
+    Proof,
+    #[error("{0}")]
+    Broken(String),
+    #[error("timed out")]
+    Slow,
+    #[error(transparent)]
+    PrivateTopic(#[from] PrivateTopicError),
+}
+
+/// Opens a stream for a topic and does the handshake. Afterwards the peer is known to be a member, and both
+/// have the same roster. An ordinary request may follow.
+///
+/// # Errors
+/// If the peer is not a member, does not accept us as one, or ends the stream.
+pub async fn initiate(
+    private_topic: &Arc<PrivateTopic>,
+    connection: &Connection,
+) -> Result<(SendStream, RecvStream), HandshakeError> {
+    let calling = async {
+        let (mut send, mut receive) = connection.open_bi().await.map_err(broken)?;
+        let role = Role::Initiator;
+        let binding = binding(connection, private_topic.me(), role)?;
+        let (tag, admission) = (private_topic.tag(&binding, role), private_topic.admission());
+        let mut talk = Handshake {
+            private_topic,
+            peer: binding.responder,
+            binding,
+            role,
+            send: &mut send,
+            receive: &mut receive,
+        };
+        talk.write(&Message::Hello { tag, admission }).await?;
+        // A peer that resets the stream here does not know the topic, or does not accept us.
+        let Message::Welcome { tag, position } = talk.read(MAX_POSITION_BYTES).await? else {
+            return Err(HandshakeError::Malformed);
+        };
+        if !private_topic.is_named_by(&talk.binding, Role::Responder, &tag) {
+            return Err(HandshakeError::Unknown);
+        }
+        let wanted = private_topic.is_behind(&position)
+            || private_topic.welcomes(talk.peer, position.admission.as_ref());
+        if !wanted {
+            return Err(HandshakeError::Unknown);
+        }
+        talk.write(&Message::Status(private_topic.position())).await?;
+        talk.run(position).await?;
+        Ok((send, receive))
+    };
+    timeout(HANDSHAKE_TIMEOUT, calling).await.unwrap_or(Err(HandshakeError::Slow))
+}
+
+/// Responds to a handshake whose first byte, a zero, was read. Returns the topic if the peer is a member and
+/// both have the same roster.
+///
+/// # Errors
+/// All except [`HandshakeError::Malformed`] must look like an unknown topic to the peer.
+pub async fn respond(
+    private_registry: &PrivateTopicRegistry,
+    connection: &Connection,
+    send: &mut SendStream,
+    receive: &mut RecvStream,
+) -> Result<Arc<PrivateTopic>, HandshakeError> {
+    let answering = async {
+        let mut length = [0; 4];
+        receive.read_exact(&mut length[1..]).await.map_err(broken)?;
+        let hello = read_body(receive, length, MAX_HELLO_BYTES).await?;
+        let Message::Hello { tag, admission } = hello else {
+            return Err(HandshakeError::Malformed);
+        };
+        let role = Role::Responder;
+        let binding = binding(connection, private_registry.me(), role)?;
+        let private_topic = private_registry.find(&binding, &tag).ok_or(HandshakeError::Unknown)?;
+        if !private_topic.welcomes(binding.initiator, admission.as_ref()) {
+            return Err(HandshakeError::Unknown);
+        }
+        let (tag, position) = (private_topic.tag(&binding, role), private_topic.position());
+        let mut talk = Handshake {
+            private_topic: &private_topic,
+            peer: binding.initiator,
+            binding,
+            role,
+            send,
+            receive,
+        };
+        talk.write(&Message::Welcome { tag, position }).await?;
+        let Message::Status(position) = talk.read(MAX_POSITION_BYTES).await? else {
+            return Err(HandshakeError::Malformed);
+        };
+        talk.run(position).await?;
+        Ok(private_topic)
+    };
+    timeout(HANDSHAKE_TIMEOUT, answering).await.unwrap_or(Err(HandshakeError::Slow))
+}
+
+struct Handshake<'a> {
+    private_topic: &'a Arc<PrivateTopic>,
+    peer: MemberId,
+    binding: Binding,
+    role: Role,
+    send: &'a mut SendStream,
+    receive: &'a mut RecvStream,
+}
+
+impl Handshake<'_> {
+    /// Updates both sides to the same roster, and lets both prove that they have its secret.
+    async fn run(&mut self, theirs: Position) -> Result<(), HandshakeError> {
+        let behind = self.private_topic.is_behind(&theirs);
+        let met = Input::Met { peer: self.peer, position: theirs };
+        let mut common = None;
+        for output in self.private_topic.step(met).await? {
+            match output {
+                Output::HandOver { handover, .. } => {
+                    common = Some(epoch(&handover));
+                    self.write(&Message::Handover(handover)).await?;
+                }
+                Output::SendAdmissions { admissions, .. } => {
+                    self.write(&Message::Admissions(admissions)).await?;
+                }
+                Output::Refused(refusal) => return Err(HandshakeError::Refused(refusal)),
+                _ => {}
+            }
+        }
+        if behind {
+            common = Some(self.take_over().await?);
+        }
+        let newest = self.private_topic.publishes_in().ok_or(HandshakeError::Apart)?;
+        if common.is_some_and(|common| common != newest) {
+            return Err(HandshakeError::Apart);
+        }
+        self.prove(newest).await?;
+        // The peer may have been excluded meanwhile.
+        match self.private_topic.is_member(self.peer) {
+            true => {
+                self.private_topic.mark_seen([self.peer]);
+                Ok(())
+            }
+            false => Err(HandshakeError::Unknown),
+        }
+    }
+
+    /// Receives the newer roster and its secret. Returns its epoch.
+    async fn take_over(&mut self) -> Result<EpochId, HandshakeError> {
+        let Message::Handover(handover) = self.read(MAX_MESSAGE_BYTES).await? else {
+            return Err(HandshakeError::Malformed);
+        };
+        let epoch = epoch(&handover);
+        let received = Input::Received { peer: self.peer, handover };
+        for output in self.private_topic.step(received).await? {
+            if let Output::Refused(refusal) = output {
+                return Err(HandshakeError::Refused(refusal));
+            }
+        }
+        Ok(epoch)
+    }
+
+    async fn prove(&mut self, epoch: EpochId) -> Result<(), HandshakeError> {
+        let keys = self.private_topic.keys(epoch).ok_or(HandshakeError::Apart)?;
+        let own = Message::Proof(self.binding.prove(&keys, epoch.number, self.role));
+        let other = match self.role {
+            Role::Initiator => Role::Responder,
+            Role::Responder => Role::Initiator,
+        };
+        if self.role == Role::Initiator {
+            self.write(&own).await?;
+        }
+        let proof = self.proof().await?;
+        if !self.binding.verify(&keys, epoch.number, other, &proof) {
+            return Err(HandshakeError::Proof);
+        }
+        if self.role == Role::Responder {
+            self.write(&own).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the peer's proof, and any changes that it sends before.
+    async fn proof(&mut self) -> Result<[u8; 32], HandshakeError> {
+        for _ in 0..MAX_BETWEEN {
+            match self.read(MAX_MESSAGE_BYTES).await? {
+                Message::Proof(proof) => return Ok(proof),
+                Message::Admissions(admissions) => {
+                    let input = Input::Admissions { peer: self.peer, admissions };
+                    self.private_topic.step(input).await?;
+                }
+                // The peer received a newer roster during the handshake.
+                Message::Handover(handover) => {
+                    let received = Input::Received { peer: self.peer, handover };
+                    self.private_topic.step(received).await?;
+                    return Err(HandshakeError::Apart);
+                }
+                _ => return Err(HandshakeError::Malformed),
+            }
+        }
+        Err(HandshakeError::Malformed)
+    }
+
+    async fn write(&mut self, message: &Message) -> Result<(), HandshakeError> {
+        let bytes = message.encode();
+        let length = u32::try_from(bytes.len()).map_err(|_| HandshakeError::Malformed)?;
+        self.send.write_all(&length.to_be_bytes()).await.map_err(broken)?;
+        self.send.write_all(&bytes).await.map_err(broken)
+    }
+
+    async fn read(&mut self, max: usize) -> Result<Message, HandshakeError> {
+        let mut length = [0; 4];
+        self.receive.read_exact(&mut length).await.map_err(broken)?;
+        read_body(self.receive, length, max).await
+    }
+}
+
+fn broken(error: impl std::fmt::Display) -> HandshakeError {
+    HandshakeError::Broken(error.to_string())
+}
+
+fn epoch(handover: &Handover) -> EpochId {
+    let header = &handover.roster.header;
+    EpochId { number: header.place.epoch, commitment: header.commitment }
+}
+
+/// Returns the values that bind tags and proofs to this connection.
+fn binding(connection: &Connection, me: MemberId, role: Role) -> Result<Binding, HandshakeError> {
+    let mut material = Zeroizing::new([0; 32]);
+    connection.export_keying_material(&mut *material, EXPORTER_LABEL, &[]).map_err(|_| {
+        HandshakeError::Broken("the connection exports no keying material".to_owned())
+    })?;
+    let peer = MemberId(*connection.remote_id().as_bytes());
+    let (initiator, responder) = match role {
+        Role::Initiator => (me, peer),
+        Role::Responder => (peer, me),
+    };
+    Ok(Binding { material, initiator, responder })
+}
+
+async fn read_body(
+    receive: &mut RecvStream,
+    length: [u8; 4],
+    max: usize,
+) -> Result<Message, HandshakeError> {
+    let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+    if length == 0 || length > max {
+        return Err(HandshakeError::Malformed);
+    }
+    let mut bytes = Zeroizing::new(vec![0; length]);
+    receive.read_exact(&mut bytes).await.map_err(broken)?;
+    Message::decode(&bytes).map_err(|_| HandshakeError::Malformed)
+}

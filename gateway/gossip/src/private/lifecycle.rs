@@ -1,0 +1,395 @@
+//! The operations of `Membership` on private topics: create, join, invite, rotate, leave, and export or import
+//! the admin key. Also rejoins saved topics at the start.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use iroh::EndpointId;
+use nostr_gateway_pipeline::{
+    JoinSource, SavedPrivateTopic, StoreError, joined_topics::MAX_TOPICS,
+};
+use nostr_gateway_protocol::{
+    TopicName,
+    private::{
+        MemberId,
+        admin_key::AdminKey,
+        epochs::{Command, Epochs, Input, Output, Refusal},
+        invite::{Invite, Peer, is_meant_as_invite},
+        roster::Uses,
+    },
+};
+use nostr_gateway_sys::clock::unix_now;
+use tokio_util::sync::CancellationToken;
+use zeroize::Zeroizing;
+
+use super::{
+    persistence::{self, RestoreFailure, TopicPersistence},
+    state::{PrivateStatus, PrivateTopic, with_moment},
+};
+use crate::{
+    discovery::configured_peers,
+    topics::membership::{Joining, Membership, TopicError},
+};
+
+/// The default grace period of a rotation, in seconds.
+const GRACE: u64 = 600;
+
+/// Delays between attempts to read the secret of a topic after a restart. Each is twice as long as the one
+/// before.
+const FIRST_TRY: Duration = Duration::from_secs(2);
+const LONGEST_TRY: Duration = Duration::from_secs(300);
+
+/// Peers that an invite lists in addition to this gateway, and addresses of each.
+const INVITE_PEERS: usize = 3;
+const ADDRESSES: usize = 4;
+
+impl Membership {
+    /// Joins the private topics of the last run. A topic with a missing secret is not joined, and logged as
+    /// an error. If a secret cannot be read, this is tried again later. The events of both stay private.
+    ///
+    /// # Errors
+    /// If the topics cannot be read from the database.
+    pub(crate) async fn start_private(&self) -> Result<(), StoreError> {
+        for kept in self.store.private().await? {
+            let name = kept.name.clone();
+            // Do this first, so that others never see events of the topic.
+            self.private.insert(&name);
+            self.joined.remove(&name);
+            if kept.is_left {
+                if persistence::is_secret_left_behind(&kept, &*self.secrets).await {
+                    tracing::warn!(
+                        topic = %name,
+                        "a private topic was left, but its secret is still in the secret store; \
+                         `nostr-gateway topic leave` removes it"
+                    );
+                }
+                continue;
+            }
+            if let Err(reason) = self.restore_private(kept).await {
+                tracing::error!(topic = %name, reason, "cannot rejoin a private topic");
+            }
+        }
+        Ok(())
+    }
+
+    /// Joins a private topic of the last run, or shows it as failed.
+    async fn restore_private(&self, kept: SavedPrivateTopic) -> Result<(), String> {
+        let (me, now) = (self.me(), unix_now());
+        let (name, joined_at) = (kept.name.clone(), kept.joined_at);
+        let (secrets, store) = (self.secrets.clone(), self.store.clone());
+        match persistence::restore(me, kept, secrets, store, now).await {
+            Ok((epochs, keep)) => {
+                self.enter_private(self.new_private_topic(epochs, keep)).await;
+                Ok(())
+            }
+            Err(RestoreFailure { reason, may_pass }) => {
+                self.failed.set_retryable(&name, may_pass);
+                self.failed.insert(name, true, JoinSource::Command, joined_at, reason.clone());
+                Err(reason)
+            }
+        }
+    }
+
+    /// Retries the private topics whose secret could not be read for a temporary reason. Ends at shutdown, or
+    /// when none of them is left.
+    pub(crate) async fn restore_later(self: Arc<Self>, token: CancellationToken) {
+        let mut pause = FIRST_TRY;
+        while !self.failed.retryable().is_empty()
+            && token.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
+        {
+            for name in self.failed.retryable() {
+                let own = self.clone();
+                // Run this to completion, even if the gateway stops meanwhile.
+                let _ = self.run_to_completion(async move { own.retry_restore(&name).await }).await;
+            }
+            pause = (pause * 2).min(LONGEST_TRY);
+        }
+    }
+
+    /// The caller holds the lock.
+    async fn retry_restore(&self, name: &TopicName) -> Result<(), TopicError> {
+        // The topic may have been left or rejoined meanwhile.
+        if self.launcher.tasks.token().is_cancelled() || !self.failed.retryable().contains(name) {
+            return Ok(());
+        }
+        let kept = self.store.private().await?.into_iter().find(|kept| kept.name == *name);
+        let Some(kept) = kept.filter(|kept| !kept.is_left) else { return Ok(()) };
+        match self.restore_private(kept).await {
+            Ok(()) => tracing::info!(topic = %name, "rejoined a private topic"),
+            Err(reason) => {
+                tracing::debug!(topic = %name, reason, "cannot rejoin a private topic yet");
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a private topic, with this gateway as its admin and only member.
+    ///
+    /// # Errors
+    /// If the name is in use, or the topic cannot be stored.
+    pub async fn create_private(self: &Arc<Self>, name: TopicName) -> Result<(), TopicError> {
+        let own = self.clone();
+        self.run_to_completion(async move {
+            own.check_joinable(&name, None).await?;
+            let (epochs, _) = with_moment(|moment| Epochs::create(own.me(), name.clone(), moment));
+            let keep = own.new_persistence(&epochs, Vec::new());
+            let private_topic = own.new_private_topic(epochs, keep);
+            private_topic.save().await?;
+            tracing::info!(topic = %name, "created a private topic");
+            own.enter_private(private_topic).await;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Joins the private topic of an invite: searches for members, and is admitted by one of them.
+    ///
+    /// # Errors
+    /// If the name is in use, the topic cannot be stored, or an earlier admin key of the topic might be
+    /// overwritten.
+    pub async fn join_by_invite(
+        self: &Arc<Self>,
+        invite: Box<Invite>,
+    ) -> Result<Joining, TopicError> {
+        let own = self.clone();
+        self.run_to_completion(async move {
+            let name = &invite.topic.name;
+            if let Ok(private_topic) = own.private_topic(name)
+                && *private_topic.topic() == invite.topic
+            {
+                return Ok(Joining::Already);
+            }
+            own.check_joinable(name, Some(&invite.topic.admin)).await?;
+            let (epochs, _) = Epochs::accept(own.me(), &invite);
+            let peers = invite.peers.iter().flat_map(Peer::entries).collect();
+            let keep = own.new_persistence(&epochs, peers);
+            if keep.may_overwrite_admin_key().await? {
+                own.remember(&epochs, &keep).await?;
+                return Err(TopicError::AdminKeyOfBefore(name.clone()));
+            }
+            let private_topic = own.new_private_topic(epochs, keep);
+            private_topic.save().await?;
+            tracing::info!(topic = %name, "joining a private topic by an invite");
+            own.enter_private(private_topic).await;
+            Ok(Joining::Joined)
+        })
+        .await
+    }
+
+    /// Creates an invite, for one gateway or for many. It is a secret.
+    ///
+    /// # Errors
+    /// If this gateway does not have the admin's key, or there are too many invites.
+    pub async fn invite(
+        &self,
+        name: &TopicName,
+        once: bool,
+    ) -> Result<Zeroizing<String>, TopicError> {
+        let private_topic = self.private_topic(name)?;
+        let uses = if once { Uses::Once } else { Uses::Many };
+        let peers = self.invite_peers(name);
+        let outputs = private_topic.step(Input::Command(Command::Invite { uses, peers })).await?;
+        for output in outputs {
+            match output {
+                Output::Invited(invite) => return Ok(invite.encode()),
+                Output::Refused(refusal) => return Err(refusal.into()),
+                _ => {}
+            }
+        }
+        Err(TopicError::NotAdmitted)
+    }
+
+    /// Rotates the topic's secret. Members whose endpoint ids are in `exclude` do not get the new one. The
+    /// old one remains readable for `grace_s` seconds.
+    ///
+    /// # Errors
+    /// If this gateway does not have the admin's key, or one of the endpoints is not a member.
+    pub async fn rotate(
+        &self,
+        name: &TopicName,
+        exclude: &[String],
+        grace_s: Option<u64>,
+    ) -> Result<(), TopicError> {
+        let private_topic = self.private_topic(name)?;
+        let member = |text: &String| {
+            let id = text.trim().parse::<EndpointId>();
+            id.map(|id| MemberId(*id.as_bytes())).map_err(|_| TopicError::Endpoint(text.clone()))
+        };
+        let exclude = exclude.iter().map(member).collect::<Result<BTreeSet<_>, _>>()?;
+        let grace = u32::try_from(grace_s.unwrap_or(GRACE)).unwrap_or(u32::MAX);
+        let left_out = exclude.len();
+        let rotate = Input::Command(Command::Rotate { exclude, grace });
+        for output in private_topic.step(rotate).await? {
+            if let Output::Refused(refusal) = output {
+                return Err(refusal.into());
+            }
+        }
+        tracing::info!(topic = %name, left_out, grace, "rotated the secret of a private topic");
+        Ok(())
+    }
+
+    /// Returns the admin's key as text, for another gateway of the admin. It is the topic's most important
+    /// secret.
+    ///
+    /// # Errors
+    /// If this gateway does not have the key.
+    pub fn export_admin(&self, name: &TopicName) -> Result<Zeroizing<String>, TopicError> {
+        let key = self.private_topic(name)?.admin_key().ok_or(Refusal::NotAdmin)?;
+        tracing::info!(topic = %name, "exported the admin key of a private topic");
+        Ok(key.encode())
+    }
+
+    /// Gives this gateway the admin's key of a topic in which it is already a member.
+    ///
+    /// # Errors
+    /// If it is not in this topic, no member has admitted it yet, or the key cannot be stored.
+    pub async fn import_admin(&self, key: AdminKey) -> Result<Joining, TopicError> {
+        let private_topic = self.private_topic(&key.name)?;
+        if *private_topic.topic() != key.topic() {
+            return Err(Refusal::OtherAdmin.into());
+        }
+        if private_topic.publishes_in().is_none() {
+            return Err(TopicError::NotAdmitted);
+        }
+        if private_topic.is_admin() {
+            return Ok(Joining::Already);
+        }
+        let administer = Command::Administer(Box::new(key.key));
+        for output in private_topic.step(Input::Command(administer)).await? {
+            if let Output::Refused(refusal) = output {
+                return Err(refusal.into());
+            }
+        }
+        tracing::info!(topic = %key.name, "imported the admin key of a private topic");
+        Ok(Joining::Joined)
+    }
+
+    /// Returns the members and epochs of a private topic, or `None` for a public one.
+    pub fn private_status(&self, name: &TopicName) -> Option<PrivateStatus> {
+        let private_topic = self.private_topic(name).ok()?;
+        Some(private_topic.status())
+    }
+
+    /// Returns a private topic that this gateway is in.
+    pub(crate) fn private_topic(&self, name: &TopicName) -> Result<Arc<PrivateTopic>, TopicError> {
+        let swarm = self.swarms.get(name).ok_or_else(|| TopicError::NotJoined(name.clone()))?;
+        swarm.state.private_topic().cloned().ok_or_else(|| TopicError::NotPrivate(name.clone()))
+    }
+
+    /// Leaves a private topic. The caller holds the lock.
+    pub(crate) async fn leave_private(
+        &self,
+        private_topic: &Arc<PrivateTopic>,
+        forget_admin_key: bool,
+    ) -> Result<(), TopicError> {
+        let name = &private_topic.topic().name;
+        private_topic.leave(forget_admin_key).await?;
+        // The topic is left even if its secret cannot be deleted. Delete the secret first, because the
+        // topic's tasks may take a while to stop.
+        let forgotten = private_topic.keep().forget_secrets().await;
+        self.private_registry.remove(name);
+        self.private.set_joined(name, false);
+        if let Some(swarm) = self.swarms.get(name) {
+            self.end(&swarm).await;
+        }
+        forgotten.map_err(TopicError::SecretStays)
+    }
+
+    /// Leaves a private topic that could not be rejoined after a restart. Returns whether there was one. The
+    /// caller holds the lock.
+    pub(crate) async fn leave_absent_private(
+        &self,
+        name: &TopicName,
+        forget_admin_key: bool,
+    ) -> Result<bool, TopicError> {
+        let kept = self.store.private().await?.into_iter().find(|kept| kept.name == *name);
+        let Some(kept) = kept else { return Ok(false) };
+        Ok(persistence::leave_absent(kept, &*self.secrets, &*self.store, forget_admin_key).await?)
+    }
+
+    /// Records a topic of which only the secret is left, so that `topic leave` finds it.
+    async fn remember(&self, epochs: &Epochs, keep: &TopicPersistence) -> Result<(), TopicError> {
+        let name = &epochs.topic().name;
+        if !self.store.private().await?.iter().any(|kept| kept.name == *name) {
+            keep.leave(epochs.open_state()).await?;
+            self.private.insert(name);
+        }
+        Ok(())
+    }
+
+    fn me(&self) -> MemberId {
+        self.private_registry.me()
+    }
+
+    fn new_persistence(&self, epochs: &Epochs, peers: Vec<String>) -> TopicPersistence {
+        let topic = epochs.topic().clone();
+        TopicPersistence::new(self.secrets.clone(), self.store.clone(), topic, unix_now(), peers)
+    }
+
+    fn new_private_topic(&self, epochs: Epochs, keep: TopicPersistence) -> Arc<PrivateTopic> {
+        let (max_age, tasks) = (self.launcher.max_roster_age_s, self.launcher.tasks.clone());
+        PrivateTopic::new(self.me(), epochs, keep, max_age, tasks)
+    }
+
+    /// Checks whether a private topic of this name may be joined. `admin` is the admin's public key.
+    async fn check_joinable(
+        &self,
+        name: &TopicName,
+        admin: Option<&[u8; 32]>,
+    ) -> Result<(), TopicError> {
+        if is_meant_as_invite(name.as_str()) {
+            return Err(TopicError::Invite);
+        }
+        if self.launcher.tasks.token().is_cancelled() {
+            return Err(TopicError::Stopping);
+        }
+        if self.swarms.get(name).is_some() || self.joined.contains(name.as_str()) {
+            return Err(TopicError::NameTaken(name.clone()));
+        }
+        // The events of one private topic must not reach the members of another.
+        let is_other = |kept: &SavedPrivateTopic| {
+            let before = Epochs::topic_of(&kept.state).map(|topic| topic.admin);
+            kept.name == *name && before.ok().as_ref() != admin
+        };
+        if self.store.private().await?.iter().any(is_other) {
+            return Err(TopicError::NameUsed(name.clone()));
+        }
+        if self.swarms.len() >= MAX_TOPICS {
+            return Err(TopicError::TooMany);
+        }
+        Ok(())
+    }
+
+    async fn enter_private(&self, private_topic: Arc<PrivateTopic>) {
+        let name = private_topic.topic().name.clone();
+        self.private.set_joined(&name, true);
+        let mut first = Vec::new();
+        for entry in private_topic.keep().peers() {
+            let Ok(peer) = configured_peers::parse(entry) else { continue };
+            if !first.contains(&peer.id) {
+                first.push(peer.id);
+            }
+            if !peer.is_empty() {
+                self.known.add_endpoint_info(peer);
+            }
+        }
+        let (swarm, queue) = self.launcher.join_private(&private_topic, first);
+        // Do this before anything can be committed for the topic, because the log is read from here on.
+        self.lanes.open(name, queue, swarm.state.count()).await;
+        self.private_registry.insert(&private_topic);
+        self.failed.joined(swarm.state.name());
+        self.swarms.insert(swarm);
+    }
+
+    /// Returns the endpoints for an invite: this one, and neighbors with a direct connection.
+    fn invite_peers(&self, name: &TopicName) -> Vec<Peer> {
+        let addresses = self.net.endpoint().addr().ip_addrs().copied().take(ADDRESSES).collect();
+        let mut peers = vec![Peer { id: self.me(), addresses }];
+        let neighbors = self.swarms.get(name).map(|swarm| swarm.state.neighbors());
+        for id in neighbors.unwrap_or_default().into_iter().take(INVITE_PEERS) {
+            let path = self.links.path(&id).filter(|path| path.path == "direct");
+            let addresses = path.and_then(|path| path.address.parse().ok()).into_iter().collect();
+            peers.push(Peer { id: MemberId(*id.as_bytes()), addresses });
+        }
+        peers
+    }
+}

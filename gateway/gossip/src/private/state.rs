@@ -1,0 +1,473 @@
+//! The state of one private topic: its members and the secrets of its epochs.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use arc_swap::ArcSwap;
+use nostr_gateway_pipeline::{RotationMember, RotationQuestion};
+use nostr_gateway_protocol::{
+    TopicName, hex,
+    private::{
+        MemberId, Topic,
+        admin_key::AdminKey,
+        admission::Admission,
+        derive::{self, EpochKeys, TopicKey},
+        epochs::{EpochId, Epochs, Input, Output, StepContext},
+        message::Position,
+        proof::{Binding, Role, Tag},
+        roster::Uses,
+    },
+};
+use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
+use serde::Serialize;
+use tokio::sync::{Mutex, Notify, oneshot};
+
+use super::{error::PrivateTopicError, persistence::TopicPersistence};
+use crate::discovery::dht_record::RecordKeys;
+
+/// Other members that must have the same roster for it to count after it has expired. One is not enough,
+/// because it may be the one that was excluded since.
+const CONFIRMATIONS: usize = 2;
+/// The admin renews a roster after this time at the latest, whatever its own setting is.
+const RENEW_AFTER_S: u64 = 12 * 3_600;
+
+/// One private topic: its secrets, and its members as far as this gateway knows them.
+pub struct PrivateTopic {
+    me: MemberId,
+    topic: Topic,
+    key: TopicKey,
+    /// Replaced as a whole by each step, so that readers never wait.
+    epochs: ArcSwap<Epochs>,
+    /// Locked while the state changes. True after the topic was left.
+    turn: Mutex<bool>,
+    keep: TopicPersistence,
+    /// `sync.max_roster_age_s`.
+    max_roster_age_s: u64,
+    tasks: Tasks,
+    /// The swarms to be in may have changed.
+    pub changed: Notify,
+    /// Repeat the handshakes with the neighbors, to pass on a change.
+    pub near: Notify,
+    /// Start handshakes with all members, because this gateway made a change.
+    pub far: Notify,
+}
+
+/// A private topic, for `topic show`. Contains no secrets.
+#[derive(Debug, Clone, Serialize)]
+pub struct PrivateStatus {
+    /// The admin's public key, hexadecimal.
+    pub admin: String,
+    /// Whether this gateway has the admin's key.
+    pub is_admin: bool,
+    /// Whether a member has admitted this gateway.
+    pub is_admitted: bool,
+    pub epoch: Option<u64>,
+    /// When the epoch began, in Unix seconds.
+    pub since: Option<u64>,
+    /// The epochs whose secrets this gateway has, oldest first.
+    pub reads: Vec<u64>,
+    pub members: Vec<Member>,
+    /// Open invites.
+    pub invites: usize,
+    /// When the roster expires, in Unix seconds.
+    pub valid_until: Option<u64>,
+    /// Whether events are exchanged: the roster is valid, or members have confirmed it.
+    pub is_confirmed: bool,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub struct Member {
+    /// Endpoint id, hexadecimal.
+    pub id: String,
+    /// On the roster since, in Unix seconds; `None` if admitted after the roster was issued.
+    pub since: Option<u64>,
+}
+
+impl PrivateTopic {
+    /// `tasks` complete each change, even if its caller is cancelled.
+    pub fn new(
+        me: MemberId,
+        epochs: Epochs,
+        keep: TopicPersistence,
+        max_roster_age_s: u64,
+        tasks: Tasks,
+    ) -> Arc<Self> {
+        let (topic, key) = (epochs.topic().clone(), epochs.topic_key().clone());
+        Arc::new(Self {
+            me,
+            topic,
+            key,
+            epochs: ArcSwap::from_pointee(epochs),
+            turn: Mutex::new(false),
+            keep,
+            max_roster_age_s,
+            tasks,
+            changed: Notify::new(),
+            near: Notify::new(),
+            far: Notify::new(),
+        })
+    }
+
+    pub fn me(&self) -> MemberId {
+        self.me
+    }
+
+    pub fn topic(&self) -> &Topic {
+        &self.topic
+    }
+
+    pub fn keep(&self) -> &TopicPersistence {
+        &self.keep
+    }
+
+    /// Returns this gateway's tag for a connection.
+    pub fn tag(&self, binding: &Binding, role: Role) -> Tag {
+        binding.tag(&self.topic, &self.key, role)
+    }
+
+    /// Whether the tag belongs to this topic. Takes constant time.
+    pub fn is_named_by(&self, binding: &Binding, role: Role, tag: &Tag) -> bool {
+        binding.find(tag, role, [(&self.topic, &self.key)]).is_some()
+    }
+
+    pub fn position(&self) -> Position {
+        self.epochs.load().position()
+    }
+
+    pub fn admission(&self) -> Option<Admission> {
+        self.epochs.load().admission().copied()
+    }
+
+    pub fn welcomes(&self, peer: MemberId, admission: Option<&Admission>) -> bool {
+        self.epochs.load().welcomes(peer, admission)
+    }
+
+    pub fn is_member(&self, peer: MemberId) -> bool {
+        self.epochs.load().is_member(peer)
+    }
+
+    pub fn is_behind(&self, position: &Position) -> bool {
+        self.epochs.load().is_behind(position)
+    }
+
+    /// Returns all other members, or none before this gateway was admitted.
+    pub fn others(&self) -> BTreeSet<MemberId> {
+        let mut members = self.epochs.load().members();
+        members.remove(&self.me);
+        members
+    }
+
+    /// Returns the keys of an epoch that this gateway reads.
+    pub fn keys(&self, epoch: EpochId) -> Option<EpochKeys> {
+        self.epochs.load().keys(epoch)
+    }
+
+    /// Returns the epochs to read, oldest first, and the one to publish in.
+    pub fn swarms(&self) -> (Vec<EpochId>, Option<EpochId>) {
+        let epochs = self.epochs.load();
+        (epochs.reads(), epochs.publishes_in())
+    }
+
+    pub fn publishes_in(&self) -> Option<EpochId> {
+        self.epochs.load().publishes_in()
+    }
+
+    /// When the roster expires, in Unix seconds. `None` if there is none, or no limit.
+    pub fn valid_until(&self) -> Option<u64> {
+        let issued_at = self.epochs.load().roster()?.header().issued_at;
+        (self.max_roster_age_s > 0).then(|| issued_at.saturating_add(self.max_roster_age_s))
+    }
+
+    /// Whether the epoch is known to be the newest, so that events may be sent in it. A gateway that was away
+    /// must not send them to a member that has been excluded since.
+    pub fn is_confirmed(&self) -> bool {
+        let now = unix_now();
+        if self.is_admin() || self.valid_until().is_none_or(|end| now < end) {
+            return true;
+        }
+        // Not those admitted since, because an excluded member can admit endpoints with an old invite.
+        let epochs = self.epochs.load();
+        let listed = epochs.roster().into_iter().flat_map(|roster| roster.body().members.keys());
+        let others: Vec<_> = listed.filter(|member| **member != self.me).copied().collect();
+        let seen = self.keep.seen();
+        let is_recent = |at: &&u64| now < at.saturating_add(self.max_roster_age_s);
+        let recent = others.iter().filter_map(|member| seen.get(member)).filter(is_recent);
+        recent.count() >= others.len().min(CONFIRMATIONS)
+    }
+
+    /// When this gateway, as an admin, should sign the roster again, in Unix seconds.
+    pub fn renew_at(&self) -> Option<u64> {
+        let epochs = self.epochs.load();
+        let issued_at = epochs.roster().filter(|_| epochs.is_admin())?.header().issued_at;
+        let after = match self.max_roster_age_s {
+            0 => RENEW_AFTER_S,
+            max => max.div_ceil(4).min(RENEW_AFTER_S),
+        };
+        Some(issued_at.saturating_add(after))
+    }
+
+    /// The public keys of the open invites, those for many gateways first.
+    pub fn open_invites(&self) -> Vec<[u8; 32]> {
+        let epochs = self.epochs.load();
+        let mut invites: Vec<_> = epochs.roster().iter().flat_map(|r| &r.body().invites).collect();
+        invites.sort_by_key(|(_, uses)| **uses == Uses::Once);
+        invites.into_iter().map(|(key, _)| *key).collect()
+    }
+
+    pub fn invite_keys(&self, invite: &[u8; 32]) -> RecordKeys {
+        RecordKeys::invite(&derive::invite_discovery(&self.topic, &self.key, invite))
+    }
+
+    pub fn next_tick(&self) -> Option<u64> {
+        self.epochs.load().next_tick()
+    }
+
+    /// Saves the current state.
+    ///
+    /// # Errors
+    /// If the state cannot be saved, or the topic was left.
+    pub async fn save(&self) -> Result<(), PrivateTopicError> {
+        let left = self.turn.lock().await;
+        if *left {
+            return Err(PrivateTopicError::Left);
+        }
+        let epochs = self.epochs.load_full();
+        self.keep.save(&epochs, &epochs).await
+    }
+
+    /// Records on disk that the topic was left. From then on nothing about it is saved. The caller deletes
+    /// its secrets next.
+    ///
+    /// # Errors
+    /// If this would delete the admin's key without `forget_admin_key`, or the disk fails. Then nothing has
+    /// changed.
+    pub async fn leave(&self, forget_admin_key: bool) -> Result<(), PrivateTopicError> {
+        let mut left = self.turn.lock().await;
+        let epochs = self.epochs.load_full();
+        if epochs.is_admin() && !forget_admin_key {
+            return Err(PrivateTopicError::AdminKeyHere);
+        }
+        self.keep.leave(epochs.open_state()).await?;
+        *left = true;
+        Ok(())
+    }
+
+    /// Returns the admin's key, if this gateway has it.
+    pub fn admin_key(&self) -> Option<AdminKey> {
+        let key = self.epochs.load().admin_key()?.clone();
+        Some(AdminKey { name: self.topic.name.clone(), key })
+    }
+
+    /// Makes a step, saves what it changed, and returns the outputs that the caller must handle: hand-overs,
+    /// admissions, invites and refusals. The topic's own task handles the swarms and further handshakes.
+    ///
+    /// # Errors
+    /// If the state cannot be saved. Then nothing has changed.
+    pub async fn step(self: &Arc<Self>, input: Input) -> Result<Vec<Output>, PrivateTopicError> {
+        let far = matches!(input, Input::Command(_));
+        // A separate task completes the step even if the caller is cancelled. Otherwise the state on disk,
+        // the state in memory and the swarms could differ, or a caller that is not polled could hold the
+        // lock.
+        let (done, stepped) = oneshot::channel();
+        let own = self.clone();
+        self.tasks.spawn("step of a private topic", async move {
+            let outputs = own.step_now(input).await;
+            let _ = done.send(outputs.map(|outputs| own.wake(outputs, far)));
+        });
+        stepped.await.unwrap_or(Err(PrivateTopicError::Stopping))
+    }
+
+    /// Notifies the topic's own task of the outputs that it handles. Returns the others.
+    fn wake(&self, mut outputs: Vec<Output>, far: bool) -> Vec<Output> {
+        let (mut swarms, mut spread) = (false, false);
+        outputs.retain(|output| {
+            match output {
+                Output::Join(_) | Output::Publish(_) | Output::Leave(_) => swarms = true,
+                Output::Spread => spread = true,
+                Output::Persist => {}
+                _ => return true,
+            }
+            false
+        });
+        if swarms {
+            self.changed.notify_one();
+        }
+        if spread {
+            if far { &self.far } else { &self.near }.notify_one();
+        }
+        outputs
+    }
+
+    async fn step_now(&self, input: Input) -> Result<Vec<Output>, PrivateTopicError> {
+        let left = self.turn.lock().await;
+        if *left {
+            // The topic's secrets are deleted and must not be saved again.
+            return Err(PrivateTopicError::Left);
+        }
+        let before = self.epochs.load_full();
+        let mut next = Epochs::clone(&before);
+        let outputs = with_moment(|moment| next.step(input, moment));
+        if outputs.contains(&Output::Persist) {
+            self.keep.save(&next, &before).await?;
+            self.epochs.store(Arc::new(next));
+        }
+        Ok(outputs)
+    }
+
+    pub fn is_admin(&self) -> bool {
+        self.epochs.load().is_admin()
+    }
+
+    /// Records that these members were seen now. Ignores other endpoints.
+    pub fn mark_seen(&self, peers: impl IntoIterator<Item = MemberId>) {
+        let was_confirmed = self.is_confirmed();
+        let epochs = self.epochs.load();
+        let mut seen = self.keep.seen();
+        seen.retain(|member, _| epochs.is_member(*member));
+        for peer in peers {
+            if epochs.is_member(peer) {
+                seen.insert(peer, unix_now());
+            }
+        }
+        drop(seen);
+        if !was_confirmed && self.is_confirmed() {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns the input for a rotation policy, or `None` without the admin's key.
+    pub fn question(&self, now: u64) -> Option<RotationQuestion> {
+        let epochs = self.epochs.load();
+        let roster = epochs.roster().filter(|_| epochs.is_admin())?;
+        let seen = self.keep.seen();
+        let members = epochs.members().into_iter().map(|id| RotationMember {
+            id: id.to_string(),
+            is_self: id == self.me,
+            since: roster.body().members.get(&id).copied(),
+            last_seen: seen.get(&id).copied(),
+        });
+        Some(RotationQuestion {
+            name: self.topic.name.clone(),
+            epoch: roster.place().epoch,
+            since: epochs.epoch_since()?,
+            now,
+            members: members.collect(),
+        })
+    }
+
+    pub fn status(&self) -> PrivateStatus {
+        let epochs = self.epochs.load();
+        let roster = epochs.roster();
+        let listed = roster.map(|roster| &roster.body().members);
+        let members = epochs.members().into_iter().map(|id| Member {
+            id: id.to_string(),
+            since: listed.and_then(|listed| listed.get(&id).copied()),
+        });
+        PrivateStatus {
+            admin: hex::encode(&self.topic.admin),
+            is_admin: epochs.is_admin(),
+            is_admitted: roster.is_some(),
+            epoch: roster.map(|roster| roster.place().epoch),
+            since: epochs.epoch_since(),
+            reads: epochs.reads().iter().map(|epoch| epoch.number).collect(),
+            members: members.collect(),
+            invites: roster.map_or(0, |roster| roster.body().invites.len()),
+            valid_until: self.valid_until(),
+            is_confirmed: self.is_confirmed(),
+        }
+    }
+}
+
+/// Calls a step with the current time and a random number generator.
+pub fn with_moment<T>(step: impl FnOnce(&mut StepContext<'_>) -> T) -> T {
+    // It generates keys, so the operating system seeds it.
+    let mut random = rand::random::<[u8; 32]>;
+    step(&mut StepContext { now: unix_now(), random: &mut random })
+}
+
+/// The private topics that this gateway is in. All clones share the same list.
+#[derive(Clone)]
+pub struct PrivateTopicRegistry {
+    me: MemberId,
+    list: Arc<ArcSwap<Vec<Arc<PrivateTopic>>>>,
+}
+
+impl PrivateTopicRegistry {
+    pub fn new(me: MemberId) -> Self {
+        Self { me, list: Arc::default() }
+    }
+
+    /// Our own endpoint id.
+    pub fn me(&self) -> MemberId {
+        self.me
+    }
+
+    pub fn insert(&self, private_topic: &Arc<PrivateTopic>) {
+        self.list.rcu(|private_registry| {
+            let mut private_registry = Vec::clone(private_registry);
+            private_registry.push(private_topic.clone());
+            private_registry
+        });
+    }
+
+    pub fn remove(&self, name: &TopicName) {
+        self.list.rcu(|private_registry| {
+            let others =
+                private_registry.iter().filter(|private_topic| private_topic.topic.name != *name);
+            others.cloned().collect::<Vec<_>>()
+        });
+    }
+
+    /// Returns the topic that a tag belongs to. The time does not depend on which topic it is.
+    pub fn find(&self, binding: &Binding, tag: &Tag) -> Option<Arc<PrivateTopic>> {
+        let private_registry = self.list.load();
+        let known =
+            private_registry.iter().map(|private_topic| (&private_topic.topic, &private_topic.key));
+        binding.find(tag, Role::Initiator, known).and_then(|at| private_registry.get(at).cloned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use nostr_gateway_pipeline::MemorySecrets;
+    use nostr_gateway_protocol::private::epochs::Command;
+
+    use super::*;
+    use crate::tests::MemoryTopics;
+
+    fn den() -> Arc<PrivateTopic> {
+        let (me, name) = (MemberId([7; 32]), TopicName::new("den").unwrap());
+        let (epochs, _) = with_moment(|moment| Epochs::create(me, name, moment));
+        let (secrets, store) = (Arc::<MemorySecrets>::default(), Arc::<MemoryTopics>::default());
+        let keep = TopicPersistence::new(secrets, store, epochs.topic().clone(), 7, Vec::new());
+        PrivateTopic::new(me, epochs, keep, 0, Tasks::new())
+    }
+
+    fn rotate() -> Input {
+        Input::Command(Command::Rotate { exclude: BTreeSet::new(), grace: 0 })
+    }
+
+    #[tokio::test]
+    async fn a_step_notifies_the_topic_even_if_its_caller_is_cancelled() {
+        let private_topic = den();
+        // The caller is dropped before anything has happened.
+        assert!(private_topic.step(rotate()).now_or_never().is_none());
+        let woken =
+            async { tokio::join!(private_topic.changed.notified(), private_topic.far.notified()) };
+        tokio::time::timeout(Duration::from_secs(30), woken).await.expect("it is woken");
+        assert_eq!(private_topic.publishes_in().unwrap().number, 2);
+    }
+
+    #[tokio::test]
+    async fn a_topic_is_not_saved_after_it_was_left() {
+        let private_topic = den();
+        private_topic.save().await.unwrap();
+        assert!(matches!(private_topic.leave(false).await, Err(PrivateTopicError::AdminKeyHere)));
+        private_topic.leave(true).await.unwrap();
+        assert!(matches!(private_topic.save().await, Err(PrivateTopicError::Left)));
+        let error = private_topic.step(rotate()).await.unwrap_err();
+        assert!(matches!(error, PrivateTopicError::Left), "{error}");
+    }
+}

@@ -1,0 +1,372 @@
+//! The gateway around the state machine of iroh-gossip. It applies our own rules.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use iroh::EndpointId;
+use iroh_gossip::proto::{Command, DeliveryScope, InEvent, Scope};
+use nostr_gateway_pipeline::{Outcome, WayOut};
+use nostr_gateway_protocol::{
+    Event, EventId,
+    frame::{self, GossipFrame, MAX_GOSSIP_BYTES},
+};
+use rand::Rng;
+
+use super::{
+    event::SimEvent,
+    world::{TOPIC, World},
+};
+use crate::{
+    broadcast::send_queue::{self, Outgoing},
+    discovery::{dht_slot::Slot, join_retry, reconnect, rounds},
+    fetch::schedule::FetchRequest,
+};
+
+/// Duration of a DHT operation, in milliseconds.
+const DHT_MS: std::ops::Range<u64> = 80..400;
+/// Timeout of a peer that does not answer, as in `fetch/request.rs`.
+const STALLED: Duration = Duration::from_secs(10);
+
+impl World {
+    pub fn neighbor_up(&mut self, node: usize, peer: EndpointId) {
+        let now = self.instant();
+        let here = &mut self.nodes[node];
+        if here.neighbors.insert(peer) {
+            here.plans.arrived(peer, now);
+            here.changed_at = self.now;
+        }
+        self.plan(node, Duration::ZERO, SimEvent::Compare);
+        self.plan(node, Duration::ZERO, SimEvent::Send);
+        self.plan(node, Duration::ZERO, SimEvent::Fetch);
+    }
+
+    pub fn neighbor_down(&mut self, node: usize, peer: EndpointId) {
+        let now = self.instant().into_std();
+        let here = &mut self.nodes[node];
+        if !here.neighbors.remove(&peer) {
+            return;
+        }
+        here.lost.add(peer, now);
+        here.changed_at = self.now;
+        if here.neighbors.is_empty() {
+            // Without neighbors, search at once.
+            self.look_after(node, Duration::ZERO);
+            self.ask_configured_after(node, Duration::ZERO);
+        }
+    }
+
+    // Discovery.
+
+    pub fn tick(&mut self, node: usize) {
+        self.plan(node, join_retry::CHECK, SimEvent::Tick);
+        let now = self.instant();
+        let here = &mut self.nodes[node];
+        let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
+        for peer in here.asked.overdue(&neighbors, now) {
+            if self.rules.retries_joins
+                && self.nodes[node].retry_backoff.try_acquire(peer, now, &mut self.random)
+            {
+                let (peer, forget) =
+                    (self.index[&peer], join_retry::must_reconnect(neighbors.is_empty(), false));
+                self.plan(
+                    node,
+                    Duration::ZERO,
+                    SimEvent::RetryJoin { peer, forget, since: self.now },
+                );
+            }
+        }
+    }
+
+    /// Publishes the records that are due, and schedules the next round.
+    fn end_round(&mut self, node: usize, number: u64) {
+        let (minute, now, status) = (self.unix() / 60, self.instant(), self.status(node));
+        let republish = Duration::from_secs(self.discovery.republish_s);
+        for slot in self.nodes[node].record.due(status, minute, republish, now) {
+            self.nodes[node].record.published(slot, now, &mut self.random);
+            let after = self.dht_time();
+            self.plan(node, after, SimEvent::Publish { slot });
+        }
+        if number == self.nodes[node].look {
+            let pause = self.pause(node, rounds::backed_off_delay);
+            self.look_after(node, pause);
+        }
+    }
+
+    fn status(&self, node: usize) -> rounds::RoundStatus {
+        let here = &self.nodes[node];
+        let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
+        rounds::RoundStatus::new(here.id, &neighbors, self.now - here.changed_at, self.unix() / 60)
+    }
+
+    pub fn put_record(&mut self, node: usize, slot: Slot) {
+        let record = self.record(node);
+        self.dht.put(self.links.side(node), slot, &record, &mut self.random);
+    }
+
+    /// Schedules a lookup in place of the planned one.
+    pub fn look_after(&mut self, node: usize, after: Duration) {
+        if self.rules.dht {
+            self.nodes[node].look += 1;
+            let number = self.nodes[node].look;
+            self.plan(node, after, SimEvent::Look { number });
+        }
+    }
+
+    pub fn look(&mut self, node: usize, number: u64) {
+        if number != self.nodes[node].look {
+            return;
+        }
+        if self.status(node).should_look_up(&mut self.random) {
+            let (after, minute) = (self.dht_time(), self.unix() / 60);
+            self.plan(node, after, SimEvent::Looked { number, minute });
+        } else {
+            self.end_round(node, number);
+        }
+    }
+
+    pub fn looked(&mut self, node: usize, number: u64, minute: u64) {
+        let (side, me) = (self.links.side(node), self.nodes[node].id);
+        let mut seen = Vec::new();
+        for slot in Slot::to_read(minute, self.status(node).is_idle()) {
+            let mut records = self.dht.get(side, slot);
+            let all = records.len();
+            records.retain(|record| record.publisher != me);
+            let now = self.instant();
+            self.nodes[node].record.observed(slot, now, records.len() == all);
+            records.truncate(self.discovery.records_per_minute);
+            seen.extend(records);
+        }
+        let mut choice = rounds::RoundSelection::default();
+        for record in &seen {
+            if choice.should_join_publisher(record.publisher, self.nodes[node].neighbors.len()) {
+                self.join_new(node, [record.publisher]);
+            }
+        }
+        let neighbors: Vec<_> = self.nodes[node].neighbors.iter().copied().collect();
+        let chosen = choice.finish(me, &neighbors, seen.iter(), &mut self.random);
+        self.join_new(node, chosen);
+        self.end_round(node, number);
+    }
+
+    pub fn ask_configured_after(&mut self, node: usize, after: Duration) {
+        if !self.nodes[node].configured.is_empty() {
+            self.nodes[node].ask += 1;
+            let number = self.nodes[node].ask;
+            self.plan(node, after, SimEvent::Configured { number });
+        }
+    }
+
+    pub fn ask_configured(&mut self, node: usize, number: u64) {
+        if number == self.nodes[node].ask {
+            let here = &self.nodes[node];
+            let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
+            let configured = here.configured.clone();
+            let chosen = rounds::known(here.id, &neighbors, configured, &mut self.random);
+            self.join_new(node, chosen);
+            let pause = self.pause(node, rounds::next_round_delay);
+            self.ask_configured_after(node, pause);
+        }
+    }
+
+    /// The loop of `Reconnector::run`.
+    pub fn seek(&mut self, node: usize) {
+        self.plan(node, reconnect::RECONNECT_INTERVAL, SimEvent::Seek);
+        if !self.rules.retries_joins {
+            return;
+        }
+        let (now, here) = (self.instant().into_std(), &mut self.nodes[node]);
+        let is_silent = |peer: &EndpointId| here.silent.contains(peer);
+        for peer in here.lost.due(&here.neighbors, now, is_silent, &mut self.random) {
+            let peer = self.index[&peer];
+            // A peer that does not answer is dialed again in the next round.
+            if self.answers(node, peer) {
+                let since = self.now;
+                self.plan(node, Duration::ZERO, SimEvent::RetryJoin { peer, forget: false, since });
+            }
+        }
+    }
+
+    fn pause(&mut self, node: usize, delay: fn(usize, Duration) -> Duration) -> Duration {
+        let here = &self.nodes[node];
+        let jitter = Duration::from_millis(self.random.random_range(0..=self.discovery.jitter_ms));
+        delay(here.neighbors.len(), self.now - here.changed_at) + jitter
+    }
+
+    fn dht_time(&mut self) -> Duration {
+        Duration::from_millis(self.random.random_range(DHT_MS))
+    }
+
+    // Joins and their retries.
+
+    fn join_new(&mut self, node: usize, peers: impl IntoIterator<Item = EndpointId>) {
+        let here = &self.nodes[node];
+        let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
+        let new = rounds::unconnected(here.id, &neighbors, peers);
+        if !new.is_empty() {
+            self.join(node, new);
+        }
+    }
+
+    fn join(&mut self, node: usize, peers: Vec<EndpointId>) {
+        let now = self.instant();
+        self.nodes[node].asked.ask(&peers, now);
+        self.gossip(node, InEvent::Command(TOPIC, Command::Join(peers)));
+    }
+
+    // `JoinRetrier::retry`, step by step.
+
+    pub fn join_retries(&mut self, node: usize, peer: usize, forget: bool, since: Duration) {
+        let latency = self.links.latency(node, peer);
+        if !self.answers(node, peer) {
+            if self.now + join_retry::CHECK < since + join_retry::DIAL {
+                self.plan(node, join_retry::CHECK, SimEvent::RetryJoin { peer, forget, since });
+            } else {
+                let id = self.nodes[peer].id;
+                self.nodes[node].retry_backoff.reset(&id);
+            }
+        } else if forget {
+            if let Some(conn) = self.nodes[node].handed.remove(&peer) {
+                self.close(node, conn);
+                self.closed_here(node, conn);
+            }
+            let conn = self.open(node, peer);
+            self.conns[conn].end(node).open = false;
+            self.plan(peer, latency * 3, SimEvent::Accepted { peer: node, conn });
+            self.plan(peer, latency * 3, SimEvent::Closed { conn });
+            let after = latency * 2 + join_retry::CLOSE_DELAY;
+            self.plan(node, after, SimEvent::RetryJoin { peer, forget: false, since });
+        } else if let Some(conn) = self.nodes[node].handed.get(&peer).copied()
+            && self.conns[conn].end(node).open
+        {
+            self.join(node, vec![self.nodes[peer].id]);
+        } else if self.rules.dials_peers {
+            let conn = self.open(node, peer);
+            self.plan(node, latency * 2, SimEvent::HandOver { peer, conn });
+        } else {
+            self.join(node, vec![self.nodes[peer].id]);
+        }
+    }
+
+    pub fn hand_over(&mut self, node: usize, peer: usize, conn: usize) {
+        self.nodes[node].handed.insert(peer, conn);
+        self.connected(node, peer, conn);
+        self.join(node, vec![self.nodes[peer].id]);
+    }
+
+    // Sending and receiving.
+
+    /// Publishes an event of a client at this node.
+    pub fn publish(&mut self, node: usize, event: &Event) {
+        let event = Arc::new(event.clone());
+        let since = self.instant();
+        let here = &mut self.nodes[node];
+        here.events.insert(event.id, (*event).clone());
+        here.waiting.push(Outgoing {
+            event,
+            is_ephemeral: false,
+            way_out: WayOut::PublicTopic,
+            since,
+        });
+        self.plan(node, Duration::ZERO, SimEvent::Send);
+    }
+
+    /// The loop of `TopicSender::run`.
+    pub fn send(&mut self, node: usize) {
+        let (now, unix) = (self.instant(), self.unix());
+        loop {
+            let here = &mut self.nodes[node];
+            if here.sending || here.neighbors.is_empty() {
+                return;
+            }
+            if here.send_queue.is_empty() {
+                if here.waiting.is_empty() {
+                    return;
+                }
+                let max = here.waiting.len().min(send_queue::QUEUE);
+                let batch = here.waiting.drain(..max).collect();
+                here.send_queue.add(batch, MAX_GOSSIP_BYTES, now, unix, |_| {});
+                continue;
+            }
+            let Some((bytes, at)) = here.send_queue.next(now, unix, |_| {}) else { continue };
+            if at > now {
+                here.sending = true;
+                self.plan(node, at - now, SimEvent::Send);
+                return;
+            }
+            here.send_queue.sent(now);
+            self.gossip(node, InEvent::Command(TOPIC, Command::Broadcast(bytes, Scope::Swarm)));
+        }
+    }
+
+    pub fn hears(&mut self, node: usize, content: &Bytes, from: EndpointId, scope: DeliveryScope) {
+        let now = self.instant();
+        match GossipFrame::decode(content) {
+            Ok(GossipFrame::Event(json)) => {
+                let event = Event::parse(json).expect("simulated nodes send valid events");
+                let heard = (event.id, hops(scope), self.now);
+                let here = &mut self.nodes[node];
+                here.heard.push(heard);
+                here.events.entry(event.id).or_insert(event);
+            }
+            Ok(GossipFrame::Announce(ids)) => {
+                self.nodes[node].fetches.add(from, frame::ids(ids), now);
+                self.fetch(node);
+            }
+            Err(error) => panic!("a gateway sent a bad frame: {error}"),
+        }
+    }
+
+    // Fetches: the loop of `AnnouncementFetcher::run`.
+
+    pub fn fetch(&mut self, node: usize) {
+        let now = self.instant();
+        let neighbors: Vec<_> = self.nodes[node].neighbors.iter().copied().collect();
+        while let Some(mut job) = self.nodes[node].fetches.start(&neighbors, now) {
+            let here = &mut self.nodes[node];
+            let missing: HashSet<EventId> =
+                job.ids().iter().filter(|id| !here.events.contains_key(*id)).copied().collect();
+            job.retain(&missing);
+            let wanted = job.wanted();
+            if wanted.is_empty() {
+                here.fetches.ended(job, now);
+                continue;
+            }
+            let peer = self.index[&job.peer()];
+            let after = match self.answers(node, peer) {
+                true => self.links.latency(node, peer) * 4,
+                false => STALLED,
+            };
+            self.plan(node, after, SimEvent::Answered { job: Box::new(job), wanted });
+        }
+        let wake = self.nodes[node].fetches.wake(now).map(|at| self.now + (at - now));
+        let here = &mut self.nodes[node];
+        if let Some(at) = wake
+            && here.fetch_at.is_none_or(|planned| planned <= self.now || at < planned)
+        {
+            here.fetch_at = Some(at);
+            self.plan(node, at - self.now, SimEvent::Fetch);
+        }
+    }
+
+    pub fn answered(&mut self, node: usize, mut job: FetchRequest, wanted: &[EventId]) {
+        let peer = self.index[&job.peer()];
+        if self.answers(node, peer) {
+            for id in wanted {
+                if let Some(event) = self.nodes[peer].events.get(id).cloned() {
+                    job.record_outcome(*id, &Outcome::Stored(0));
+                    self.nodes[node].events.insert(*id, event);
+                }
+            }
+        }
+        let now = self.instant();
+        self.nodes[node].fetches.ended(job, now);
+        self.fetch(node);
+    }
+}
+
+/// Returns how many links a message has passed. The library counts from zero and keeps the number private,
+/// but can compare it.
+fn hops(scope: DeliveryScope) -> u32 {
+    let is_at = |round: &u16| scope == DeliveryScope::Swarm((*round).into());
+    (0..u16::MAX).find(is_at).map_or(1, |round| u32::from(round) + 1)
+}

@@ -1,0 +1,365 @@
+//! Fetches the events that the other side of a reconciliation offers.
+
+use std::{collections::HashSet, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use iroh::EndpointId;
+use nostr_gateway_pipeline::{Candidate, DiscardReason, Origin, Outcome, Target};
+use nostr_gateway_protocol::{Event, EventId, Prefix, VerifiedEvent, kinds::TopicPart};
+use nostr_gateway_sys::{clock::unix_now, tasks};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    context::{SyncContext, SyncError},
+    topic_state::TopicSyncState,
+};
+use crate::{
+    fetch::{
+        claims::Claim,
+        reputation::TransferDirection,
+        request::{self, ResponseItem},
+        wire::{self, MAX_TAKEN, Request, WireError},
+    },
+    peer_id,
+};
+
+/// Concurrent requests to one peer.
+const MAX_CONCURRENT_REQUESTS: usize = 4;
+/// Events of one request in the pipeline at the same time.
+const MAX_IN_PIPELINE: usize = 256;
+/// Refused events that are held in memory before the store records them.
+const REFUSED: usize = 64;
+/// The reconciliation ends if more events than this could not be stored, and none could. This happens when a
+/// plugin fails, for example.
+pub const MAX_UNSTORABLE: usize = 256;
+/// Timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a cancelled request may wait for received events in the pipeline: they are stored anyway, and
+/// count.
+const CANCEL_GRACE: Duration = Duration::from_secs(5);
+/// Delay before checking whether others have fetched the remaining events, and after an empty response.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+/// We give up after more empty responses in a row than this.
+const MAX_EMPTY_RESPONSES: usize = 20;
+/// Fewer missing events than this, although they were offered, may be a coincidence.
+const FEW: usize = 8;
+
+/// The result of a fetch.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct FetchTotals {
+    /// Events received over the network.
+    pub fetched: usize,
+    /// Those of them that were new in the topic.
+    pub gained: usize,
+    /// Events that the other side has discarded.
+    pub gone: usize,
+    /// Events that were offered but neither sent nor reported as discarded, or that could not be stored.
+    pub lost: usize,
+}
+
+/// The JSON of an event, and the pipeline's decision. The event itself was moved into the pipeline.
+type Submitted = (Arc<str>, Outcome);
+type Refused = (Arc<str>, Prefix);
+
+/// Counts the result of one event. Returns the event if the store must record it as refused.
+fn count_outcome((json, outcome): Submitted, pulled: &mut FetchTotals) -> Option<Refused> {
+    match outcome {
+        Outcome::Stored(_) | Outcome::Joined(_) => pulled.gained += 1,
+        Outcome::Refused(reason) | Outcome::Forged(reason) => match reason.prefix {
+            Prefix::Error | Prefix::RateLimited => pulled.lost += 1,
+            // The store records these itself.
+            Prefix::Replaced => {}
+            prefix => return Some((json, prefix)),
+        },
+        Outcome::Shadowed => return Some((json, Prefix::Mute)),
+        Outcome::Duplicate | Outcome::Passed => {}
+    }
+    None
+}
+
+/// The result of one request.
+#[derive(Default)]
+struct RequestResult {
+    pulled: FetchTotals,
+    /// Ids that did not fit into the response.
+    again: Vec<EventId>,
+    /// Why the request ended early.
+    broken: Option<SyncError>,
+}
+
+/// Receives the result of each request.
+type ResultCallback<'a> = &'a (dyn Fn(&FetchTotals) + Sync);
+
+/// The result of one request so far. Dropping this reports it, however the request ended.
+struct ReportGuard<'a> {
+    pulled: FetchTotals,
+    on_result: ResultCallback<'a>,
+}
+
+impl Drop for ReportGuard<'_> {
+    fn drop(&mut self) {
+        (self.on_result)(&self.pulled);
+    }
+}
+
+/// Shared by all requests of one fetch.
+struct FetchSession<'a> {
+    topic_sync: &'a TopicSyncState,
+    peer: EndpointId,
+    part: TopicPart,
+    on_result: ResultCallback<'a>,
+    /// Cancelled when a request fails, to end the others.
+    stop: CancellationToken,
+}
+
+impl SyncContext {
+    /// Fetches events of a topic that a peer offered. `on_result` receives the result of each request, even
+    /// of a failed one.
+    pub async fn fetch(
+        &self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        part: TopicPart,
+        ids: Vec<EventId>,
+        on_result: ResultCallback<'_>,
+    ) -> Result<FetchTotals, SyncError> {
+        let pull =
+            FetchSession { topic_sync, peer, part, on_result, stop: CancellationToken::new() };
+        let mut sum = FetchTotals::default();
+        let mut queue = ids.into_iter();
+        let mut busy = Vec::new();
+        let mut running = FuturesUnordered::new();
+        let mut empty = 0;
+        let failure = loop {
+            while running.len() < MAX_CONCURRENT_REQUESTS && queue.len() > 0 {
+                let claim = topic_sync.state.claims.take(
+                    &mut queue,
+                    &mut busy,
+                    MAX_TAKEN,
+                    REQUEST_TIMEOUT,
+                    REQUEST_TIMEOUT,
+                );
+                if !claim.ids.is_empty() {
+                    running.push(self.run_request(&pull, claim));
+                }
+            }
+            let Some(taken) = running.next().await else {
+                if busy.is_empty() {
+                    return Ok(sum);
+                }
+                // Others are fetching these events. Once stored, they are no longer missing.
+                sleep(RETRY_DELAY).await;
+                queue = std::mem::take(&mut busy).into_iter();
+                continue;
+            };
+            let RequestResult { pulled, again, broken } = match taken {
+                Ok(taken) => taken,
+                Err(failure) => break failure,
+            };
+            if let Some(failure) = broken {
+                break failure;
+            }
+            sum.fetched += pulled.fetched;
+            sum.gained += pulled.gained;
+            sum.gone += pulled.gone;
+            sum.lost += pulled.lost;
+            if sum.gained == 0 && sum.lost > MAX_UNSTORABLE {
+                break SyncError::NotTaken;
+            }
+            if !again.is_empty() {
+                if pulled.fetched == 0 {
+                    empty += 1;
+                    if empty > MAX_EMPTY_RESPONSES {
+                        break SyncError::Slow;
+                    }
+                    sleep(RETRY_DELAY).await;
+                } else {
+                    empty = 0;
+                }
+                queue = queue.chain(again).collect::<Vec<_>>().into_iter();
+            }
+        };
+        pull.stop.cancel();
+        let _ = timeout(CANCEL_GRACE, async { while running.next().await.is_some() {} }).await;
+        Err(failure)
+    }
+
+    async fn run_request(
+        &self,
+        pull: &FetchSession<'_>,
+        claim: Claim,
+    ) -> Result<RequestResult, SyncError> {
+        let reader = &self.start.reader;
+        // Gossip or another neighbor may have delivered them meanwhile.
+        let missing = reader.missing(pull.topic_sync.topic().clone(), claim.ids.clone()).await?;
+        if missing.is_empty() {
+            return Ok(RequestResult::default());
+        }
+        let turn = async {
+            let place = self.takes.acquire(pull.peer).await;
+            sleep(self.start.trust.throttle_delay(pull.peer, TransferDirection::In)).await;
+            place
+        };
+        let Some(_place) = pull.stop.run_until_cancelled(turn).await else {
+            return Ok(RequestResult::default());
+        };
+        self.request(pull, missing).await
+    }
+
+    async fn request(
+        &self,
+        pull: &FetchSession<'_>,
+        ids: Vec<EventId>,
+    ) -> Result<RequestResult, SyncError> {
+        let FetchSession { topic_sync, peer, part, on_result, ref stop } = *pull;
+        let start = &self.start;
+        let until = Instant::now() + REQUEST_TIMEOUT;
+        let connection = start.connections.connect(peer).await.map_err(SyncError::Broken)?;
+        let request = Request { topic: topic_sync.topic().clone(), ids };
+        let bytes = wire::encode_request(&request, Some(start.max_event_bytes));
+        let asking =
+            timeout_at(until, request::send_request(&topic_sync.state, &connection, &bytes)).await;
+        let answer = asking.map_err(|_| SyncError::Slow)?.map_err(SyncError::Broken)?;
+        let mut missing: HashSet<_> = request.ids.iter().copied().collect();
+        let mut pieces = pin!(request::pieces(answer, missing.clone(), start.max_event_bytes));
+        let mut submissions = FuturesUnordered::new();
+        let (mut taken, mut refused, mut bytes) = (RequestResult::default(), Vec::new(), 0);
+        let mut guard = ReportGuard { pulled: FetchTotals::default(), on_result };
+        // There is no timeout for the whole request: events in the pipeline count, however it ends.
+        let (mut late, mut stopped) = (pin!(sleep_until(until)), pin!(stop.cancelled()));
+        let mut ended = loop {
+            tokio::select! {
+                () = &mut late => break Err(timeout_error()),
+                () = &mut stopped => break Err(std::io::Error::from(std::io::ErrorKind::Interrupted).into()),
+                Some(done) = submissions.next(), if !submissions.is_empty() => {
+                    refused.extend(count_outcome(done, &mut guard.pulled));
+                    if refused.len() >= REFUSED {
+                        self.record_refused(topic_sync, peer, std::mem::take(&mut refused)).await;
+                    }
+                }
+                piece = pieces.next(), if submissions.len() < MAX_IN_PIPELINE => match piece {
+                    Some(Ok(ResponseItem::Event(event))) => {
+                        missing.remove(&event.id);
+                        guard.pulled.fetched += 1;
+                        bytes += event.json().len();
+                        start.trust.record_bytes(peer, TransferDirection::In, event.json().len());
+                        submissions.push(self.submit(topic_sync, peer, event));
+                    }
+                    Some(Ok(ResponseItem::Skipped(size))) => {
+                        start.trust.record_bytes(peer, TransferDirection::In, size);
+                    }
+                    Some(Ok(ResponseItem::End(rest))) => break Ok(rest),
+                    Some(Err(error)) => break Err(error),
+                    None => break Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
+                },
+            }
+        };
+        let leaving = async {
+            while let Some(done) = submissions.next().await {
+                refused.extend(count_outcome(done, &mut guard.pulled));
+            }
+        };
+        if timeout_at(until.max(Instant::now() + CANCEL_GRACE), leaving).await.is_err() {
+            ended = Err(timeout_error());
+        }
+        self.bytes("events in", bytes);
+        self.record_refused(topic_sync, peer, refused).await;
+        let rest = match ended {
+            Ok(rest) => rest,
+            // Events received before the error count.
+            Err(error) => {
+                taken.pulled = guard.pulled;
+                taken.broken = Some(error.into());
+                return Ok(taken);
+            }
+        };
+        for (_, id) in &rest.gone {
+            missing.remove(id);
+        }
+        topic_sync.add_peer_discards(peer, part, &rest.gone);
+        guard.pulled.gone = rest.gone.len();
+        if rest.cut {
+            taken.again = missing.into_iter().collect();
+        } else if !missing.is_empty() {
+            guard.pulled.lost += missing.len();
+            if missing.len() >= FEW && missing.len() * 2 > request.ids.len() {
+                start.trust.report_violation(peer, "promise");
+                let failure = "the peer did not send the events it offered".to_owned();
+                taken.broken = Some(SyncError::Broken(failure));
+            }
+        }
+        taken.pulled = guard.pulled;
+        Ok(taken)
+    }
+
+    async fn submit(
+        &self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        event: Event,
+    ) -> Submitted {
+        let topic = topic_sync.topic().clone();
+        let target = Target::Topics(vec![topic.clone()]);
+        let origin = Origin::Sync { topic, peer: peer_id(&peer) };
+        // The event is moved into the pipeline, and copied only for a rebroadcast.
+        let json = event.json().clone();
+        let to_rebroadcast =
+            topic_sync.rebroadcaster.should_rebroadcast_synced(&event).then(|| event.clone());
+        let outcome = self.start.ingest.submit(Candidate { event, origin, target }).await;
+        if let Some(event) = to_rebroadcast
+            && matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_))
+        {
+            topic_sync.rebroadcaster.try_send(event.into());
+        }
+        (json, outcome)
+    }
+
+    /// Records refused events in the store if their signatures are valid. Events from the future are left
+    /// out, because they may be accepted later.
+    async fn record_refused(
+        &self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        refused: Vec<Refused>,
+    ) {
+        if refused.is_empty() {
+            return;
+        }
+        let (writer, topic) = (self.start.writer.clone(), topic_sync.topic().clone());
+        let ingest = self.start.ingest.clone();
+        let forged = tasks::blocking(move || {
+            let now = unix_now();
+            let mut forged = 0;
+            for (json, prefix) in refused {
+                // This is the JSON of a parsed event.
+                let Ok(event) = Event::parse(&json) else { continue };
+                let why = if prefix == Prefix::Blocked {
+                    DiscardReason::Banned
+                } else {
+                    DiscardReason::Refused
+                };
+                // Do not record a ban that was lifted meanwhile.
+                if prefix == Prefix::Blocked && !ingest.is_banned(&event) {
+                    continue;
+                }
+                let early = event.created_at > now;
+                match VerifiedEvent::verify(event) {
+                    Ok(event) if !early => {
+                        writer.record_discarded(&event, std::slice::from_ref(&topic), why)
+                    }
+                    Ok(_) => {}
+                    Err(_) => forged += 1,
+                }
+            }
+            forged
+        });
+        for _ in 0..forged.await.unwrap_or(0) {
+            self.start.trust.report_violation(peer, "forged");
+        }
+    }
+}
+
+fn timeout_error() -> WireError {
+    std::io::Error::from(std::io::ErrorKind::TimedOut).into()
+}

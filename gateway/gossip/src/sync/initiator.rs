@@ -1,0 +1,330 @@
+//! The initiator of a reconciliation. It compares each part of a topic from the newest range to the oldest.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
+use iroh::{
+    EndpointId,
+    endpoint::{Connection, RecvStream, SendStream},
+};
+use nostr_gateway_pipeline::Span;
+use nostr_gateway_protocol::{
+    EventId,
+    id_set::{Difference, IdSet},
+    kinds::TopicPart,
+};
+use nostr_gateway_sys::tasks;
+use tokio::time::timeout;
+
+use super::{
+    context::{MAX_DIFFERENCES, SyncContext, SyncError},
+    fetch::{FetchTotals, MAX_UNSTORABLE},
+    keep_alive::with_keep_alive,
+    topic_state::{ReceivedCounter, TopicSyncState},
+    wire::{self, Frame, MAX_OFFERED},
+};
+use crate::fetch::{
+    request,
+    wire::{RECONCILE, WireError, encode_opening},
+};
+
+/// Timeout for the responder's next frame.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of a whole reconciliation. The next one finds what is still missing.
+const SESSION: Duration = Duration::from_secs(900);
+/// The most messages about one range.
+const ROUNDS: usize = 200;
+
+/// The result of a reconciliation.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct SessionReport {
+    pub pulled: FetchTotals,
+    pub offered: usize,
+    pub ranges: usize,
+    /// Nothing had changed on either side.
+    pub unchanged: bool,
+}
+
+impl SyncContext {
+    /// Reconciles with one peer, and fetches what is missing here while the peer does the same. Unless
+    /// `deep`, this covers only the newest range of [`TopicPart::Rest`].
+    ///
+    /// # Errors
+    /// If the reconciliation fails. Events received before are kept.
+    pub async fn initiate(
+        &self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        deep: bool,
+    ) -> Result<SessionReport, SyncError> {
+        // In this order, so that waiting for a busy peer takes no capacity from other peers. The peer itself
+        // may start a reconciliation with us meanwhile.
+        let _place = self.leading_to.acquire(peer).await;
+        let _permit = self.leading.acquire().await;
+        let gained = ReceivedCounter::new(topic_sync, peer);
+        let initiated = async {
+            // Connect before taking the session lock: a peer that we cannot reach may still reach us.
+            let connection = self.reach(peer).await?;
+            let _turn = topic_sync.lead(peer).ok_or(SyncError::NotNow)?;
+            let session = self.session(topic_sync, &connection, deep, &gained);
+            timeout(SESSION, session).await.unwrap_or(Err(SyncError::Slow))
+        };
+        let initiated = initiated.await;
+        if initiated.is_ok() {
+            gained.settled();
+        }
+        if let Err(SyncError::Violation(_)) = initiated {
+            self.start.trust.report_violation(peer, "comparison");
+        }
+        self.ended(match &initiated {
+            Ok(report) if report.unchanged => "unchanged",
+            Ok(_) => "led",
+            Err(failure) => failure.label(),
+        });
+        initiated
+    }
+
+    /// The first negentropy message about a range.
+    async fn first_message(&self, set: &Arc<IdSet>) -> Result<Vec<u8>, SyncError> {
+        let set = set.clone();
+        let message = tasks::blocking_with_permit(&self.turns, move || set.first_message());
+        Ok(message.await??)
+    }
+
+    async fn reach(&self, peer: EndpointId) -> Result<Connection, SyncError> {
+        if self.start.trust.is_banned(&peer) {
+            return Err(SyncError::NotNow);
+        }
+        self.start.connections.connect(peer).await.map_err(|error| {
+            if is_unsupported_alpn(&error) {
+                SyncError::GossipOnly
+            } else {
+                SyncError::Broken(error)
+            }
+        })
+    }
+
+    async fn session(
+        &self,
+        topic_sync: &TopicSyncState,
+        connection: &Connection,
+        deep: bool,
+        gained: &ReceivedCounter<'_>,
+    ) -> Result<SessionReport, SyncError> {
+        let peer = connection.remote_id();
+        let opened = request::open(&topic_sync.state, connection).await;
+        let (send, receive) = opened.map_err(SyncError::Broken)?;
+        let mut talk = InitiatorSession { sync_context: self, gained, send, receive };
+        let ours = self.state(topic_sync.topic());
+        let spans = self.spans(topic_sync.topic());
+        talk.send
+            .write_all(&encode_opening(RECONCILE, topic_sync.topic()))
+            .await
+            .map_err(broken)?;
+        talk.write(&Frame::Hello { state: ours, spans }).await?;
+        let (theirs, other) = match talk.read().await? {
+            Frame::Hello { state, spans } => (state, spans),
+            Frame::NotNow => return Err(SyncError::NotNow),
+            _ => return Err(violation("no hello frame")),
+        };
+        // Record this now, not at the end: fetched events are rebroadcast for gossip-only neighbors.
+        topic_sync.state.set_supports_sync(peer, true);
+        let mut report = SessionReport::default();
+        let mut whole = true;
+        if topic_sync.is_unchanged(peer, ours, theirs) {
+            report.unchanged = true;
+            let _ = talk.send.finish();
+            return Ok(report);
+        }
+        for ((part, local_span), remote_span) in TopicPart::ALL.into_iter().zip(spans).zip(other) {
+            let from = local_span.from.max(remote_span.from);
+            let mut until = local_span.until.min(remote_span.until);
+            while from <= until {
+                let reached =
+                    talk.range(topic_sync, peer, part, Span { from, until }, &mut report).await?;
+                let Some(next) = reached.checked_sub(1).filter(|_| reached > from) else { break };
+                if !deep && part == TopicPart::Rest {
+                    whole = false;
+                    break;
+                }
+                until = next;
+            }
+        }
+        let _ = talk.send.finish();
+        if whole && report.pulled.lost == 0 {
+            topic_sync.mark_in_sync(peer, ours, theirs);
+        }
+        Ok(report)
+    }
+}
+
+struct InitiatorSession<'a> {
+    sync_context: &'a SyncContext,
+    /// Counts new events.
+    gained: &'a ReceivedCounter<'a>,
+    send: SendStream,
+    receive: RecvStream,
+}
+
+impl InitiatorSession<'_> {
+    /// Reconciles the newest range of a span, and exchanges the missing events. Returns the start of the
+    /// range.
+    async fn range(
+        &mut self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        part: TopicPart,
+        span: Span,
+        report: &mut SessionReport,
+    ) -> Result<u64, SyncError> {
+        let (from, found) = self.compare(topic_sync, peer, part, span).await?;
+        let (needed, offered) = (found.need.len(), found.have.len());
+        topic_sync.update_watchers(peer, |progress| {
+            progress.needed += needed;
+            progress.offered += offered;
+        });
+        self.sync_context.events("offered", offered);
+        let pulled = self.exchange(topic_sync, peer, part, found).await?;
+        self.sync_context.events("fetched", pulled.fetched);
+        self.sync_context.events("gone there", pulled.gone);
+        report.ranges += 1;
+        report.offered += offered;
+        report.pulled.fetched += pulled.fetched;
+        report.pulled.gained += pulled.gained;
+        report.pulled.gone += pulled.gone;
+        report.pulled.lost += pulled.lost;
+        if report.pulled.gained == 0 && report.pulled.lost > MAX_UNSTORABLE {
+            return Err(SyncError::NotTaken);
+        }
+        topic_sync.update_watchers(peer, |progress| progress.ranges_done += 1);
+        Ok(from)
+    }
+
+    async fn compare(
+        &mut self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        part: TopicPart,
+        mut span: Span,
+    ) -> Result<(u64, Difference), SyncError> {
+        let sync_context = self.sync_context;
+        let mut found = Difference::default();
+        let (mut set, from) = sync_context.set(topic_sync, peer, part, span).await?;
+        span.from = from;
+        let message = sync_context.first_message(&set).await?;
+        self.write(&Frame::Open { part, span, message }).await?;
+        for _ in 0..ROUNDS {
+            sync_context.start.metrics.sync_rounds.inc();
+            let next = match self.read().await? {
+                Frame::Compare(response) => {
+                    let set = set.clone();
+                    let processing = tasks::blocking_with_permit(&sync_context.turns, move || {
+                        set.process(&response)
+                    });
+                    let (next, new) = processing.await??;
+                    found.extend(new);
+                    // A correct peer may report the ids that it lacks repeatedly, hence the higher limit.
+                    if found.need.len() > MAX_DIFFERENCES || found.have.len() > 2 * MAX_DIFFERENCES
+                    {
+                        return Err(violation("more ids than a range can hold"));
+                    }
+                    let Some(next) = next else {
+                        let sorted = tasks::blocking_with_permit(&sync_context.turns, move || {
+                            found.deduplicate();
+                            found
+                        });
+                        return Ok((span.from, sorted.await?));
+                    };
+                    Frame::Compare(next)
+                }
+                // The responder has too many ids in this range, so open a smaller one.
+                Frame::Split(from) if from > span.from && from <= span.until => {
+                    span.from = from;
+                    found = Difference::default();
+                    set = sync_context.set(topic_sync, peer, part, span).await?.0;
+                    let message = sync_context.first_message(&set).await?;
+                    Frame::Open { part, span, message }
+                }
+                _ => return Err(violation("unexpected frame while comparing ids")),
+            };
+            self.write(&next).await?;
+        }
+        Err(violation("too many messages"))
+    }
+
+    /// Both sides fetch at the same time.
+    async fn exchange(
+        &mut self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        part: TopicPart,
+        found: Difference,
+    ) -> Result<FetchTotals, SyncError> {
+        let sync_context = self.sync_context;
+        let gained = self.gained;
+        let on_result = |pulled: &FetchTotals| {
+            gained.add(pulled.gained);
+            topic_sync.update_watchers(peer, |p| p.fetched += pulled.fetched);
+        };
+        let mut pull = pin!(sync_context.fetch(topic_sync, peer, part, found.need, &on_result));
+        if !found.have.is_empty() {
+            let mut settle = pin!(self.settle(&found.have));
+            tokio::select! {
+                settled = &mut settle => settled?,
+                pulled = &mut pull => {
+                    let pulled = pulled?;
+                    settle.await?;
+                    return Ok(pulled);
+                }
+            };
+        }
+        with_keep_alive(pull, self, |talk| talk.write(&Frame::Pulling).boxed()).await
+    }
+
+    /// Offers the ids that the responder lacks, and waits until it has fetched the events.
+    async fn settle(&mut self, have: &[EventId]) -> Result<(), SyncError> {
+        for ids in have.chunks(MAX_OFFERED) {
+            self.write(&Frame::Offer(ids.to_vec())).await?;
+        }
+        self.write(&Frame::Settle).await?;
+        loop {
+            match self.read().await? {
+                Frame::Pulling => {}
+                Frame::Settled => return Ok(()),
+                _ => return Err(violation("unexpected frame after an offer")),
+            }
+        }
+    }
+
+    async fn write(&mut self, frame: &Frame) -> Result<(), SyncError> {
+        let written = timeout(FRAME_TIMEOUT, wire::write(&mut self.send, frame)).await;
+        let bytes = written.map_err(|_| SyncError::Slow)??;
+        self.sync_context.bytes("ids out", bytes);
+        Ok(())
+    }
+
+    async fn read(&mut self) -> Result<Frame, SyncError> {
+        let read = timeout(FRAME_TIMEOUT, wire::read(&mut self.receive)).await;
+        match read.map_err(|_| SyncError::Slow)?? {
+            Some(frame) => {
+                let bytes = wire::encode(&frame).len();
+                self.sync_context.bytes("ids in", bytes);
+                Ok(frame)
+            }
+            None => Err(SyncError::Broken("the stream ended early".to_owned())),
+        }
+    }
+}
+
+fn violation(what: &'static str) -> SyncError {
+    SyncError::Violation(WireError::Malformed(what))
+}
+
+fn broken(error: impl std::fmt::Display) -> SyncError {
+    SyncError::Broken(error.to_string())
+}
+
+/// TLS alert 120, `no_application_protocol` (RFC 7301), as a QUIC error (RFC 9001 §4.8).
+fn is_unsupported_alpn(error: &str) -> bool {
+    error.contains("error 120") || error.contains("no_application_protocol")
+}

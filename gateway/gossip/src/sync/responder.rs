@@ -1,0 +1,385 @@
+//! The responder of a reconciliation.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::FutureExt;
+use iroh::{
+    EndpointId,
+    endpoint::{RecvStream, SendStream},
+};
+use nostr_gateway_pipeline::Span;
+use nostr_gateway_protocol::{
+    EventId, TopicName,
+    id_set::{self, IdSet},
+    kinds::TopicPart,
+};
+use nostr_gateway_sys::tasks;
+use tokio::{
+    sync::{OwnedSemaphorePermit, SemaphorePermit},
+    time::timeout,
+};
+
+use super::{
+    context::{MAX_DIFFERENCES, SyncContext, SyncError},
+    fetch::FetchTotals,
+    keep_alive::with_keep_alive,
+    topic_state::{ReceivedCounter, SessionGuard, SyncTrigger, TopicSyncState},
+    wire::{self, Frame},
+};
+use crate::{fetch::wire::WireError, topics::state::Activity};
+
+/// Timeout for the initiator's next frame.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of a whole reconciliation.
+const SESSION: Duration = Duration::from_secs(900);
+/// The shortest time between two reconciliations that a peer initiates.
+const MIN_SESSION_INTERVAL: Duration = Duration::from_millis(500);
+/// The most messages about one range, including restarts after a split.
+const ROUNDS: usize = 250;
+/// The most ranges in one reconciliation.
+const RANGES: usize = 5_000;
+
+/// Detects whether a reconciliation found both sides equal. The responder does not learn which ids differ,
+/// but the first answer about each range tells whether any do.
+struct Agreement {
+    /// The oldest time to compare in each part, until a range has reached it.
+    unreached: [Option<u64>; 3],
+    differs: bool,
+}
+
+impl Agreement {
+    fn new(ours: &[Span; 3], theirs: &[Span; 3]) -> Self {
+        let unreached = std::array::from_fn(|part| {
+            let (ours, theirs) = (ours[part], theirs[part]);
+            let from = ours.from.max(theirs.from);
+            (from <= ours.until.min(theirs.until)).then_some(from)
+        });
+        Self { unreached, differs: false }
+    }
+
+    /// Records the first answer about a range that begins at `from`.
+    fn compared(&mut self, part: TopicPart, from: u64, is_equal: bool) {
+        self.differs |= !is_equal;
+        if let Some(oldest) = self.unreached.get_mut(usize::from(part.number())) {
+            oldest.take_if(|oldest| from <= *oldest);
+        }
+    }
+
+    /// Whether the ranges covered the whole topic without a difference.
+    fn is_complete(&self) -> bool {
+        !self.differs && self.unreached.iter().all(Option::is_none)
+    }
+}
+
+/// The range being compared.
+struct Range {
+    part: TopicPart,
+    span: Span,
+    set: Arc<IdSet>,
+    rounds: usize,
+    /// We asked for a later start, so the same range may be opened again.
+    split: bool,
+    offered: Vec<EventId>,
+}
+
+impl SyncContext {
+    /// Responds to a reconciliation. A topic that we are not in gets the same answer as a lack of capacity.
+    ///
+    /// # Errors
+    /// If the peer violates the protocol, or the connection fails.
+    pub async fn respond(
+        &self,
+        peer: EndpointId,
+        topic: &TopicName,
+        is_ours: bool,
+        send: &mut SendStream,
+        receive: &mut RecvStream,
+    ) -> Result<(), WireError> {
+        let topic_sync = self.topic(topic).filter(|_| is_ours);
+        let mut talk = ResponderSession { sync_context: self, send, receive };
+        let Frame::Hello { state, spans } = talk.read().await? else {
+            return Err(WireError::Malformed("no hello frame"));
+        };
+        let Some(topic_sync) = topic_sync else { return talk.reply_busy().await };
+        let Some(_place) = self.try_acquire(&topic_sync, peer) else {
+            tracing::debug!(%topic, peer = %peer.fmt_short(), "too busy to synchronize");
+            return talk.reply_busy().await;
+        };
+        tracing::debug!(%topic, peer = %peer.fmt_short(), "another gateway synchronizes with us");
+        topic_sync.state.set_supports_sync(peer, true);
+        // Only reconciliations with neighbors count as activity of the topic.
+        let is_neighbor = topic_sync.state.neighbors().contains(&peer);
+        let _busy = is_neighbor.then(|| topic_sync.state.busy(Activity::Sync));
+        let gained = ReceivedCounter::new(&topic_sync, peer);
+        let followed = tokio::select! {
+            followed = timeout(SESSION, talk.session(&topic_sync, peer, (state, spans), &gained)) => {
+                followed.unwrap_or(Err(SyncError::Slow))
+            }
+            () = topic_sync.closed.cancelled() => Err(SyncError::Broken("the topic was left".to_owned())),
+        };
+        if followed.is_ok() {
+            gained.settled();
+        }
+        self.ended(match &followed {
+            Ok(_) => "followed",
+            Err(failure) => failure.label(),
+        });
+        match followed {
+            Ok(pulled) => {
+                if pulled.gained > 0 {
+                    tracing::info!(
+                        %topic, peer = %peer.fmt_short(), gained = pulled.gained,
+                        "fetched missing events that another gateway offered"
+                    );
+                }
+                let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, pulled.gained));
+                Ok(())
+            }
+            Err(SyncError::Violation(error)) => Err(error),
+            Err(error) => {
+                tracing::debug!(%error, peer = %peer.fmt_short(), "synchronization failed");
+                let kind = match error {
+                    SyncError::Slow => std::io::ErrorKind::TimedOut,
+                    _ => std::io::ErrorKind::Other,
+                };
+                Err(WireError::Io(kind.into()))
+            }
+        }
+    }
+}
+
+/// The permits for a reconciliation that a peer initiates. Released when dropped.
+pub struct ResponderPermit<'a> {
+    _stranger: Option<SemaphorePermit<'a>>,
+    _of_peer: OwnedSemaphorePermit,
+    _following: SemaphorePermit<'a>,
+    _turn: SessionGuard<'a>,
+}
+
+impl SyncContext {
+    /// Acquires the permits for a reconciliation that a peer initiates. Failure changes nothing: neither our
+    /// own reconciliation with the peer, nor when it may try again.
+    pub fn try_acquire<'a>(
+        &'a self,
+        topic_sync: &'a TopicSyncState,
+        peer: EndpointId,
+    ) -> Option<ResponderPermit<'a>> {
+        // Peers that are not neighbors have their own limit, because anybody can create endpoint ids.
+        let is_neighbor = topic_sync.state.neighbors().contains(&peer);
+        Some(ResponderPermit {
+            _stranger: (!is_neighbor).then(|| self.strangers.try_acquire()).transpose().ok()?,
+            _of_peer: self.followed_by.try_acquire(peer)?,
+            _following: self.following.try_acquire().ok()?,
+            // Last, because it replaces a reconciliation that we initiate.
+            _turn: topic_sync.follow(self.start.me, peer, MIN_SESSION_INTERVAL)?,
+        })
+    }
+}
+
+struct ResponderSession<'a> {
+    sync_context: &'a SyncContext,
+    send: &'a mut SendStream,
+    receive: &'a mut RecvStream,
+}
+
+impl ResponderSession<'_> {
+    async fn session(
+        &mut self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        (their_state, theirs): ([u8; 16], [Span; 3]),
+        gained: &ReceivedCounter<'_>,
+    ) -> Result<FetchTotals, SyncError> {
+        let spans = self.sync_context.spans(topic_sync.topic());
+        let state = self.sync_context.state(topic_sync.topic());
+        self.write(&Frame::Hello { state, spans }).await?;
+        let mut agreement = Agreement::new(&spans, &theirs);
+        let mut sum = FetchTotals::default();
+        let mut range: Option<Range> = None;
+        let mut ranges = 0;
+        while let Some(frame) = self.next().await? {
+            match frame {
+                Frame::Pulling => {}
+                Frame::Open { part, span, message } => {
+                    ranges += 1;
+                    let number = usize::from(part.number());
+                    let both = spans.get(number).zip(theirs.get(number));
+                    let inside = both.is_some_and(|(ours, theirs)| {
+                        span.from >= ours.from.max(theirs.from)
+                            && span.until <= ours.until.min(theirs.until)
+                    });
+                    if ranges > RANGES || !inside || !follows(range.as_ref(), part, span) {
+                        return Err(violation("unexpected range"));
+                    }
+                    let rounds =
+                        range.as_ref().filter(|r| r.part == part && r.span.until == span.until);
+                    let rounds = rounds.map_or(0, |range| range.rounds);
+                    let (set, from) = self.sync_context.set(topic_sync, peer, part, span).await?;
+                    let open = Range { part, span, set, rounds, split: false, offered: vec![] };
+                    let open = range.insert(open);
+                    if from > span.from {
+                        open.span.from = from;
+                        open.rounds += 1;
+                        open.split = true;
+                        self.write(&Frame::Split(from)).await?;
+                    } else {
+                        let is_equal = self.compare(open, message).await?;
+                        agreement.compared(part, span.from, is_equal);
+                    }
+                }
+                Frame::Compare(message) => {
+                    let open = range.as_mut().ok_or_else(|| violation("no range is open"))?;
+                    self.compare(open, message).await?;
+                }
+                Frame::Offer(ids) => {
+                    let open = range.as_mut().ok_or_else(|| violation("no range is open"))?;
+                    if open.offered.len() + ids.len() > MAX_DIFFERENCES {
+                        return Err(violation("more ids than a range can hold"));
+                    }
+                    open.offered.extend(ids);
+                }
+                Frame::Settle => {
+                    let open = range.as_mut().ok_or_else(|| violation("no range is open"))?;
+                    let offered = std::mem::take(&mut open.offered);
+                    let pulled = self.settle(topic_sync, peer, open.part, offered, gained).await?;
+                    sum.gained += pulled.gained;
+                    sum.fetched += pulled.fetched;
+                    self.write(&Frame::Settled).await?;
+                }
+                _ => return Err(violation("unexpected frame")),
+            }
+        }
+        // Otherwise each side would compare everything once more after every change.
+        if agreement.is_complete() && topic_sync.state.neighbors().contains(&peer) {
+            topic_sync.mark_in_sync(peer, state, their_state);
+        }
+        Ok(sum)
+    }
+
+    /// Answers a negentropy message. For the first one about a range, returns whether both sides are equal.
+    async fn compare(&mut self, open: &mut Range, message: Vec<u8>) -> Result<bool, SyncError> {
+        open.rounds += 1;
+        if open.rounds > ROUNDS {
+            return Err(violation("too many messages"));
+        }
+        self.sync_context.start.metrics.sync_rounds.inc();
+        let set = open.set.clone();
+        let responding = tasks::blocking_with_permit(&self.sync_context.turns, move || {
+            let response = set.respond(&message)?;
+            let is_equal = id_set::are_equal(&message, &response);
+            Ok::<_, negentropy::Error>((response, is_equal))
+        });
+        let (response, is_equal) = responding.await??;
+        self.write(&Frame::Compare(response)).await?;
+        Ok(is_equal)
+    }
+
+    /// Fetches the offered events, and sends keep-alive frames meanwhile.
+    async fn settle(
+        &mut self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        part: TopicPart,
+        mut offered: Vec<EventId>,
+        gained: &ReceivedCounter<'_>,
+    ) -> Result<FetchTotals, SyncError> {
+        offered.sort_unstable();
+        offered.dedup();
+        let sync_context = self.sync_context;
+        let on_result = |pulled: &FetchTotals| gained.add(pulled.gained);
+        let pull = sync_context.fetch(topic_sync, peer, part, offered, &on_result);
+        let pulled =
+            with_keep_alive(pull, self, |talk| talk.write(&Frame::Pulling).boxed()).await?;
+        sync_context.events("fetched", pulled.fetched);
+        sync_context.events("gone there", pulled.gone);
+        Ok(pulled)
+    }
+
+    async fn write(&mut self, frame: &Frame) -> Result<(), SyncError> {
+        let written = timeout(FRAME_TIMEOUT, wire::write(self.send, frame)).await;
+        let bytes = written.map_err(|_| SyncError::Slow)??;
+        self.sync_context.bytes("ids out", bytes);
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<Frame>, SyncError> {
+        let read = timeout(FRAME_TIMEOUT, wire::read(self.receive)).await;
+        let frame = read.map_err(|_| SyncError::Slow)??;
+        if let Some(frame) = &frame {
+            self.sync_context.bytes("ids in", wire::encode(frame).len());
+        }
+        Ok(frame)
+    }
+
+    /// The peer may read this slowly; no permits are held meanwhile.
+    async fn reply_busy(&mut self) -> Result<(), WireError> {
+        let _ = self.write(&Frame::NotNow).await;
+        Ok(())
+    }
+
+    async fn read(&mut self) -> Result<Frame, WireError> {
+        let read = timeout(FRAME_TIMEOUT, wire::read(self.receive)).await;
+        let slow = || WireError::Io(std::io::ErrorKind::TimedOut.into());
+        read.map_err(|_| slow())??.ok_or(WireError::Malformed("no frame"))
+    }
+}
+
+/// Whether a range may be opened now. Parts come in order, and the ranges of each from the newest to the
+/// oldest. Only after a split, the same range may be opened again.
+fn follows(before: Option<&Range>, part: TopicPart, span: Span) -> bool {
+    let Some(before) = before else { return span.from <= span.until };
+    let older = span.until < before.span.from;
+    let again = before.split && span == before.span;
+    span.from <= span.until && (part > before.part || (part == before.part && (older || again)))
+}
+
+fn violation(what: &'static str) -> SyncError {
+    SyncError::Violation(WireError::Malformed(what))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_sides_are_equal_if_the_ranges_cover_everything_without_difference() {
+        let span = |from, until| Span { from, until };
+        let (ours, theirs) = ([span(0, 9), span(0, 9), span(4, 9)], [span(0, 9); 3]);
+        let compared = |ranges: &[(TopicPart, u64, bool)]| {
+            let mut agreement = Agreement::new(&ours, &theirs);
+            ranges.iter().for_each(|(part, from, equal)| agreement.compared(*part, *from, *equal));
+            agreement.is_complete()
+        };
+        let [requests, profiles] = [(TopicPart::Requests, 0, true), (TopicPart::Profiles, 0, true)];
+        assert!(compared(&[
+            requests,
+            profiles,
+            (TopicPart::Rest, 7, true),
+            (TopicPart::Rest, 4, true)
+        ]));
+        assert!(
+            !compared(&[requests, profiles, (TopicPart::Rest, 7, true)]),
+            "older ranges are missing"
+        );
+        assert!(!compared(&[
+            requests,
+            profiles,
+            (TopicPart::Rest, 7, false),
+            (TopicPart::Rest, 4, true)
+        ]));
+        assert!(!compared(&[]), "no range was compared");
+    }
+
+    #[test]
+    fn a_range_can_be_opened_again_only_after_a_split() {
+        let span = Span { from: 5, until: 9 };
+        let before = |split| {
+            let set = Arc::new(IdSet::new(&[], wire::MAX_MESSAGE).unwrap());
+            Range { part: TopicPart::Rest, span, set, rounds: 1, split, offered: Vec::new() }
+        };
+        assert!(follows(Some(&before(true)), TopicPart::Rest, span));
+        assert!(!follows(Some(&before(false)), TopicPart::Rest, span), "it costs a store query");
+        assert!(follows(Some(&before(false)), TopicPart::Rest, Span { from: 0, until: 4 }));
+        assert!(!follows(Some(&before(true)), TopicPart::Rest, Span { from: 4, until: 9 }));
+    }
+}

@@ -1,0 +1,431 @@
+//! The reconciliation state of one joined topic.
+
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use iroh::EndpointId;
+use nostr_gateway_pipeline::Span;
+use nostr_gateway_protocol::{EventId, TopicName, kinds::TopicPart};
+use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::session_lock::SessionLocks;
+use crate::{broadcast::rebroadcast::Rebroadcaster, topics::state::TopicState};
+
+/// Ids that a neighbor reported as discarded. Beyond that, its oldest ones are removed.
+const MAX_PEER_DISCARDS: usize = 200_000;
+/// The same for other peers. It is lower, because anybody can create endpoint ids.
+const MAX_NON_NEIGHBOR_DISCARDS: usize = 5_000;
+/// Peers whose discarded ids are remembered.
+const GONE_PEERS: usize = 32;
+/// After this time, ids that a peer reported as discarded are requested again.
+const DISCARDS_TTL: Duration = Duration::from_secs(3_600);
+/// After this time, two unchanged sides reconcile nevertheless, because the span to compare moves on.
+const IN_SYNC_TTL: Duration = Duration::from_secs(600);
+/// The most clients that may watch the progress at the same time.
+const WATCHERS: usize = 16;
+/// Tracked peers.
+const PEERS: usize = 64;
+
+/// Progress of a reconciliation that a client requested.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct SyncProgress {
+    /// The neighbor of the last change, hexadecimal.
+    pub neighbor: Option<String>,
+    /// Neighbors that are pending or in progress.
+    pub neighbors_left: usize,
+    /// Neighbors with which the reconciliation succeeded, and those with which it failed.
+    pub compared: usize,
+    pub failed: usize,
+    /// Neighbors that support only gossip and cannot reconcile.
+    pub gossip_only: usize,
+    pub ranges_done: usize,
+    /// Events that this side lacked, and those of them that were fetched.
+    pub needed: usize,
+    pub fetched: usize,
+    /// Events that the neighbors lacked.
+    pub offered: usize,
+    pub finished: bool,
+}
+
+/// How a watched reconciliation with a neighbor ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WatchedOutcome {
+    Compared,
+    Failed,
+    GossipOnly,
+}
+
+/// A reason to reconcile, or the result of a reconciliation.
+#[derive(Debug)]
+pub enum SyncTrigger {
+    /// A neighbor has new events.
+    Hint(EndpointId),
+    /// A neighbor reconciled with us, which brought this many new events.
+    Followed(EndpointId, usize),
+    /// A reconciliation with this peer failed after bringing this many new events.
+    Gained(EndpointId, usize),
+    /// A client requested a reconciliation with all neighbors.
+    All,
+}
+
+/// The reconciliation state of one topic, and the queue to its actor.
+pub struct TopicSyncState {
+    pub state: Arc<TopicState>,
+    pub calls: mpsc::Sender<SyncTrigger>,
+    pub rebroadcaster: Rebroadcaster,
+    /// Cancelled when the topic is left.
+    pub closed: CancellationToken,
+    kept: Mutex<SyncStateInner>,
+}
+
+#[derive(Default)]
+struct SyncStateInner {
+    turns: SessionLocks,
+    gone: HashMap<EndpointId, PeerDiscards>,
+    equal: HashMap<EndpointId, InSyncMark>,
+    watchers: Vec<Watcher>,
+}
+
+struct PeerDiscards {
+    since: Instant,
+    ids: BTreeSet<(TopicPart, u64, EventId)>,
+}
+
+/// The states of both sides when they last had the same events.
+struct InSyncMark {
+    at: Instant,
+    states: ([u8; 16], [u8; 16]),
+}
+
+struct Watcher {
+    left: HashSet<EndpointId>,
+    progress: watch::Sender<SyncProgress>,
+}
+
+/// The session lock for one peer. Released when dropped.
+pub struct SessionGuard<'a> {
+    topic_sync: &'a TopicSyncState,
+    peer: EndpointId,
+    leads: bool,
+}
+
+impl Drop for SessionGuard<'_> {
+    fn drop(&mut self) {
+        self.topic_sync.kept().turns.release(&self.peer, self.leads);
+    }
+}
+
+/// Counts the new events of a reconciliation. Other neighbors get hints about them even if it fails: dropping
+/// this reports them, unless [`Self::settled`] was called.
+pub struct ReceivedCounter<'a> {
+    topic_sync: &'a TopicSyncState,
+    peer: EndpointId,
+    events: AtomicUsize,
+}
+
+impl<'a> ReceivedCounter<'a> {
+    pub fn new(topic_sync: &'a TopicSyncState, peer: EndpointId) -> Self {
+        Self { topic_sync, peer, events: AtomicUsize::new(0) }
+    }
+
+    pub fn add(&self, events: usize) {
+        self.events.fetch_add(events, Ordering::Relaxed);
+    }
+
+    /// The reconciliation succeeded, and its result includes these events.
+    pub fn settled(mut self) {
+        *self.events.get_mut() = 0;
+    }
+}
+
+impl Drop for ReceivedCounter<'_> {
+    fn drop(&mut self) {
+        let gained = *self.events.get_mut();
+        if gained > 0 {
+            let _ = self.topic_sync.calls.try_send(SyncTrigger::Gained(self.peer, gained));
+        }
+    }
+}
+
+impl TopicSyncState {
+    pub fn new(
+        state: Arc<TopicState>,
+        rebroadcaster: Rebroadcaster,
+        calls: mpsc::Sender<SyncTrigger>,
+    ) -> Self {
+        let closed = CancellationToken::new();
+        Self { state, calls, rebroadcaster, closed, kept: Mutex::default() }
+    }
+
+    pub fn topic(&self) -> &TopicName {
+        self.state.name()
+    }
+
+    /// Locks a session that we initiate, unless one with this peer is running.
+    pub fn lead(&self, peer: EndpointId) -> Option<SessionGuard<'_>> {
+        let takes = self.kept().turns.try_initiate(peer);
+        // Not `then_some`: on refusal it would create and drop a `SessionGuard`, and so release the
+        // running session.
+        takes.then(|| SessionGuard { topic_sync: self, peer, leads: true })
+    }
+
+    /// Locks a session that the peer initiates. The peer must wait for `pause` between two sessions.
+    pub fn follow(
+        &self,
+        me: EndpointId,
+        peer: EndpointId,
+        pause: Duration,
+    ) -> Option<SessionGuard<'_>> {
+        let takes = self.kept().turns.try_respond(me, peer, pause, Instant::now());
+        takes.then(|| SessionGuard { topic_sync: self, peer, leads: false })
+    }
+
+    /// Records ids that a peer reports as discarded. They matter only for reconciliations with this peer.
+    pub fn add_peer_discards(&self, peer: EndpointId, part: TopicPart, gone: &[(u64, EventId)]) {
+        if gone.is_empty() {
+            return;
+        }
+        let neighbors: HashSet<_> = self.state.neighbors().into_iter().collect();
+        let max =
+            if neighbors.contains(&peer) { MAX_PEER_DISCARDS } else { MAX_NON_NEIGHBOR_DISCARDS };
+        let mut kept = self.kept();
+        let now = Instant::now();
+        kept.gone.retain(|_, discards| now.duration_since(discards.since) < DISCARDS_TTL);
+        if kept.gone.len() >= GONE_PEERS && !kept.gone.contains_key(&peer) {
+            let strangers = kept.gone.iter().filter(|(peer, _)| !neighbors.contains(*peer));
+            let oldest =
+                strangers.min_by_key(|(_, discards)| discards.since).map(|(peer, _)| *peer);
+            let Some(oldest) = oldest else { return };
+            kept.gone.remove(&oldest);
+        }
+        let discards = kept
+            .gone
+            .entry(peer)
+            .or_insert_with(|| PeerDiscards { since: now, ids: BTreeSet::new() });
+        discards.ids.extend(gone.iter().map(|(at, id)| (part, *at, *id)));
+        while discards.ids.len() > max {
+            let rest = (TopicPart::Rest, 0, EventId([0; 32]))..;
+            let oldest = discards.ids.range(rest).next().or_else(|| discards.ids.first()).copied();
+            let Some(oldest) = oldest else { break };
+            discards.ids.remove(&oldest);
+        }
+    }
+
+    /// Returns the ids within a span that this peer reported as discarded.
+    pub fn peer_discards(
+        &self,
+        peer: EndpointId,
+        part: TopicPart,
+        span: Span,
+    ) -> Vec<(u64, EventId)> {
+        if span.from > span.until {
+            return Vec::new();
+        }
+        let kept = self.kept();
+        let (first, last) = (EventId([0; 32]), EventId([0xff; 32]));
+        let range = (part, span.from, first)..=(part, span.until, last);
+        let discards = kept.gone.get(&peer);
+        discards.map_or_else(Vec::new, |discards| {
+            discards.ids.range(range).map(|(_, at, id)| (*at, *id)).collect()
+        })
+    }
+
+    /// Records that both sides have the same events in these states.
+    pub fn mark_in_sync(&self, peer: EndpointId, ours: [u8; 16], theirs: [u8; 16]) {
+        let mut kept = self.kept();
+        if kept.equal.len() >= PEERS {
+            kept.equal.clear();
+        }
+        kept.equal.insert(peer, InSyncMark { at: Instant::now(), states: (ours, theirs) });
+    }
+
+    /// Whether neither side has changed since both had the same events.
+    pub fn is_unchanged(&self, peer: EndpointId, ours: [u8; 16], theirs: [u8; 16]) -> bool {
+        self.kept()
+            .equal
+            .get(&peer)
+            .is_some_and(|equal| equal.states == (ours, theirs) && equal.at.elapsed() < IN_SYNC_TTL)
+    }
+
+    /// Watches the next reconciliation with each of these neighbors. `None` if too many clients watch.
+    pub fn watch(&self, neighbors: Vec<EndpointId>) -> Option<watch::Receiver<SyncProgress>> {
+        let mut kept = self.kept();
+        kept.watchers.retain(|watcher| !watcher.progress.is_closed());
+        if kept.watchers.len() >= WATCHERS {
+            return None;
+        }
+        let left: HashSet<_> = neighbors.into_iter().collect();
+        let finished = left.is_empty();
+        let start =
+            SyncProgress { neighbors_left: left.len(), finished, ..SyncProgress::default() };
+        let (progress, receiver) = watch::channel(start);
+        if !finished {
+            kept.watchers.push(Watcher { left, progress });
+        }
+        Some(receiver)
+    }
+
+    /// Updates the clients that watch the reconciliation with this peer.
+    pub fn update_watchers(&self, peer: EndpointId, change: impl Fn(&mut SyncProgress)) {
+        for watcher in self.kept().watchers.iter().filter(|watcher| watcher.left.contains(&peer)) {
+            watcher.progress.send_modify(|progress| {
+                progress.neighbor = Some(peer.to_string());
+                change(progress);
+            });
+        }
+    }
+
+    /// Tells watching clients that the reconciliation with this peer has ended, or will not take place.
+    pub fn finish_watched(&self, peer: EndpointId, ending: WatchedOutcome) {
+        let mut kept = self.kept();
+        for watcher in &mut kept.watchers {
+            if watcher.left.remove(&peer) {
+                let left = watcher.left.len();
+                watcher.progress.send_modify(|progress| {
+                    progress.neighbor = Some(peer.to_string());
+                    *match ending {
+                        WatchedOutcome::Compared => &mut progress.compared,
+                        WatchedOutcome::Failed => &mut progress.failed,
+                        WatchedOutcome::GossipOnly => &mut progress.gossip_only,
+                    } += 1;
+                    progress.neighbors_left = left;
+                    progress.finished = left == 0;
+                });
+            }
+        }
+        kept.watchers.retain(|watcher| !watcher.left.is_empty());
+    }
+
+    /// Returns the peers whose reconciliations are watched.
+    pub fn watched(&self) -> HashSet<EndpointId> {
+        self.kept().watchers.iter().flat_map(|watcher| watcher.left.iter().copied()).collect()
+    }
+
+    fn kept(&self) -> MutexGuard<'_, SyncStateInner> {
+        self.kept.lock()
+    }
+
+    /// Ends the sessions that peers initiated, and the watching, because the topic was left.
+    pub fn close(&self) {
+        self.closed.cancel();
+        for watcher in self.kept().watchers.drain(..) {
+            watcher.progress.send_modify(|progress| {
+                progress.failed += watcher.left.len();
+                progress.neighbors_left = 0;
+                progress.finished = true;
+            });
+        }
+    }
+
+    /// Returns those of the ids that this peer reported as discarded.
+    pub fn gone_at(&self, peer: EndpointId, ids: &[EventId]) -> Vec<(u64, EventId)> {
+        let wanted: HashSet<_> = ids.iter().collect();
+        let kept = self.kept();
+        let discards = kept.gone.get(&peer).into_iter().flat_map(|discards| &discards.ids);
+        discards.filter(|(_, _, id)| wanted.contains(id)).map(|(_, at, id)| (*at, *id)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_pipeline::metrics::Metrics;
+
+    use super::*;
+
+    /// Returns a topic's state and two peers, the one with the lower id first.
+    fn topic_sync() -> (TopicSyncState, [EndpointId; 2]) {
+        let topic = TopicName::new("x").unwrap();
+        let state = Arc::new(TopicState::new(topic, Arc::new(Metrics::default())));
+        let mut peers = [0; 2].map(|_| iroh::SecretKey::generate().public());
+        peers.sort();
+        (TopicSyncState::new(state.clone(), Rebroadcaster::off(state), mpsc::channel(1).0), peers)
+    }
+
+    #[test]
+    fn a_refused_session_lock_keeps_the_running_session() {
+        let (topic_sync, [me, peer]) = topic_sync();
+        let leading = topic_sync.lead(peer).expect("no session is running");
+        assert!(topic_sync.lead(peer).is_none());
+        assert!(topic_sync.lead(peer).is_none(), "the first is still running");
+        assert!(topic_sync.follow(me, peer, Duration::ZERO).is_none(), "the lower id leads");
+        drop(leading);
+        let following = topic_sync.follow(me, peer, Duration::ZERO).expect("it was released");
+        assert!(topic_sync.follow(me, peer, Duration::ZERO).is_none());
+        assert!(
+            topic_sync.follow(me, peer, Duration::ZERO).is_none(),
+            "the first is still running"
+        );
+        assert!(topic_sync.lead(peer).is_none());
+        drop(following);
+        assert!(topic_sync.lead(peer).is_some());
+    }
+
+    #[test]
+    fn new_events_are_reported_even_if_a_reconciliation_is_cancelled() {
+        let (_, [_, peer]) = topic_sync();
+        let state =
+            Arc::new(TopicState::new(TopicName::new("x").unwrap(), Arc::new(Metrics::default())));
+        let (calls, mut called) = mpsc::channel(4);
+        let topic_sync = TopicSyncState::new(state.clone(), Rebroadcaster::off(state), calls);
+        drop(ReceivedCounter::new(&topic_sync, peer));
+        let well = ReceivedCounter::new(&topic_sync, peer);
+        well.add(1);
+        well.settled();
+        assert!(called.try_recv().is_err());
+        let gained = ReceivedCounter::new(&topic_sync, peer);
+        let following = async {
+            gained.add(2);
+            gained.add(3);
+            std::future::pending::<()>().await;
+            gained.settled();
+        };
+        assert!(futures_util::FutureExt::now_or_never(following).is_none());
+        assert!(matches!(called.try_recv(), Ok(SyncTrigger::Gained(from, 5)) if from == peer));
+    }
+
+    #[test]
+    fn discarded_ids_of_a_peer_displace_only_its_own() {
+        let (topic_sync, _) = topic_sync();
+        let peers: Vec<_> = (0..100).map(|_| iroh::SecretKey::generate().public()).collect();
+        let (neighbor, chatty) = (peers[0], peers[1]);
+        topic_sync.state.up(neighbor);
+        let id = |n: u32| {
+            let mut id = [0; 32];
+            id[..4].copy_from_slice(&n.to_be_bytes());
+            EventId(id)
+        };
+        topic_sync.add_peer_discards(neighbor, TopicPart::Rest, &[(1, id(1))]);
+        topic_sync.add_peer_discards(chatty, TopicPart::Requests, &[(1, id(0))]);
+        for n in 0..20 {
+            let ids: Vec<_> = (0..1_000).map(|i| (u64::from(n), id(1 + n * 1_000 + i))).collect();
+            topic_sync.add_peer_discards(chatty, TopicPart::Rest, &ids);
+        }
+        let all = Span { from: 0, until: u64::MAX };
+        let kept = topic_sync.peer_discards(chatty, TopicPart::Rest, all);
+        assert_eq!(kept.len(), MAX_NON_NEIGHBOR_DISCARDS - 1);
+        assert!(kept.iter().all(|(at, _)| *at >= 15), "the oldest were removed");
+        assert_eq!(
+            topic_sync.peer_discards(chatty, TopicPart::Requests, all).len(),
+            1,
+            "deletion requests are kept"
+        );
+        peers[2..]
+            .iter()
+            .for_each(|peer| topic_sync.add_peer_discards(*peer, TopicPart::Rest, &[(1, id(1))]));
+        assert_eq!(topic_sync.peer_discards(neighbor, TopicPart::Rest, all), [(1, id(1))]);
+        assert_eq!(topic_sync.kept().gone.len(), GONE_PEERS);
+        assert_eq!(topic_sync.gone_at(neighbor, &[id(1), id(2)]), [(1, id(1))]);
+    }
+}

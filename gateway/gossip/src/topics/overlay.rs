@@ -1,0 +1,152 @@
+//! Parameters of the gossip overlay (HyParView and Plumtree), which the simulator uses, too.
+//!
+//! Measured in the simulator with 100 nodes that all publish: the median number of hops and the median time
+//! until an event arrives, and the messages per event that only announce it.
+//!
+//! | neighbors | optimization threshold | hops | ms | announcements | |
+//! |---|---|---|---|---|---|
+//! | 5 | 7 (default of the library) | 6 | 171 | 310 | |
+//! | 5 | 2 | 6 | 168 | 330 | |
+//! | **6** | **2** | 5 | 143 | 390 | gaps are closed in 7 s instead of 12 |
+//! | 8 | 2 | 5 | 146 | 550 | |
+//! | 12 | 2 | 4 to 5 | 116 | 930 | |
+//! | 15 | 2 | 4 | 105 | 1,230 | partitions take 40 s to merge: no node has few neighbors |
+//!
+//! Each announcement costs a packet and a wake-up at both ends, so four hops are not worth four times as
+//! many. With a single publisher, the tree forms around it, and the median is 3 hops.
+//!
+//! Announcements are not batched for longer than the library's 5 ms. The tree only switches to a shorter path
+//! whose announcement arrives before the event, and with 50 ms the median exceeds 5 hops.
+
+use std::time::Duration;
+
+use iroh_gossip::proto::{HyparviewConfig, PlumtreeConfig};
+
+/// Neighbors that gossip keeps in one topic, if there are enough peers.
+pub const ACTIVE_VIEW_CAPACITY: usize = 6;
+
+/// How many hops shorter another path must be before the tree switches to it.
+const OPTIMIZATION_THRESHOLD: u16 = 2;
+
+/// The round-trip time of a link with 150 ms of latency, with some jitter.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(350);
+
+/// HyParView: which peers are neighbors.
+pub fn membership() -> HyparviewConfig {
+    HyparviewConfig {
+        active_view_capacity: ACTIVE_VIEW_CAPACITY,
+        // Shuffles and their replies carry all addresses of each peer, and a message over the limit breaks its
+        // connection. With the sender, these are four peers: about 50 IPv6 addresses each fit.
+        shuffle_active_view_count: 1,
+        shuffle_passive_view_count: 2,
+        // Dialing and the request itself.
+        neighbor_request_timeout: 4 * SLOW_ROUND_TRIP,
+        ..HyparviewConfig::default()
+    }
+}
+
+/// Plumtree: which connections carry events, and which only announce them.
+pub fn broadcast() -> PlumtreeConfig {
+    PlumtreeConfig {
+        optimization_threshold: OPTIMIZATION_THRESHOLD.into(),
+        // Otherwise a missing event is requested from all neighbors before the first can answer.
+        graft_timeout_2: SLOW_ROUND_TRIP,
+        // Each topic has its own timer, which also runs while the topic is idle.
+        cache_evict_interval: Duration::from_secs(10),
+        ..PlumtreeConfig::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use iroh_gossip::{
+        TopicId,
+        proto::{Command, Config, InEvent, OutEvent, PeerData, State, state::MessageKind},
+    };
+    use rand_of_gossip::{SeedableRng, rngs::StdRng};
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::GOSSIP_MESSAGE;
+
+    const NODES: u8 = 20;
+    const EVENTS: u8 = 50;
+    const LATENCY: Duration = Duration::from_millis(150);
+    /// 48 IPv6 addresses with their ports.
+    const ADDRESS_BYTES: usize = 48 * 20;
+
+    #[derive(Debug, Default)]
+    struct Traffic {
+        longest_message: usize,
+        /// Messages with a whole event.
+        copies: usize,
+    }
+
+    /// Lets the nodes join and shuffle for five minutes. Then one publishes, and every tenth copy is lost.
+    fn traffic(membership: HyparviewConfig, broadcast: PlumtreeConfig) -> Traffic {
+        let (start, topic) = (Instant::now(), TopicId::from_bytes([1; 32]));
+        let config = Config { max_message_size: GOSSIP_MESSAGE, membership, broadcast };
+        let new = |node: u8| {
+            let (data, random) = (vec![0; ADDRESS_BYTES], StdRng::seed_from_u64(node.into()));
+            State::new([node; 32], PeerData::new(data), config.clone(), random)
+        };
+        let mut nodes: Vec<_> = (0..NODES).map(new).collect();
+        let joins = (0..NODES).map(|node| {
+            (u64::from(node), node, Command::Join(vec![[0; 32]; usize::from(node > 0)]))
+        });
+        let events = (0..EVENTS).map(|event| {
+            let scope = iroh_gossip::proto::Scope::Swarm;
+            (300 + 2 * u64::from(event), 0, Command::Broadcast(vec![event].into(), scope))
+        });
+        let mut queue = BTreeMap::new();
+        let mut order = 0..;
+        for (second, node, command) in joins.chain(events) {
+            let at = Duration::from_secs(second);
+            queue.insert((at, order.next()), (node, InEvent::Command(topic, command)));
+        }
+        let mut traffic = Traffic::default();
+        while let Some(((now, _), (node, event))) = queue.pop_first()
+            && now < Duration::from_secs(410)
+        {
+            for out in nodes[usize::from(node)].handle(event, start + now, None) {
+                let (delay, next) = match out {
+                    OutEvent::SendMessage(peer, message) => {
+                        let size = message.size().unwrap();
+                        traffic.longest_message = traffic.longest_message.max(size);
+                        if matches!(message.kind(), MessageKind::Data) {
+                            traffic.copies += 1;
+                            if traffic.copies % 10 == 0 {
+                                continue;
+                            }
+                        }
+                        (LATENCY, (peer[0], InEvent::RecvMessage([node; 32], message)))
+                    }
+                    OutEvent::ScheduleTimer(delay, timer) => {
+                        (delay, (node, InEvent::TimerExpired(timer)))
+                    }
+                    _ => continue,
+                };
+                queue.insert((now + delay, order.next()), next);
+            }
+        }
+        traffic
+    }
+
+    #[test]
+    fn shuffles_of_hosts_with_many_addresses_fit_into_a_message() {
+        let ours = traffic(membership(), broadcast()).longest_message;
+        let default = traffic(HyparviewConfig::default(), broadcast()).longest_message;
+        assert!(ours <= GOSSIP_MESSAGE && default > GOSSIP_MESSAGE, "{ours}, {default}");
+    }
+
+    #[test]
+    fn slow_links_cause_fewer_copies_than_with_the_default_timeouts() {
+        let ours = traffic(membership(), broadcast()).copies;
+        let graft_timeout_2 = PlumtreeConfig::default().graft_timeout_2;
+        let default =
+            traffic(membership(), PlumtreeConfig { graft_timeout_2, ..broadcast() }).copies;
+        assert!(ours * 10 < default * 9, "{ours}, {default}");
+    }
+}

@@ -1,0 +1,48 @@
+//! The pipeline's answer for one event: the outcome for its sender, and the grounds of a refusal for the
+//! operator.
+
+use nostr_gateway_protocol::Reason;
+
+use super::{
+    Outcome, Remark,
+    refusals::{Cause, Grounds},
+};
+
+pub(super) struct Answer {
+    pub outcome: Outcome,
+    /// Boxed to keep the reply channel small: most events are accepted.
+    pub grounds: Option<Box<Grounds>>,
+    pub remark: Option<Remark>,
+}
+
+impl Answer {
+    /// The event is stored, delivered or a duplicate.
+    pub const fn accepted(outcome: Outcome) -> Self {
+        Self { outcome, grounds: None, remark: None }
+    }
+
+    /// The sender gets `outcome`, whatever the grounds are.
+    pub fn with(outcome: Outcome, grounds: Grounds) -> Self {
+        Self { outcome, grounds: Some(Box::new(grounds)), remark: None }
+    }
+
+    /// Adds a remark, unless the sender learns that the event is refused.
+    pub fn remarking(self, remark: Option<Remark>) -> Self {
+        Self { remark: remark.filter(|_| self.outcome.refusal().is_none()), ..self }
+    }
+
+    /// The sender gets the reason of the grounds.
+    pub fn refused(grounds: Grounds) -> Self {
+        Self::with(Outcome::Refused(grounds.reason.clone()), grounds)
+    }
+
+    /// Refuses an event whose signature was not checked.
+    pub fn unverified(cause: Cause, reason: Reason) -> Self {
+        Self::refused(Grounds::unverified(cause, reason))
+    }
+
+    /// Refuses an event with a valid signature.
+    pub fn verified(cause: Cause, reason: Reason) -> Self {
+        Self::refused(Grounds::verified(cause, reason))
+    }
+}

@@ -1,0 +1,438 @@
+//! The event pipeline: limits, duplicate check, signature, policy, store, in this order for every origin.
+
+use std::{
+    num::NonZeroUsize,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread::{self, JoinHandle},
+};
+
+use nostr_gateway_protocol::{Event, EventId, OwnUrls, Prefix, Reason, kinds, limits::Limits};
+use nostr_gateway_sys::{clock::unix_now, tasks};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, broadcast, oneshot};
+
+use super::{
+    Audience, EphemeralEvent, EventWriter, Moderation, Outcome, PendingReview, Policy, Remark,
+    ReviewQueue, Routing, StoreError, Target, WayOut,
+    answer::Answer,
+    event_metrics::{self, Arrival},
+    in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT},
+    origin::Origin,
+    placement::WayIn,
+    recent_ephemeral::RecentEphemeral,
+    refusals::{Cause, Grounds, Refusals, Subject},
+    worker::{self, Evaluation, Job, Shared},
+};
+use crate::metrics::Metrics;
+
+/// A received event, and the topics it is for.
+#[derive(Debug)]
+pub struct Candidate {
+    pub event: Event,
+    pub origin: Origin,
+    pub target: Target,
+}
+
+/// Limit for the JSON text of all events in flight, in KiB. The parsed events take about as much again.
+const MAX_KIB_IN_FLIGHT: u32 = 64 * 1024;
+
+/// Ephemeral events that are buffered for a slow consumer before it loses the oldest.
+const EPHEMERAL_QUEUE: usize = 1_024;
+/// Age limit of a request to vanish that names a URL that is not configured.
+const MAX_VANISH_AGE_S: u64 = 600;
+
+/// Configuration and services of the pipeline.
+pub struct StartIngest {
+    pub limits: Limits,
+    /// The operator's bans, which apply to every origin (NIP-86).
+    pub moderation: Arc<Moderation>,
+    pub routing: Arc<Routing>,
+    /// The URLs of this relay, for requests to vanish (NIP-62).
+    pub own_urls: OwnUrls,
+    pub writer: Arc<dyn EventWriter>,
+    pub policy: Arc<dyn Policy>,
+    pub metrics: Arc<Metrics>,
+    pub refusals: Refusals,
+}
+
+/// A handle to the pipeline. Cheap to clone.
+#[derive(Clone)]
+pub struct Ingest {
+    limits: Arc<Limits>,
+    moderation: Arc<Moderation>,
+    own_urls: Arc<OwnUrls>,
+    routing: Arc<Routing>,
+    inflight: InFlightEvents,
+    permits: Arc<Semaphore>,
+    memory: Arc<Semaphore>,
+    imports: Arc<Semaphore>,
+    /// The workers hold it weakly, so that they stop when the last handle is dropped.
+    queue: Arc<crossbeam_channel::Sender<Job>>,
+    /// One per worker: tells it to drop state of the previous policy.
+    wakes: Arc<[crossbeam_channel::Sender<()>]>,
+    ephemerals: broadcast::Sender<EphemeralEvent>,
+    /// Number of policy changes.
+    changes: Arc<AtomicU64>,
+    metrics: Arc<Metrics>,
+    refusals: Refusals,
+    workers: Arc<Mutex<Vec<JoinHandle<()>>>>,
+}
+
+impl Ingest {
+    /// Whether the operator's rules currently refuse an event.
+    pub fn is_banned(&self, event: &Event) -> bool {
+        self.moderation.refusal(event).is_some()
+    }
+
+    /// The handle for recording events that are refused before they are submitted.
+    pub const fn refusals(&self) -> &Refusals {
+        &self.refusals
+    }
+
+    /// The oldest `created_at` that the limits currently accept; Unix seconds.
+    pub fn oldest_accepted(&self) -> u64 {
+        self.limits.earliest(unix_now())
+    }
+
+    /// A counter that increases with every change of the policy or the operator's rules. Events that were
+    /// refused before may then be accepted.
+    pub fn rules_version(&self) -> u64 {
+        self.changes.load(Ordering::Acquire) + self.moderation.changes()
+    }
+
+    /// Starts the worker threads, one per core.
+    ///
+    /// # Errors
+    /// When the operating system has no thread left.
+    pub fn start(start: StartIngest) -> std::io::Result<Self> {
+        let StartIngest {
+            limits,
+            moderation,
+            routing,
+            own_urls,
+            writer,
+            policy,
+            metrics,
+            refusals,
+        } = start;
+        event_metrics::add_series(&metrics);
+        // The semaphore limits the queue; the channel has extra capacity for the stop jobs.
+        let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let (queue, jobs) = crossbeam_channel::bounded(MAX_IN_FLIGHT + threads);
+        let (ephemerals, _) = broadcast::channel(EPHEMERAL_QUEUE);
+        let queue = Arc::new(queue);
+        let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+        let shared = Arc::new(Shared {
+            writer,
+            moderation: moderation.clone(),
+            jobs: Arc::downgrade(&queue),
+            aside: Arc::default(),
+            routing: routing.clone(),
+            ephemerals: ephemerals.clone(),
+            recent: RecentEphemeral::default(),
+            metrics: metrics.clone(),
+            permits: permits.clone(),
+        });
+        let (wakes, woken): (Vec<_>, Vec<_>) =
+            (0..threads).map(|_| crossbeam_channel::bounded(1)).unzip();
+        let workers = woken
+            .into_iter()
+            .enumerate()
+            .map(|(n, woken)| {
+                let (jobs, shared, policy) = (jobs.clone(), shared.clone(), policy.clone());
+                tasks::thread(format!("ingest-{n}"), move || {
+                    worker::run(&jobs, &woken, &shared, &*policy);
+                })
+            })
+            .collect::<std::io::Result<Vec<_>>>()?;
+        Ok(Self {
+            limits: Arc::new(limits),
+            moderation,
+            own_urls: Arc::new(own_urls),
+            routing,
+            inflight: InFlightEvents::default(),
+            permits,
+            memory: Arc::new(Semaphore::new(MAX_KIB_IN_FLIGHT as usize)),
+            imports: Arc::new(Semaphore::new(MAX_IMPORTS_IN_FLIGHT)),
+            queue,
+            wakes: wakes.into(),
+            ephemerals,
+            changes: Arc::default(),
+            metrics,
+            refusals,
+            workers: Arc::new(Mutex::new(workers)),
+        })
+    }
+
+    /// Subscribes to ephemeral events. A slow consumer loses the oldest ones.
+    pub fn subscribe_ephemeral(&self) -> broadcast::Receiver<EphemeralEvent> {
+        self.ephemerals.subscribe()
+    }
+
+    /// Returns a function that reports a policy change: idle workers then drop state of the previous policy.
+    pub fn policy_changes(&self) -> impl Fn() + Send + 'static {
+        let (wakes, changes) = (self.wakes.clone(), self.changes.clone());
+        move || {
+            changes.fetch_add(1, Ordering::AcqRel);
+            for wake in &*wakes {
+                // A full channel already holds a wake-up.
+                let _ = wake.try_send(());
+            }
+        }
+    }
+
+    /// Processes one event. Returns after the commit; waits while the pipeline is full.
+    pub async fn submit(&self, candidate: Candidate) -> Outcome {
+        self.submit_explained(candidate).await.0
+    }
+
+    /// Like [`Self::submit`], with a remark if the event was accepted but did not go the usual way.
+    pub async fn submit_explained(&self, candidate: Candidate) -> (Outcome, Option<Remark>) {
+        let arrival = Arrival::new(&candidate.event, &candidate.origin);
+        let subject = Subject::of(&candidate.event, &candidate.origin);
+        let Answer { outcome, grounds, remark } = self.process(candidate).await;
+        if let Some(grounds) = grounds {
+            self.refusals.record(subject, *grounds);
+        }
+        arrival.record(&outcome, &self.metrics);
+        (outcome, remark)
+    }
+
+    /// Stores an event of the review queue without asking the plugins again; `None` if it is not in the queue.
+    pub async fn approve(
+        &self,
+        queue: &dyn ReviewQueue,
+        id: EventId,
+    ) -> Result<Option<Outcome>, StoreError> {
+        let Some(PendingReview { event, origin, placement, .. }) =
+            queue.pending(Some(id)).await?.pop()
+        else {
+            return Ok(None);
+        };
+        if placement.audience == Audience::Private
+            && !self.routing.private.are_all_private(&placement.topics)
+        {
+            return Ok(Some(Outcome::Refused(Reason::error("its private topic no longer exists"))));
+        }
+        let target = Target::Approved(placement);
+        // The operator gets the true outcome, also for private events.
+        let origin = Origin::of_log_name(&origin).by_operator();
+        let outcome = self.submit(Candidate { event, origin, target }).await;
+        if outcome.is_settled() {
+            queue.dismiss(id).await?;
+        }
+        Ok(Some(outcome))
+    }
+
+    /// Deletes an event from the review queue. Returns whether it was there.
+    pub async fn reject(&self, queue: &dyn ReviewQueue, id: EventId) -> Result<bool, StoreError> {
+        let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(false) };
+        let is_dismissed = queue.dismiss(id).await?;
+        if is_dismissed {
+            let subject = Subject::of(&held.event, &Origin::of_log_name(&held.origin));
+            self.refusals.record(subject, Grounds::of_review("rejected in review", &held.reason));
+        }
+        Ok(is_dismissed)
+    }
+
+    async fn process(&self, candidate: Candidate) -> Answer {
+        let Candidate { event, origin, target } = candidate;
+        let now = unix_now();
+        if let Some(reason) = self.limits.refusal(&event, now) {
+            let cause = if event.is_expired(now) { Cause::Retention } else { Cause::Limit };
+            return Answer::unverified(cause, reason);
+        }
+        // For a client's banned event the worker answers: some clients may not learn that it was here.
+        let is_client = matches!(origin, Origin::Client { .. });
+        if !(is_client && self.moderation.bans_event(&event.id))
+            && let Some(reason) = self.moderation.refusal(&event)
+        {
+            return Answer::unverified(Cause::Ban, reason);
+        }
+        // The sender was checked when the event was stored or held.
+        let is_checked = target.is_decided() || matches!(target, Target::Shared(_));
+        if is_client
+            && !is_checked
+            && let Some(reason) = self.limits.refusal_of_work(&event)
+        {
+            return Answer::unverified(Cause::Limit, reason);
+        }
+        if !is_checked && let Some(reason) = self.protection(&event, &origin) {
+            return Answer::unverified(Cause::Access, reason);
+        }
+        let mut vanish = event.kind == kinds::VANISH;
+        if vanish && let Some(reason) = self.vanish_refusal(&event, &origin) {
+            if origin != Origin::Import {
+                return Answer::unverified(Cause::Routing, reason);
+            }
+            // Exports contain requests to the relay that wrote them. They are stored, but apply only if this
+            // gateway has taken over its URL.
+            vanish =
+                event.tag_values("relay").any(|url| self.own_urls.contains_from_elsewhere(url));
+        }
+        // A reconciliation may outlive its topic.
+        if let Some(own) = origin.topic()
+            && !self.routing.joined.contains(own.as_str())
+            && !self.routing.private.contains(own)
+        {
+            let reason = Reason::error("this gateway has left the topic");
+            return Answer::unverified(Cause::Routing, reason);
+        }
+        let topics = target.topics(&event, &self.routing, now);
+        // A request to delete direct messages is applied, but does not enter the topics.
+        if matches!(target, Target::Topics(_) | Target::Shared(_))
+            && topics.iter().any(|topic| !self.routing.private.contains(topic))
+            && !kinds::deletes_confidential(&event)
+            && let Some(why) = WayOut::PublicTopic.bars(&event, now)
+        {
+            return Answer::unverified(Cause::Routing, Reason::restricted(why));
+        }
+        let is_imported = matches!(origin, Origin::Import);
+        let (reply, outcome) = oneshot::channel();
+        let evaluation = move |event, reply, permits| {
+            let way = WayIn { origin, target, topics, received_at: now };
+            Job::Evaluate(Box::new(Evaluation { event, way, vanish, reply, permits }))
+        };
+        let _waiting = match self.try_acquire(&event, is_imported) {
+            Some(held) => {
+                if self.queue.send(evaluation(event, reply, held)).is_err() {
+                    return stopping();
+                }
+                None
+            }
+            None => {
+                let ingest = self.clone();
+                Some(tasks::spawn_owned("submission", async move {
+                    match ingest.acquire(&event, is_imported).await {
+                        // A pipeline that has stopped drops the reply.
+                        Some(held) => drop(ingest.queue.send(evaluation(event, reply, held))),
+                        None => drop(reply.send(stopping())),
+                    }
+                }))
+            }
+        };
+        outcome.await.unwrap_or_else(|_| {
+            Answer::unverified(Cause::Error, Reason::error("the event could not be processed"))
+        })
+    }
+
+    /// Acquires all permits for an event if they are available now.
+    fn try_acquire(&self, event: &Event, is_imported: bool) -> Option<IngestPermits> {
+        let imported = match is_imported {
+            true => Some(self.imports.clone().try_acquire_owned().ok()?),
+            false => None,
+        };
+        let turn = self.inflight.try_acquire(event)?;
+        let memory = self.memory.clone().try_acquire_many_owned(kib(event)).ok()?;
+        let permit = self.permits.clone().try_acquire_owned().ok()?;
+        Some(IngestPermits { _permits: [memory, permit], _imported: imported, _turn: turn })
+    }
+
+    /// Waits for the permits; `None` when the pipeline stops. Must be polled continuously: a permit that is
+    /// assigned to a future that is not polled stays unavailable to the others.
+    async fn acquire(&self, event: &Event, is_imported: bool) -> Option<IngestPermits> {
+        // First, because a submission that waits for this permit must not hold any that others need.
+        let imported = match is_imported {
+            true => Some(self.imports.clone().acquire_owned().await.ok()?),
+            false => None,
+        };
+        let turn = self.inflight.acquire(event).await;
+        let memory = self.memory.clone().acquire_many_owned(kib(event)).await.ok()?;
+        let permit = self.permits.clone().acquire_owned().await.ok()?;
+        Some(IngestPermits { _permits: [memory, permit], _imported: imported, _turn: turn })
+    }
+
+    /// Whether another gateway of this relay has accepted the event from its client.
+    fn is_from_replica(&self, origin: &Origin) -> bool {
+        origin.topic().is_some_and(|topic| self.routing.private.way_out(topic) == WayOut::Replicas)
+    }
+
+    /// Applies NIP-70: only its authenticated author may publish a protected event, and reposts are refused.
+    fn protection(&self, event: &Event, origin: &Origin) -> Option<Reason> {
+        if event.embeds_protected() && !self.is_from_replica(origin) {
+            return Some(Reason::restricted(
+                "reposts of protected events are not accepted (NIP-70)",
+            ));
+        }
+        if !event.is_protected() {
+            return None;
+        }
+        match origin {
+            Origin::Client { viewer, .. } if viewer.is_author(event) => None,
+            // The operator may import files with protected events, which were once accepted from their authors.
+            Origin::Import => None,
+            Origin::Client { .. } => Some(Reason::new(
+                Prefix::AuthRequired,
+                "only its author may publish a protected event (NIP-70)",
+            )),
+            // The members of a private topic are one relay, and the first of them has checked the author.
+            _ if origin.topic().is_some_and(|topic| self.routing.private.contains(topic)) => None,
+            _ => Some(Reason::restricted(
+                "protected events are accepted only from their author (NIP-70)",
+            )),
+        }
+    }
+
+    /// Why a request to vanish does not apply here (NIP-62). A request that names this relay applies only
+    /// when a client publishes it here or at a replica, because all gateways share the loopback URLs.
+    fn vanish_refusal(&self, event: &Event, origin: &Origin) -> Option<Reason> {
+        let names_us = |url| self.own_urls.contains_from_elsewhere(url);
+        if event.asks_all_relays_to_vanish()
+            || self.is_from_replica(origin) && event.tag_values("relay").any(names_us)
+        {
+            return None;
+        }
+        let Origin::Client { address, viewer, .. } = origin else {
+            return Some(Reason::restricted(
+                "a request to vanish from one relay stays there (NIP-62)",
+            ));
+        };
+        // Other relays have the same private URLs, so an old request may be a replay.
+        let is_fresh = event.created_at.abs_diff(unix_now()) <= MAX_VANISH_AGE_S;
+        // From another machine, a loopback URL may mean any gateway.
+        let own = if address.is_loopback() {
+            |own: &OwnUrls, url: &str| own.contains(url)
+        } else {
+            |own: &OwnUrls, url: &str| own.contains_from_elsewhere(url)
+        };
+        if event
+            .tag_values("relay")
+            .any(|url| own(&self.own_urls, url) || is_fresh && viewer.urls().contains(url))
+        {
+            return None;
+        }
+        Some(Reason::invalid("the request to vanish does not name this relay (relay.url, NIP-62)"))
+    }
+
+    /// Refuses new events, waits for those in flight, and stops the worker threads.
+    pub async fn stop(&self) {
+        // Having all permits means that nothing is in flight.
+        let all = u32::try_from(MAX_IN_FLIGHT).unwrap_or(u32::MAX);
+        let _all = self.permits.acquire_many(all).await;
+        self.permits.close();
+        let workers = std::mem::take(&mut *self.workers.lock());
+        for _ in &workers {
+            let _ = self.queue.send(Job::Stop);
+        }
+        let _ = tasks::blocking(move || {
+            workers.into_iter().for_each(|worker| drop(worker.join()));
+        })
+        .await;
+    }
+}
+
+/// The size that an event counts for in the memory limit, in KiB.
+fn kib(event: &Event) -> u32 {
+    let kib = u32::try_from(event.json().len() / 1_024 + 1).unwrap_or(u32::MAX);
+    kib.min(MAX_KIB_IN_FLIGHT)
+}
+
+fn stopping() -> Answer {
+    Answer::unverified(Cause::Error, Reason::error("the gateway is shutting down"))
+}
+
+#[cfg(test)]
+mod tests;

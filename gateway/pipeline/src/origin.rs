@@ -1,0 +1,189 @@
+//! The origin of an event: client, peer, import or relay.
+
+use std::{
+    fmt,
+    net::{IpAddr, Ipv6Addr},
+    sync::Arc,
+};
+
+use nostr_gateway_protocol::{TopicName, hex};
+
+use super::{Role, Viewer};
+
+/// An iroh endpoint id: the ed25519 public key of another gateway.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct PeerId(pub [u8; 32]);
+
+impl fmt::Display for PeerId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(&self.0))
+    }
+}
+
+impl fmt::Debug for PeerId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(&self.0[..5]))
+    }
+}
+
+/// Prefixes of the log names of swarms and of upstream relays.
+const SWARM: &str = "topic/";
+const UPSTREAM: &str = "upstream/";
+
+/// Where an event came from. It is never sent back there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Origin {
+    /// A websocket connection to this relay, with its authenticated keys.
+    Client { connection: u64, address: IpAddr, viewer: Arc<Viewer> },
+    /// A gossip message; `peer` is only the last hop.
+    Gossip { topic: TopicName, peer: PeerId },
+    /// Fetched from a peer over our own ALPN, after the topic announced it.
+    Fetch { topic: TopicName, peer: PeerId },
+    /// Fetched from a peer during a reconciliation.
+    Sync { topic: TopicName, peer: PeerId },
+    /// A file that the operator imports.
+    Import,
+    /// Another relay. `stream` is the name in `[[upstream]]`; the URL is normalized
+    /// ([`nostr_gateway_protocol::normal_url`]).
+    Upstream { stream: Arc<str>, url: Arc<str> },
+}
+
+impl Origin {
+    /// All values of [`Self::kind`].
+    pub const KINDS: [&str; 6] = ["client", "gossip", "fetch", "sync", "import", "upstream"];
+
+    /// The kind of origin, for logs, metrics, manifests and plugins.
+    pub const fn kind(&self) -> &'static str {
+        match self {
+            Self::Client { .. } => "client",
+            Self::Gossip { .. } => "gossip",
+            Self::Fetch { .. } => "fetch",
+            Self::Sync { .. } => "sync",
+            Self::Import => "import",
+            Self::Upstream { .. } => "upstream",
+        }
+    }
+
+    /// The topic that delivered the event, whose swarm therefore has it.
+    pub fn topic(&self) -> Option<&TopicName> {
+        match self {
+            Self::Gossip { topic, .. } | Self::Fetch { topic, .. } | Self::Sync { topic, .. } => {
+                Some(topic)
+            }
+            Self::Client { .. } | Self::Import | Self::Upstream { .. } => None,
+        }
+    }
+
+    /// The same origin, but a client has the operator's access.
+    pub fn by_operator(mut self) -> Self {
+        if let Self::Client { viewer, .. } = &mut self {
+            *viewer = Arc::new(Role::Operator.into());
+        }
+        self
+    }
+
+    /// The read access of the client that published the event.
+    pub fn viewer(&self) -> Option<&Viewer> {
+        match self {
+            Self::Client { viewer, .. } => Some(viewer),
+            _ => None,
+        }
+    }
+
+    /// Whether a client or the operator submitted this event on purpose, rather than a peer or relay offering
+    /// all it has.
+    pub const fn is_explicit(&self) -> bool {
+        matches!(self, Self::Client { .. } | Self::Import)
+    }
+
+    /// The name of the origin in the event log; see [`super::LogEntry::origin`].
+    pub fn log_name(&self) -> String {
+        match self {
+            Self::Client { .. } | Self::Import => self.kind().to_owned(),
+            Self::Gossip { topic, .. } | Self::Fetch { topic, .. } | Self::Sync { topic, .. } => {
+                swarm_name(topic)
+            }
+            Self::Upstream { stream, url } => relay_name(stream, url),
+        }
+    }
+
+    /// Parses a log name. The log does not record which client or peer it was.
+    pub fn of_log_name(name: &str) -> Self {
+        let topic = name.strip_prefix(SWARM).and_then(|topic| TopicName::new(topic).ok());
+        if let Some(topic) = topic {
+            return Self::Gossip { topic, peer: PeerId([0; 32]) };
+        }
+        match name.strip_prefix(UPSTREAM) {
+            Some(relay) => {
+                let (stream, url) = relay.split_once('/').unwrap_or((relay, ""));
+                Self::Upstream { stream: stream.into(), url: url.into() }
+            }
+            None if name == Self::Import.kind() => Self::Import,
+            None => Self::Client {
+                connection: 0,
+                address: Ipv6Addr::UNSPECIFIED.into(),
+                viewer: Arc::default(),
+            },
+        }
+    }
+}
+
+/// The log name of events that a relay delivered to a stream. Stream names contain no slash.
+pub fn relay_name(stream: &str, url: &str) -> String {
+    format!("{UPSTREAM}{stream}/{url}")
+}
+
+/// Whether a log name stands for the relay with this URL, through any stream. Older entries name only the
+/// stream, so they match every relay of it.
+pub fn is_from_relay(log_name: &str, stream: &str, url: &str) -> bool {
+    let Some(origin) = log_name.strip_prefix(UPSTREAM) else { return false };
+    match origin.split_once('/') {
+        Some((_, origin)) => origin == url,
+        None => origin == stream,
+    }
+}
+
+/// Whether a log name stands for the swarm of any topic.
+pub fn is_from_swarm(log_name: &str) -> bool {
+    log_name.starts_with(SWARM)
+}
+
+/// The log name of all events that a topic's swarm delivered.
+pub fn swarm_name(topic: &TopicName) -> String {
+    format!("{SWARM}{topic}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_names_preserve_the_kind_of_origin() {
+        let topic = TopicName::new("x").unwrap();
+        let peer = PeerId([7; 32]);
+        let viewer = Arc::default();
+        for origin in [
+            Origin::Client { connection: 7, address: [127, 0, 0, 1].into(), viewer },
+            Origin::Gossip { topic, peer },
+            Origin::Import,
+            Origin::Upstream { stream: "s".into(), url: "wss://a/x".into() },
+        ] {
+            let name = origin.log_name();
+            let again = Origin::of_log_name(&name);
+            assert_eq!((again.kind(), again.log_name()), (origin.kind(), name));
+        }
+        assert_eq!(Origin::of_log_name("upstream/s").kind(), "upstream");
+    }
+
+    #[test]
+    fn log_names_identify_the_relay() {
+        let origin = Origin::Upstream { stream: "s".into(), url: "wss://a/x".into() };
+        let name = origin.log_name();
+        assert!(is_from_relay(&name, "s", "wss://a/x"));
+        assert!(is_from_relay(&name, "t", "wss://a/x"), "through any stream");
+        assert!(!is_from_relay(&name, "s", "wss://a"));
+        assert!(is_from_relay("upstream/s", "s", "wss://a"), "the older format");
+        assert!(!is_from_relay("upstream/t", "s", "wss://a"));
+        assert!(!is_from_relay("client", "s", "wss://a"));
+    }
+}

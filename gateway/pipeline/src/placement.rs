@@ -1,0 +1,497 @@
+//! Computes the audience and the topics of an event. This is the only place that decides them, for every way
+//! in, and it does no I/O. `docs/sharing.md` has the rules as tables.
+//!
+//! It first places the event as if it were new, from its way in and from the events that it refers to. If the
+//! gateway knows the event, its present audience then widens only as far as this way in has the authority.
+
+use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, kinds};
+
+use super::{
+    Audience, LocalReason, Origin, Placement, Remark, Routing, SharingRule, Target, Viewer, WayOut,
+};
+
+/// The way in of an event.
+#[derive(Debug)]
+pub(super) struct WayIn {
+    pub origin: Origin,
+    pub target: Target,
+    /// See [`Target::topics`].
+    pub topics: Vec<TopicName>,
+    /// Unix seconds.
+    pub received_at: u64,
+}
+
+/// What the gateway knows about an event, and about those that it refers to.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Related {
+    /// Where the event is. For a private one, also where it was, or will be after its review.
+    pub present: Option<Placement>,
+    /// The version that it replaces, the events that it deletes (NIP-09), or those of its author (NIP-62).
+    pub affected: Vec<Placement>,
+    /// It deletes an event that is unknown here.
+    pub has_unknown_target: bool,
+    /// The private events that it names.
+    pub answered: Vec<Placement>,
+}
+
+/// What plugins have said about the topics of an event.
+#[derive(Debug, Default)]
+pub(super) struct PluginChoice {
+    /// Topics in place of those of routing.
+    pub route: Option<Vec<TopicName>>,
+    pub withheld: Vec<TopicName>,
+}
+
+/// Where an event goes.
+#[derive(Debug)]
+pub(super) struct Placed {
+    pub placement: Placement,
+    /// Where it would go if it were new. A local event has the topics that it would enter if it were shared.
+    /// Plugins see these, so that their verdict does not reveal what is stored.
+    pub wanted: Placement,
+    pub hold: Option<Hold>,
+    pub remark: Option<Remark>,
+}
+
+/// An event's audience is decided in some seconds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hold {
+    pub client: i64,
+    /// The audience afterwards. [`LocalReason::Held`] means public, unless the client proves to be a cache.
+    pub then: Audience,
+    pub topics: Vec<TopicName>,
+}
+
+/// What a way in may do to an event that the gateway knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Authority {
+    /// Nothing: an untrusted client with an event of others.
+    None,
+    /// Share a copy or an old event that is local.
+    ShareCopy,
+    /// Share any local event.
+    ShareLocal,
+    /// Widen any audience.
+    Deliberate,
+}
+
+/// Places an event. `is_hidden` means that its sender may not learn that the gateway knows it.
+///
+/// # Errors
+/// With the reason why the event is refused.
+pub(super) fn place(
+    event: &Event,
+    way: &WayIn,
+    related: &Related,
+    plugins: &PluginChoice,
+    routing: &Routing,
+    is_hidden: bool,
+) -> Result<Placed, Reason> {
+    let placing = Placing { event, way, related, plugins, routing };
+    let (mut wanted, mut remark) = placing.as_new();
+    if let Target::Routed(SharingRule { refusal_of_protected: Some(why), .. }) = way.target
+        && event.is_protected()
+        && !wanted.audience.is_private()
+    {
+        return Err(Reason::blocked(why));
+    }
+    wanted.writer = placing.client().and_then(Viewer::writer).or(wanted.writer);
+    wanted.is_from_relay |= placing.is_from_relay();
+    let (mut placement, mut hold) = placing.hold(&wanted);
+    if placement.audience == Audience::Public {
+        placement.writer = None;
+    }
+    if let Some(present) = &related.present {
+        let widened = placing.widen(present, &placement);
+        let asks_for_more = hold.is_some()
+            || placement.audience == Audience::Public
+            || placement.topics.iter().any(|topic| !present.topics.contains(topic));
+        let is_denied = widened.is_none() && asks_for_more;
+        if is_denied && !is_hidden && placing.names_private_topics() && placing.client().is_some() {
+            return Err(placing.not_its_author());
+        }
+        hold = hold.filter(|_| widened.is_some());
+        placement = widened.unwrap_or_else(|| placing.unchanged(present));
+        if !is_hidden {
+            let is_as_new =
+                placement.audience == wanted.audience && placement.audience.is_private();
+            remark = if is_denied { Some(Remark::Unchanged) } else { remark.filter(|_| is_as_new) };
+        }
+    }
+    Ok(Placed { placement, wanted, hold, remark })
+}
+
+/// The audience that a deletion request (NIP-09) may not exceed, because it reveals the ids of its targets.
+/// It is one signed event, so it enters only the topics that all private targets share.
+pub fn limit_of_deletion(request: &Event, targets: &[Placement]) -> Option<Placement> {
+    let is_unshared = |target: &Placement| {
+        matches!(target.audience, Audience::Parties | Audience::Local(LocalReason::Barred))
+    };
+    // Replicas have confidential events, too.
+    let are_in_topics =
+        !targets.is_empty() && targets.iter().all(|t| t.audience == Audience::Private);
+    let topics = if kinds::deletes_confidential(request) && !are_in_topics
+        || targets.iter().any(is_unshared)
+    {
+        Vec::new()
+    } else {
+        common_topics(targets.iter().filter(|target| target.audience.is_private()))?
+    };
+    let audience = if topics.is_empty() { Audience::Parties } else { Audience::Private };
+    Some(Placement::new(audience, topics))
+}
+
+/// The topics that all of the events are in; `None` if there are no events.
+fn common_topics<'p>(mut events: impl Iterator<Item = &'p Placement>) -> Option<Vec<TopicName>> {
+    let mut topics = events.next()?.topics.clone();
+    events.for_each(|event| topics.retain(|topic| event.topics.contains(topic)));
+    Some(topics)
+}
+
+fn extend(topics: &mut Vec<TopicName>, more: impl IntoIterator<Item = TopicName>) {
+    for topic in more {
+        if !topics.contains(&topic) {
+            topics.push(topic);
+        }
+    }
+}
+
+struct Placing<'a> {
+    event: &'a Event,
+    way: &'a WayIn,
+    related: &'a Related,
+    plugins: &'a PluginChoice,
+    routing: &'a Routing,
+}
+
+impl Placing<'_> {
+    fn as_new(&self) -> (Placement, Option<Remark>) {
+        let answer = self.as_answer();
+        let mut placement = match (&answer, &self.way.target) {
+            (Some((topic, _)), _) => Placement::private(self.allowed(topic.iter().cloned())),
+            (_, Target::Marked(marked)) if marked.audience.is_private() => Placement {
+                is_from_relay: marked.is_from_relay,
+                ..Placement::private(self.allowed(self.way.topics.clone()))
+            },
+            (_, Target::Approved(decided)) => {
+                Placement { topics: self.way.topics.clone(), ..decided.clone() }
+            }
+            (
+                _,
+                Target::Routed(_)
+                | Target::Topics(_)
+                | Target::Marked(_)
+                | Target::Shared(_)
+                | Target::Released(_),
+            ) => self.by_topics(),
+        };
+        if kinds::is_for_parties_only(self.event.kind) {
+            placement.audience = Audience::Parties;
+        }
+        let unusual =
+            || Remark::of(self.event, &placement, &self.routing.private, self.way.received_at);
+        let remark = match (answer, placement.audience) {
+            (Some((None, remark)), _) => remark,
+            (Some((Some(_), remark)), _) => unusual().or(remark),
+            _ if self.is_request() => None,
+            (_, Audience::Local(LocalReason::Held)) => None,
+            // Without a default topic, the gateway is a plain relay for its clients.
+            (_, Audience::Local(LocalReason::Barred) | Audience::Parties)
+                if placement.topics.is_empty() && !self.routing.has_default() =>
+            {
+                None
+            }
+            _ => unusual(),
+        };
+        (placement, remark)
+    }
+
+    /// For an answer to private events: the topic that it goes to, if there is exactly one, and the remark.
+    fn as_answer(&self) -> Option<(Option<TopicName>, Option<Remark>)> {
+        let Self { event, way, related, routing, .. } = self;
+        let may_enter = match &way.target {
+            Target::Routed(rule) => rule.local != Some(LocalReason::Fetched),
+            Target::Topics(_) if self.names_private_topics() || self.is_deliberate() => {
+                return None;
+            }
+            Target::Topics(topics) => !topics.is_empty(),
+            // What it answers became private during the hold. Its client may use the topic if it is trusted, or
+            // has written that, too.
+            Target::Released(_) => related.present.as_ref().is_some_and(|present| {
+                present.writer.is_none()
+                    || related.answered.iter().all(|target| target.writer == present.writer)
+            }),
+            Target::Marked(_) | Target::Shared(_) | Target::Approved(_) => return None,
+        };
+        if !way.origin.is_explicit()
+            || related.present.as_ref().is_some_and(|present| present.audience == Audience::Public)
+            || self.is_request()
+            || kinds::is_list_or_profile(event.kind)
+            || kinds::is_confidential(event.kind)
+            || routing.is_personal(event)
+        {
+            return None;
+        }
+        let targets = related.answered.iter().chain(&related.affected).filter(|target| {
+            matches!(target.audience, Audience::Private | Audience::Isolated)
+                && !target.is_from_relay
+        });
+        let mut topics = common_topics(targets.clone())?;
+        let may_use = |topic: &TopicName| {
+            routing.private.contains(topic)
+                && self.client().is_none_or(|viewer| viewer.may_read_topic(topic))
+        };
+        topics.retain(|topic| may_enter && may_use(topic));
+        Some(match topics.as_slice() {
+            [topic] => {
+                let is_usual =
+                    way.topics == topics && routing.private.way_out(topic) == WayOut::Replicas;
+                (Some(topic.clone()), (!is_usual).then(|| Remark::Answer(topic.clone())))
+            }
+            // Any remark would tell a stranger that it has named a private event.
+            _ => {
+                let knows_all = self.client().is_none_or(Viewer::is_trusted)
+                    || targets.clone().all(|target| target.topics.iter().any(may_use));
+                (None, knows_all.then_some(Remark::NotShared))
+            }
+        })
+    }
+
+    /// Places an event by the topics that were named or routed, and by those of the events that it affects.
+    fn by_topics(&self) -> Placement {
+        let Self { event, way, related, routing, .. } = self;
+        let private = &routing.private;
+        // A request to delete direct messages is applied, but does not enter the topic that delivered it.
+        let own = way.origin.topic().filter(|_| !kinds::deletes_confidential(event));
+        // If a public topic delivered a request, it is known there, and members would notice its absence.
+        if event.kind == kinds::DELETION
+            && own.is_none_or(|own| private.contains(own))
+            && let Some(limit) = limit_of_deletion(event, &related.affected)
+        {
+            let mut topics = self.allowed(limit.topics.into_iter().filter(|t| private.contains(t)));
+            extend(&mut topics, own.cloned());
+            let audience = if topics.is_empty() { Audience::Parties } else { Audience::Private };
+            return Placement::new(audience, topics);
+        }
+        let local = self.local_reason();
+        // Plugins choose among topics only where the sender has not chosen a private one.
+        let is_fixed = self.names_private_topics() && !self.is_from_relay()
+            || matches!(way.target, Target::Shared(_));
+        let mut topics = match &self.plugins.route {
+            Some(route) if !is_fixed => routing.ours(route),
+            _ if self.is_resolved() && matches!(way.target, Target::Routed(_)) => Vec::new(),
+            _ => way.topics.clone(),
+        };
+        extend(&mut topics, own.cloned());
+        let is_barred = kinds::barred_for_good(event).is_some();
+        let is_allowed = |topic: &TopicName| {
+            (!is_barred || private.contains(topic)) && !self.plugins.withheld.contains(topic)
+        };
+        topics.retain(is_allowed);
+        let is_for_private = private.are_all_private(&topics);
+        let has_public_target = related.affected.iter().any(|t| t.audience == Audience::Public);
+        let is_request = self.is_request();
+        if is_request && local.is_some() && has_public_target && !is_for_private {
+            topics.clear();
+        }
+        // Requests follow their targets. So does a new version, unless it is only for private topics.
+        if !way.target.is_decided() && (is_request || !is_for_private && !is_barred) {
+            let affected = related.affected.iter().flat_map(|target| &target.topics);
+            extend(&mut topics, routing.ours(affected).into_iter().filter(is_allowed));
+        }
+        // A held event was not private, or it would not have been held.
+        let is_private = private.are_all_private(&topics)
+            && !way.target.is_decided()
+            && (is_for_private || is_barred || is_request && !has_public_target);
+        // A cache writes back all that it reads, which must not move events to a private default topic.
+        let is_copy = related.present.is_some()
+            && matches!(local, Some(LocalReason::Localhost | LocalReason::CachingClient));
+        let audience = match local {
+            _ if is_private && !is_copy => Audience::Private,
+            _ if is_barred => Audience::Local(LocalReason::Barred),
+            Some(reason) if !(is_request && has_public_target) => Audience::Local(reason),
+            _ => Audience::Public,
+        };
+        Placement::new(audience, topics)
+    }
+
+    /// Why the event stays local unless it is routed only to private topics.
+    fn local_reason(&self) -> Option<LocalReason> {
+        let by_rule = match &self.way.target {
+            Target::Routed(rule) => rule.local,
+            // `import --no-topics`.
+            Target::Topics(topics) if topics.is_empty() && self.way.origin == Origin::Import => {
+                None
+            }
+            Target::Topics(topics)
+                if topics.is_empty() && self.is_from_relay() && self.plugins.route.is_none() =>
+            {
+                return self.routing.local_reason(self.event).map(|_| LocalReason::Mirrored);
+            }
+            Target::Topics(_)
+            | Target::Marked(_)
+            | Target::Shared(_)
+            | Target::Released(_)
+            | Target::Approved(_) => return None,
+        };
+        if let Some(reason) = self.routing.local_reason(self.event) {
+            return Some(reason);
+        }
+        // Other local targets may be copies of what relays have, so their deletion is shared.
+        let mut of_targets = self.related.affected.iter().map(|target| match target.audience {
+            Audience::Local(reason) if reason.is_inherent() => Some(reason),
+            _ => None,
+        });
+        let first = of_targets.next().flatten();
+        first
+            .filter(|_| self.is_resolved() && of_targets.all(|reason| reason.is_some()))
+            .or(by_rule)
+    }
+
+    /// What is stored now, and what follows after a hold.
+    fn hold(&self, wanted: &Placement) -> (Placement, Option<Hold>) {
+        let mut now = wanted.clone();
+        if matches!(wanted.audience, Audience::Local(_)) {
+            now.topics.clear();
+        }
+        let Target::Routed(rule) = self.way.target else { return (now, None) };
+        let may_become_private = match wanted.audience {
+            Audience::Public => true,
+            Audience::Local(reason) => !reason.is_inherent(),
+            Audience::Parties | Audience::Private | Audience::Isolated => false,
+        };
+        let present = self.related.present.as_ref().map(|present| present.audience);
+        let waits = (rule.waits || present == Some(Audience::Local(LocalReason::Waiting)))
+            && may_become_private
+            && self.event.class() != kinds::Class::Ephemeral
+            && !self.is_resolved()
+            && self.event.kind != kinds::VANISH
+            && present.is_none_or(|present| {
+                present != Audience::Public && wanted.audience == Audience::Public
+            });
+        if waits {
+            (now.audience, now.topics) = (Audience::Local(LocalReason::Waiting), Vec::new());
+        }
+        let is_held = waits || wanted.audience == Audience::Local(LocalReason::Held);
+        let hold = is_held.then(|| Hold {
+            client: rule.client,
+            then: wanted.audience,
+            topics: wanted.topics.clone(),
+        });
+        (now, hold)
+    }
+
+    /// The placement of a known event after this copy; `None` if the copy may not change it.
+    fn widen(&self, present: &Placement, wanted: &Placement) -> Option<Placement> {
+        let authority = self.authority(present);
+        let is_allowed = match present.audience {
+            Audience::Public => true,
+            // Direct messages enter only private topics, and leave only to replicas.
+            Audience::Parties if self.event.kind != kinds::DELETION => true,
+            Audience::Local(reason) if reason.is_inherent() => {
+                matches!(authority, Authority::ShareLocal | Authority::Deliberate)
+            }
+            Audience::Local(_) => authority != Authority::None,
+            // Its topic was not joined when it was first imported.
+            Audience::Isolated if matches!(self.way.target, Target::Marked(_)) => {
+                wanted.audience.is_private()
+            }
+            // A timeline in a private topic brought it back during its hold. A client's copy would have ended that.
+            Audience::Private if matches!(self.way.target, Target::Released(_)) => {
+                present.is_from_relay
+            }
+            Audience::Parties | Audience::Private | Audience::Isolated => {
+                authority == Authority::Deliberate
+            }
+        };
+        if !is_allowed {
+            return None;
+        }
+        let audience = match (present.audience, wanted.audience) {
+            (Audience::Local(LocalReason::Waiting), wanted) if self.way.target.is_decided() => {
+                wanted
+            }
+            (Audience::Public, _) | (_, Audience::Local(_)) => present.audience,
+            (Audience::Private, Audience::Isolated | Audience::Parties) => Audience::Private,
+            (_, wanted) => wanted,
+        };
+        let mut widened = Placement { audience, ..self.unchanged(present) };
+        extend(&mut widened.topics, wanted.topics.iter().cloned());
+        widened.is_from_relay |= wanted.is_from_relay;
+        Some(widened)
+    }
+
+    /// The present placement. A topic may have been left, or become public, since the event entered it.
+    fn unchanged(&self, present: &Placement) -> Placement {
+        let mut same = present.clone();
+        same.is_from_relay |= self.is_from_relay();
+        same.topics.retain(|topic| self.routing.private.contains(topic));
+        if same.audience == Audience::Private && same.topics.is_empty() {
+            same.audience = Audience::Isolated;
+        }
+        same
+    }
+
+    fn authority(&self, present: &Placement) -> Authority {
+        match (&self.way.origin, &self.way.target) {
+            // The members of that topic have the event.
+            (Origin::Gossip { .. } | Origin::Fetch { .. } | Origin::Sync { .. }, _) => {
+                Authority::Deliberate
+            }
+            (Origin::Import | Origin::Upstream { .. }, _) => Authority::ShareCopy,
+            (Origin::Client { .. }, Target::Released(_) | Target::Approved(_)) => {
+                Authority::ShareLocal
+            }
+            (Origin::Client { .. }, _) if self.is_deliberate() => Authority::Deliberate,
+            (Origin::Client { viewer, .. }, _)
+                if viewer.is_trusted()
+                    || viewer.is_author(self.event)
+                    || viewer.is_writer(present.writer) =>
+            {
+                Authority::ShareLocal
+            }
+            (Origin::Client { .. }, _) => Authority::None,
+        }
+    }
+
+    /// Whether the operator, a local program or the author has named the topic.
+    fn is_deliberate(&self) -> bool {
+        matches!(self.way.target, Target::Topics(_) | Target::Shared(_))
+            && self
+                .client()
+                .is_some_and(|viewer| viewer.is_trusted() || viewer.is_author(self.event))
+    }
+
+    fn not_its_author(&self) -> Reason {
+        let has_keys = self.client().is_some_and(|viewer| !viewer.keys().is_empty());
+        let prefix = if has_keys { Prefix::Restricted } else { Prefix::AuthRequired };
+        Reason::new(prefix, "this event is stored here, and only its author may add it to a topic")
+    }
+
+    fn allowed(&self, topics: impl IntoIterator<Item = TopicName>) -> Vec<TopicName> {
+        topics.into_iter().filter(|topic| !self.plugins.withheld.contains(topic)).collect()
+    }
+
+    fn client(&self) -> Option<&Viewer> {
+        self.way.origin.viewer()
+    }
+
+    fn names_private_topics(&self) -> bool {
+        matches!(self.way.target, Target::Topics(_))
+            && self.routing.private.are_all_private(&self.way.topics)
+    }
+
+    fn is_from_relay(&self) -> bool {
+        matches!(self.way.origin, Origin::Upstream { .. })
+    }
+
+    fn is_request(&self) -> bool {
+        matches!(self.event.kind, kinds::DELETION | kinds::VANISH)
+    }
+
+    /// Whether it is a deletion request whose targets are all known, so that it needs no routing.
+    fn is_resolved(&self) -> bool {
+        let Related { affected, has_unknown_target, .. } = self.related;
+        self.event.kind == kinds::DELETION && !affected.is_empty() && !has_unknown_target
+    }
+}

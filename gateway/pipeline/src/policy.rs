@@ -1,0 +1,189 @@
+//! Traits through which the pipeline and other modules consult plugins.
+
+use std::{any::Any, sync::mpsc};
+
+use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
+
+use super::{Decision, Origin};
+
+/// The direction in which an event is about to go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction<'a> {
+    In,
+    /// Outbound to the topics of the [`Context`].
+    ToTopics,
+    /// Outbound to another relay, through the stream of this name.
+    ToUpstream(&'a str),
+}
+
+/// Context that the policy receives with the event.
+#[derive(Debug)]
+pub struct Context<'a> {
+    pub direction: Direction<'a>,
+    pub origin: &'a Origin,
+    /// The topics chosen by routing. For [`Direction::ToTopics`]: those that the event is about to enter.
+    pub topics: &'a [TopicName],
+    /// Seconds since the Unix epoch.
+    pub received_at: u64,
+}
+
+/// Decides about events. Implemented by the plugin chain.
+pub trait Policy: Send + Sync + 'static {
+    /// Creates the worker for one thread, on that thread. It stays there.
+    fn worker(&self) -> Box<dyn PolicyWorker>;
+
+    /// Whether any plugin checks events in this direction. If not, callers skip the policy.
+    fn has_plugins_for(&self, direction: Direction<'_>) -> bool {
+        let _ = direction;
+        false
+    }
+
+    /// The first of these plugins that is missing or disabled.
+    fn missing_plugin(&self, plugins: &[String]) -> Option<String> {
+        plugins.first().cloned()
+    }
+}
+
+/// The result of one step of a policy worker.
+pub enum PolicyStep {
+    Decided(Decision),
+    /// The decision needs an answer from outside this process. Other events are processed meanwhile.
+    Asks(Box<dyn ExternalQuery>),
+}
+
+/// A query to something outside this process.
+pub trait ExternalQuery: Send {
+    /// Sends the query without blocking. `answered` is called at most once, on any thread, perhaps before
+    /// this returns; it is dropped uncalled if no answer can come.
+    fn put(self: Box<Self>, answered: Box<dyn FnOnce(ExternalAnswer) + Send>);
+}
+
+/// The answer to a [`ExternalQuery`]. Only the policy that sent the query can read it.
+pub struct ExternalAnswer(pub Box<dyn Any + Send>);
+
+/// Evaluates events on one thread, synchronously.
+pub trait PolicyWorker {
+    /// Decides about an inbound event, and blocks until external queries are answered.
+    fn evaluate(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> Decision;
+
+    /// Decides about an inbound event without waiting for anything outside this process.
+    fn begin_evaluation(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> PolicyStep {
+        PolicyStep::Decided(self.evaluate(event, context))
+    }
+
+    /// Continues with an event after its external query was answered. Any worker of the policy can do it.
+    fn resume(
+        &mut self,
+        event: &VerifiedEvent,
+        context: &Context<'_>,
+        answer: ExternalAnswer,
+    ) -> PolicyStep {
+        let _ = (event, context, answer);
+        PolicyStep::Decided(Decision::Reject(Reason::error("no query was pending")))
+    }
+
+    /// Takes the id of the plugin that rejected or withheld the event in the last call, if one did.
+    fn take_rejecting_plugin(&mut self) -> Option<String> {
+        None
+    }
+
+    /// Called between two events when the policy may have changed. Must drop all state of the previous
+    /// policy.
+    fn refresh(&mut self) {}
+
+    /// Whether any plugin checks events in this direction. If not, callers skip the policy.
+    fn has_plugins_for(&self, direction: Direction<'_>) -> bool;
+
+    /// Decides about an outbound event: returns those of the context's topics that it may enter. For another
+    /// relay the topics do not matter and are returned unchanged.
+    ///
+    /// # Errors
+    /// When the event is withheld; for topics, when it may enter none of them.
+    fn check_outbound(
+        &mut self,
+        event: &VerifiedEvent,
+        context: &Context<'_>,
+    ) -> Result<Vec<TopicName>, Withheld>;
+}
+
+/// Blocks until an event is decided, for workers whose [`PolicyWorker::begin_evaluation`] makes external queries.
+pub fn wait_for_decision(
+    worker: &mut dyn PolicyWorker,
+    event: &VerifiedEvent,
+    context: &Context<'_>,
+) -> Decision {
+    let mut evaluated = worker.begin_evaluation(event, context);
+    loop {
+        let question = match evaluated {
+            PolicyStep::Decided(decision) => return decision,
+            PolicyStep::Asks(question) => question,
+        };
+        let (answered, answer) = mpsc::sync_channel(1);
+        question.put(Box::new(move |answer| drop(answered.send(answer))));
+        evaluated = match answer.recv() {
+            Ok(answer) => worker.resume(event, context, answer),
+            Err(_) => {
+                PolicyStep::Decided(Decision::Reject(Reason::error("the plugin did not answer")))
+            }
+        };
+    }
+}
+
+/// The reason why an event is withheld.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Withheld {
+    Because(Reason),
+    /// Its sender must not notice.
+    Silently,
+}
+
+/// Decides which topics a client's visit may join. Implemented by plugins.
+pub trait VisitPolicy: Send + Sync + 'static {
+    /// May block as long as a plugin may run, so do not call it on an async worker thread.
+    fn may_visit(&self, topic: &TopicName) -> bool;
+}
+
+/// A private topic whose admin key is on this gateway, as a rotation policy sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RotationQuestion {
+    pub name: TopicName,
+    pub epoch: u64,
+    /// When the epoch began; Unix seconds.
+    pub since: u64,
+    /// Unix seconds.
+    pub now: u64,
+    pub members: Vec<RotationMember>,
+}
+
+/// A member as a rotation policy sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RotationMember {
+    /// Endpoint id, hexadecimal.
+    pub id: String,
+    pub is_self: bool,
+    /// When it joined the roster; Unix seconds.
+    pub since: Option<u64>,
+    /// When it was last in contact; Unix seconds.
+    pub last_seen: Option<u64>,
+}
+
+/// The decision of a rotation policy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RotationAnswer {
+    Keep,
+    Rotate {
+        /// For how many seconds events under the old secret are still accepted.
+        grace: u32,
+        /// Endpoint ids of members to exclude, hexadecimal. Not validated.
+        exclude: Vec<String>,
+    },
+}
+
+/// Decides when the secrets of private topics are rotated. Implemented by plugins.
+pub trait RotationPolicy: Send + Sync + 'static {
+    /// Whether no plugin decides about rotations.
+    fn is_empty(&self) -> bool;
+
+    /// May block as long as a plugin may run, so do not call it on an async worker thread.
+    fn decide(&self, question: &RotationQuestion) -> RotationAnswer;
+}

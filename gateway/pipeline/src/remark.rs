@@ -1,0 +1,70 @@
+//! Tells the sender of an accepted event that it did not go the usual way.
+
+use std::fmt;
+
+use nostr_gateway_protocol::{Event, TopicName, kinds};
+
+use super::{Audience, LocalReason, Placement, PrivateTopics};
+
+/// The text of an `OK true`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Remark {
+    Local(LocalReason),
+    /// It reaches no other gateway, for this reason.
+    Undeliverable(&'static str),
+    /// It answers an event of this private topic.
+    Answer(TopicName),
+    /// It answers events of several private topics, which the text must not name.
+    NotShared,
+    /// It is stored, and this copy does not widen its audience.
+    Unchanged,
+}
+
+impl Remark {
+    /// Why an event with this placement reaches no other gateway. `now` is in Unix seconds.
+    pub fn of(
+        event: &Event,
+        placement: &Placement,
+        private: &PrivateTopics,
+        now: u64,
+    ) -> Option<Self> {
+        let why = match placement.audience {
+            Audience::Public => return None,
+            Audience::Local(LocalReason::Barred) | Audience::Parties
+                if placement.topics.is_empty() =>
+            {
+                kinds::barred_for_good(event).unwrap_or("it deletes events that are not shared")
+            }
+            Audience::Local(reason) => return Some(Self::Local(reason)),
+            Audience::Isolated => "it is private, and in no topic of this gateway",
+            Audience::Private | Audience::Parties => {
+                let unjoined = "this gateway has left the private topic, or never shared it";
+                let mut why = unjoined;
+                for topic in placement.topics.iter().filter(|topic| private.is_joined(topic)) {
+                    why = private.way_out(topic).bars(event, now)?;
+                }
+                why
+            }
+        };
+        Some(Self::Undeliverable(why))
+    }
+}
+
+impl fmt::Display for Remark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local(reason) => write!(f, "stored here only: {}", reason.text()),
+            Self::Undeliverable(why) => write!(f, "stored here only: {why}"),
+            Self::Answer(topic) => {
+                write!(
+                    f,
+                    "sent only to the private topic {topic}, because it refers to an event there"
+                )
+            }
+            Self::NotShared => f.write_str("stored here only"),
+            Self::Unchanged => f.write_str(
+                "duplicate: already have this event, and this copy does not share it further",
+            ),
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! Traits and types between the pipeline and the store. Sibling modules never import one another.
+
+use std::{collections::HashMap, sync::Arc};
+
+use futures_util::future::BoxFuture;
+use nostr_gateway_protocol::{
+    Event, EventId, Filter, PublicKey, TopicName, VerifiedEvent, hyperloglog::HyperLogLog,
+    kinds::TopicPart,
+};
+use tokio::sync::watch;
+
+use super::{
+    Hold, Origin, Placement, Previous, Reach, Related, Viewer,
+    review::{PendingReview, Queued},
+    scan::Scan,
+};
+
+/// Sequence number in the store's event log: assigned at commit, increasing, never reused. 0 is before the
+/// first.
+pub type Seq = u64;
+
+/// A failure of the store. The text says what to check and contains no event content.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+pub struct StoreError(pub String);
+
+impl StoreError {
+    /// Why events are refused while the disk is full. Clients see this text.
+    pub const DISK_FULL: &str = "the disk is full; nothing can be stored until there is room";
+}
+
+#[cfg(feature = "rusqlite")]
+impl From<rusqlite::Error> for StoreError {
+    fn from(error: rusqlite::Error) -> Self {
+        Self(format!("the database failed: {error}"))
+    }
+}
+
+/// What the store knows about an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    Unknown,
+    /// Stored, and in all of the given topics.
+    Known,
+    /// Stored, but missing from at least one of the given topics.
+    KnownElsewhere,
+    /// Deleted by its author, or by the recipient of a gift wrap (NIP-09).
+    Deleted,
+    /// Its author requested to vanish after creating it (NIP-62).
+    Vanished,
+    /// So old that retention would remove it at once.
+    PastRetention,
+    /// Deleted by the operator. It is accepted again when a client publishes or the operator imports it, but
+    /// not from peers or relays.
+    Removed,
+}
+
+/// One event to store.
+pub struct Write {
+    pub event: VerifiedEvent,
+    pub placement: Placement,
+    /// The placement takes a stored copy into account. Otherwise it must not widen the audience of one that
+    /// was committed since, with another signature.
+    pub is_known: bool,
+    pub hold: Option<Hold>,
+    /// A request to vanish (NIP-62) that applies to this relay.
+    pub vanish: bool,
+    /// Number of events in flight in the pipeline at that time, including this one. Tells the group commit
+    /// how many more writes to expect.
+    pub in_flight: usize,
+    pub origin: Origin,
+    /// Called once, after the commit or on failure.
+    pub done: Box<dyn FnOnce(Result<WriteOutcome, StoreError>) + Send>,
+}
+
+impl Write {
+    /// A write that has not passed the pipeline: for tests, of plugins, too.
+    pub fn direct(
+        event: VerifiedEvent,
+        placement: Placement,
+        origin: Origin,
+        done: Box<dyn FnOnce(Result<WriteOutcome, StoreError>) + Send>,
+    ) -> Self {
+        Self {
+            event,
+            placement,
+            is_known: true,
+            hold: None,
+            vanish: false,
+            in_flight: 1,
+            origin,
+            done,
+        }
+    }
+}
+
+/// The result of a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteOutcome {
+    New(Seq),
+    /// Already stored; now also in further topics.
+    Joined(Seq),
+    Duplicate,
+    /// A newer version of this replaceable or addressable event is stored.
+    Superseded,
+    /// See [`Presence::Deleted`].
+    Deleted,
+    /// See [`Presence::Vanished`].
+    Vanished,
+    /// See [`Presence::Removed`].
+    Removed,
+}
+
+/// Why a verified event is not stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiscardReason {
+    /// Refused by a plugin or a limit.
+    Refused,
+    /// Banned by the operator (NIP-86).
+    Banned,
+    /// A newer version is, or was, stored.
+    Replaced,
+    Deleted,
+    Vanished,
+    /// Removed by retention, or expired.
+    Evicted,
+    /// Deleted by the operator with a command, without a ban. Stays recorded when the rules change.
+    Removed,
+}
+
+/// Events that the operator deletes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Removal {
+    Event(EventId),
+    Author {
+        key: PublicKey,
+        /// Except these; sorted.
+        keep: Arc<[EventId]>,
+    },
+    /// A few hundred events that a command selected. They become [`DiscardReason::Removed`], in their
+    /// topics and everywhere else.
+    Events(Vec<EventId>),
+}
+
+/// The write side of the store. All methods block; only worker threads call them.
+pub trait EventWriter: Send + Sync + 'static {
+    /// Looks up an event, which need not be verified yet, among stored events and tombstones. For a stored
+    /// one, waits until it is synced to disk.
+    fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError>;
+
+    /// What is stored of this event and of those that it refers to.
+    fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
+        let _ = (event, origin);
+        Ok(Related::default())
+    }
+
+    /// Whether the viewer may not learn that this event is or was stored.
+    fn hides(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
+        let _ = (event, viewer);
+        Ok(false)
+    }
+
+    /// Queues an event for the next group commit; blocks while the queue is full.
+    fn write(&self, write: Write) -> Result<(), StoreError>;
+
+    /// Adds an event to the review queue with the next group commit.
+    fn hold_for_review(&self, review: PendingReview, done: Queued) {
+        drop(review);
+        done(Ok(false));
+    }
+
+    /// Removes events. Returns their number after the commit.
+    fn remove(&self, removal: Removal) -> Result<u64, StoreError>;
+
+    /// Records that this event is not wanted in these topics, so that it is not fetched again. Never blocks;
+    /// the record is dropped when the queue is full.
+    fn record_discarded(&self, event: &VerifiedEvent, topics: &[TopicName], why: DiscardReason);
+}
+
+/// An entry of the event log: an event was stored, or a stored event was added to a topic or became public.
+#[derive(Debug, Clone)]
+pub struct LogEntry {
+    pub seq: Seq,
+    pub event: Arc<Event>,
+    /// The topic that the event was added to, if any. An event stored in several topics has one entry for
+    /// each.
+    pub topic: Option<TopicName>,
+    pub reach: Reach,
+    /// [`Origin::log_name`] of the event's origin.
+    pub origin: Arc<str>,
+}
+
+impl LogEntry {
+    /// Whether this is the event's first entry.
+    pub fn is_first(&self) -> bool {
+        self.reach.previous == Previous::None
+    }
+}
+
+/// The part of the store that a subscription covers.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Scope {
+    /// All events: the relay's root URL.
+    All,
+    /// Only the events of one topic: `/topic/NAME`.
+    Topic(TopicName),
+}
+
+/// The read side of the store. Nothing here waits for the writer.
+pub trait EventReader: Send + Sync + 'static {
+    /// The log's newest sequence number, updated after each commit. Use it only as a wake-up, and read with
+    /// [`Self::log_after`].
+    fn head(&self) -> watch::Receiver<Seq>;
+
+    /// Like [`Self::head`], but updated slightly earlier: for consumers that deliver to waiting clients.
+    fn head_first(&self) -> watch::Receiver<Seq> {
+        self.head()
+    }
+
+    /// Up to `max` log entries after `seq`, oldest first. Entries of removed events are skipped, so an empty
+    /// result means that there is nothing up to the head as read before the call.
+    fn log_after(&self, seq: Seq, max: usize) -> BoxFuture<'_, Result<Vec<LogEntry>, StoreError>>;
+
+    /// The same from memory; `None` if memory no longer holds every entry after `seq`.
+    fn recent_log_after(&self, seq: Seq) -> Option<Vec<LogEntry>>;
+
+    /// Runs the filters on one snapshot. The caller must set the `limit` of each filter. Events that the
+    /// viewer may not read are skipped and do not count.
+    fn scan(&self, filters: Vec<Filter>, scope: Scope, viewer: Arc<Viewer>) -> Scan;
+
+    /// Whether filters with `search` (NIP-50) are supported.
+    fn can_search(&self) -> bool {
+        true
+    }
+
+    /// Counts the distinct events that match at least one filter, ignoring the filters' limits (NIP-45).
+    fn count(
+        &self,
+        filters: Vec<Filter>,
+        scope: Scope,
+        viewer: Arc<Viewer>,
+    ) -> BoxFuture<'_, Result<Count, StoreError>>;
+
+    /// `created_at` and id of every event that matches the filter, for reconciliation (NIP-77). The filter's
+    /// limit applies; more than `max` events yield [`IdSet::TooMany`].
+    fn ids(
+        &self,
+        filter: Filter,
+        scope: Scope,
+        viewer: Arc<Viewer>,
+        max: usize,
+    ) -> BoxFuture<'_, Result<IdSet, StoreError>>;
+
+    /// The given events that are in the topic.
+    fn fetch(
+        &self,
+        topic: TopicName,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<Arc<Event>>, StoreError>>;
+
+    /// The given ids that are not in the topic.
+    fn missing(
+        &self,
+        topic: TopicName,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>>;
+
+    /// The given ids that the operator deleted, so that they are not fetched from others.
+    fn operator_deleted_ids(
+        &self,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
+        drop(ids);
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// The origin in the first log entry of each given event that is stored; see [`LogEntry::origin`].
+    fn origins(
+        &self,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<HashMap<EventId, Arc<str>>, StoreError>> {
+        drop(ids);
+        Box::pin(async { Ok(HashMap::new()) })
+    }
+
+    /// The placement of each given event that is not public. One that was removed counts as isolated.
+    fn restricted(
+        &self,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<HashMap<EventId, Placement>, StoreError>>;
+
+    /// Whether the viewer would get more events of the filters' personal kinds and authors if these
+    /// authenticated. It ignores the other conditions, so that it reveals nothing about these events.
+    fn hides_personal(
+        &self,
+        filters: Vec<Filter>,
+        viewer: Arc<Viewer>,
+    ) -> BoxFuture<'_, Result<bool, StoreError>> {
+        drop((filters, viewer));
+        Box::pin(async { Ok(false) })
+    }
+
+    /// `created_at` and id of all events in this part of the topic and this time span, stored or discarded.
+    /// If there are more than `max`, only the newest, cut at a whole second.
+    fn topic_ids(
+        &self,
+        topic: TopicName,
+        part: TopicPart,
+        span: Span,
+        max: usize,
+    ) -> BoxFuture<'_, Result<TopicIds, StoreError>>;
+
+    /// The given ids that were discarded from the topic, with their `created_at`.
+    fn discarded_ids(
+        &self,
+        topic: TopicName,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<(u64, EventId)>, StoreError>>;
+
+    /// Retention removes events in [`TopicPart::Rest`] of the topic that are older than this Unix time.
+    fn kept_since(&self, topic: &TopicName) -> u64;
+
+    /// A counter since the start that increases with every change to the topic's stored or discarded events,
+    /// and rarely otherwise.
+    fn version(&self, topic: &TopicName) -> u64;
+}
+
+/// The result of a count (NIP-45).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Count {
+    pub count: u64,
+    /// Counting stopped at a limit: `count` is a lower bound.
+    pub approximate: bool,
+    /// The authors of the counted events, for queries that support it.
+    pub hll: Option<HyperLogLog>,
+}
+
+/// Ids to reconcile, in no particular order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IdSet {
+    All(Vec<(u64, EventId)>),
+    TooMany,
+}
+
+/// A range of `created_at`, including both ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Span {
+    pub from: u64,
+    pub until: u64,
+}
+
+/// The ids of a span.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicIds {
+    /// Sorted, each once.
+    pub ids: Vec<(u64, EventId)>,
+    /// The list is complete from this time on.
+    pub from: u64,
+}
+
+/// An ephemeral event for delivery. It is not in the event log.
+#[derive(Debug, Clone)]
+pub struct EphemeralEvent {
+    pub event: VerifiedEvent,
+    /// The topics in which it is new.
+    pub topics: Arc<[TopicName]>,
+    pub reach: Reach,
+    pub origin: Origin,
+}

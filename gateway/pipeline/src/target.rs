@@ -1,0 +1,70 @@
+//! What the sender of an event asks for. `placement.rs` decides what it gets.
+
+use nostr_gateway_protocol::{Event, TopicName};
+
+use super::{Audience, LocalReason, Placement, Routing};
+
+/// The topics that an event is for.
+#[derive(Debug, Clone)]
+pub enum Target {
+    /// Published on `/`, imported or synchronized: routing decides.
+    Routed(SharingRule),
+    /// Received from these topics, or sent to them by a client, an import or a stream.
+    Topics(Vec<TopicName>),
+    /// Imported with the mark of a private event, or of a public one, which is routed if it has no topics.
+    Marked(Placement),
+    /// The operator's command `share`.
+    Shared(TopicName),
+    /// A held event enters the topics that the policy chose when it was stored.
+    Released(Vec<TopicName>),
+    /// The same for an event that the operator approved (see [`super::Ingest::approve`]), or that stays local
+    /// after its hold.
+    Approved(Placement),
+}
+
+/// What the rule for `/` says about an event and its client.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SharingRule {
+    /// Why the event stays out of public topics and relays.
+    pub local: Option<LocalReason>,
+    /// The id of the client; see [`super::ClientApp`].
+    pub client: i64,
+    /// The client uses a private topic, and may send the same event there.
+    pub waits: bool,
+    /// Why a protected event is refused if it enters no private topic.
+    pub refusal_of_protected: Option<&'static str>,
+}
+
+impl Target {
+    /// Routed, and shared at once.
+    pub const ROUTED: Self = Self::routed(None);
+    /// Stored for this relay's clients only.
+    pub const FETCHED: Self = Self::routed(Some(LocalReason::Fetched));
+
+    const fn routed(local: Option<LocalReason>) -> Self {
+        Self::Routed(SharingRule { local, client: 0, waits: false, refusal_of_protected: None })
+    }
+
+    /// The topics that are named, or that routing chooses. `now` is in Unix seconds.
+    pub(super) fn topics(&self, event: &Event, routing: &Routing, now: u64) -> Vec<TopicName> {
+        match self {
+            Self::Routed(SharingRule { local: Some(LocalReason::Fetched), .. }) => Vec::new(),
+            Self::Routed(_) => routing.route(event, now),
+            Self::Marked(Placement { audience: Audience::Public, topics, .. })
+                if topics.is_empty() =>
+            {
+                routing.route(event, now)
+            }
+            Self::Topics(topics) => topics.clone(),
+            Self::Shared(topic) => vec![topic.clone()],
+            Self::Released(topics)
+            | Self::Marked(Placement { topics, .. })
+            | Self::Approved(Placement { topics, .. }) => routing.ours(topics),
+        }
+    }
+
+    /// Whether limits and the policy have accepted the event before.
+    pub(super) const fn is_decided(&self) -> bool {
+        matches!(self, Self::Released(_) | Self::Approved(_))
+    }
+}

@@ -1,0 +1,106 @@
+//! Saved state of streams from and to other relays.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use nostr_gateway_protocol::EventId;
+
+use super::{Seq, Span, StoreError};
+
+/// Limit on saved cursors in each direction, over all streams.
+pub const MAX_CURSORS: usize = 16_384;
+/// Limit on the saved spans of one query; beyond it, the oldest are deleted.
+pub const MAX_SPANS: usize = 16;
+/// Limit on the dropped events that are recorded for one stream.
+pub const MAX_DROPPED: usize = 100;
+/// Limit on the length of a saved reason, in characters.
+pub const MAX_REASON: usize = 200;
+
+/// One relay of one stream. The URL is normalized with [`nostr_gateway_protocol::normal_url`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct StreamRelay {
+    pub stream: Arc<str>,
+    pub url: Arc<str>,
+}
+
+/// Identifies a query of a stream, or a part of it: a fingerprint of the filter or the authors. When it
+/// changes, the backfill starts over.
+pub type QueryPartId = u64;
+
+/// How far the event log was sent to a relay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PublishCursor {
+    /// Every event up to here was acknowledged, or did not have to be sent.
+    pub seq: Seq,
+    /// The head of the log when the stream started with this relay.
+    pub started_at: Seq,
+    /// Of the events stored up to `started_at`, only those created since this Unix time are sent.
+    pub since: u64,
+}
+
+/// An event that a relay rejected, or that was not sent because the relay would reject it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DroppedEvent {
+    pub url: Arc<str>,
+    pub id: EventId,
+    /// Unix seconds.
+    pub at: u64,
+    /// The relay's text, at most [`MAX_REASON`] characters.
+    pub reason: String,
+}
+
+/// A relay's answer to an event that a client published here.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Receipt {
+    pub id: EventId,
+    /// The relay's text, if it did not accept the event.
+    pub refusal: Option<String>,
+}
+
+/// Persists the state of streams. Every change is a separate commit, so do not call it for each event.
+pub trait UpstreamStore: Send + Sync + 'static {
+    /// Loads the spans of `created_at` for which all matching events of the relay are stored, oldest first. A
+    /// span may be empty (`until` before `from`); it is saved like the others.
+    fn covered_spans(
+        &self,
+        of: StreamRelay,
+        part: QueryPartId,
+    ) -> BoxFuture<'_, Result<Vec<Span>, StoreError>>;
+
+    fn save_covered_spans(
+        &self,
+        of: StreamRelay,
+        part: QueryPartId,
+        complete: Vec<Span>,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
+    fn publish_cursor(
+        &self,
+        of: StreamRelay,
+    ) -> BoxFuture<'_, Result<Option<PublishCursor>, StoreError>>;
+
+    /// Saves the cursor and records events that were dropped. If there are too many for the stream, the
+    /// oldest records are deleted.
+    fn save_publish_cursor(
+        &self,
+        of: StreamRelay,
+        cursor: PublishCursor,
+        dropped: Vec<DroppedEvent>,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
+    /// Records answers of a relay, for `nostr-gateway where`.
+    fn save_receipts(
+        &self,
+        url: Arc<str>,
+        receipts: Vec<Receipt>,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
+    /// Loads the dropped events of a stream, newest first.
+    fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>>;
+
+    /// Loads the streams that the operator paused, with the start of the pause in Unix seconds.
+    fn paused(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>>;
+
+    /// Marks a stream as paused since a time, or as resumed.
+    fn pause(&self, stream: Arc<str>, since: Option<u64>) -> BoxFuture<'_, Result<(), StoreError>>;
+}

@@ -1,0 +1,427 @@
+//! Read access: which audiences a connection, a relay, a plugin or the operator belongs to.
+
+use std::{
+    collections::BTreeSet,
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use arc_swap::{ArcSwap, Guard};
+use nostr_gateway_protocol::{Event, Filter, OwnUrls, PublicKey, TopicName, kinds};
+
+use super::{
+    Audience, LocalReason, Placement, Previous, PrivateTopics, QueryClient, Reach, Scope, WriterId,
+};
+
+/// What kind of reader a viewer is.
+#[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Uses the control socket or the data directory, which give access to everything anyway.
+    Operator,
+    /// A program on this machine, or a web page that the operator trusts like one.
+    Program,
+    /// Any other web page. Plugins read like one, because their verdicts reach strangers.
+    Page,
+    /// A program on another machine.
+    #[default]
+    Remote,
+    /// Another relay. It gets copies and old events that are local only if the operator asked for them.
+    Relay { gets_local: bool },
+}
+
+/// A client, as its request shows it.
+#[derive(Clone, Default, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub role: Role,
+    /// `None` for trusted clients, and for pages that hide their origin.
+    pub writer: Option<WriterId>,
+    /// The origin of an untrusted web page on this machine. Other machines can claim any origin.
+    pub site: Option<Arc<str>>,
+}
+
+impl From<Role> for Identity {
+    fn from(role: Role) -> Self {
+        Self { role, ..Self::default() }
+    }
+}
+
+/// A snapshot of read access. Authenticating creates a new one, and so does a change of the private topics.
+#[derive(Clone, Default, Debug, PartialEq, Eq)]
+pub struct Viewer {
+    identity: Identity,
+    keys: BTreeSet<PublicKey>,
+    /// The private topics that it may use, and the others.
+    topics: BTreeSet<TopicName>,
+    denied: BTreeSet<TopicName>,
+    /// The version of the topic list that this is based on.
+    version: u64,
+    /// The client whose queries these are; `None` for the gateway itself.
+    client: Option<QueryClient>,
+    /// URLs that name this relay only for this connection, such as a published port of a container.
+    urls: OwnUrls,
+}
+
+/// A relation of a viewer to an event. The store looks it up only if the audience depends on it.
+#[derive(Clone, Copy, Debug)]
+pub enum Relation {
+    /// The viewer may use one of the event's private topics.
+    TopicReader,
+    /// One of its keys is a party of the direct message, or of the deletion request.
+    Party,
+    /// One of its keys signed the event.
+    Author,
+    /// It is the client that first wrote the event.
+    Writer,
+}
+
+/// The current viewer of a connection. Cheap to clone; all clones share the same state.
+#[derive(Clone)]
+pub struct SharedViewer(Arc<Connected>);
+
+struct Connected {
+    private: PrivateTopics,
+    viewer: ArcSwap<Viewer>,
+    has_lost_access: AtomicBool,
+}
+
+impl SharedViewer {
+    /// The viewer of a connection without authenticated keys.
+    pub fn new(client: QueryClient, identity: Identity, private: &PrivateTopics) -> Self {
+        let viewer = Viewer { identity, client: Some(client), ..Viewer::default() }.among(private);
+        let viewer = ArcSwap::from_pointee(viewer);
+        Self(Arc::new(Connected {
+            private: private.clone(),
+            viewer,
+            has_lost_access: AtomicBool::new(false),
+        }))
+    }
+
+    /// Sets [`Viewer::urls`].
+    pub fn with_urls(self, urls: OwnUrls) -> Self {
+        self.0.viewer.store(Arc::new(Viewer { urls, ..Viewer::clone(&self.load()) }));
+        self
+    }
+
+    /// The current read access, with all changes of private topics since the connection was opened.
+    pub fn load(&self) -> Guard<Arc<Viewer>> {
+        let Connected { private, viewer, .. } = &*self.0;
+        let now = viewer.load();
+        if now.version == private.list().version {
+            return now;
+        }
+        // `rcu` repeats this if a key is added at the same moment, so no key is lost.
+        viewer.rcu(|viewer| Viewer::clone(viewer).among(private));
+        viewer.load()
+    }
+
+    /// Like [`Self::load`], for longer use.
+    pub fn load_full(&self) -> Arc<Viewer> {
+        Guard::into_inner(self.load())
+    }
+
+    /// Adds a key that the connection has authenticated with.
+    pub fn add_key(&self, key: PublicKey) {
+        self.0.viewer.rcu(|viewer| {
+            let mut viewer = Viewer::clone(viewer);
+            viewer.keys.insert(key);
+            viewer.among(&self.0.private)
+        });
+    }
+
+    /// Completes when the viewer could use a private topic, and no longer can.
+    pub async fn loses(self, topic: TopicName) {
+        let (mut changes, mut had_access) = (self.0.private.changes(), false);
+        loop {
+            let has_access = self.load().may_read_topic(&topic);
+            // This viewer keeps the sender alive.
+            if had_access && !has_access || changes.changed().await.is_err() {
+                return self.0.has_lost_access.store(true, Ordering::Release);
+            }
+            had_access = has_access;
+        }
+    }
+
+    /// Whether [`Self::loses`] has completed.
+    pub fn has_lost_access(&self) -> bool {
+        self.0.has_lost_access.load(Ordering::Acquire)
+    }
+}
+
+impl From<Role> for Viewer {
+    /// A viewer without keys and private topics.
+    fn from(role: Role) -> Self {
+        Self { identity: role.into(), ..Self::default() }
+    }
+}
+
+impl Viewer {
+    /// A viewer with these authenticated keys (NIP-42).
+    pub fn new(
+        identity: impl Into<Identity>,
+        keys: BTreeSet<PublicKey>,
+        private: &PrivateTopics,
+    ) -> Self {
+        Self { identity: identity.into(), keys, ..Self::default() }.among(private)
+    }
+
+    /// Works out which of the private topics it may use.
+    fn among(mut self, private: &PrivateTopics) -> Self {
+        let list = private.list();
+        (self.topics, self.denied, self.version) = (BTreeSet::new(), BTreeSet::new(), list.version);
+        for (name, topic) in &list.topics {
+            let may_use = match self.identity.role {
+                Role::Operator | Role::Program => true,
+                Role::Page | Role::Remote => {
+                    topic.is_for_replicas
+                        || !topic.readers.is_disjoint(&self.keys)
+                        || self.site().is_some_and(|site| topic.sites.contains(site))
+                }
+                Role::Relay { .. } => false,
+            };
+            if may_use { &mut self.topics } else { &mut self.denied }.insert(name.clone());
+        }
+        self
+    }
+
+    /// Whether the viewer may read an event of this kind and audience. Queries, counts, search,
+    /// reconciliation, live delivery and lookups all decide here.
+    ///
+    /// # Errors
+    /// Those of `is`, which looks up a relation.
+    pub fn may_read<E>(
+        &self,
+        kind: u16,
+        audience: Audience,
+        mut is: impl FnMut(Relation) -> Result<bool, E>,
+    ) -> Result<bool, E> {
+        let is_hidden = match (self.identity.role, audience) {
+            (Role::Operator, _)
+            | (_, Audience::Public)
+            | (Role::Relay { .. }, Audience::Local(LocalReason::Mirrored)) => return Ok(true),
+            (Role::Relay { gets_local }, Audience::Local(reason)) => {
+                return Ok(gets_local && !reason.is_inherent() && reason != LocalReason::Waiting);
+            }
+            (Role::Relay { .. }, _) => return Ok(false),
+            (Role::Program | Role::Remote, _) => false,
+            (Role::Page, _) => audience.is_hidden_from_pages(kind),
+        };
+        let is_in_audience = match audience {
+            Audience::Isolated | Audience::Local(LocalReason::Waiting) => {
+                self.is_trusted() || is(Relation::Writer)?
+            }
+            Audience::Public | Audience::Local(_) => true,
+            Audience::Private => is(Relation::TopicReader)?,
+            Audience::Parties => false,
+        };
+        let has_parties = audience == Audience::Parties || kind == kinds::DELETION;
+        let reads = is_in_audience || has_parties && !self.keys.is_empty() && is(Relation::Party)?;
+        Ok(reads && (!is_hidden || is(Relation::Writer)? || is(Relation::Author)?))
+    }
+
+    /// [`Self::may_read`] for an event in memory. It knows only the author of a deletion request.
+    pub fn may_read_placed(&self, event: &Event, placement: &Placement) -> bool {
+        let Placement { audience, ref topics, writer, .. } = *placement;
+        self.may_read_reached(event, &Reach { writer, ..Reach::first(audience) }, topics)
+    }
+
+    fn may_read_reached(&self, event: &Event, reach: &Reach, topics: &[TopicName]) -> bool {
+        let Ok(reads) = self.may_read(event.kind, reach.audience, |relation| {
+            Ok::<_, Infallible>(match relation {
+                Relation::TopicReader => self.reads_any(topics),
+                Relation::Party if event.kind == kinds::DELETION => {
+                    self.is_author(event) || reach.parties.iter().any(|key| self.keys.contains(key))
+                }
+                Relation::Party => self.is_party(event),
+                Relation::Author => self.is_author(event),
+                Relation::Writer => self.is_writer(reach.writer),
+            })
+        });
+        reads
+    }
+
+    /// Whether the viewer gets an event in this scope, now that it has been added to these topics.
+    pub fn receives(
+        &self,
+        scope: &Scope,
+        event: &Event,
+        reach: &Reach,
+        topics: &[TopicName],
+    ) -> bool {
+        let is_new = match (scope, &reach.previous) {
+            (Scope::Topic(name), _) => topics.contains(name) && !self.denied.contains(name),
+            (Scope::All, Previous::None) => true,
+            (Scope::All, Previous::Private(before)) => {
+                let earlier = Placement::private(before.clone());
+                !self.may_read_placed(event, &Placement { writer: reach.writer, ..earlier })
+            }
+            (Scope::All, Previous::Local | Previous::Same) => false,
+        };
+        is_new && self.may_read_reached(event, reach, topics)
+    }
+
+    pub const fn role(&self) -> Role {
+        self.identity.role
+    }
+
+    /// Whether it acts for the user of this machine.
+    pub const fn is_trusted(&self) -> bool {
+        matches!(self.identity.role, Role::Operator | Role::Program)
+    }
+
+    /// See [`Identity::writer`].
+    pub const fn writer(&self) -> Option<WriterId> {
+        self.identity.writer
+    }
+
+    /// See [`Identity::site`].
+    pub fn site(&self) -> Option<&str> {
+        self.identity.site.as_deref()
+    }
+
+    pub fn is_writer(&self, writer: Option<WriterId>) -> bool {
+        writer.is_some() && writer == self.identity.writer
+    }
+
+    pub fn is_author(&self, event: &Event) -> bool {
+        self.keys.contains(&event.pubkey)
+    }
+
+    /// Whether one of its keys may read this direct message.
+    pub fn is_party(&self, message: &Event) -> bool {
+        parties(message).any(|party| self.keys.contains(&party))
+    }
+
+    /// The client for which the queries are scheduled; `None` for the gateway itself.
+    pub const fn client(&self) -> Option<QueryClient> {
+        self.client
+    }
+
+    pub fn keys(&self) -> &BTreeSet<PublicKey> {
+        &self.keys
+    }
+
+    pub const fn urls(&self) -> &OwnUrls {
+        &self.urls
+    }
+
+    /// For the recipients that a filter names, whether each is one of the viewer's keys.
+    fn recipients(&self, filter: &Filter) -> Vec<bool> {
+        let values =
+            filter.tags.iter().filter(|(letter, _)| *letter == b'p').flat_map(|(_, values)| values);
+        values
+            .map(|value| PublicKey::parse(value).is_some_and(|key| self.keys.contains(&key)))
+            .collect()
+    }
+
+    /// Whether the viewer may read every direct message that the filter could match.
+    pub fn reads_all_messages_in(&self, filter: &Filter) -> bool {
+        let recipients = self.recipients(filter);
+        self.identity.role == Role::Operator
+            || !recipients.is_empty() && !recipients.contains(&false)
+            || filter
+                .authors
+                .as_ref()
+                .is_some_and(|authors| authors.iter().all(|key| self.keys.contains(key)))
+    }
+
+    /// Whether the filter names authors or recipients, and none of them is the viewer.
+    pub fn is_stranger_to(&self, filter: &Filter) -> bool {
+        let mut parties = self.recipients(filter);
+        // The authors of gift wraps are random keys.
+        if filter.kinds.as_ref().is_some_and(|kinds| kinds.contains(&kinds::DIRECT_MESSAGE)) {
+            parties.extend(filter.authors.iter().flatten().map(|key| self.keys.contains(key)));
+        }
+        !parties.is_empty() && !parties.contains(&true)
+    }
+
+    /// Whether the viewer may read this private topic.
+    pub fn may_read_topic(&self, private: &TopicName) -> bool {
+        self.identity.role == Role::Operator || self.topics.contains(private)
+    }
+
+    /// The private topics that the viewer may read.
+    pub fn private_topics(&self) -> &BTreeSet<TopicName> {
+        &self.topics
+    }
+
+    fn reads_any(&self, topics: &[TopicName]) -> bool {
+        topics.iter().any(|topic| self.may_read_topic(topic))
+    }
+}
+
+/// The keys that may read a direct message: author and recipients for kind 4, only recipients for gift wraps
+/// (1059, 21059; NIP-59).
+pub fn parties(message: &Event) -> impl Iterator<Item = PublicKey> {
+    let author = (message.kind == kinds::DIRECT_MESSAGE).then_some(message.pubkey);
+    author.into_iter().chain(message.tag_values("p").filter_map(PublicKey::parse))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_viewer_sees_an_event_once() {
+        let [a, b, c] = ["a", "b", "c"].map(|name| TopicName::new(name).unwrap());
+        let [x, y] = [PublicKey([1; 32]), PublicKey([2; 32])];
+        let private = PrivateTopics::new([
+            (a.clone(), vec![x]),
+            (b.clone(), vec![x, y]),
+            (c.clone(), vec![y]),
+        ]);
+        let viewer = |keys: &[PublicKey]| {
+            Viewer::new(Role::Remote, keys.iter().copied().collect(), &private)
+        };
+        let event = nostr_gateway_protocol::test_events::Author::new(1).sign(1, 1, &[], "");
+        let after = |before, audience| Reach::after(Previous::Private(before), audience);
+        // The event is stored in `a`, is added to `b` and `c`, and becomes public.
+        let steps = [
+            (Reach::first(Audience::Private), Some(a.clone())),
+            (after(vec![a.clone()], Audience::Private), Some(b.clone())),
+            (after(vec![a.clone(), b.clone()], Audience::Private), Some(c.clone())),
+            (after(vec![a, b, c], Audience::Public), None),
+            (Reach::after(Previous::Same, Audience::Public), None),
+        ];
+        for (keys, expected) in [(&[][..], 3), (&[x][..], 0), (&[y][..], 1), (&[x, y][..], 0)] {
+            let shown: Vec<usize> = steps
+                .iter()
+                .enumerate()
+                .filter(|(_, (reach, topic))| {
+                    viewer(keys).receives(&Scope::All, &event, reach, topic.as_slice())
+                })
+                .map(|(n, _)| n)
+                .collect();
+            assert_eq!(shown, [expected], "{keys:?}");
+        }
+    }
+
+    #[test]
+    fn connections_see_private_topics_created_later() {
+        let [old, new] = ["old", "new"].map(|name| TopicName::new(name).unwrap());
+        let [reader, other] = [PublicKey([1; 32]), PublicKey([2; 32])];
+        let private = PrivateTopics::new([(old.clone(), vec![reader])]);
+        let client = QueryClient::Connection(1);
+        let [trusted, page] = [Role::Program, Role::Page]
+            .map(|role| SharedViewer::new(client, role.into(), &private));
+        let sees = |viewer: &SharedViewer| {
+            [&old, &new].map(|topic| viewer.clone().load_full().may_read_topic(topic))
+        };
+        page.add_key(other);
+        let of_before = trusted.load_full();
+        assert_eq!([sees(&trusted), sees(&page)], [[true, false], [false, false]]);
+        private.insert(&new);
+        assert_eq!([sees(&trusted), sees(&page)], [[true, true], [false, false]]);
+        assert_eq!(page.load().client(), Some(client));
+        assert!(!of_before.may_read_topic(&new), "a snapshot does not change");
+        // The keys are kept, and a new one takes effect.
+        page.add_key(reader);
+        private.insert(&new);
+        private.insert(&old);
+        assert_eq!(sees(&page), [true, false]);
+        assert_eq!([&old, &new].map(|topic| private.has_readers(topic)), [true, false]);
+        assert_eq!(*page.load().keys(), BTreeSet::from([reader, other]));
+    }
+}

@@ -1,0 +1,284 @@
+//! One plugin in the chain, with its state and statistics.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
+
+use nostr_gateway_protocol::Event;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{circuit_breaker::Quarantine, health::PluginHealth, verdict::Verdict};
+use crate::{
+    package::{
+        grants::Grants,
+        manifest::{self, AppliesTo, Manifest, OnFailure, World},
+    },
+    program::Program,
+    wasm::{bindings::nostr_gateway::plugin::log::Level, instance::Instance, plugin::Plugin},
+};
+
+/// One plugin in the chain. A new version gets a new entry.
+pub struct ChainEntry {
+    /// The manifest's id, or the folder's name when the manifest has none.
+    pub id: String,
+    /// Empty when the manifest is unreadable.
+    pub version: String,
+    /// The plugin's folder.
+    pub folder: PathBuf,
+    /// Position in the chain. `None` if the manifest is unreadable; such entries come first.
+    pub order: Option<i32>,
+    /// Whether it is a program, which is not sandboxed.
+    pub is_program: bool,
+    /// An event filter if the manifest is unreadable.
+    pub world: World,
+    pub applies_to: AppliesTo,
+    pub on_failure: OnFailure,
+    pub loaded: Loaded,
+    /// Hash of the files from which it was loaded.
+    pub digest: [u8; 32],
+    pub health: Arc<PluginHealth>,
+    /// Why a newer version in the folder does not run.
+    pub update: Mutex<Option<String>>,
+    /// Instances created in advance for the worker threads, so that no event waits for an `init`.
+    pub spares: Mutex<Vec<Instance>>,
+}
+
+pub enum Loaded {
+    Ready(Arc<Plugin>),
+    Program(Arc<Program>),
+    /// Why it does not run. It stays in the chain, because events in its scope must not pass unchecked.
+    Broken(String),
+    /// Disabled by the operator: it is not called.
+    Disabled,
+}
+
+/// Status of a plugin, for users.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PluginSummary {
+    /// The manifest's id, or the folder's name when the manifest has none.
+    pub id: String,
+    /// Empty when the manifest is unreadable.
+    pub version: String,
+    /// Whether it is limited to what it was granted. Programs are not.
+    pub sandboxed: bool,
+    /// Its verdicts are only logged and counted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+    pub state: PluginState,
+    /// Why a newer version in the folder does not run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub update: Option<String>,
+}
+
+impl fmt::Display for PluginSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.state {
+            PluginState::Ready { .. } if !self.sandboxed => {
+                write!(f, "{} {} (program, not sandboxed)", self.id, self.version)
+            }
+            PluginState::Ready { .. } => write!(f, "{} {}", self.id, self.version),
+            PluginState::Broken { .. } => write!(f, "{} (broken)", self.id),
+            PluginState::Quarantined { .. } => write!(f, "{} (quarantined)", self.id),
+            PluginState::Disabled {} => write!(f, "{} (disabled)", self.id),
+        }
+    }
+}
+
+/// Whether a plugin runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PluginState {
+    /// It runs; `failures` calls have failed since it was loaded.
+    Ready { failures: u64 },
+    /// It does not run, for this cause. Events in its scope are rejected, or pass if its manifest says so.
+    Broken { cause: String },
+    /// Like [`Self::Broken`], after too many consecutive failures. The
+    /// cause is the latest one. It is tried again.
+    Quarantined { failures: u64, cause: String, retry_in_s: u64 },
+    /// Disabled by the operator; events in its scope pass.
+    Disabled {},
+}
+
+impl PluginState {
+    /// The names of all states.
+    pub const NAMES: [&str; 4] = ["ready", "broken", "quarantined", "disabled"];
+
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Ready { .. } => "ready",
+            Self::Broken { .. } => "broken",
+            Self::Quarantined { .. } => "quarantined",
+            Self::Disabled {} => "disabled",
+        }
+    }
+}
+
+impl ChainEntry {
+    pub fn summary(&self) -> PluginSummary {
+        let failures = self.health.failures.load(Ordering::Relaxed);
+        let state = match &self.loaded {
+            Loaded::Ready(_) | Loaded::Program(_) => {
+                match self.health.breaker.quarantine(Instant::now()) {
+                    Some(Quarantine { cause, retry_in }) => {
+                        PluginState::Quarantined { failures, cause, retry_in_s: retry_in.as_secs() }
+                    }
+                    None => PluginState::Ready { failures },
+                }
+            }
+            Loaded::Broken(cause) => PluginState::Broken { cause: cause.clone() },
+            Loaded::Disabled => PluginState::Disabled {},
+        };
+        let update = self.update.lock().clone();
+        PluginSummary {
+            id: self.id.clone(),
+            version: self.version.clone(),
+            sandboxed: !self.is_program,
+            dry_run: self.is_dry_run(),
+            state,
+            update,
+        }
+    }
+
+    /// Returns the same plugin as one that does not run, because another one has its id.
+    pub fn duplicate(&self) -> Arc<Self> {
+        let cause = format!("another plugin already has the id \"{}\"", self.id);
+        let twin = Self {
+            id: self.id.clone(),
+            version: self.version.clone(),
+            folder: self.folder.clone(),
+            order: self.order,
+            is_program: self.is_program,
+            world: self.world,
+            applies_to: self.applies_to.clone(),
+            on_failure: self.on_failure,
+            loaded: Loaded::Broken(cause),
+            digest: [0; 32],
+            health: PluginHealth::new(&self.id, self.on_failure, 0),
+            update: Mutex::default(),
+            spares: Mutex::default(),
+        };
+        twin.log_broken(&self.folder.join(manifest::FILE_NAME));
+        Arc::new(twin)
+    }
+
+    /// Returns whether it does not run only because another plugin has its id.
+    pub fn is_duplicate(&self) -> bool {
+        self.digest == [0; 32] && matches!(self.loaded, Loaded::Broken(_))
+    }
+
+    /// Logs that the plugin does not run, and the consequence.
+    pub fn log_broken(&self, file: &Path) {
+        let Loaded::Broken(cause) = &self.loaded else { return };
+        let consequence = match (self.world, self.on_failure) {
+            (World::SecretRotation, _) => "it does not rotate secrets",
+            (_, OnFailure::Stop) => "events in its scope are refused",
+            (_, OnFailure::Pass) => "events in its scope pass unchecked",
+        };
+        tracing::error!(
+            plugin = %self.id, file = %file.display(),
+            "plugin failed to load; {consequence}: {cause}"
+        );
+    }
+
+    /// Updates the metrics that are not counted as they change.
+    pub fn measure(&self) {
+        if let Some(program) = self.program() {
+            program.measure();
+        }
+    }
+
+    /// Records why the files now in the folder cannot replace this version; `None` if they can.
+    pub fn note_update(&self, why_not: Option<String>) {
+        *self.update.lock() = why_not;
+    }
+
+    /// Takes one of the instances created in advance.
+    pub fn spare(&self) -> Option<Instance> {
+        self.spares.lock().pop()
+    }
+
+    pub fn plugin(&self) -> Option<&Arc<Plugin>> {
+        match &self.loaded {
+            Loaded::Ready(plugin) => Some(plugin),
+            _ => None,
+        }
+    }
+
+    pub fn program(&self) -> Option<&Arc<Program>> {
+        match &self.loaded {
+            Loaded::Program(program) => Some(program),
+            _ => None,
+        }
+    }
+
+    /// Returns the manifest of the running version.
+    pub fn manifest(&self) -> Option<&Manifest> {
+        match &self.loaded {
+            Loaded::Ready(plugin) => Some(&plugin.manifest),
+            Loaded::Program(program) => Some(&program.manifest),
+            Loaded::Broken(_) | Loaded::Disabled => None,
+        }
+    }
+
+    pub fn is_dry_run(&self) -> bool {
+        self.manifest().is_some_and(|manifest| manifest.dry_run)
+    }
+
+    /// The verdict that takes effect. In a dry run, it is only logged.
+    pub fn enforced(&self, verdict: Option<Verdict>, event: &Event) -> Option<Verdict> {
+        if !self.is_dry_run() {
+            return verdict;
+        }
+        let id = event.id;
+        let action = match verdict? {
+            Verdict::Accept => return Some(Verdict::Accept),
+            Verdict::Reject(reason) => format!("reject {id}: {reason}"),
+            Verdict::ShadowReject => format!("shadow-reject {id}"),
+            Verdict::Hold(reason) => format!("hold {id}: {reason}"),
+            Verdict::Route(topics) => format!("route {id} to {}", json!(topics)),
+        };
+        let log = self
+            .plugin()
+            .map(|plugin| &plugin.log)
+            .or(self.program().map(|program| &program.log))?;
+        log.write(Level::Info, &format!("dry run: would {action}"));
+        Some(Verdict::Accept)
+    }
+
+    /// Returns whether it is enabled.
+    pub fn is_on(&self) -> bool {
+        !matches!(self.loaded, Loaded::Disabled)
+    }
+}
+
+/// Returns the manifest and the missing grants as JSON. The values of `[config]` are
+/// left out, because they may be confidential.
+pub fn described(manifest: &Manifest, granted: &Grants) -> Value {
+    let mut described = json!({
+        "world": manifest.world.name(),
+        "sandboxed": !manifest.is_program(),
+        "order": manifest.order,
+        "capabilities": manifest.capabilities,
+        "optional_capabilities": manifest.optional_capabilities,
+        "not_granted": granted.missing(&manifest.id, &manifest.linked()),
+        "applies_to": manifest.applies_to,
+        "limits": manifest.limits,
+        "on_failure": manifest.on_failure,
+        "dry_run": manifest.dry_run,
+        "config_keys": manifest.config.keys().collect::<Vec<_>>(),
+    });
+    if manifest.is_program() {
+        let limits = &manifest.limits;
+        described["program"] = json!(manifest.program);
+        described["limits"] =
+            json!({ "time_ms": limits.time_ms, "output_bytes": limits.output_bytes });
+    } else {
+        described["file"] = json!(manifest.file);
+    }
+    described
+}

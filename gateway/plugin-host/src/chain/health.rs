@@ -1,0 +1,85 @@
+//! Health of one plugin, shared by all threads: failures, circuit breaker and call times.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use super::circuit_breaker::{CircuitBreaker, FailureAction, Permit};
+use crate::{
+    package::manifest::OnFailure,
+    wasm::{
+        bindings::nostr_gateway::plugin::log::Level, call_error::CallError, capabilities::PluginLog,
+    },
+};
+
+pub struct PluginHealth {
+    /// The plugin's id.
+    id: String,
+    on_failure: OnFailure,
+    pub breaker: CircuitBreaker,
+    /// Failed calls since it was loaded.
+    pub failures: AtomicU64,
+    /// Number of calls since it was loaded, and their total duration.
+    times: AtomicU64,
+    busy_ns: AtomicU64,
+}
+
+impl PluginHealth {
+    pub fn new(id: &str, on_failure: OnFailure, quarantine_after: u32) -> Arc<Self> {
+        Arc::new(Self {
+            id: id.to_owned(),
+            on_failure,
+            breaker: CircuitBreaker::new(quarantine_after),
+            failures: 0.into(),
+            times: 0.into(),
+            busy_ns: 0.into(),
+        })
+    }
+
+    /// Records the duration of a call.
+    pub fn record_duration(&self, time: Duration) {
+        self.times.fetch_add(1, Ordering::Relaxed);
+        let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        self.busy_ns.fetch_add(nanoseconds, Ordering::Relaxed);
+    }
+
+    /// Returns the number of calls, and their total duration in nanoseconds.
+    pub fn busy(&self) -> (u64, u64) {
+        (self.times.load(Ordering::Relaxed), self.busy_ns.load(Ordering::Relaxed))
+    }
+
+    /// Records a successful call, and logs it if it ended a quarantine.
+    pub fn succeeded(&self) {
+        if self.breaker.succeeded() {
+            tracing::info!(plugin = %self.id, "plugin recovered");
+        }
+    }
+
+    /// Logs and records a failed call.
+    pub fn failed(&self, log: &PluginLog, failure: &CallError, permit: Permit) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        let cause = failure.to_string();
+        log.write(Level::Error, &format!("the plugin failed: {cause}"));
+        // Causes no pause, because the earlier plugins used up the time.
+        if matches!(failure, CallError::Budget(_)) {
+            return self.breaker.release_trial(permit);
+        }
+        if let FailureAction::Quarantined(pause) = self.breaker.failed(&cause, Instant::now()) {
+            let consequence = match self.on_failure {
+                OnFailure::Stop => "refused",
+                OnFailure::Pass => "passed unchecked",
+            };
+            tracing::error!(
+                plugin = %self.id,
+                "plugin quarantined after repeated failures; events in its scope are {consequence}. \
+                 Next attempt in {} s, or run `nostr-gateway plugin enable {}`",
+                pause.as_secs(),
+                self.id
+            );
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Calls plugins of the world `secret-rotation`, which decide when a private topic gets a new secret.
+
+use nostr_gateway_pipeline::{RotationAnswer, RotationPolicy, RotationQuestion};
+
+use super::PluginChain;
+use crate::{
+    package::manifest::World,
+    wasm::{
+        bindings::rotation::exports::nostr_gateway::plugin::rotation::{Decision, Member, Topic},
+        instance::Instance,
+    },
+};
+
+impl RotationPolicy for PluginChain {
+    fn is_empty(&self) -> bool {
+        self.generation().of(World::SecretRotation).next().is_none()
+    }
+
+    /// The first plugin that wants to rotate decides. A failed plugin is
+    /// skipped, because its decision is unknown.
+    fn decide(&self, question: &RotationQuestion) -> RotationAnswer {
+        let topic = lowered(question);
+        for entry in self.generation().of(World::SecretRotation) {
+            let topics = &entry.applies_to.topics;
+            if !topics.is_empty() && !topics.contains(&question.name) {
+                continue;
+            }
+            let decided = self.ask_once(
+                entry,
+                |plugin| Instance::new(plugin)?.decide(&topic),
+                |decision| if matches!(decision, Decision::Keep) { "keep" } else { "rotate" },
+            );
+            if let Some(Decision::Rotate(plan)) = decided {
+                return RotationAnswer::Rotate { grace: plan.grace, exclude: plan.exclude };
+            }
+        }
+        RotationAnswer::Keep
+    }
+}
+
+/// Converts a question to the WIT record that the plugin gets.
+pub fn lowered(question: &RotationQuestion) -> Topic {
+    let members = question.members.iter().map(|member| Member {
+        id: member.id.clone(),
+        is_self: member.is_self,
+        since: member.since,
+        last_seen: member.last_seen,
+    });
+    Topic {
+        name: question.name.to_string(),
+        epoch: question.epoch,
+        since: question.since,
+        now: question.now,
+        members: members.collect(),
+    }
+}

@@ -1,0 +1,361 @@
+//! Runs the chain on one thread, with an instance of each plugin that is reused for all events.
+
+use std::{mem, sync::Arc, time::Instant};
+
+use nostr_gateway_pipeline::{
+    Context, Decision, Direction, ExternalAnswer, PolicyStep, PolicyWorker, Withheld,
+    metrics::Metrics, wait_for_decision,
+};
+use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
+
+use super::{
+    ChainVersion, Shared,
+    call_metrics::Calls,
+    entry::ChainEntry,
+    progress::{self, Answered, ChainProgress, ProgramQuestion},
+    time_budget::Budget,
+    verdict::Verdict,
+};
+use crate::{
+    package::manifest::OnFailure,
+    program::ProgramAnswer,
+    wasm::{
+        call_error::CallError,
+        convert::{self, LoweredEvent},
+        instance::Instance,
+        plugin::Plugin,
+    },
+};
+
+/// Evaluates events on the thread that created it.
+pub struct ChainWorker {
+    shared: Arc<Shared>,
+    /// The version of the chain that `slots` belongs to.
+    generation: Arc<ChainVersion>,
+    slots: Vec<PluginSlot>,
+    /// The plugin that rejected or withheld the event in the last call.
+    rejecting: Option<String>,
+}
+
+impl ChainWorker {
+    pub fn new(shared: Arc<Shared>) -> Self {
+        shared.register_worker();
+        let mut worker =
+            Self { generation: Arc::default(), slots: Vec::new(), rejecting: None, shared };
+        worker.update_chain();
+        worker
+    }
+
+    /// Switches to the current version of the chain. Called only between two events, so that one version
+    /// evaluates the whole event. Unchanged plugins keep their instances.
+    fn update_chain(&mut self) {
+        if !self.shared.has_changed(&self.generation) {
+            return;
+        }
+        let mut before = mem::take(&mut self.slots);
+        self.generation = self.shared.generation();
+        let filters = self.generation.evaluates();
+        self.slots = filters
+            .map(|entry| match before.iter().position(|slot| Arc::ptr_eq(&slot.entry, entry)) {
+                Some(at) => before.swap_remove(at),
+                None => PluginSlot::new(entry, &self.shared.services.metrics),
+            })
+            .collect();
+        self.shared.retire(before.into_iter().filter_map(|slot| slot.instance));
+    }
+}
+
+impl ChainWorker {
+    /// Calls the remaining plugins. The first rejection ends the chain. A route does not: later plugins get
+    /// the new topics, and the last route counts.
+    fn run_next_plugins(
+        &mut self,
+        event: &VerifiedEvent,
+        context: &Context<'_>,
+        mut progress: ChainProgress,
+    ) -> PolicyStep {
+        let only = self.shared.services.scopes.of_event(context);
+        let deciding = progress.former.as_ref().unwrap_or(&self.generation);
+        if let Some(missing) = only.as_deref().and_then(|only| deciding.missing_plugin(only)) {
+            self.rejecting = Some(missing.clone());
+            return PolicyStep::Decided(Decision::Reject(progress::absent(missing)));
+        }
+        let mut lowered: Option<LoweredEvent<'_>> = None;
+        let mut budget = Budget::resume(self.shared.services.budget, progress.left);
+        // Slots of plugins that have changed since this event was suspended.
+        let mut gone = Vec::new();
+        let evaluated = loop {
+            let at = progress.next;
+            progress.next += 1;
+            let slot = match &progress.former {
+                None => self.slots.get_mut(at),
+                Some(former) => former.evaluates().nth(at).and_then(|entry| {
+                    match self.slots.iter().position(|slot| Arc::ptr_eq(&slot.entry, entry)) {
+                        Some(at) => self.slots.get_mut(at),
+                        None => {
+                            gone.push(PluginSlot::new(entry, &self.shared.services.metrics));
+                            gone.last_mut()
+                        }
+                    }
+                }),
+            };
+            let Some(slot) = slot else {
+                break PolicyStep::Decided(progress.finish());
+            };
+            let topics = progress.routed.as_deref().unwrap_or(context.topics);
+            if !slot.is_among(only.as_deref()) || !slot.covers(event, context, topics) {
+                continue;
+            }
+            let verdict = if slot.entry.program().is_some() {
+                if !slot.entry.health.breaker.is_open(Instant::now()) {
+                    let entry = Arc::clone(&slot.entry);
+                    progress.left = budget.left().unwrap_or_default();
+                    progress.former.get_or_insert_with(|| Arc::clone(&self.generation));
+                    let question = ProgramQuestion::new(entry, event, context, progress);
+                    break PolicyStep::Asks(Box::new(question));
+                }
+                slot.calls.failed.inc();
+                None
+            } else {
+                let lowered =
+                    lowered.get_or_insert_with(|| LoweredEvent::new(event, context.origin));
+                slot.ask(lowered, context, topics, &mut budget)
+            };
+            if let Some(decision) =
+                progress.take(&slot.entry, slot.entry.enforced(verdict, event), context)
+            {
+                self.rejecting = Some(slot.entry.id.clone());
+                break PolicyStep::Decided(decision);
+            }
+        };
+        if !gone.is_empty() {
+            self.shared.retire(gone.into_iter().filter_map(|slot| slot.instance));
+        }
+        evaluated
+    }
+}
+
+impl Drop for ChainWorker {
+    fn drop(&mut self) {
+        self.shared.unregister_worker();
+    }
+}
+
+impl PolicyWorker for ChainWorker {
+    fn evaluate(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> Decision {
+        wait_for_decision(self, event, context)
+    }
+
+    fn begin_evaluation(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> PolicyStep {
+        self.update_chain();
+        self.rejecting = None;
+        let services = &self.shared.services;
+        let progress =
+            ChainProgress::begin(services.budget, services.owners.contains(&event.pubkey));
+        self.run_next_plugins(event, context, progress)
+    }
+
+    /// Continues with the version of the chain that began with the event.
+    fn resume(
+        &mut self,
+        event: &VerifiedEvent,
+        context: &Context<'_>,
+        answer: ExternalAnswer,
+    ) -> PolicyStep {
+        self.update_chain();
+        self.rejecting = None;
+        let Ok(answered) = answer.0.downcast::<Answered>() else {
+            return PolicyStep::Decided(Decision::Reject(Reason::error(
+                "unexpected answer from a plugin",
+            )));
+        };
+        let Answered { entry, reply, mut progress } = *answered;
+        progress.former.take_if(|former| Arc::ptr_eq(former, &self.generation));
+        let verdict = match reply {
+            ProgramAnswer::Verdict(verdict) => Some(verdict),
+            ProgramAnswer::Failed => None,
+            ProgramAnswer::Busy if entry.is_dry_run() => None,
+            // Rejected whatever the manifest says, because filling the
+            // queue must not be a way around the plugin.
+            ProgramAnswer::Busy => {
+                let reason = Reason::error(format!("plugin {} is busy", entry.id));
+                self.rejecting = Some(entry.id.clone());
+                return PolicyStep::Decided(Decision::Reject(reason));
+            }
+            ProgramAnswer::Stopping => {
+                let reason = Reason::error("the gateway is shutting down");
+                return PolicyStep::Decided(Decision::Reject(reason));
+            }
+        };
+        match progress.take(&entry, entry.enforced(verdict, event), context) {
+            Some(decision) => {
+                self.rejecting = Some(entry.id.clone());
+                PolicyStep::Decided(decision)
+            }
+            None => self.run_next_plugins(event, context, progress),
+        }
+    }
+
+    fn take_rejecting_plugin(&mut self) -> Option<String> {
+        self.rejecting.take()
+    }
+
+    fn refresh(&mut self) {
+        self.update_chain();
+    }
+
+    fn has_plugins_for(&self, direction: Direction<'_>) -> bool {
+        // Uses the current version, because a worker that is not called does not update its own.
+        self.shared.evaluates(direction)
+    }
+
+    /// Calls each plugin once, with those remaining topics that are in its scope, and removes the topics that
+    /// it refuses. Stops when none is left.
+    fn check_outbound(
+        &mut self,
+        event: &VerifiedEvent,
+        context: &Context<'_>,
+    ) -> Result<Vec<TopicName>, Withheld> {
+        self.update_chain();
+        self.rejecting = None;
+        let only = self.shared.services.scopes.of_event(context);
+        if let Some(missing) = only.as_deref().and_then(|only| self.generation.missing_plugin(only))
+        {
+            self.rejecting = Some(missing.clone());
+            return Err(Withheld::Because(progress::absent(missing)));
+        }
+        let mut lowered: Option<LoweredEvent<'_>> = None;
+        let mut budget = Budget::new(self.shared.services.budget);
+        let mut left = context.topics.to_vec();
+        let to_topics = context.direction == Direction::ToTopics;
+        for slot in &mut self.slots {
+            if !slot.is_among(only.as_deref()) || !slot.covers(event, context, &left) {
+                continue;
+            }
+            let scope = &slot.entry.applies_to.topics;
+            let in_scope = |topic: &&TopicName| scope.is_empty() || scope.contains(topic);
+            let asked: Vec<_> = left.iter().filter(in_scope).cloned().collect();
+            let lowered = lowered.get_or_insert_with(|| LoweredEvent::new(event, context.origin));
+            let verdict = slot.ask(lowered, context, &asked, &mut budget);
+            let stays = match slot.entry.enforced(verdict, event) {
+                Some(Verdict::Accept) => continue,
+                Some(Verdict::Route(to)) if to_topics => {
+                    left.retain(|topic| !asked.contains(topic) || to.contains(topic));
+                    if !left.is_empty() {
+                        continue;
+                    }
+                    let text = format!("plugin {} routes it to other topics", slot.entry.id);
+                    self.rejecting = Some(slot.entry.id.clone());
+                    return Err(Withheld::Because(Reason::restricted(text)));
+                }
+                // Other relays have no topics to choose.
+                Some(Verdict::Route(_)) => continue,
+                Some(Verdict::Reject(reason)) => Withheld::Because(reason),
+                Some(Verdict::Hold(_)) => {
+                    Withheld::Because(Reason::blocked("withheld by a plugin"))
+                }
+                Some(Verdict::ShadowReject) => Withheld::Silently,
+                None if slot.entry.on_failure == OnFailure::Pass => continue,
+                None => Withheld::Because(progress::failed(&slot.entry)),
+            };
+            left.retain(|topic| !asked.contains(topic));
+            if left.is_empty() || !to_topics {
+                self.rejecting = Some(slot.entry.id.clone());
+                return Err(stays);
+            }
+        }
+        Ok(left)
+    }
+}
+
+/// One plugin on this thread.
+struct PluginSlot {
+    entry: Arc<ChainEntry>,
+    instance: Option<Instance>,
+    calls: Calls,
+}
+
+impl PluginSlot {
+    fn new(entry: &Arc<ChainEntry>, metrics: &Metrics) -> Self {
+        Self {
+            entry: Arc::clone(entry),
+            instance: entry.spare(),
+            calls: Calls::new(&entry.id, metrics),
+        }
+    }
+
+    /// Returns whether the plugin is in this list, or there is no list.
+    fn is_among(&self, only: Option<&[String]>) -> bool {
+        only.is_none_or(|only| only.contains(&self.entry.id))
+    }
+
+    /// Returns whether the event is in the plugin's scope.
+    fn covers(&self, event: &VerifiedEvent, context: &Context<'_>, topics: &[TopicName]) -> bool {
+        self.entry.applies_to.covers(context.direction, event.kind, context.origin, topics)
+    }
+
+    /// Calls the plugin. Returns `None` if it failed, or may not run at the moment.
+    fn ask(
+        &mut self,
+        event: &LoweredEvent<'_>,
+        context: &Context<'_>,
+        topics: &[TopicName],
+        budget: &mut Budget,
+    ) -> Option<Verdict> {
+        let started_at = Instant::now();
+        let permit = self.entry.health.breaker.may_run(started_at);
+        let Some((plugin, permit)) = self.entry.plugin().zip(permit) else {
+            self.calls.failed.inc();
+            return None;
+        };
+        let _span = tracing::debug_span!("plugin", name = %self.entry.id).entered();
+        let called = call(&mut self.instance, plugin, event, context, topics, budget, started_at);
+        let elapsed = started_at.elapsed();
+        self.entry.health.record_duration(elapsed);
+        self.calls.seconds.observe(elapsed.as_secs_f64());
+        match called {
+            Ok(verdict) => {
+                self.entry.health.succeeded();
+                self.calls.count(&verdict);
+                Some(verdict)
+            }
+            Err(failure) => {
+                self.instance.take_if(|instance| !instance.is_alive());
+                self.calls.failed.inc();
+                self.calls.traps.inc();
+                self.entry.health.failed(&plugin.log, &failure, permit);
+                None
+            }
+        }
+    }
+}
+
+/// Evaluates an event in the present instance, or in a new one. The call begins `now`.
+///
+/// # Errors
+/// Returns why there is no verdict. An instance that can no longer be used is left in place.
+pub fn call(
+    instance: &mut Option<Instance>,
+    plugin: &Arc<Plugin>,
+    event: &LoweredEvent<'_>,
+    context: &Context<'_>,
+    topics: &[TopicName],
+    budget: &mut Budget,
+    now: Instant,
+) -> Result<Verdict, CallError> {
+    let whole_ms = budget.whole_ms();
+    let spent = || CallError::Budget(whole_ms);
+    // Avoids creating an instance that has no time left.
+    let mut left = budget.left_at(now).ok_or_else(spent)?;
+    let instance = match instance {
+        Some(living) => living,
+        None => {
+            let new = instance.insert(Instance::new(plugin)?);
+            left = budget.left().ok_or_else(spent)?;
+            new
+        }
+    };
+    let (tags, names, keys) = (event.tags(), convert::names(topics), event.keys());
+    let context = convert::context(context, &names, &keys, event.address());
+    instance.evaluate(event.record(&tags), context, left, whole_ms)
+}

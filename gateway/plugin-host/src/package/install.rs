@@ -1,0 +1,551 @@
+//! Installs, lists and removes plugins in the plugins folder. Needs no running
+//! gateway; one that runs notices the changes.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use nostr_gateway_sys::files::{self, give_to_owner_of};
+use serde_json::{Value, json};
+
+use super::{
+    folders::folders,
+    grants::{GrantedError, Grants},
+    loader::{LoadedPlugin, Loader, PluginFiles, fallback_id, folder_name},
+    manifest::{self, Manifest, ManifestError},
+    shipped,
+};
+use crate::{
+    chain::entry,
+    host_services::HostServices,
+    program::{self, Launch, Packed},
+    test_run::TestRun,
+    wasm::{
+        custom_section::section,
+        plugin::{self, PluginError},
+    },
+};
+
+/// Name of the WebAssembly custom section in which a component can carry its manifest.
+const SECTION: &[u8] = b"plugin.toml";
+
+/// Why a plugin cannot be read, installed or removed.
+#[derive(Debug, thiserror::Error)]
+pub enum InstallError {
+    #[error("{}: {error}", path.display())]
+    Io { path: PathBuf, error: io::Error },
+    #[error("{}: {error}", path.display())]
+    Manifest { path: PathBuf, error: ManifestError },
+    #[error("{}: {error}", path.display())]
+    Component { path: PathBuf, error: PluginError },
+    #[error(
+        "{} has no manifest: put a plugin.toml that names it, or {}.toml, beside it",
+        path.display(),
+        path.file_stem().unwrap_or_default().to_string_lossy()
+    )]
+    NoManifest { path: PathBuf },
+    #[error("{}: {error}", path.display())]
+    Files { path: PathBuf, error: io::Error },
+    #[error(
+        "it is a program, which is not sandboxed: it is started only when installed, not for a test"
+    )]
+    Program,
+    #[error(
+        "{}: there is no such file, folder or shipped plugin; the shipped plugins are {}",
+        .0.display(),
+        shipped::listed()
+    )]
+    NotFound(PathBuf),
+    #[error("it does not run: {0}")]
+    Broken(String),
+    #[error(
+        "plugin {id} is already installed in {}; replace it with --replace",
+        folder.display()
+    )]
+    Exists { id: String, folder: PathBuf },
+    #[error("there is no plugin {id} in {}", dir.display())]
+    Unknown { id: String, dir: PathBuf },
+    #[error(transparent)]
+    Granted(#[from] GrantedError),
+}
+
+/// A plugin to be installed.
+pub struct Package {
+    pub manifest: Manifest,
+    text: String,
+    content: Content,
+    /// Name and text of the configuration's schema.
+    schema: Option<(String, Vec<u8>)>,
+}
+
+/// The executable part of a plugin.
+enum Content {
+    Component(Vec<u8>),
+    /// A program, with the folder from which it is installed.
+    Program {
+        folder: PathBuf,
+        files: Vec<Packed>,
+    },
+}
+
+impl Package {
+    /// Reads a plugin from its folder, or from a component with its manifest beside or in it. A bare
+    /// name that is not in the current folder stands for a shipped plugin.
+    ///
+    /// # Errors
+    /// When a part of it is missing or invalid.
+    pub fn read(path: &Path) -> Result<Self, InstallError> {
+        if path.parent() == Some(Path::new("")) && !path.exists() {
+            return Self::shipped(path);
+        }
+        let failed = |error| InstallError::Io { path: path.to_owned(), error };
+        let is_folder = fs::metadata(path).map_err(failed)?.is_dir();
+        if is_folder {
+            let manifest_file = path.join(manifest::FILE_NAME);
+            let (text, manifest) = read_manifest(&manifest_file)?;
+            if manifest.is_program() {
+                let files = program::pack(path);
+                let failed = |error| InstallError::Files { path: path.to_owned(), error };
+                let (folder, files) = (path.to_owned(), files.map_err(failed)?);
+                let content = Content::Program { folder, files };
+                return Ok(Self { manifest, text, content, schema: None });
+            }
+            let component = read_component(&path.join(&manifest.file))?;
+            return Self::whole(text, manifest, component, path);
+        }
+        let component = read_component(path)?;
+        let folder = path.parent().unwrap_or(Path::new(""));
+        let beside = folder.join(manifest::FILE_NAME);
+        if beside.exists() {
+            let (text, manifest) = read_manifest(&beside)?;
+            if path.file_name().is_some_and(|name| *name == *manifest.file) {
+                return Self::whole(text, manifest, component, folder);
+            }
+        }
+        let named = path.with_extension("toml");
+        if named.exists() {
+            let (text, manifest) = read_manifest(&named)?;
+            return Self::whole(text, manifest, component, folder);
+        }
+        let no_manifest = || InstallError::NoManifest { path: path.to_owned() };
+        let text = section(&component, SECTION).ok_or_else(no_manifest)?;
+        let invalid = |error| InstallError::Manifest { path: path.to_owned(), error };
+        let text =
+            String::from_utf8(text.to_vec()).map_err(|_| invalid(ManifestError::Encoding))?;
+        let manifest = Manifest::parse(&text).map_err(invalid)?;
+        Self::whole(text, manifest, component, folder)
+    }
+
+    fn shipped(name: &Path) -> Result<Self, InstallError> {
+        let found = shipped::ALL.iter().find(|plugin| name.as_os_str() == plugin.id);
+        let found = found.ok_or_else(|| InstallError::NotFound(name.to_owned()))?;
+        let invalid = |error| InstallError::Manifest { path: name.to_owned(), error };
+        let manifest = Manifest::parse(found.manifest).map_err(invalid)?;
+        let schema = manifest.config_schema.clone().map(|name| (name, found.schema.to_vec()));
+        let content = Content::Component(found.component.to_vec());
+        Ok(Self { manifest, text: found.manifest.to_owned(), content, schema })
+    }
+
+    fn whole(
+        text: String,
+        manifest: Manifest,
+        component: Vec<u8>,
+        folder: &Path,
+    ) -> Result<Self, InstallError> {
+        let mut schema = None;
+        if let Some(name) = &manifest.config_schema {
+            let path = folder.join(name);
+            let failed = |error| InstallError::Manifest { path: path.clone(), error };
+            let read = manifest::read_bounded(&path, manifest::MAX_BYTES);
+            let text = read.map_err(|error| failed(ManifestError::Read(error)))?;
+            schema = Some((name.clone(), text.ok_or_else(|| failed(ManifestError::TooLarge))?));
+        }
+        Ok(Self { manifest, text, content: Content::Component(component), schema })
+    }
+
+    /// Takes over the `[config]` of the installed version. Returns whether that differs from its own.
+    ///
+    /// # Errors
+    /// When the new manifest does not allow it.
+    pub fn keep_config(&mut self, dir: &Path) -> Result<bool, ManifestError> {
+        let Ok(Some(folder)) = find(dir, &self.manifest.id) else { return Ok(false) };
+        let installed = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
+        let Some(text) = manifest::with_config_of(&installed, &self.text) else { return Ok(false) };
+        let manifest = Manifest::parse(&text)?;
+        let differs = manifest.config != self.manifest.config;
+        if differs {
+            (self.manifest, self.text) = (manifest, text);
+        }
+        Ok(differs)
+    }
+
+    /// Compiles the plugin and checks that it starts, with all capabilities granted. Blocks while compiling,
+    /// and runs guest code. A program is started without a sandbox.
+    ///
+    /// # Errors
+    /// When it does not run.
+    pub fn check(&self) -> Result<(), InstallError> {
+        let services =
+            HostServices::none().map_err(|error| InstallError::Broken(error.to_string()))?;
+        let loader = Loader::new(None, 0, services);
+        let found = match &self.content {
+            Content::Component(component) => {
+                PluginFiles::of(&self.manifest, component, self.schema.clone())
+            }
+            Content::Program { folder, .. } => PluginFiles::of_program(&self.manifest, folder),
+        };
+        loader.check(&found, &Grants::everything()).map_err(InstallError::Broken)
+    }
+
+    /// Like [`Self::check`], but keeps the plugin running to test it with events.
+    ///
+    /// # Errors
+    /// When it does not run.
+    pub fn trial(&self, services: HostServices) -> Result<TestRun, InstallError> {
+        let Content::Component(component) = &self.content else {
+            return Err(InstallError::Program);
+        };
+        let budget = services.budget;
+        let loader = Loader::new(None, 0, services);
+        let found = PluginFiles::of(&self.manifest, component, self.schema.clone());
+        match loader.run(&found, &self.manifest.id, &Grants::everything()) {
+            Ok(LoadedPlugin::Component(plugin, instance)) => {
+                Ok(TestRun::new(loader, plugin, instance, budget))
+            }
+            Ok(LoadedPlugin::Program(_)) => Err(InstallError::Program),
+            Err(why) => Err(InstallError::Broken(why)),
+        }
+    }
+
+    /// Returns whether it can query the store.
+    pub fn asks_store(&self) -> bool {
+        let Manifest { capabilities, optional_capabilities, .. } = &self.manifest;
+        let mut wanted = capabilities.iter().chain(optional_capabilities);
+        wanted.any(|wanted| *wanted == manifest::Capability::Lookup)
+    }
+
+    /// Checks that a program could be started, without starting it, because its effects cannot be undone.
+    ///
+    /// # Errors
+    /// When it does not exist or cannot be executed.
+    pub fn check_program(&self) -> Result<(), InstallError> {
+        let Content::Program { folder, .. } = &self.content else { return Ok(()) };
+        let launch = Launch::new(folder, &self.manifest.program, None);
+        launch.map(drop).map_err(InstallError::Broken)
+    }
+
+    /// Returns the contents of the manifest as JSON.
+    pub fn described(&self, granted: &Grants) -> Value {
+        let mut value = entry::described(&self.manifest, granted);
+        value["id"] = json!(self.manifest.id);
+        value["version"] = json!(self.manifest.version);
+        value
+    }
+
+    /// Installs the plugin into a plugins folder, which never has a half-written one. Keeps the version that
+    /// it replaces as `.ID.previous`. Returns the plugin's folder.
+    ///
+    /// # Errors
+    /// When the plugin exists and is not to be replaced, or the folder cannot be written.
+    pub fn install(&self, dir: &Path, replace: bool) -> Result<PathBuf, InstallError> {
+        let id = &self.manifest.id;
+        let existing = match find(dir, id) {
+            Err(InstallError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => None,
+            existing => existing?,
+        };
+        if let Some(folder) = existing.as_ref().filter(|_| !replace) {
+            return Err(InstallError::Exists { id: id.clone(), folder: folder.clone() });
+        }
+        let failed = |path: &Path| {
+            let path = path.to_owned();
+            move |error| InstallError::Io { path: path.clone(), error }
+        };
+        make_dir(dir).map_err(failed(dir))?;
+        let folder = existing.clone().unwrap_or_else(|| dir.join(id));
+        if existing.is_none() && folder.exists() {
+            return Err(InstallError::Exists { id: id.clone(), folder });
+        }
+        let draft = dir.join(format!(".{id}.new"));
+        remove_all(&draft).map_err(failed(&draft))?;
+        self.write(&draft, dir).map_err(failed(&draft))?;
+        let placed = match existing {
+            Some(_) => replace_folder(&folder, &draft, &dir.join(format!(".{id}.previous"))),
+            None => fs::rename(&draft, &folder),
+        };
+        placed.and_then(|()| files::flush_folder(dir)).map_err(failed(&folder))?;
+        Ok(folder)
+    }
+
+    /// Writes the files durably.
+    fn write(&self, folder: &Path, dir: &Path) -> io::Result<()> {
+        fs::create_dir(folder)?;
+        let schema = self.schema.as_ref().map(|(name, text)| (name.as_str(), text.as_slice()));
+        let mut files = vec![(manifest::FILE_NAME, self.text.as_bytes())];
+        match &self.content {
+            Content::Component(bytes) => files.push((&self.manifest.file, bytes)),
+            Content::Program { files, .. } => {
+                for file in files {
+                    let path = file.write(folder)?;
+                    give_to_owner_of(dir, &path)?;
+                    // Its parent folders.
+                    for above in path.ancestors().skip(1).take_while(|above| *above != folder) {
+                        give_to_owner_of(dir, above)?;
+                    }
+                }
+            }
+        }
+        for (name, bytes) in files.into_iter().chain(schema) {
+            files::write(&folder.join(name), bytes)?;
+            give_to_owner_of(dir, &folder.join(name))?;
+        }
+        give_to_owner_of(dir, folder)?;
+        files::flush_folders(folder)
+    }
+}
+
+/// Replaces a plugin's folder with the new one, and keeps the old one under the name `previous`. If this
+/// fails, the old one stays in place.
+fn replace_folder(folder: &Path, new: &Path, previous: &Path) -> io::Result<()> {
+    remove_all(previous)?;
+    if exchange(folder, new).is_ok() {
+        return fs::rename(new, previous);
+    }
+    fs::rename(folder, previous)?;
+    fs::rename(new, folder).inspect_err(|_| drop(fs::rename(previous, folder)))
+}
+
+/// Exchanges the names of two folders, so that even a crash leaves both. Not all file systems support it.
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+fn exchange(one: &Path, other: &Path) -> io::Result<()> {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    Ok(renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE)?)
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
+fn exchange(_: &Path, _: &Path) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Returns the folder of a plugin.
+///
+/// # Errors
+/// When the plugins' folder cannot be read.
+pub fn find(dir: &Path, id: &str) -> Result<Option<PathBuf>, InstallError> {
+    let found = folders(dir, |_, _| {});
+    let found = found.map_err(|error| InstallError::Io { path: dir.to_owned(), error })?;
+    Ok(found.into_iter().find(|folder| id_in(folder) == id))
+}
+
+/// Returns the id of the plugin in a folder.
+fn id_in(folder: &Path) -> String {
+    let text = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
+    Manifest::parse(&text).map_or_else(|_| fallback_id(folder, &text), |manifest| manifest.id)
+}
+
+/// Removes a plugin with its configuration. Returns its former folder.
+///
+/// # Errors
+/// When there is none with this id, or it cannot be removed.
+pub fn remove(dir: &Path, id: &str) -> Result<PathBuf, InstallError> {
+    let unknown = || InstallError::Unknown { id: id.to_owned(), dir: dir.to_owned() };
+    let folder = find(dir, id)?.ok_or_else(unknown)?;
+    let failed = |error| InstallError::Io { path: folder.clone(), error };
+    // Renamed to a hidden name first, so that a scan never finds a partly deleted plugin.
+    let doomed = dir.join(format!(".{}.removed", folder_name(&folder)));
+    remove_all(&doomed).map_err(failed)?;
+    fs::rename(&folder, &doomed).map_err(failed)?;
+    remove_all(&doomed).map_err(failed)?;
+    Ok(folder)
+}
+
+/// Lists the plugins in a folder from their manifests. Compiles nothing.
+///
+/// # Errors
+/// When the folder exists and cannot be read.
+pub fn list(dir: &Path, granted: &Grants) -> Result<Vec<Value>, InstallError> {
+    let found = match folders(dir, |_, _| {}) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        found => found.map_err(|error| InstallError::Io { path: dir.to_owned(), error })?,
+    };
+    let mut plugins: Vec<_> = found
+        .iter()
+        .map(|folder| {
+            let manifest = Manifest::read(&folder.join(manifest::FILE_NAME));
+            let order = manifest.as_ref().ok().map(|manifest| manifest.order);
+            ((order, id_in(folder)), describe_installed(folder, manifest, granted))
+        })
+        .collect();
+    plugins.sort_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(plugins.into_iter().map(|(_, plugin)| plugin).collect())
+}
+
+fn describe_installed(
+    folder: &Path,
+    manifest: Result<Manifest, ManifestError>,
+    granted: &Grants,
+) -> Value {
+    let broken = |cause: String| json!({ "broken": { "cause": cause } });
+    let (id, version, state, rest) = match &manifest {
+        Ok(manifest) => {
+            let missing = granted.missing(&manifest.id, &manifest.capabilities);
+            let state = match missing.is_empty() {
+                true => json!({ "installed": {} }),
+                false => {
+                    broken(PluginError::NotGranted { id: manifest.id.clone(), missing }.to_string())
+                }
+            };
+            let rest = entry::described(manifest, granted);
+            (manifest.id.clone(), manifest.version.clone(), state, rest)
+        }
+        Err(error) => {
+            let state = broken(format!("{}: {error}", manifest::FILE_NAME));
+            (id_in(folder), String::new(), state, json!({}))
+        }
+    };
+    let state = if granted.is_enabled(&id) { state } else { json!({ "disabled": {} }) };
+    let mut value = json!({ "id": id, "version": version, "state": state, "folder": folder });
+    if let (Some(all), Some(rest)) = (value.as_object_mut(), rest.as_object()) {
+        all.extend(rest.clone());
+    }
+    value
+}
+
+/// Creates a directory and its parents, private to their owner.
+fn make_dir(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true);
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.create(dir)?;
+    match dir.parent() {
+        Some(parent) => give_to_owner_of(parent, dir),
+        None => Ok(()),
+    }
+}
+
+fn remove_all(path: &Path) -> io::Result<()> {
+    let removed = match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) => Err(error),
+    };
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn read_manifest(path: &Path) -> Result<(String, Manifest), InstallError> {
+    let invalid = |error| InstallError::Manifest { path: path.to_owned(), error };
+    let text = Manifest::read_text(path).map_err(invalid)?;
+    let manifest = Manifest::parse(&text).map_err(invalid)?;
+    Ok((text, manifest))
+}
+
+fn read_component(path: &Path) -> Result<Vec<u8>, InstallError> {
+    plugin::read(path).map_err(|error| InstallError::Component { path: path.to_owned(), error })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BLOCKLIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../plugins/blocklist");
+
+    #[test]
+    fn a_plugin_is_installed_replaced_and_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let plugins = dir.path().join("data/plugins");
+        let package = Package::read(Path::new(BLOCKLIST)).unwrap();
+        package.check().unwrap();
+        let folder = package.install(&plugins, false).unwrap();
+        assert_eq!(folder, plugins.join("blocklist"));
+        let mut names: Vec<_> =
+            fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        names.sort();
+        assert_eq!(names, ["blocklist.wasm", "config.schema.json", "plugin.toml"]);
+        let again = package.install(&plugins, false).unwrap_err().to_string();
+        assert!(again.contains("--replace"), "{again}");
+
+        // The folder may have any name. The replaced version is kept.
+        fs::rename(&folder, plugins.join("mine")).unwrap();
+        fs::write(plugins.join("mine/notes"), "x").unwrap();
+        assert_eq!(package.install(&plugins, true).unwrap(), plugins.join("mine"));
+        assert!(!plugins.join("mine/notes").exists());
+        assert!(plugins.join(".blocklist.previous/notes").exists());
+        let surveyed = list(&plugins, &Grants::default()).unwrap();
+        assert_eq!(surveyed.len(), 1);
+        assert_eq!(
+            (&surveyed[0]["id"], &surveyed[0]["world"]),
+            (&json!("blocklist"), &json!("event-filter"))
+        );
+        assert_eq!(remove(&plugins, "blocklist").unwrap(), plugins.join("mine"));
+        assert!(list(&plugins, &Grants::default()).unwrap().is_empty());
+        assert!(matches!(remove(&plugins, "blocklist"), Err(InstallError::Unknown { .. })));
+    }
+
+    #[test]
+    fn a_plugin_stays_if_it_cannot_be_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let [folder, new, previous] =
+            ["a", ".a.new", ".a.previous"].map(|name| dir.path().join(name));
+        fs::create_dir(&folder).unwrap();
+        fs::write(folder.join("plugin.toml"), "old").unwrap();
+        replace_folder(&folder, &new, &previous).unwrap_err();
+        assert_eq!(fs::read_to_string(folder.join("plugin.toml")).unwrap(), "old");
+    }
+
+    #[test]
+    fn the_manifest_is_found_beside_or_in_the_component() {
+        let dir = tempfile::tempdir().unwrap();
+        let shipped = |name: &str| fs::read(Path::new(BLOCKLIST).join(name)).unwrap();
+        let (manifest, component) = (shipped("plugin.toml"), shipped("blocklist.wasm"));
+        fs::write(dir.path().join("config.schema.json"), shipped("config.schema.json")).unwrap();
+        let file = dir.path().join("x.wasm");
+        fs::write(&file, &component).unwrap();
+        let error = Package::read(&file).err().unwrap().to_string();
+        assert!(error.ends_with("or x.toml, beside it"), "{error}");
+        fs::write(dir.path().join("x.toml"), &manifest).unwrap();
+        assert_eq!(Package::read(&file).unwrap().manifest.id, "blocklist");
+        fs::remove_file(dir.path().join("x.toml")).unwrap();
+        // A plugin.toml for another file does not count.
+        fs::write(dir.path().join("plugin.toml"), &manifest).unwrap();
+        assert!(Package::read(&file).is_err());
+        fs::rename(&file, dir.path().join("blocklist.wasm")).unwrap();
+        let file = dir.path().join("blocklist.wasm");
+        assert_eq!(Package::read(&file).unwrap().manifest.id, "blocklist");
+        fs::remove_file(dir.path().join("plugin.toml")).unwrap();
+
+        let mut content = vec![u8::try_from(SECTION.len()).unwrap()];
+        content.extend(SECTION);
+        content.extend(&manifest);
+        let mut carrying = component.clone();
+        carrying.push(0);
+        let length = u32::try_from(content.len()).unwrap();
+        carrying.extend([(length & 0x7f) as u8 | 0x80, (length >> 7) as u8]);
+        carrying.extend(&content);
+        fs::write(&file, &carrying).unwrap();
+        let package = Package::read(&file).unwrap();
+        assert_eq!(package.manifest.id, "blocklist");
+        package.check().unwrap();
+        // A truncated component does not panic.
+        for length in 0..40 {
+            assert!(section(&carrying[..length], SECTION).is_none());
+        }
+    }
+
+    #[test]
+    fn check_reports_why_a_plugin_does_not_run() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["plugin.toml", "config.schema.json"] {
+            fs::copy(Path::new(BLOCKLIST).join(name), dir.path().join(name)).unwrap();
+        }
+        fs::write(dir.path().join("blocklist.wasm"), "nonsense").unwrap();
+        let error = Package::read(dir.path()).unwrap().check().unwrap_err().to_string();
+        assert!(error.starts_with("it does not run: blocklist.wasm: "), "{error}");
+    }
+}

@@ -1,0 +1,286 @@
+//! Parses the questions for a plugin test: one JSON object each.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use nostr_gateway_pipeline::{
+    Direction, Origin, PeerId, PrivateTopics, Role, RotationMember, RotationQuestion, Viewer,
+};
+use nostr_gateway_protocol::{Event, PublicKey, TopicName, VerifiedEvent, compute_id};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::package::manifest::{OriginKind, Way, World};
+
+/// Default for `created_at`.
+const CREATED_AT: u64 = 1_700_000_000;
+
+/// Default for `pubkey`.
+const AUTHOR: &str = "0101010101010101010101010101010101010101010101010101010101010101";
+
+/// An error in a line. Lines are counted from 1.
+#[derive(Debug, thiserror::Error)]
+#[error("{line}: {why}")]
+pub struct LineError {
+    pub line: usize,
+    pub why: String,
+}
+
+/// A parsed line.
+pub struct TestCase {
+    pub line: usize,
+    /// Short name of the question: the beginning of the event's id, or a topic.
+    pub name: String,
+    /// Time of the question, in Unix seconds.
+    pub now: u64,
+    pub question: TestQuestion,
+}
+
+pub enum TestQuestion {
+    Event {
+        event: VerifiedEvent,
+        arrival: Box<Arrival>,
+    },
+    /// For topic policies: may a client visit this topic?
+    Visit(TopicName),
+    /// For rotation policies.
+    Rotation(RotationQuestion),
+}
+
+/// How an event arrives.
+pub struct Arrival {
+    way: Way,
+    /// Name of the stream that it is about to be sent to.
+    stream: String,
+    pub origin: Origin,
+    pub topics: Vec<TopicName>,
+    pub received_at: u64,
+}
+
+impl Arrival {
+    pub fn direction(&self) -> Direction<'_> {
+        match self.way {
+            Way::In => Direction::In,
+            Way::ToTopics => Direction::ToTopics,
+            Way::ToUpstream => Direction::ToUpstream(&self.stream),
+        }
+    }
+}
+
+impl TestCase {
+    /// Parses the question in a line, for a plugin of this world.
+    pub fn parse(line: usize, json: &str, world: World) -> Result<Self, LineError> {
+        Ok(Self { line, ..one(json, world).map_err(|why| LineError { line, why })? })
+    }
+}
+
+/// Parses one question per line.
+pub fn parse(text: &str, world: World) -> Result<Vec<TestCase>, LineError> {
+    let lines = (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty());
+    lines.map(|(line, text)| TestCase::parse(line, text, world)).collect()
+}
+
+fn one(text: &str, world: World) -> Result<TestCase, String> {
+    let value: Value =
+        serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
+    if world == World::SecretRotation {
+        return rotation(value);
+    }
+    if world == World::TopicPolicy && value.get("visit").is_some() {
+        let Visit { visit } = read(value)?;
+        let name = format!("visit:{visit}");
+        return Ok(TestCase {
+            line: 0,
+            name,
+            now: CREATED_AT,
+            question: TestQuestion::Visit(visit),
+        });
+    }
+    let line = match value.get("event") {
+        // Other programs wrap events with details of their own.
+        Some(event)
+            if event.get("sig").is_some() && DETAILS.iter().all(|key| value.get(key).is_none()) =>
+        {
+            Line { event: event.clone(), ..Line::default() }
+        }
+        Some(_) => read::<Line>(value)?,
+        None => Line { event: value, ..Line::default() },
+    };
+    line.asked()
+}
+
+fn read<T: for<'de> Deserialize<'de>>(value: Value) -> Result<T, String> {
+    serde_json::from_value(value).map_err(|error| error.to_string())
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Visit {
+    visit: TopicName,
+}
+
+/// An event with details of its arrival.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    event: Value,
+    direction: Option<Way>,
+    origin: Option<OriginKind>,
+    /// The topic that brought it, or the name of the stream.
+    #[serde(default)]
+    from: String,
+    #[serde(default)]
+    topics: Vec<TopicName>,
+    #[serde(default)]
+    authenticated: Vec<PublicKey>,
+    address: Option<IpAddr>,
+    /// Time of arrival, in Unix seconds.
+    at: Option<u64>,
+}
+
+const DETAILS: [&str; 7] =
+    ["direction", "origin", "from", "topics", "authenticated", "address", "at"];
+
+impl Line {
+    fn asked(self) -> Result<TestCase, String> {
+        let event = event(self.event)?;
+        let received_at = self.at.unwrap_or(event.created_at);
+        let topic = || TopicName::new(&self.from).map_err(|error| format!("from: {error}"));
+        let peer = PeerId([7; 32]);
+        let origin = match self.origin.unwrap_or(OriginKind::Client) {
+            OriginKind::Client => {
+                let keys = self.authenticated.into_iter().collect();
+                let viewer = Arc::new(Viewer::new(Role::Remote, keys, &PrivateTopics::default()));
+                let address = self.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+                Origin::Client { connection: 1, address, viewer }
+            }
+            OriginKind::Gossip => Origin::Gossip { topic: topic()?, peer },
+            OriginKind::Fetch => Origin::Fetch { topic: topic()?, peer },
+            OriginKind::Import => Origin::Import,
+            OriginKind::Upstream => {
+                Origin::Upstream { stream: self.from.as_str().into(), url: "wss://invalid".into() }
+            }
+        };
+        let way = self.direction.unwrap_or(Way::In);
+        let arrival = Arrival { way, stream: self.from, origin, topics: self.topics, received_at };
+        Ok(TestCase {
+            line: 0,
+            name: event.id.to_string()[..8].to_owned(),
+            now: received_at,
+            question: TestQuestion::Event { event, arrival: Box::new(arrival) },
+        })
+    }
+}
+
+/// Parses an event. Verifies id and signature if it has a signature. Otherwise fills in missing fields.
+fn event(mut value: Value) -> Result<VerifiedEvent, String> {
+    let fields = value.as_object_mut().ok_or("an event is a JSON object")?;
+    if fields.contains_key("sig") {
+        let event = Event::parse(&value.to_string()).map_err(|error| error.to_string())?;
+        return VerifiedEvent::verify(event).map_err(|error| error.to_string());
+    }
+    for (name, usual) in [
+        ("pubkey", json!(AUTHOR)),
+        ("created_at", json!(CREATED_AT)),
+        ("kind", json!(1)),
+        ("tags", json!([])),
+        ("content", json!("")),
+        ("sig", json!("00".repeat(64))),
+    ] {
+        fields.entry(name).or_insert(usual);
+    }
+    if let Some(unknown) = fields.keys().find(|name| !FIELDS.contains(&name.as_str())) {
+        return Err(format!("unknown event field {unknown:?}"));
+    }
+    // Replaces any id, which would not match the completed event.
+    value["id"] = json!("00".repeat(32));
+    let draft = Event::parse(&value.to_string()).map_err(|error| error.to_string())?;
+    value["id"] = json!(compute_id(&draft).to_string());
+    VerifiedEvent::from_store(&value.to_string()).map_err(|error| error.to_string())
+}
+
+const FIELDS: [&str; 7] = ["id", "pubkey", "created_at", "kind", "tags", "content", "sig"];
+
+/// A private topic, for a rotation policy.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Private {
+    topic: TopicName,
+    #[serde(default = "first")]
+    epoch: u64,
+    since: u64,
+    now: u64,
+    #[serde(default)]
+    members: Vec<Member>,
+}
+
+fn first() -> u64 {
+    1
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Member {
+    id: String,
+    #[serde(default)]
+    is_self: bool,
+    since: Option<u64>,
+    last_seen: Option<u64>,
+}
+
+fn rotation(value: Value) -> Result<TestCase, String> {
+    let Private { topic: name, epoch, since, now, members } = read(value)?;
+    let members = members.into_iter().map(|Member { id, is_self, since, last_seen }| {
+        RotationMember { id, is_self, since, last_seen }
+    });
+    let members = members.collect();
+    Ok(TestCase {
+        line: 0,
+        name: name.to_string(),
+        now,
+        question: TestQuestion::Rotation(RotationQuestion { name, epoch, since, now, members }),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error(text: &str, world: World) -> String {
+        parse(text, world).err().unwrap().to_string()
+    }
+
+    #[test]
+    fn missing_fields_are_filled_in() {
+        let text = "{\"content\":\"a\"}\n\n{\"event\":{\"kind\":7,\"created_at\":5},\"at\":9,\
+                    \"origin\":\"gossip\",\"from\":\"cats\",\"topics\":[\"cats\"]}";
+        let asked = parse(text, World::EventFilter).unwrap();
+        assert_eq!(asked.iter().map(|asked| asked.line).collect::<Vec<_>>(), [1, 3]);
+        let TestQuestion::Event { event, arrival } = &asked[1].question else { panic!() };
+        assert_eq!((event.kind, event.created_at, arrival.received_at), (7, 5, 9));
+        assert_eq!(arrival.origin.kind(), "gossip");
+        assert_eq!(asked[1].now, 9);
+        assert_eq!(compute_id(event), event.id);
+        assert_ne!(asked[0].name, asked[1].name);
+    }
+
+    #[test]
+    fn an_error_names_its_line() {
+        let filter = World::EventFilter;
+        assert!(error("{}\n{", filter).starts_with("2: invalid JSON: "));
+        assert_eq!(error("\n[]", filter), "2: an event is a JSON object");
+        assert_eq!(error("{\"note\":1}", filter), "1: unknown event field \"note\"");
+        assert!(error("{\"event\":{},\"way\":1}", filter).contains("unknown field `way`"));
+        assert!(error("{\"event\":{},\"origin\":\"me\"}", filter).contains("unknown variant `me`"));
+        assert!(error("{\"event\":{},\"origin\":\"gossip\"}", filter).starts_with("1: from: "));
+        assert!(error("{\"topic\":\"t\"}", World::SecretRotation).contains("missing field"));
+        // An existing signature must be valid.
+        let author = nostr_gateway_protocol::test_events::Author::new(1);
+        let signed = author.sign(5, 1, &[], "right");
+        assert!(parse(signed.json(), filter).is_ok());
+        let forged = signed.json().replace("right", "wrong");
+        assert_eq!(error(&forged, filter), "1: the event id does not match");
+    }
+}

@@ -1,0 +1,196 @@
+//! Capability `lookup`: store queries with limited cost.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use nostr_gateway_pipeline::{Lookup, LookupBudget, LookupError};
+use nostr_gateway_protocol::{
+    EventId, PublicKey,
+    kinds::{Class, class},
+};
+use wasmtime::Trap;
+
+use super::Host;
+use crate::wasm::bindings::nostr_gateway::plugin::{
+    lookup::{self, Author, Error, Query},
+    types::EventResult,
+};
+
+/// Events of an author are counted up to this number.
+const MOST_OF_AUTHOR: u32 = 1_000;
+/// Maximum number of authors, and of kinds, in a query.
+const MOST_NAMED: usize = 100;
+
+/// Quota for the queries of one plugin call.
+#[derive(Debug, Clone, Copy)]
+pub struct LookupQuota {
+    /// Rows that one query may read.
+    rows_of_question: u64,
+    rows: u64,
+    time: Duration,
+}
+
+impl LookupQuota {
+    /// For a call about one event.
+    pub const CALL: Self =
+        Self { rows_of_question: 2_000, rows: 5_000, time: Duration::from_millis(20) };
+    /// For `init`, which may read the follow lists of many authors.
+    pub const INIT: Self =
+        Self { rows_of_question: 10_000, rows: 500_000, time: Duration::from_millis(1_500) };
+}
+
+/// Store queries of one instance.
+pub struct Lookups {
+    /// `None` if the capability is not granted.
+    store: Option<Arc<dyn Lookup>>,
+    /// Remaining quota of the current call.
+    left: LookupQuota,
+    /// Duration of all queries in the current call.
+    total_time: Duration,
+}
+
+impl Lookups {
+    pub fn new(store: Option<Arc<dyn Lookup>>) -> Self {
+        Self { store, left: LookupQuota::INIT, total_time: Duration::ZERO }
+    }
+
+    /// Resets the quota for a new call.
+    pub fn begin(&mut self, allowance: LookupQuota) {
+        self.left = allowance;
+        self.total_time = Duration::ZERO;
+    }
+
+    fn ask<T>(
+        &mut self,
+        question: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let Some(store) = &self.store else { return Err(Error::Unavailable) };
+        if self.left.rows == 0 || self.left.time.is_zero() {
+            return Err(Error::Cost);
+        }
+        let started_at = Instant::now();
+        let rows = self.left.rows.min(self.left.rows_of_question);
+        let mut cost = LookupBudget::new(rows, started_at + self.left.time);
+        let answer = question(&**store, &mut cost);
+        let elapsed = started_at.elapsed();
+        // Every query costs at least one row.
+        self.left.rows = self.left.rows.saturating_sub(cost.read().max(1));
+        self.left.time = self.left.time.saturating_sub(elapsed);
+        self.total_time += elapsed;
+        answer
+    }
+}
+
+impl Host {
+    /// Runs a query, and counts its duration as time of the call. The epoch deadline does not suffice: it is
+    /// only checked when the guest runs again, and ignores the time that the thread has waited.
+    fn run_query<T>(
+        &mut self,
+        question: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,
+    ) -> wasmtime::Result<Result<T, Error>> {
+        let answer = self.lookups.ask(question);
+        if self.lookups.total_time >= self.deadline.limit() {
+            return Err(Trap::Interrupt.into());
+        }
+        Ok(answer)
+    }
+}
+
+impl From<LookupError> for Error {
+    fn from(error: LookupError) -> Self {
+        match error {
+            LookupError::Cost => Self::Cost,
+            LookupError::Store(error) => {
+                tracing::warn!(%error, "a plugin's store query failed");
+                Self::Unavailable
+            }
+        }
+    }
+}
+
+impl lookup::Host for Host {
+    fn first_seen(&mut self, pubkey: String) -> wasmtime::Result<Result<Option<u64>, Error>> {
+        self.run_query(|store, cost| Ok(store.first_seen(&key(&pubkey)?, cost)?))
+    }
+
+    fn get_event(&mut self, id: String) -> wasmtime::Result<Result<Option<EventResult>, Error>> {
+        self.run_query(|store, cost| {
+            let found = store.event(&EventId::parse(&id).ok_or(Error::Invalid)?, cost)?;
+            Ok(found.map(|event| {
+                let [id, pubkey, sig] = event.digits().map(str::to_owned);
+                EventResult {
+                    id,
+                    pubkey,
+                    sig,
+                    created_at: event.created_at,
+                    kind: event.kind,
+                    tags: event.tags,
+                    content: event.content,
+                }
+            }))
+        })
+    }
+
+    fn get_author(&mut self, pubkey: String) -> wasmtime::Result<Result<Author, Error>> {
+        self.run_query(|store, cost| {
+            let held = store.author(&key(&pubkey)?, MOST_OF_AUTHOR, cost)?;
+            Ok(Author { events: held.events, has_profile: held.profile, has_follows: held.follows })
+        })
+    }
+
+    fn count(&mut self, query: Query, max: u32) -> wasmtime::Result<Result<u32, Error>> {
+        self.run_query(|store, cost| {
+            let Query { authors, kinds, since } = query;
+            if authors.len() > MOST_NAMED || kinds.len() > MOST_NAMED {
+                return Err(Error::Invalid);
+            }
+            let authors: Vec<_> =
+                authors.iter().map(|author| key(author)).collect::<Result<_, _>>()?;
+            Ok(store.count_matching(&authors, &kinds, since.unwrap_or(0), max, cost)?)
+        })
+    }
+
+    fn follows(
+        &mut self,
+        pubkey: String,
+        followee: String,
+    ) -> wasmtime::Result<Result<bool, Error>> {
+        self.run_query(|store, cost| {
+            Ok(store.is_followed(&key(&pubkey)?, &key(&followee)?, cost)?)
+        })
+    }
+
+    fn list_follows(
+        &mut self,
+        pubkey: String,
+        max: u32,
+    ) -> wasmtime::Result<Result<Vec<String>, Error>> {
+        self.run_query(|store, cost| {
+            let max = usize::try_from(max).unwrap_or(usize::MAX);
+            let follows = store.follows(&key(&pubkey)?, max, cost)?;
+            Ok(follows.iter().map(ToString::to_string).collect())
+        })
+    }
+
+    fn list_tags(
+        &mut self,
+        pubkey: String,
+        kind: u16,
+        max: u32,
+    ) -> wasmtime::Result<Result<Vec<Vec<String>>, Error>> {
+        self.run_query(|store, cost| {
+            // Other kinds can have thousands of events per author, and some of these are not public.
+            if class(kind) != Class::Replaceable {
+                return Err(Error::Invalid);
+            }
+            let max = usize::try_from(max).unwrap_or(usize::MAX);
+            Ok(store.newest_tags(&key(&pubkey)?, kind, max, cost)?)
+        })
+    }
+}
+
+fn key(text: &str) -> Result<PublicKey, Error> {
+    PublicKey::parse(text).ok_or(Error::Invalid)
+}

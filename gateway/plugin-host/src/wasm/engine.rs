@@ -1,0 +1,91 @@
+//! The wasmtime engine that all plugins share, and its epoch clock, which ends calls that run too long.
+
+use std::{io, thread, time::Duration};
+
+use nostr_gateway_sys::tasks;
+use wasmtime::{Config, Engine};
+
+/// Length of an epoch. A call's time limit is exact to about two epochs.
+const TICK: Duration = Duration::from_millis(5);
+
+/// Maximum stack of a guest. It is part of the worker thread's own stack of 2 MiB.
+const STACK_BYTES: usize = 512 * 1024;
+
+/// Why the engine cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    #[error("WebAssembly does not run on this machine: {0:#}")]
+    Config(wasmtime::Error),
+    #[error("cannot start a thread for the time limits of plugins: {0}")]
+    Ticker(#[from] io::Error),
+}
+
+/// Creates an engine and starts a thread that advances its epochs. The thread ends soon
+/// after the engine's last clone is dropped.
+///
+/// # Errors
+/// When the machine cannot run the compiled code or has no thread left.
+pub fn start() -> Result<Engine, EngineError> {
+    let engine = Engine::new(&config()).map_err(EngineError::Config)?;
+    let ticked = engine.weak();
+    tasks::thread("plugin-epochs", move || {
+        while let Some(engine) = ticked.upgrade() {
+            engine.increment_epoch();
+            // Dropped before sleeping, or this thread would keep the engine alive.
+            drop(engine);
+            thread::sleep(TICK);
+        }
+    })?;
+    Ok(engine)
+}
+
+/// Creates an engine that only compiles, and only on the caller's thread. Used while events are evaluated, to
+/// leave them the other cores.
+///
+/// # Errors
+/// When the machine cannot run the compiled code.
+pub fn quiet_compiler() -> Result<Engine, EngineError> {
+    Engine::new(config().parallel_compilation(false)).map_err(EngineError::Config)
+}
+
+fn config() -> Config {
+    let mut config = Config::new();
+    config.wasm_component_model(true);
+    // Epochs, not fuel: fuel costs as much and does not limit wall-clock time.
+    config.epoch_interruption(true);
+    config.max_wasm_stack(STACK_BYTES);
+    config
+}
+
+/// Returns the number of epochs after which `time_ms` milliseconds have certainly passed.
+pub fn epochs(time_ms: u64) -> u64 {
+    let tick = u64::try_from(TICK.as_millis()).unwrap_or(1);
+    // The first epoch may end at once.
+    time_ms.div_ceil(tick) + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn a_limit_is_never_shorter_than_asked() {
+        assert_eq!(epochs(1), 2);
+        assert_eq!(epochs(50), 11);
+        assert_eq!(epochs(51), 12);
+    }
+
+    #[test]
+    fn the_clock_does_not_keep_the_engine_alive() {
+        let engine = start().unwrap();
+        let weak = engine.weak();
+        drop(engine);
+        let started = Instant::now();
+        while weak.upgrade().is_some() {
+            assert!(started.elapsed() < Duration::from_secs(30), "the engine lives on");
+            thread::sleep(TICK);
+        }
+    }
+}

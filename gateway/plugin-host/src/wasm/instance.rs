@@ -1,0 +1,195 @@
+//! One running instance of a plugin, and calls to it within its limits.
+
+use std::{sync::Arc, time::Duration};
+
+use wasmtime::{Engine, Store, StoreLimits, StoreLimitsBuilder, Trap};
+
+use super::{
+    bindings::{
+        nostr_gateway::plugin::types,
+        rotation::exports::nostr_gateway::plugin::rotation::{Decision, Topic},
+    },
+    call_error::CallError,
+    capabilities::{Host, LookupQuota, Lookups},
+    deadline::Deadline,
+    exports::Exports,
+    memory::InstanceMemory,
+    plugin::Plugin,
+};
+use crate::{chain::verdict::Verdict, package::manifest::LimitsOfCall};
+
+/// Time limit for creating an instance and its `init`, in milliseconds. Higher than for
+/// calls, because `init` reads the configuration.
+pub const INIT_MS: u64 = 2_000;
+
+/// Enough for interpreters compiled to WebAssembly. The manifest limits the memory itself.
+const MAX_CORE_INSTANCES: usize = 64;
+const MAX_TABLES: usize = 64;
+/// [`InstanceMemory`] limits all of them together.
+const MAX_MEMORIES: usize = 8;
+const MAX_TABLE_ELEMENTS: usize = 100_000;
+
+/// An instance with its memory.
+pub struct Instance {
+    store: Store<Host>,
+    exports: Exports,
+    plugin: Arc<Plugin>,
+    /// False after a failed call.
+    alive: bool,
+}
+
+impl Instance {
+    /// Creates an instance and calls its `init`. Runs guest code: never call it on an async worker.
+    ///
+    /// # Errors
+    /// When it exceeds a limit, traps, or its `init` returns an error.
+    pub fn new(plugin: &Arc<Plugin>) -> Result<Self, CallError> {
+        let mut store = store(plugin, plugin.component.engine());
+        let started = plugin.component.start(&mut store);
+        let (exports, result) =
+            started.map_err(|error| plugin.failure(&error, store.data(), INIT_MS))?;
+        match result {
+            Ok(()) => Ok(Self { store, exports, plugin: Arc::clone(plugin), alive: true }),
+            Err(text) => Err(CallError::init(&text)),
+        }
+    }
+
+    /// Returns whether the instance can be used again.
+    pub fn is_alive(&self) -> bool {
+        self.alive
+    }
+
+    /// Evaluates one event. `left` is what remains of the chain's time budget of `whole_ms`. Runs guest code:
+    /// never call it on an async worker.
+    ///
+    /// # Errors
+    /// When it exceeds a limit, traps, or returns an invalid verdict. The instance cannot be used afterwards.
+    pub fn evaluate(
+        &mut self,
+        event: types::EventParam<'_>,
+        context: types::Context<'_>,
+        left: Duration,
+        whole_ms: u64,
+    ) -> Result<Verdict, CallError> {
+        let own_ms = self.plugin.manifest.limits.time_ms.min(whole_ms);
+        let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
+        let time_ms = own_ms.min(left_ms);
+        self.alive = false;
+        begin(&mut self.store, time_ms);
+        let store = &mut self.store;
+        let verdict = match &self.exports {
+            Exports::Filter(evaluate) => {
+                evaluate.call(store, (event, context)).map(|(verdict,)| verdict)
+            }
+            Exports::FirstFilter(evaluate) => {
+                evaluate.call(store, (event, context)).map(|(verdict,)| verdict.into())
+            }
+            Exports::Topics { topics, .. } => topics
+                .call(store, (event, context))
+                .map(|(topics,)| topics.map_or(types::Verdict::Accept, types::Verdict::Route)),
+            Exports::Rotation(_) => return Err(CallError::trap("it does not evaluate events")),
+        };
+        let verdict = verdict.map_err(|error| {
+            match self.plugin.failure(&error, self.store.data(), time_ms) {
+                // Other plugins used up the time if they left this one less than half of its own.
+                CallError::Time(_) if time_ms < own_ms / 2 => CallError::Budget(whole_ms),
+                failure => failure,
+            }
+        })?;
+        let verdict = Verdict::check(verdict).map_err(CallError::Verdict)?;
+        self.alive = true;
+        Ok(verdict)
+    }
+
+    /// Asks a topic policy whether a visit may join a topic. Runs
+    /// guest code: never call it on an async worker.
+    ///
+    /// # Errors
+    /// When it exceeds a limit or traps. The instance must not be used again.
+    pub fn may_visit(&mut self, topic: &str) -> Result<bool, CallError> {
+        let Exports::Topics { may_visit, .. } = &self.exports else {
+            return Err(CallError::Trap("it is not a topic policy".to_owned()));
+        };
+        let time_ms = self.plugin.manifest.limits.time_ms;
+        begin(&mut self.store, time_ms);
+        let answer = may_visit.call(&mut self.store, (topic,)).map(|(answer,)| answer);
+        answer.map_err(|error| self.plugin.failure(&error, self.store.data(), time_ms))
+    }
+
+    /// Like [`Self::may_visit`], asks a rotation policy whether to rotate the secret of a topic.
+    pub fn decide(&mut self, topic: &Topic) -> Result<Decision, CallError> {
+        let Exports::Rotation(decide) = &self.exports else {
+            return Err(CallError::trap("it is not a rotation policy"));
+        };
+        let time_ms = self.plugin.manifest.limits.time_ms;
+        begin(&mut self.store, time_ms);
+        let decision = decide.call(&mut self.store, (topic,)).map(|(decision,)| decision);
+        decision.map_err(|error| self.plugin.failure(&error, self.store.data(), time_ms))
+    }
+}
+
+/// Creates the wasmtime store of one instance, with all limits of the manifest. The time limit of `init`
+/// starts here, because creating the instance runs guest code too.
+fn store(plugin: &Plugin, engine: &Engine) -> Store<Host> {
+    let limits = &plugin.manifest.limits;
+    let host = Host {
+        limits: InstanceMemory::new(limits_of(limits), plugin.memory.clone()),
+        deadline: Deadline::new(INIT_MS),
+        log: Arc::clone(&plugin.log),
+        config: Arc::clone(&plugin.config),
+        kv: Arc::clone(&plugin.kv),
+        lookups: Lookups::new(plugin.lookup.clone()),
+        uncaught: None,
+    };
+    let mut store = Store::new(engine, host);
+    store.limiter(|host| &mut host.limits);
+    store.set_hostcall_fuel(bytes(limits.output_bytes));
+    store.epoch_deadline_callback(|mut context| Ok(context.data_mut().deadline.reached()));
+    store.set_epoch_deadline(store.data().deadline.first_epochs());
+    store
+}
+
+fn limits_of(limits: &LimitsOfCall) -> StoreLimits {
+    StoreLimitsBuilder::new()
+        .memory_size(bytes(limits.memory_mib.saturating_mul(1024 * 1024)))
+        .memories(MAX_MEMORIES)
+        .instances(MAX_CORE_INSTANCES)
+        .tables(MAX_TABLES)
+        .table_elements(MAX_TABLE_ELEMENTS)
+        .trap_on_grow_failure(true)
+        .build()
+}
+
+fn bytes(value: u64) -> usize {
+    usize::try_from(value).unwrap_or(usize::MAX)
+}
+
+/// Starts the limits of a call.
+fn begin(store: &mut Store<Host>, time_ms: u64) {
+    let deadline = Deadline::new(time_ms);
+    store.set_epoch_deadline(deadline.first_epochs());
+    let host = store.data_mut();
+    host.deadline = deadline;
+    host.uncaught = None;
+    host.lookups.begin(LookupQuota::CALL);
+}
+
+impl Plugin {
+    fn failure(&self, error: &wasmtime::Error, host: &Host, time_ms: u64) -> CallError {
+        let limits = &self.manifest.limits;
+        match error.downcast_ref::<Trap>() {
+            Some(Trap::Interrupt) => return CallError::Time(time_ms),
+            Some(Trap::StackOverflow) => return CallError::Stack,
+            _ => {}
+        }
+        // wasmtime reports these two only as text. It is used only to choose a clearer message.
+        let root = error.root_cause().to_string();
+        if root.contains("when growing memory") || root.contains("exceeds memory limits") {
+            return CallError::Memory(limits.memory_mib);
+        }
+        if root.contains("too much data") {
+            return CallError::Output(limits.output_bytes);
+        }
+        host.uncaught.clone().unwrap_or_else(|| CallError::trap(&root))
+    }
+}

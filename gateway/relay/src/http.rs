@@ -1,0 +1,468 @@
+//! HTTP server on the relay's port: websockets, NIP-11 document, web page, `/health`, management API (NIP-86).
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, select_all},
+};
+use http_body_util::Full;
+use hyper::{
+    HeaderMap, Method, Request, Response, StatusCode, Version,
+    body::Incoming,
+    header::{
+        ACCEPT, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+        ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION,
+        ORIGIN, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
+        SEC_WEBSOCKET_VERSION, UPGRADE, VARY,
+    },
+    upgrade::Upgraded,
+};
+use nostr_gateway_pipeline::{LocalReason, RelayHost, Scope, SharedViewer, Viewer};
+use nostr_gateway_protocol::{Reason, TopicName};
+use nostr_gateway_sys::tasks::Tasks;
+use percent_encoding::percent_decode_str;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tracing::Instrument;
+
+use super::{
+    Relay,
+    client_stream::ClientStream,
+    forwarded::Client,
+    homepage::{PAGE_PATH, RequestSource},
+    management,
+    metered_stream::Metered,
+    nip11, not_joined,
+    session::{self, ClientInfo},
+};
+
+pub(super) type Answer = Response<Full<Bytes>>;
+
+/// An accepted TCP connection: its number, and its remote and local address.
+#[derive(Clone, Copy)]
+pub(super) struct Accepted {
+    pub connection: u64,
+    pub peer: IpAddr,
+    pub here: Option<SocketAddr>,
+}
+
+/// Answers one request. An upgraded connection continues as a session, which keeps the permit.
+pub(super) async fn answer(
+    request: Request<Incoming>,
+    accepted: Accepted,
+    relay: Arc<Relay>,
+    permit: Arc<OwnedSemaphorePermit>,
+    tasks: &Tasks,
+) -> Answer {
+    let client = Client::of(accepted.peer, request.headers(), &relay.config.trusted_proxies);
+    if client.unnamed && !relay.silent_proxy.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            proxy = %client.address,
+            "a proxy of relay.trusted_proxies does not name its clients in X-Forwarded-For: all \
+             connections from its address share the limits of one untrusted client"
+        );
+    }
+    if relay.moderation.blocks(client.address) {
+        return blocked(&relay);
+    }
+    if !client.local
+        && let Err(reason) = relay.rates.request(client.address)
+    {
+        return too_many(&relay, "requests", &reason);
+    }
+    // A proxy without any websocket settings drops `Upgrade`, but not the key.
+    if request.version() < Version::HTTP_11
+        && (is_upgrade(&request) || request.headers().contains_key(SEC_WEBSOCKET_KEY))
+    {
+        return old_http(&relay, accepted.peer);
+    }
+    if let Some(page) = relay.page.as_ref().filter(|_| request.uri().path().starts_with(PAGE_PATH))
+    {
+        let source = RequestSource::of(&client, request.headers(), &relay);
+        return page.answer(request, source).await;
+    }
+    let trusted = is_trusted(&client, &request, &relay);
+    let may_read = trusted || page_trust(&client, &request, &relay).is_some();
+    let viewer =
+        || Viewer::new(client.identity(may_read, request.headers()), [].into(), &relay.private);
+    let Some(place) = route(request.uri().path(), viewer, &relay) else {
+        return text(StatusCode::NOT_FOUND, "no relay at this path\n");
+    };
+    let advice = |name: &TopicName| not_joined(name, &viewer());
+    let mut is_unjoined = false;
+    let scope = match place {
+        RelayRoute::Health => return health(&relay),
+        RelayRoute::UnknownTopic(name) => {
+            let asked = name.clone().filter(|_| trusted && is_upgrade(&request));
+            match (visit(&relay, asked).await, name) {
+                (Ok(scope), _) => scope,
+                // Browsers do not tell a page why a websocket failed, so it gets one that refuses everything.
+                (Err(_), Some(name)) if request.headers().contains_key(ORIGIN) => {
+                    is_unjoined = true;
+                    Scope::Topic(name)
+                }
+                (Err(why), name) => {
+                    let why = why.or(name.as_ref().map(advice));
+                    let why = why.unwrap_or_else(|| "this is not a valid topic name".to_owned());
+                    return with_cors(text(StatusCode::NOT_FOUND, format!("{why}\n")));
+                }
+            }
+        }
+        RelayRoute::Relay(scope) => scope,
+    };
+    match *request.method() {
+        Method::OPTIONS => return with_cors(status(StatusCode::NO_CONTENT)),
+        Method::POST if scope == Scope::All && is_management(&relay, request.headers()) => {
+            return with_cors(management::answer(relay, client, accepted.here, request).await);
+        }
+        Method::GET | Method::HEAD => {}
+        _ => {
+            let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "GET only\n");
+            answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
+            return answer;
+        }
+    }
+    let headers = request.headers();
+    if is_upgrade(&request) {
+        return upgrade(request, client, accepted, (scope, is_unjoined), relay, permit, tasks);
+    }
+    let notice = match &scope {
+        Scope::Topic(name) if is_unjoined => Some(advice(name)),
+        Scope::All
+            if client.app(headers).host == RelayHost::Localhost
+                && relay.root.is_localhost_a_cache() =>
+        {
+            Some(format!("notes stay on this machine: {}", LocalReason::Localhost.text()))
+        }
+        _ => None,
+    };
+    let page = relay.page.as_ref().filter(|_| has_token(headers, ACCEPT, "text/html"));
+    let mut answer = if accepts_nostr_json(headers) {
+        document(&relay, &scope, notice)
+    } else if let Some(notice) = notice.filter(|_| is_unjoined) {
+        with_cors(text(StatusCode::NOT_FOUND, format!("{notice}\n")))
+    } else if let Some(page) = page {
+        if scope == Scope::All { page.document() } else { to_topic_view(request.uri().path()) }
+    } else {
+        text(StatusCode::OK, greeting(&scope))
+    };
+    answer.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+    answer
+}
+
+/// Leads a browser from the URL of a topic to the page. The target is relative, for proxies that add a path.
+fn to_topic_view(path: &str) -> Answer {
+    let up = if path.ends_with('/') { "../../" } else { "../" };
+    let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let mut answer = status(StatusCode::SEE_OTHER);
+    let target = HeaderValue::from_str(&format!("{up}#/topics/{name}"));
+    answer.headers_mut().insert(LOCATION, target.unwrap_or(HeaderValue::from_static(up)));
+    answer
+}
+
+/// `Some` for the gateway's own page, on this machine or with a session. The future ends with the session.
+fn page_trust(
+    client: &Client,
+    request: &Request<Incoming>,
+    relay: &Relay,
+) -> Option<BoxFuture<'static, ()>> {
+    let headers = request.headers();
+    relay.page.as_ref()?.trust(headers, RequestSource::of(client, headers, relay))
+}
+
+fn is_trusted(client: &Client, request: &Request<Incoming>, relay: &Relay) -> bool {
+    let origins = &relay.config.trusted_origins;
+    client.is_trusted(request.uri(), request.headers(), origins, &relay.own_urls)
+}
+
+fn upgrade(
+    mut request: Request<Incoming>,
+    client: Client,
+    Accepted { connection, here, .. }: Accepted,
+    (scope, is_unjoined): (Scope, bool),
+    relay: Arc<Relay>,
+    permit: Arc<OwnedSemaphorePermit>,
+    tasks: &Tasks,
+) -> Answer {
+    let key = match upgrade_key(request.headers()) {
+        Ok(key) => key,
+        Err(why) => {
+            let mut answer = text(StatusCode::BAD_REQUEST, why);
+            answer.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+            return answer;
+        }
+    };
+    let accept = derive_accept_key(key.as_bytes());
+    let signed_out = page_trust(&client, &request, &relay);
+    let trusted = signed_out.is_some() || is_trusted(&client, &request, &relay);
+    let subprotocol = relay.page.as_ref().and_then(|page| page.subprotocol(request.headers()));
+    // Other web pages are limited like remote clients, even on this machine.
+    let rates = if client.local && trusted {
+        None
+    } else {
+        match relay.rates.connect(client.address) {
+            Ok(rates) => Some(rates),
+            Err(reason) => return too_many(&relay, "connections", &reason),
+        }
+    };
+    let asking = client.for_queries(connection, trusted, request.headers());
+    let identity = client.identity(trusted, request.headers());
+    let viewer = SharedViewer::new(asking, identity, &relay.private).with_urls(client.urls(
+        here,
+        request.headers(),
+        &relay.config,
+    ));
+    // Registered before the check: a later block finds it in the registry, an earlier one is found here.
+    let listed = relay.connections.register(connection, client.address, viewer.clone());
+    if relay.moderation.blocks(client.address) {
+        return blocked(&relay);
+    }
+    let visit = match &scope {
+        Scope::Topic(name) if !is_unjoined && !relay.private.contains(name) => match relay
+            .topics
+            .enter(name)
+        {
+            Some(visit) => Some(visit),
+            None => return text(StatusCode::NOT_FOUND, "this gateway has just left the topic\n"),
+        },
+        _ => None,
+    };
+    let mut disallowed = None;
+    if let (Scope::Topic(name), None, Some(site)) = (&scope, &visit, viewer.load().site()) {
+        if !viewer.load().may_read_topic(name) {
+            relay.site_requests.record(site, name, relay.private.contains(name));
+        }
+        disallowed = Some(viewer.clone().loses(name.clone()).boxed());
+    }
+    // The connection ends when its topic is left, its page is signed out, or its site is disallowed.
+    let left = visit.as_ref().map(|visit| visit.left().boxed());
+    let ends = Vec::from_iter([left, signed_out, disallowed].into_iter().flatten());
+    let upgrade = hyper::upgrade::on(&mut request);
+    let span = tracing::debug_span!("conn", id = connection);
+    // Only these sessions need a token of their own, and they are few.
+    let token = if ends.is_empty() { tasks.token().clone() } else { tasks.token().child_token() };
+    let (address, app) = (client.address, client.app(request.headers()));
+    // Boxed to keep the session's future small.
+    let visitor =
+        Box::new(ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates });
+    tasks.spawn(
+        "session",
+        async move {
+            match upgrade.await.map(|upgraded| metered(upgraded, &relay)) {
+                Ok(Ok(stream)) => {
+                    let end = token.clone();
+                    let mut session = pin!(session::run(stream, visitor, relay, end, permit));
+                    let ended = async {
+                        match ends.is_empty() {
+                            true => std::future::pending().await,
+                            false => drop(select_all(ends).await),
+                        }
+                    };
+                    tokio::select! {
+                        () = &mut session => {}
+                        () = ended => {
+                            tracing::debug!("the client may no longer use this URL; closing the connection");
+                            token.cancel();
+                            session.await;
+                        }
+                        () = listed.end.cancelled() => {
+                            tracing::debug!("closed the connection of a banned client");
+                        }
+                    }
+                }
+                Ok(Err(error)) => tracing::error!(%error, "cannot take over the connection"),
+                Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
+            }
+        }
+        .instrument(span),
+    );
+    let mut answer = status(StatusCode::SWITCHING_PROTOCOLS);
+    let headers = answer.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    if let Ok(accept) = HeaderValue::from_str(&accept) {
+        headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
+    }
+    headers.extend(subprotocol.map(|name| (SEC_WEBSOCKET_PROTOCOL, name)));
+    answer
+}
+
+fn metered(upgraded: Upgraded, relay: &Relay) -> io::Result<Box<Metered<ClientStream>>> {
+    let (line, ahead) = ClientStream::new(upgraded)?;
+    Ok(Box::new(Metered::new(line, &ahead, relay.config.max_message_bytes)))
+}
+
+enum RelayRoute {
+    Relay(Scope),
+    /// The name, if it is a valid one.
+    UnknownTopic(Option<TopicName>),
+    Health,
+}
+
+/// Maps a path to what it serves. By NIP-01, paths may only exist where they change behaviour.
+///
+/// Untrusted clients, such as foreign web pages, must not learn which private topics exist here. Topics
+/// with readers are the exception: readers must connect before they can authenticate (NIP-42).
+fn route(path: &str, viewer: impl Fn() -> Viewer, relay: &Relay) -> Option<RelayRoute> {
+    match path {
+        "/" | "" => Some(RelayRoute::Relay(Scope::All)),
+        "/health" => Some(RelayRoute::Health),
+        _ => {
+            let name = path.strip_prefix("/topic/")?;
+            // NDK appends a slash to every relay URL. A slash in a topic name is percent-encoded.
+            let name = name.strip_suffix('/').unwrap_or(name);
+            if name.is_empty() || name.contains('/') {
+                return None;
+            }
+            let name = percent_decode_str(name).decode_utf8().ok()?;
+            let is_here = |name: &TopicName| match relay.private.contains(name) {
+                true => relay.private.has_readers(name) || viewer().may_read_topic(name),
+                false => relay.topics.contains(name.as_str()),
+            };
+            match TopicName::new(&name) {
+                Ok(name) if is_here(&name) => Some(RelayRoute::Relay(Scope::Topic(name))),
+                name => Some(RelayRoute::UnknownTopic(name.ok())),
+            }
+        }
+    }
+}
+
+/// Whether the request asks for a websocket upgrade.
+fn is_upgrade(request: &Request<Incoming>) -> bool {
+    request.method() == Method::GET && has_token(request.headers(), UPGRADE, "websocket")
+}
+
+/// Joins the topic whose URL a client opens. Only for local programs and pages in `relay.trusted_origins`:
+/// any other web page could make this gateway join topics of its choice. Fails with a reason if it was tried.
+async fn visit(relay: &Relay, topic: Option<TopicName>) -> Result<Scope, Option<String>> {
+    let (Some(name), Some(visit_handler)) = (topic, &relay.visit_handler) else {
+        return Err(None);
+    };
+    match visit_handler.clone().visit(name.clone()).await {
+        Ok(()) => Ok(Scope::Topic(name)),
+        Err(why) => Err(Some(why)),
+    }
+}
+
+/// Validates the upgrade headers (RFC 6455 §4.2.1) and returns the key.
+fn upgrade_key(headers: &HeaderMap) -> Result<&HeaderValue, &'static str> {
+    if !has_token(headers, CONNECTION, "upgrade") {
+        return Err("the Connection header must contain Upgrade\n");
+    }
+    if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != "13") {
+        return Err("this relay supports only version 13 of the websocket protocol\n");
+    }
+    headers
+        .get(SEC_WEBSOCKET_KEY)
+        .filter(|key| BASE64.decode(key.as_bytes()).is_ok_and(|nonce| nonce.len() == 16))
+        .ok_or("the Sec-WebSocket-Key header is not 16 bytes in base64\n")
+}
+
+fn has_token(headers: &HeaderMap, name: hyper::header::HeaderName, token: &str) -> bool {
+    headers
+        .get_all(name)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .filter_map(|value| value.split(';').next())
+        .any(|part| part.trim().eq_ignore_ascii_case(token))
+}
+
+/// Whether a POST is a management request, and the API is enabled.
+fn is_management(relay: &Relay, headers: &HeaderMap) -> bool {
+    relay.management.is_some() && has_token(headers, CONTENT_TYPE, management::RPC)
+}
+
+fn accepts_nostr_json(headers: &HeaderMap) -> bool {
+    has_token(headers, ACCEPT, "application/nostr+json")
+}
+
+fn document(relay: &Relay, scope: &Scope, notice: Option<String>) -> Answer {
+    let about = nip11::About {
+        config: &relay.config,
+        limits: &relay.limits,
+        access: &relay.access,
+        rules: &relay.moderation.rules(),
+        notice,
+        shares_events: relay.root.is_connected(),
+        search: relay.search,
+        managed: relay.management.is_some(),
+    };
+    let document = nip11::document(&about, scope);
+    let mut answer = Response::new(Full::new(Bytes::from(document)));
+    let content_type = HeaderValue::from_static("application/nostr+json");
+    answer.headers_mut().insert(CONTENT_TYPE, content_type);
+    with_cors(answer)
+}
+
+/// Allows web pages to use NIP-11 and NIP-86. `*` does not include `Authorization` (Fetch standard).
+fn with_cors(mut answer: Answer) -> Answer {
+    let headers = answer.headers_mut();
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+    headers.insert(
+        ACCESS_CONTROL_ALLOW_HEADERS,
+        HeaderValue::from_static("*, Accept, Authorization, Content-Type"),
+    );
+    let methods = HeaderValue::from_static("GET, HEAD, OPTIONS, POST");
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, methods);
+    answer
+}
+
+fn health(relay: &Relay) -> Answer {
+    match (relay.health_problem)() {
+        None => text(StatusCode::OK, "ok\n"),
+        Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
+    }
+}
+
+fn greeting(scope: &Scope) -> &'static str {
+    match scope {
+        Scope::All => "This is a Nostr relay. Point a Nostr client at this address, with ws://.\n",
+        Scope::Topic(_) => {
+            "This is one topic of a Nostr relay. Point a Nostr client at this address, with ws://.\n"
+        }
+    }
+}
+
+fn status(status: StatusCode) -> Answer {
+    let mut answer = Response::new(Full::default());
+    *answer.status_mut() = status;
+    answer
+}
+
+fn old_http(relay: &Relay, peer: IpAddr) -> Answer {
+    const WHY: &str =
+        "websockets need HTTP/1.1, not HTTP/1.0; in nginx, set proxy_http_version 1.1";
+    if relay.old_http_warning.is_due() {
+        tracing::warn!(%peer, "{WHY}");
+    }
+    let mut answer = text(StatusCode::UPGRADE_REQUIRED, format!("{WHY}\n"));
+    answer.headers_mut().insert(UPGRADE, HeaderValue::from_static("HTTP/1.1"));
+    answer
+}
+
+fn blocked(relay: &Relay) -> Answer {
+    relay.count_limited("blocked");
+    text(StatusCode::FORBIDDEN, "your address is blocked\n")
+}
+
+fn too_many(relay: &Relay, cause: &'static str, reason: &Reason) -> Answer {
+    relay.count_limited(cause);
+    text(StatusCode::TOO_MANY_REQUESTS, format!("{reason}\n"))
+}
+
+fn text(code: StatusCode, body: impl Into<Bytes>) -> Answer {
+    let mut answer = Response::new(Full::new(body.into()));
+    *answer.status_mut() = code;
+    let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
+    answer.headers_mut().insert(CONTENT_TYPE, content_type);
+    answer
+}

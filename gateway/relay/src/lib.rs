@@ -1,0 +1,156 @@
+//! The Nostr relay that clients connect to: listener, HTTP server and websocket sessions.
+
+mod access;
+mod client_stream;
+pub mod config;
+mod connections;
+mod forwarded;
+mod frame_writer;
+mod homepage;
+mod http;
+mod listener;
+mod management;
+mod metered_stream;
+mod moderator;
+mod nip11;
+mod open_files;
+mod oversized;
+mod rate_limits;
+mod session;
+mod sockets;
+pub mod subscriptions;
+mod text_frame;
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use nostr_gateway_pipeline::{
+    EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, RootPublisher,
+    SiteRequests, Viewer, VisitHandler,
+    metrics::{CauseLabels, Metrics},
+};
+use nostr_gateway_protocol::{OwnUrls, TopicName, limits::Limits};
+
+pub use access::{Access, Action};
+pub use config::{AccessConfig, RatesConfig, RelayConfig};
+pub use connections::ClientConnections;
+pub use homepage::{Homepage, PAGE_PATH, RequestSource};
+pub use listener::Listener;
+pub use management::Management;
+pub use moderator::{MAX_REASON, Moderator, ModeratorError, RuleTarget};
+pub use rate_limits::RateLimits;
+pub use session::ReconciliationLimits;
+pub use sockets::{RelaySockets, bind};
+
+use crate::subscriptions::Subscriptions;
+
+/// State shared by all client connections.
+pub struct Relay {
+    pub config: RelayConfig,
+    pub limits: Limits,
+    pub ingest: Ingest,
+    pub root: Arc<dyn RootPublisher>,
+    pub owners: Owners,
+    pub reader: Arc<dyn EventReader>,
+    pub subscriptions: Arc<Subscriptions>,
+    pub topics: JoinedTopics,
+    /// Joins a topic when a client opens its URL (`topics.join_on_visit`); `None` if disabled.
+    pub visit_handler: Option<Arc<dyn VisitHandler>>,
+    pub private: PrivateTopics,
+    pub site_requests: SiteRequests,
+    pub own_urls: OwnUrls,
+    pub syncs: ReconciliationLimits,
+    pub access: Access,
+    pub rates: RateLimits,
+    pub connections: ClientConnections,
+    /// Bans and permissions set by the operator (NIP-86).
+    pub moderation: Arc<Moderation>,
+    /// The management API (NIP-86); `None` if `relay.admins` is empty.
+    pub management: Option<Management>,
+    /// `None` if `relay.page` is off.
+    pub page: Option<Box<dyn Homepage>>,
+    /// The log already has a warning about a trusted proxy without `X-Forwarded-For`.
+    pub silent_proxy: AtomicBool,
+    pub tls_warning: OncePerMinute,
+    pub old_http_warning: OncePerMinute,
+    /// Search is enabled (NIP-50).
+    pub search: bool,
+    pub metrics: Arc<Metrics>,
+    /// The current problem that `/health` reports, if any.
+    pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
+}
+
+impl Relay {
+    /// Counts a client that was refused by a limit or a block.
+    fn count_limited(&self, cause: &'static str) {
+        self.metrics.clients_limited.get_or_create(&CauseLabels { cause }).inc();
+    }
+}
+
+/// The URLs under which clients know this relay: `relay.url` and the listener's address. A loopback address
+/// has three names.
+pub fn own_urls(config: &RelayConfig, listening: &[SocketAddr]) -> OwnUrls {
+    let mut urls = OwnUrls::new(config.urls());
+    for address in listening {
+        urls = urls.and(&format!("ws://{address}"));
+        if address.ip().is_loopback() || address.ip().is_unspecified() {
+            for host in ["127.0.0.1", "localhost", "[::1]"] {
+                urls = urls.and(&format!("ws://{host}:{}", address.port()));
+            }
+        }
+    }
+    urls
+}
+
+/// Limits a warning that clients can cause.
+#[derive(Default)]
+pub struct OncePerMinute(AtomicU64);
+
+impl OncePerMinute {
+    fn is_due(&self) -> bool {
+        let now = nostr_gateway_sys::clock::unix_now();
+        self.0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+                (last.abs_diff(now) >= 60).then_some(now)
+            })
+            .is_ok()
+    }
+}
+
+/// Tells a client why it cannot use a topic. An untrusted one must not learn whether the topic is a private one.
+fn not_joined(topic: &TopicName, viewer: &Viewer) -> String {
+    let why = "this topic is not joined, or this client may not use it";
+    match (viewer.is_trusted(), viewer.site()) {
+        (true, _) => {
+            format!(
+                "this topic is not joined; run `nostr-gateway topic join {}` and reconnect",
+                topic.quoted()
+            )
+        }
+        (false, Some(_)) => {
+            format!("{why}; run `nostr-gateway status` to see what to do, and reconnect")
+        }
+        (false, None) => why.to_owned(),
+    }
+}
+
+/// A listener could not be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address} ({setting}): {error}{hint}")]
+pub struct ListenError {
+    pub setting: &'static str,
+    pub address: SocketAddr,
+    pub error: std::io::Error,
+    pub hint: &'static str,
+}
+
+#[cfg(test)]
+nostr_gateway_fuzz::parsers! {
+    forwarded: crate::management::fuzz::forwarded,
+    management: crate::management::fuzz::management,
+}

@@ -1,0 +1,189 @@
+//! Methods of the management API (NIP-86).
+
+use std::{collections::BTreeMap, error::Error, fmt::Display, net::IpAddr, sync::Arc};
+
+use nostr_gateway_pipeline::{
+    audit::Actor,
+    moderation::{Change, ChangeError, RuleList},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::params::Params;
+use crate::{Moderator, RuleTarget};
+
+/// Maximum length of a relay's name and description, in bytes.
+const MAX_NAME: usize = 256;
+const MAX_DESCRIPTION: usize = 4_096;
+
+/// All methods. `unlistkind` is an extension, because NIP-86 cannot remove a kind from both lists.
+const METHODS: [&str; 25] = [
+    "banpubkey",
+    "unbanpubkey",
+    "listbannedpubkeys",
+    "allowpubkey",
+    "unallowpubkey",
+    "listallowedpubkeys",
+    "listeventsneedingmoderation",
+    "allowevent",
+    "unallowevent",
+    "banevent",
+    "unbanevent",
+    "listbannedevents",
+    "listallowedevents",
+    "changerelayname",
+    "changerelaydescription",
+    "changerelayicon",
+    "allowkind",
+    "disallowkind",
+    "unlistkind",
+    "listallowedkinds",
+    "listdisallowedkinds",
+    "blockip",
+    "unblockip",
+    "listblockedips",
+    "supportedmethods",
+];
+
+/// A request's body.
+#[derive(Deserialize)]
+pub(super) struct Call {
+    method: String,
+    #[serde(default)]
+    pub(super) params: Vec<Value>,
+}
+
+impl Call {
+    /// The method's name for the log. Unknown names are not logged, because they may contain anything.
+    pub fn method(&self) -> &'static str {
+        METHODS.into_iter().find(|method| *method == self.method).unwrap_or("unknown")
+    }
+
+    pub fn changes(&self) -> bool {
+        !self.method.starts_with("list") && self.method != "supportedmethods"
+    }
+}
+
+/// A request of an admin, with everything needed to carry it out.
+pub(super) struct AdminRequest<'a> {
+    pub moderator: &'a Moderator,
+    pub actor: Actor,
+    pub address: IpAddr,
+}
+
+impl AdminRequest<'_> {
+    /// Carries out the request. The error text is sent to the admin.
+    pub async fn call(&self, call: &Call) -> Result<Value, String> {
+        let rules = self.moderator.moderation.rules();
+        match call.method.as_str() {
+            "supportedmethods" => Ok(METHODS
+                .iter()
+                .filter(|method| **method != "supportedmethods")
+                .copied()
+                .collect()),
+            "listbannedpubkeys" => Ok(listed("pubkey", &rules.banned_pubkeys)),
+            "listallowedpubkeys" => Ok(listed("pubkey", &rules.allowed_pubkeys)),
+            "listbannedevents" => Ok(listed("id", &rules.banned_events)),
+            "listallowedevents" => Ok(listed("id", &rules.allowed_events)),
+            "listblockedips" => Ok(listed("ip", &rules.blocked_ips)),
+            "listallowedkinds" => Ok(rules.allowed_kinds.keys().copied().collect()),
+            "listdisallowedkinds" => Ok(rules.disallowed_kinds.keys().copied().collect()),
+            "listeventsneedingmoderation" => {
+                let pending =
+                    self.moderator.reviews.pending(None).await.map_err(|error| error.0)?;
+                Ok(pending
+                    .iter()
+                    .map(|held| json!({ "id": held.event.id.to_string(), "reason": held.reason }))
+                    .collect())
+            }
+            _ => match self.change(call).await {
+                Ok(()) => Ok(json!(true)),
+                Err(error) => Err(error.to_string()),
+            },
+        }
+    }
+
+    /// Carries out a method that changes the rules.
+    async fn change(&self, call: &Call) -> Result<(), Box<dyn Error + Send + Sync>> {
+        use RuleList::{AllowedKinds, DisallowedKinds};
+        let Self { moderator, actor, .. } = *self;
+        let params = Params(&call.params);
+        let key = || params.pubkey().map(RuleTarget::Key);
+        let event = || params.event().map(RuleTarget::Event);
+        match call.method.as_str() {
+            "banpubkey" => _ = moderator.ban(actor, key()?, params.reason()?).await?,
+            "unbanpubkey" => moderator.unban(actor, key()?).await?,
+            "allowpubkey" => moderator.allow(actor, key()?, params.reason()?).await?,
+            "unallowpubkey" => moderator.unallow(actor, key()?).await?,
+            "banevent" => _ = moderator.ban(actor, event()?, params.reason()?).await?,
+            "unbanevent" => moderator.unban(actor, event()?).await?,
+            "allowevent" => moderator.allow(actor, event()?, params.reason()?).await?,
+            "unallowevent" => moderator.unallow(actor, event()?).await?,
+            "blockip" => {
+                let network = params.network()?;
+                if network.contains(self.address) {
+                    return Err(format!("{network} includes your own address").into());
+                }
+                moderator.ban(actor, RuleTarget::Address(network), params.reason()?).await?;
+            }
+            "unblockip" => moderator.unban(actor, RuleTarget::Address(params.network()?)).await?,
+            "changerelayname" => self.rename("name", params.short_text(MAX_NAME)?).await?,
+            "changerelaydescription" => {
+                self.rename("description", params.short_text(MAX_DESCRIPTION)?).await?;
+            }
+            "changerelayicon" => self.rename("icon", params.icon()?).await?,
+            method @ ("allowkind" | "disallowkind") => {
+                let (reason, kind) = (params.reason()?, params.kind()?);
+                let (action, from, to) = match method {
+                    "allowkind" => ("kind_allow", DisallowedKinds, AllowedKinds),
+                    _ => ("kind_disallow", AllowedKinds, DisallowedKinds),
+                };
+                let change = Change::moving(kind, Some(from), to, &reason);
+                let details = json!({ "kind": kind, "reason": reason });
+                moderator.change(actor, action, details, change).await?;
+            }
+            "unlistkind" => {
+                let kind = params.kind()?;
+                let change = Change::taking(kind, &[AllowedKinds, DisallowedKinds]);
+                moderator.change(actor, "kind_unlist", json!({ "kind": kind }), change).await?;
+            }
+            _ => {
+                let why = "this method is not supported (supportedmethods lists those that are)";
+                return Err(why.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Overrides a value of the configuration. An empty text restores it.
+    async fn rename(&self, field: &str, value: String) -> Result<(), ChangeError> {
+        let change = match value.is_empty() {
+            true => Change::taking(field, &[RuleList::Relay]),
+            false => Change::moving(field, None, RuleList::Relay, &value),
+        };
+        self.moderator.change(self.actor, "relay_change", json!({ field: value }), change).await
+    }
+}
+
+/// Formats a list as in NIP-86: `[{"pubkey": …, "reason": …}, …]`.
+fn listed<K: Display>(name: &str, entries: &BTreeMap<K, Arc<str>>) -> Value {
+    let entries = entries.iter().map(|(key, reason)| {
+        let mut entry = json!({ name: key.to_string() });
+        if !reason.is_empty() {
+            entry["reason"] = (**reason).into();
+        }
+        entry
+    });
+    entries.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_written_as_in_nip_86() {
+        let entries = BTreeMap::from([(1, Arc::from("spam")), (2, Arc::from(""))]);
+        assert_eq!(listed("id", &entries), json!([{"id": "1", "reason": "spam"}, {"id": "2"}]));
+    }
+}

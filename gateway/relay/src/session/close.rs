@@ -1,0 +1,104 @@
+//! Ends a session: answers the events in flight, and tells the client the reason.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use nostr_gateway_pipeline::refusals::{Cause, Grounds};
+use nostr_gateway_protocol::{
+    Reason,
+    client_message::{self, MessageError},
+};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+use super::Session;
+use crate::frame_writer::ClientGone;
+
+/// How long to wait for events in flight when a session ends.
+const PARTING: Duration = Duration::from_secs(5);
+
+const TOPIC_LEFT: &str = "the gateway has left this topic";
+const DISALLOWED: &str = "this site may no longer use this topic";
+
+/// Why a session ends.
+pub(super) enum SessionEnd {
+    /// The client closed the connection, or it broke.
+    Left,
+    /// The client does not read, or writing to it failed.
+    Gone,
+    Stopping,
+    /// The gateway left the topic of the connection's URL.
+    TopicLeft,
+    /// The operator no longer lets this web site use that topic.
+    Disallowed,
+    TooLong,
+    Idle,
+    Protocol,
+    /// A text message that is not UTF-8.
+    Text,
+    /// The client keeps exceeding its rate limits.
+    Flooding,
+}
+
+impl From<ClientGone> for SessionEnd {
+    fn from(_: ClientGone) -> Self {
+        Self::Gone
+    }
+}
+
+impl Session {
+    /// Answers the events in flight, then closes the connection with a reason.
+    pub(super) async fn finish(&mut self, end: SessionEnd) {
+        // Published events are processed to the end, even if the client has already left.
+        let ended = async {
+            while let Some(done) = self.in_flight.next().await {
+                if !matches!(end, SessionEnd::Left | SessionEnd::Gone)
+                    && self.done(done).await.is_err()
+                {
+                    break;
+                }
+            }
+        };
+        // With a timeout, because the store may be stuck.
+        let _ = tokio::time::timeout(PARTING, ended).await;
+        let farewell = match end {
+            // Writing has already failed or timed out.
+            SessionEnd::Gone => None,
+            // Sends what is pending, including the reply to the client's Close frame (RFC 6455 §5.5.1).
+            // Errors do not matter, because the client may have left.
+            SessionEnd::Left => {
+                let _ = self.out.flush().await;
+                None
+            }
+            SessionEnd::Stopping => Some((CloseCode::Away, "the gateway is shutting down")),
+            SessionEnd::TopicLeft | SessionEnd::Disallowed => {
+                let why =
+                    if matches!(end, SessionEnd::TopicLeft) { TOPIC_LEFT } else { DISALLOWED };
+                // Many clients show notices, but not close reasons.
+                let _ = self.send(client_message::notice(why)).await;
+                Some((CloseCode::Away, why))
+            }
+            SessionEnd::TooLong => {
+                let max = self.relay.config.max_message_bytes;
+                let reason = Reason::invalid(format!(
+                    "message larger than {max} bytes (max_message_length)"
+                ));
+                let excerpt = self.out.socket.get_mut().skip_oversized().await;
+                let error = MessageError::naming(&excerpt, reason.clone());
+                self.record_unparsed(&excerpt, &error, Grounds::unverified(Cause::Limit, reason));
+                // If this fails, the close frame still gives the reason.
+                let _ = self.refuse(error).await;
+                Some((CloseCode::Size, "the message is too long"))
+            }
+            SessionEnd::Idle => Some((CloseCode::Away, "the connection was idle")),
+            SessionEnd::Text => Some((CloseCode::Invalid, "text messages are UTF-8")),
+            SessionEnd::Flooding => {
+                Some((CloseCode::Policy, "rate-limited: far too many messages"))
+            }
+            SessionEnd::Protocol => Some((CloseCode::Protocol, "websocket protocol error")),
+        };
+        if let Some((code, reason)) = farewell {
+            self.out.close(code, reason).await;
+            self.out.linger().await;
+        }
+    }
+}

@@ -1,0 +1,534 @@
+//! A client's websocket session: reads messages, passes them to the pipeline or the store, and answers.
+//!
+//! Each session is one task. It keeps reading messages while commits and queries are in progress, because
+//! these are futures in its own loop.
+
+mod auth;
+mod close;
+mod count;
+mod negentropy;
+mod publish;
+mod rate_limits;
+mod refusals;
+mod requests;
+
+use std::{
+    collections::{HashMap, VecDeque},
+    net::IpAddr,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use nostr_gateway_pipeline::{
+    ClientApp, LogEntry, Origin, Scan, ScanItem, Scope, Seq, SharedViewer, StoreError, Visit,
+    metrics::{CauseLabels, Metrics},
+};
+use nostr_gateway_protocol::{
+    Prefix, Reason,
+    client_message::{self, ClientMessage, MessageError, Verb},
+};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, Sleep, sleep},
+};
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{
+        Error, Message,
+        error::ProtocolError,
+        protocol::{Role, WebSocketConfig},
+    },
+};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
+
+use super::{
+    Relay,
+    client_stream::ClientStream,
+    frame_writer::{ClientGone, FrameWriter},
+    metered_stream::{self, Metered},
+    rate_limits::{ClientRateLimits, CountPermit},
+};
+use crate::subscriptions::{DirectWriter, EphemeralPosition, Feed, FeedBatch, Interest, Lagged};
+use auth::{Auth, Authenticated};
+use close::SessionEnd;
+use count::{Counted, Counting};
+use negentropy::{Reconciled, Reconciliations};
+use publish::Published;
+
+pub use negentropy::ReconciliationLimits;
+
+/// Events in flight per connection, and their size in bytes. At either limit the session stops reading.
+const MAX_IN_FLIGHT: usize = 1_024;
+const MAX_BYTES_IN_FLIGHT: usize = 2 << 20;
+/// Clients and proxies drop connections that are silent for a minute.
+const MAX_PING_INTERVAL_S: u64 = 50;
+/// Messages written between two flushes, while more are ready.
+const MAX_UNFLUSHED: usize = 128;
+/// Log entries per read while a subscription catches up.
+const PAGE: usize = 500;
+
+/// The client of a new session, and what it connected to.
+pub(super) struct ClientInfo {
+    pub connection: u64,
+    pub address: IpAddr,
+    pub viewer: SharedViewer,
+    pub scope: Scope,
+    /// The URL names a topic that is not joined, or a private one that the client may not know of.
+    pub is_unjoined: bool,
+    pub app: ClientApp,
+    /// Set if the connection's URL names a public topic.
+    pub visit: Option<Visit>,
+    /// Rate limits of this client; `None` for programs on this machine.
+    pub rates: Option<Arc<ClientRateLimits>>,
+}
+
+/// Serves one connection until the client leaves or misbehaves, or until the token is cancelled because the
+/// gateway stops or leaves the topic.
+pub(super) async fn run(
+    // Boxed to keep the session's future small.
+    stream: Box<Metered<ClientStream>>,
+    visitor: Box<ClientInfo>,
+    relay: Arc<Relay>,
+    token: CancellationToken,
+    _permit: Arc<OwnedSemaphorePermit>,
+) {
+    let mut session = Box::pin(open(stream, visitor, relay)).await;
+    let end = session.serve(&token).await;
+    Box::pin(session.finish(end)).await;
+    tracing::debug!("disconnected");
+}
+
+async fn open(
+    mut stream: Box<Metered<ClientStream>>,
+    visitor: Box<ClientInfo>,
+    relay: Arc<Relay>,
+) -> Session {
+    let ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates } =
+        *visitor;
+    let mut config = WebSocketConfig::default();
+    config.max_message_size = Some(relay.config.max_message_bytes);
+    config.max_frame_size = Some(relay.config.max_message_bytes);
+    // Every connection keeps this buffer. Busy ones read larger chunks, see `metered_stream`.
+    config.read_buffer_size = 512;
+    // Only for pongs and close frames; all other frames bypass this buffer.
+    config.write_buffer_size = 0;
+    config.max_write_buffer_size = 64 * 1024;
+    let direct: Option<Box<dyn DirectWriter>> = match relay.config.direct_delivery {
+        true => Some(Box::new(stream.inner().clone())),
+        false => None,
+    };
+    let feed = relay.subscriptions.connect(connection, direct);
+    let socket = WebSocketStream::from_raw_socket(*stream, Role::Server, Some(config)).await;
+    tracing::debug!(%address, role = ?viewer.load().role(), ?scope, "connected");
+    let open = Gauges { metrics: relay.metrics.clone(), subscriptions: 0 };
+    open.metrics.connections.inc();
+    // A silent connection ends after twice the timeout, which is divided into equal intervals.
+    let timeout_s = relay.config.idle_timeout_s;
+    let intervals = timeout_s.div_ceil(MAX_PING_INTERVAL_S).max(1);
+    let idle = Duration::from_millis(timeout_s * 1_000 / intervals);
+    let max_wait = Duration::from_secs(relay.config.reader_patience_s);
+    Session {
+        out: FrameWriter::new(socket, max_wait),
+        origin: Origin::Client { connection, address, viewer: viewer.load_full() },
+        viewer,
+        rates,
+        auth: None,
+        is_unjoined,
+        app,
+        scope,
+        visit,
+        feed,
+        open: HashMap::new(),
+        waiting: VecDeque::new(),
+        scanning: None,
+        behind: VecDeque::new(),
+        catching_up: None,
+        counting: None,
+        negentropies: None,
+        gauges: open,
+        bytes_in_flight: 0,
+        in_flight: FuturesUnordered::new(),
+        generation: 0,
+        idle,
+        pings: 1,
+        max_pings: u16::try_from(2 * intervals).unwrap_or(u16::MAX),
+        relay,
+    }
+}
+
+/// A session. Boxed fields are allocated only when needed, which is never for most connections.
+struct Session {
+    relay: Arc<Relay>,
+    out: FrameWriter,
+    origin: Origin,
+    /// Read access, shared by all subscriptions.
+    viewer: SharedViewer,
+    rates: Option<Arc<ClientRateLimits>>,
+    auth: Option<Box<Auth>>,
+    is_unjoined: bool,
+    app: ClientApp,
+    scope: Scope,
+    visit: Option<Visit>,
+    feed: Feed,
+    open: HashMap<Arc<str>, Subscription>,
+    /// Subscriptions whose stored events are not read yet, in the order of their REQs.
+    waiting: VecDeque<Arc<str>>,
+    scanning: Option<Scanning>,
+    /// Live subscriptions that must catch up from the log first.
+    behind: VecDeque<Lagged>,
+    catching_up: Option<(Lagged, BoxFuture<'static, Result<LogPage, StoreError>>)>,
+    counting: Option<Box<Counting>>,
+    negentropies: Option<Box<Reconciliations>>,
+    /// Published events and AUTH events in flight.
+    in_flight: FuturesUnordered<BoxFuture<'static, CompletedTask>>,
+    bytes_in_flight: usize,
+    gauges: Gauges,
+    generation: u64,
+    idle: Duration,
+    /// Ping intervals that began since the client last sent anything.
+    pings: u16,
+    max_pings: u16,
+}
+
+struct Subscription {
+    interest: Arc<Interest>,
+    generation: u64,
+    /// Until it is live for the first time: where the ephemeral events since its REQ begin.
+    ephemerals_after: Option<EphemeralPosition>,
+    /// Counts this subscription and its filters for the client's address.
+    _held: Option<[CountPermit; 2]>,
+}
+
+/// A finished event in flight, which is answered with OK.
+enum CompletedTask {
+    Published(Published),
+    Authenticated(Authenticated),
+}
+
+/// A page of the log, and the sequence number up to which it is complete.
+struct LogPage {
+    entries: Vec<LogEntry>,
+    reached: Seq,
+}
+
+/// This connection's contribution to the metrics; subtracted when dropped.
+struct Gauges {
+    metrics: Arc<Metrics>,
+    subscriptions: i64,
+}
+
+impl Gauges {
+    fn subscriptions(&mut self, change: i64) {
+        self.subscriptions += change;
+        self.metrics.subscriptions.inc_by(change);
+    }
+}
+
+impl Drop for Gauges {
+    fn drop(&mut self) {
+        self.metrics.subscriptions.dec_by(self.subscriptions);
+        self.metrics.connections.dec();
+    }
+}
+
+struct Scanning {
+    subscription: Arc<str>,
+    scan: Scan,
+    has_events: bool,
+}
+
+impl Session {
+    async fn serve(&mut self, token: &CancellationToken) -> SessionEnd {
+        // Created once, so that waiting does not register them again in every iteration.
+        let (stop, idle) = (pin!(token.cancelled()), pin!(sleep(self.idle)));
+        let mut waits = SessionTimers { stop, idle };
+        let mut unflushed = 0;
+        self.note_private_use();
+        if self.demands_auth()
+            && let Err(end) = Box::pin(self.challenge()).await
+        {
+            return end;
+        }
+        loop {
+            self.start_next_scan();
+            self.start_next_catch_up();
+            self.start_next_count();
+            self.start_next_reconciliation();
+            // Flush only when nothing more is ready, or after `MAX_UNFLUSHED` messages.
+            let step = if self.out.is_empty() {
+                unflushed = 0;
+                self.feed.allow_direct_writes();
+                let step = self.step(&mut waits).await;
+                if let Some(rest) = self.reclaim_writes()
+                    && let Err(gone) = rest.await
+                {
+                    return gone.into();
+                }
+                Some(step)
+            } else if unflushed >= MAX_UNFLUSHED {
+                None
+            } else {
+                self.step(&mut waits).now_or_never()
+            };
+            let Some(step) = step else {
+                if let Err(gone) = self.out.flush().await {
+                    return gone.into();
+                }
+                continue;
+            };
+            let handled = match step {
+                SessionEvent::Stop if self.visit.as_ref().is_some_and(Visit::is_over) => {
+                    return SessionEnd::TopicLeft;
+                }
+                SessionEvent::Stop if self.viewer.has_lost_access() => {
+                    return SessionEnd::Disallowed;
+                }
+                SessionEvent::Stop => return SessionEnd::Stopping,
+                SessionEvent::Idle if self.pings == self.max_pings => return SessionEnd::Idle,
+                SessionEvent::Idle => {
+                    self.pings += 1;
+                    self.note_private_use();
+                    waits.idle.as_mut().reset(Instant::now() + self.idle);
+                    self.out.ping().await.map_err(SessionEnd::from)
+                }
+                SessionEvent::Received(message) => {
+                    self.pings = 0;
+                    self.receive(message).await
+                }
+                SessionEvent::Done(done) => self.done(done).await,
+                // Boxed to keep the session's future small.
+                SessionEvent::Counted(counted) => Box::pin(self.counted(counted)).await,
+                SessionEvent::Reconciled(reconciled) => Box::pin(self.reconciled(reconciled)).await,
+                SessionEvent::Scanned(item) => self.scanned(item).await,
+                SessionEvent::Logged(entries) => self.logged(entries).await,
+                SessionEvent::News(news) => self.news(news).await,
+            };
+            if let Err(end) = handled {
+                return end;
+            }
+            unflushed += 1;
+        }
+    }
+
+    /// Stops direct delivery. If it left a frame unfinished, the returned future writes the rest.
+    fn reclaim_writes(&mut self) -> Option<BoxFuture<'_, Result<(), ClientGone>>> {
+        let begun = self.feed.reclaim_writes();
+        let Self { out, .. } = self;
+        (!begun.is_empty()).then(|| async move { out.finish(&begun).await }.boxed())
+    }
+
+    /// Waits for whatever happens first.
+    async fn step(&mut self, waits: &mut SessionTimers<'_, '_>) -> SessionEvent {
+        let scanning = async {
+            match &mut self.scanning {
+                Some(scanning) => scanning.scan.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        let logged = async {
+            match &mut self.catching_up {
+                Some((_, page)) => page.await,
+                None => std::future::pending().await,
+            }
+        };
+        let counted = async {
+            match &mut self.counting {
+                Some(counting) => counting.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        let reconciled = async {
+            match &mut self.negentropies {
+                Some(negentropies) => negentropies.next().await,
+                None => std::future::pending().await,
+            }
+        };
+        let room =
+            self.in_flight.len() < MAX_IN_FLIGHT && self.bytes_in_flight < MAX_BYTES_IN_FLIGHT;
+        // Polled in random order, so that long results and busy feeds do not delay client messages.
+        tokio::select! {
+            () = &mut waits.stop => SessionEvent::Stop,
+            Some(done) = self.in_flight.next() => SessionEvent::Done(done),
+            entries = logged => SessionEvent::Logged(entries),
+            item = scanning => SessionEvent::Scanned(item),
+            counted = counted => SessionEvent::Counted(counted),
+            reconciled = reconciled => SessionEvent::Reconciled(reconciled),
+            news = self.feed.next() => SessionEvent::News(news),
+            message = self.out.socket.next(), if room => SessionEvent::Received(message),
+            () = &mut waits.idle => SessionEvent::Idle,
+        }
+    }
+
+    async fn receive(&mut self, message: Option<Result<Message, Error>>) -> Result<(), SessionEnd> {
+        let text = match message {
+            None | Some(Ok(Message::Close(_))) => return Err(SessionEnd::Left),
+            Some(Ok(Message::Text(text))) => text,
+            Some(Ok(Message::Binary(bytes))) => {
+                if let Some(limited) = self.exceeds_rate(bytes.len()) {
+                    return self.refuse_or_close(limited).map(drop);
+                }
+                self.malformed("binary");
+                let reason = Reason::invalid("binary frames are not supported");
+                let refusal = {
+                    let text = String::from_utf8_lossy(&bytes);
+                    let error = MessageError::naming(&text, reason);
+                    self.record_malformed(&text, &error);
+                    Box::pin(self.refuse(error))
+                };
+                return refusal.await;
+            }
+            // Pings count like messages, because they are answered.
+            Some(Ok(Message::Ping(bytes) | Message::Pong(bytes))) => {
+                let limited = self.exceeds_rate(bytes.len());
+                // The pong is ready. Flush it now, or it could be written during direct delivery.
+                self.out.flush().await?;
+                return limited.map_or(Ok(()), |limited| self.refuse_or_close(limited).map(drop));
+            }
+            Some(Ok(Message::Frame(_))) => return Ok(()),
+            Some(Err(Error::Capacity(_))) => {
+                self.malformed("too long");
+                return Err(SessionEnd::TooLong);
+            }
+            // Disconnecting without a close frame is not counted as an error.
+            Some(Err(Error::Protocol(ProtocolError::ResetWithoutClosingHandshake))) => {
+                return Err(SessionEnd::Left);
+            }
+            Some(Err(Error::Protocol(_))) => {
+                self.malformed("websocket");
+                return Err(SessionEnd::Protocol);
+            }
+            Some(Err(Error::Utf8(_))) => {
+                self.malformed("not UTF-8");
+                return Err(SessionEnd::Text);
+            }
+            Some(Err(Error::Io(error))) if metered_stream::is_endless(&error) => {
+                self.malformed("endless");
+                return Err(SessionEnd::Flooding);
+            }
+            Some(Err(error)) => {
+                tracing::debug!(%error, "connection failed");
+                return Err(SessionEnd::Left);
+            }
+        };
+        if let Some(limited) = self.exceeds_rate(text.len()) {
+            return Box::pin(self.refuse_for_rate(&text, limited)).await;
+        }
+        match client_message::parse(&text, self.relay.config.max_filters) {
+            Ok(ClientMessage::Event(event)) => self.publish(*event).await,
+            // Boxed to keep the session's future small.
+            other => {
+                let other = other.inspect_err(|error| self.record_malformed(&text, error));
+                Box::pin(self.handle_message(other)).await
+            }
+        }
+    }
+
+    async fn handle_message(
+        &mut self,
+        message: Result<ClientMessage, MessageError>,
+    ) -> Result<(), SessionEnd> {
+        match message {
+            Ok(ClientMessage::Event(event)) => self.publish(*event).await,
+            Ok(ClientMessage::Req { subscription, filters }) => {
+                self.open_subscription(subscription.into(), filters).await
+            }
+            Ok(ClientMessage::Close { subscription }) => {
+                self.close_subscription(&subscription.into());
+                Ok(())
+            }
+            Ok(ClientMessage::Auth(event)) => self.authenticate(*event).await,
+            Ok(ClientMessage::Count { subscription, filters }) => {
+                self.count(subscription.into(), filters).await
+            }
+            Ok(ClientMessage::NegOpen { subscription, filters, message }) => {
+                self.open_negentropy(subscription.into(), filters, message).await
+            }
+            Ok(ClientMessage::NegMessage { subscription, message }) => {
+                self.continue_negentropy(subscription.into(), message).await
+            }
+            Ok(ClientMessage::NegClose { subscription }) => {
+                self.close_negentropy(&subscription.into());
+                Ok(())
+            }
+            Err(error) => {
+                self.malformed("message");
+                self.refuse(error).await
+            }
+        }
+    }
+
+    /// Answers with the error, which also ends what was open under its id.
+    async fn refuse(&mut self, error: MessageError) -> Result<(), SessionEnd> {
+        match &error {
+            MessageError::Closed { verb: Verb::Req, subscription, .. } => {
+                self.close_subscription(&subscription.as_str().into());
+            }
+            MessageError::Negentropy(subscription, _) => {
+                self.close_negentropy(&subscription.as_str().into());
+            }
+            _ => {}
+        }
+        self.send(error.answer()).await
+    }
+
+    async fn done(&mut self, done: CompletedTask) -> Result<(), SessionEnd> {
+        match done {
+            CompletedTask::Published(published) => self.published(published).await,
+            CompletedTask::Authenticated(authenticated) => {
+                Box::pin(self.authenticated(authenticated)).await
+            }
+        }
+    }
+
+    /// Sends an answer. Before one with `auth-required`, the client must get a challenge (NIP-42).
+    async fn answer(&mut self, prefix: Option<Prefix>, text: String) -> Result<(), SessionEnd> {
+        if prefix == Some(Prefix::AuthRequired) {
+            Box::pin(self.challenge()).await?;
+        }
+        self.send(text).await
+    }
+
+    async fn send(&mut self, text: String) -> Result<(), SessionEnd> {
+        self.out.text(&text).await.map_err(SessionEnd::from)
+    }
+
+    fn malformed(&self, cause: &'static str) {
+        self.relay.metrics.client_messages_malformed.get_or_create(&CauseLabels { cause }).inc();
+    }
+}
+
+/// What a session waits for during its whole life.
+struct SessionTimers<'w, 't> {
+    stop: Pin<&'w mut WaitForCancellationFuture<'t>>,
+    /// The next ping. Messages do not delay it, because some get no answer.
+    idle: Pin<&'w mut Sleep>,
+}
+
+enum SessionEvent {
+    Stop,
+    Idle,
+    Received(Option<Result<Message, Error>>),
+    Done(CompletedTask),
+    Counted(Counted),
+    Reconciled(Reconciled),
+    Logged(Result<LogPage, StoreError>),
+    Scanned(Option<ScanItem>),
+    News(FeedBatch),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each connection has this on the heap, and thousands of idle ones are common.
+    #[test]
+    fn a_session_is_small() {
+        fn size<A, B, C, D, E, F>(_: fn(A, B, C, D, E) -> F) -> usize {
+            size_of::<F>()
+        }
+        let bytes = size(run);
+        assert!(bytes <= 2_176, "{bytes} bytes");
+    }
+}

@@ -1,0 +1,515 @@
+//! Answers reconciliations of clients and other relays (NIP-77). The client is the initiator.
+//!
+//! The ids of an open reconciliation stay in memory, so all connections share a limited capacity for them.
+//! Sorting and comparing runs on blocking threads, one message at a time per connection.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use nostr_gateway_protocol::{EventId, Filter, Prefix, Reason, client_message, id_set::IdSet};
+use nostr_gateway_sys::tasks::{self, OwnedTask};
+use tokio::{
+    sync::{AcquireError, OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{Session, SessionEnd};
+use crate::rate_limits::{ClientRateLimits, LongQuery};
+
+/// Open reconciliations per connection.
+const MAX_OPEN: usize = 5;
+/// Maximum size of a response, in bytes; twice that in hexadecimal.
+const MAX_RESPONSE: usize = 128 * 1024;
+/// How long to wait for the client's next message.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a reconciliation waits for capacity.
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// The total capacity, in sets of the maximum size.
+const LARGEST_SETS: usize = 4;
+/// One remote address may use the total capacity divided by this.
+const SHARE: usize = 2;
+/// Ids per semaphore permit. An id takes 40 bytes.
+const IDS_A_PERMIT: usize = 100;
+/// Minimum of the total capacity, in ids.
+const LEAST_ROOM: usize = 100_000;
+
+/// Limits shared by the reconciliations of all connections.
+pub struct ReconciliationLimits {
+    /// Maximum ids per set (`relay.max_negentropy_events`).
+    max: usize,
+    room: Arc<Semaphore>,
+    /// Permits that one remote address may use.
+    share: usize,
+    /// Limits concurrent comparisons to half of the cores.
+    turns: Arc<Semaphore>,
+}
+
+impl ReconciliationLimits {
+    pub fn new(max: usize) -> Self {
+        let room = permits(LARGEST_SETS.saturating_mul(max).max(LEAST_ROOM)) as usize;
+        let turns = thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+        Self {
+            max,
+            room: Arc::new(Semaphore::new(room)),
+            share: room / SHARE,
+            turns: Arc::new(Semaphore::new(turns)),
+        }
+    }
+
+    /// The capacity that this client can use.
+    fn capacity_for(&self, client: Option<&ClientRateLimits>) -> IdCapacity {
+        let share = client.map(|client| client.sync_room(self.share));
+        IdCapacity { share, all: self.room.clone() }
+    }
+}
+
+/// Capacity for ids: the share of one address, and the total.
+struct IdCapacity {
+    /// `None` for programs on this machine.
+    share: Option<Arc<Semaphore>>,
+    all: Arc<Semaphore>,
+}
+
+impl IdCapacity {
+    /// Reserves capacity for this many ids. Waits for a limited time.
+    async fn take(self, ids: usize) -> Result<IdPermit, Reason> {
+        let take = async {
+            // The share first: a client that waits for it holds nothing that others need.
+            let share = match self.share {
+                Some(share) => Some(share.acquire_many_owned(permits(ids)).await?),
+                None => None,
+            };
+            Ok::<_, AcquireError>(IdPermit {
+                share,
+                all: self.all.acquire_many_owned(permits(ids)).await?,
+            })
+        };
+        match timeout(LONGEST_WAIT, take).await {
+            Ok(Ok(room)) => Ok(room),
+            _ => Err(at_capacity()),
+        }
+    }
+}
+
+/// Reserved capacity; released when dropped.
+struct IdPermit {
+    share: Option<OwnedSemaphorePermit>,
+    all: OwnedSemaphorePermit,
+}
+
+impl IdPermit {
+    /// Releases the capacity beyond this many ids.
+    fn shrink(&mut self, ids: usize) {
+        let needed = permits(ids) as usize;
+        for permit in self.share.iter_mut().chain([&mut self.all]) {
+            drop(permit.split(permit.num_permits().saturating_sub(needed)));
+        }
+    }
+}
+
+fn permits(ids: usize) -> u32 {
+    u32::try_from(ids.div_ceil(IDS_A_PERMIT).max(1)).unwrap_or(u32::MAX)
+}
+
+/// The reconciliations of a connection.
+#[derive(Default)]
+pub(super) struct Reconciliations {
+    open: HashMap<Arc<str>, State>,
+    /// Those with a message to answer, in order.
+    waiting: VecDeque<Arc<str>>,
+    /// A separate task: it must finish while the client does not read, because others wait for its permits.
+    running: Option<(Arc<str>, OwnedTask<Answer>)>,
+}
+
+enum State {
+    /// NEG-OPEN was received.
+    Asked {
+        filters: Vec<Filter>,
+        message: Vec<u8>,
+        /// Its permit among the long queries of the address.
+        query: Option<LongQuery>,
+    },
+    /// NEG-MSG was received.
+    Continued {
+        set: Arc<ReconciliationSet>,
+        message: Vec<u8>,
+    },
+    Running,
+    /// The response was sent; the client must continue before `until`.
+    Answered {
+        set: Arc<ReconciliationSet>,
+        until: Instant,
+    },
+}
+
+/// Ids of the matching stored events.
+pub(super) struct ReconciliationSet {
+    ids: IdSet,
+    _room: IdPermit,
+}
+
+/// The set and the response, or why the reconciliation ends.
+type Answer = Result<(Arc<ReconciliationSet>, Vec<u8>), Reason>;
+
+/// What happened in a reconciliation.
+pub(super) enum Reconciled {
+    Answer(Arc<str>, Answer),
+    /// The client did not continue in time.
+    Expired(Arc<str>),
+}
+
+impl Reconciliations {
+    /// Waits for the next response, or until a client is late. Cancel safe.
+    pub async fn next(&mut self) -> Reconciled {
+        let latest = self.open.iter().filter_map(|(id, state)| match state {
+            State::Answered { until, .. } => Some((*until, id)),
+            _ => None,
+        });
+        let latest = latest.min().map(|(until, id)| (until, id.clone()));
+        let expired = async {
+            match latest {
+                Some((until, id)) => {
+                    sleep_until(until).await;
+                    id
+                }
+                None => std::future::pending().await,
+            }
+        };
+        let answered = async {
+            match &mut self.running {
+                Some((id, running)) => (id.clone(), running.await.unwrap_or_else(|| Err(failed()))),
+                None => std::future::pending().await,
+            }
+        };
+        let (id, answer) = tokio::select! {
+            answered = answered => answered,
+            id = expired => return Reconciled::Expired(id),
+        };
+        self.running = None;
+        Reconciled::Answer(id, answer)
+    }
+
+    fn forget(&mut self, id: &Arc<str>) {
+        self.open.remove(id);
+        self.waiting.retain(|waiting| waiting != id);
+        if self.running.as_ref().is_some_and(|(running, _)| running == id) {
+            self.running = None;
+        }
+    }
+}
+
+impl Session {
+    /// Handles NEG-OPEN. An open reconciliation with the same id is replaced. The ids of subscriptions are
+    /// independent of these.
+    pub(super) async fn open_negentropy(
+        &mut self,
+        id: Arc<str>,
+        filters: Vec<Filter>,
+        message: Vec<u8>,
+    ) -> Result<(), SessionEnd> {
+        self.close_negentropy(&id);
+        if let Some(reason) = self.refusal_to_reconcile(&filters) {
+            return self.answer(Some(reason.prefix), client_message::neg_error(&id, &reason)).await;
+        }
+        let query = match self.rates.as_ref().map(|rates| rates.long_query()) {
+            Some(Err(limited)) => {
+                let reason = self.refuse_or_close(limited)?;
+                return self.send(client_message::neg_error(&id, &reason)).await;
+            }
+            Some(Ok(query)) => Some(query),
+            None => None,
+        };
+        if filters.iter().any(|filter| self.needs_auth_for(filter)) {
+            self.challenge().await?;
+        }
+        let negentropies = self.negentropies.get_or_insert_default();
+        negentropies.open.insert(id.clone(), State::Asked { filters, message, query });
+        negentropies.waiting.push_back(id);
+        Ok(())
+    }
+
+    fn refusal_to_reconcile(&self, filters: &[Filter]) -> Option<Reason> {
+        if let Some(reason) = self.refusal_to_read(filters) {
+            return Some(reason);
+        }
+        let open = self.negentropies.as_ref().map_or(0, |negentropies| negentropies.open.len());
+        if open >= MAX_OPEN {
+            let text = format!("more than {MAX_OPEN} reconciliations at once; close one first");
+            return Some(Reason::new(Prefix::RateLimited, text));
+        }
+        let values: usize = filters.iter().map(Filter::values).sum();
+        let (max, setting) = self.max_filter_values();
+        (values > max).then(|| {
+            let text = format!("more than {max} ids, authors, kinds and tag values ({setting})");
+            Reason::new(Prefix::RateLimited, text)
+        })
+    }
+
+    /// Handles NEG-MSG.
+    pub(super) async fn continue_negentropy(
+        &mut self,
+        id: Arc<str>,
+        message: Vec<u8>,
+    ) -> Result<(), SessionEnd> {
+        let negentropies = self.negentropies.as_mut();
+        let Some(negentropies) = negentropies.filter(|all| all.open.contains_key(&id)) else {
+            let why = "closed: unknown subscription id; start with NEG-OPEN";
+            return self.send(client_message::neg_error(&id, &why)).await;
+        };
+        // A client that sends a message before the last one was answered ends the reconciliation.
+        let Some(State::Answered { set, .. }) = negentropies.open.remove(&id) else {
+            self.close_negentropy(&id);
+            let reason = Reason::invalid("NEG-MSG before the last one was answered");
+            return self.send(client_message::neg_error(&id, &reason)).await;
+        };
+        negentropies.open.insert(id.clone(), State::Continued { set, message });
+        negentropies.waiting.push_back(id);
+        Ok(())
+    }
+
+    /// Handles NEG-CLOSE.
+    pub(super) fn close_negentropy(&mut self, id: &Arc<str>) {
+        let Some(negentropies) = &mut self.negentropies else { return };
+        negentropies.forget(id);
+        if negentropies.open.is_empty() {
+            self.negentropies = None;
+        }
+    }
+
+    pub(super) fn start_next_reconciliation(&mut self) {
+        let Some(negentropies) = &mut self.negentropies else { return };
+        if negentropies.running.is_some() {
+            return;
+        }
+        let Some(id) = negentropies.waiting.pop_front() else { return };
+        let Some(state) = negentropies.open.get_mut(&id) else { return };
+        let turns = self.relay.syncs.turns.clone();
+        let running = match std::mem::replace(state, State::Running) {
+            State::Asked { filters, message, query } => {
+                let (reader, scope) = (self.relay.reader.clone(), self.scope.clone());
+                let viewer = self.viewer.load_full();
+                let capacity = self.relay.syncs.capacity_for(self.rates.as_deref());
+                let max = self.relay.syncs.max;
+                tasks::spawn_owned("reconciliation", async move {
+                    let limit = |filter: &Filter| {
+                        filter.limit.map_or(max, |limit| usize::try_from(limit).unwrap_or(max))
+                    };
+                    let needed = filters.iter().map(limit).fold(0, usize::saturating_add).min(max);
+                    let room = capacity.take(needed).await?;
+                    let turn = match &query {
+                        Some(query) => query.turn().await,
+                        None => None,
+                    };
+                    let mut ids = Vec::new();
+                    for filter in filters {
+                        match reader.ids(filter, scope.clone(), viewer.clone(), max).await {
+                            Ok(nostr_gateway_pipeline::IdSet::All(more)) => {
+                                ids = union(ids, more).await?
+                            }
+                            Ok(nostr_gateway_pipeline::IdSet::TooMany) => {
+                                return Err(too_many(max));
+                            }
+                            Err(error) => {
+                                tracing::error!(%error, "the ids to reconcile could not be read");
+                                return Err(Reason::error("the query could not be answered"));
+                            }
+                        }
+                        if ids.len() > max {
+                            return Err(too_many(max));
+                        }
+                    }
+                    drop((turn, query));
+                    answer_first(turns, room, ids, message).await
+                })
+            }
+            State::Continued { set, message } => {
+                tasks::spawn_owned("reconciliation", answer(turns, set, message))
+            }
+            State::Running | State::Answered { .. } => return,
+        };
+        negentropies.running = Some((id, running));
+    }
+
+    pub(super) async fn reconciled(&mut self, reconciled: Reconciled) -> Result<(), SessionEnd> {
+        let Some(negentropies) = &mut self.negentropies else { return Ok(()) };
+        let text = match reconciled {
+            Reconciled::Answer(id, Ok((set, answer))) => {
+                let until = Instant::now() + MESSAGE_TIMEOUT;
+                negentropies.open.insert(id.clone(), State::Answered { set, until });
+                client_message::neg_message(&id, &answer)
+            }
+            Reconciled::Answer(id, Err(reason)) => {
+                self.close_negentropy(&id);
+                client_message::neg_error(&id, &reason)
+            }
+            Reconciled::Expired(id) => {
+                self.close_negentropy(&id);
+                client_message::neg_error(&id, &"closed: the reconciliation was idle for too long")
+            }
+        };
+        self.send(text).await
+    }
+}
+
+type Ids = Vec<(u64, EventId)>;
+
+/// Merges two lists of ids and removes duplicates, which negentropy does not allow.
+async fn union(mut ids: Ids, mut more: Ids) -> Result<Ids, Reason> {
+    if ids.is_empty() {
+        return Ok(more);
+    }
+    let both = tasks::blocking(move || {
+        ids.append(&mut more);
+        ids.sort_unstable();
+        ids.dedup();
+        ids
+    });
+    both.await.map_err(|_| failed())
+}
+
+/// Sorts the ids, releases unused capacity, and answers the first message.
+async fn answer_first(
+    turns: Arc<Semaphore>,
+    mut room: IdPermit,
+    ids: Ids,
+    message: Vec<u8>,
+) -> Answer {
+    let answered = tasks::blocking_with_permit(&turns, move || {
+        let sorted = IdSet::new(&ids, MAX_RESPONSE).map_err(broken)?;
+        room.shrink(ids.len());
+        respond(Arc::new(ReconciliationSet { ids: sorted, _room: room }), &message)
+    });
+    answered.await.unwrap_or_else(|_| Err(failed()))
+}
+
+async fn answer(turns: Arc<Semaphore>, set: Arc<ReconciliationSet>, message: Vec<u8>) -> Answer {
+    let answered = tasks::blocking_with_permit(&turns, move || respond(set, &message));
+    answered.await.unwrap_or_else(|_| Err(failed()))
+}
+
+fn respond(set: Arc<ReconciliationSet>, message: &[u8]) -> Answer {
+    let response = set.ids.respond(message).map_err(broken)?;
+    Ok((set, response))
+}
+
+/// The ids are valid, so the client's message must be wrong.
+fn broken(error: ::negentropy::Error) -> Reason {
+    Reason::invalid(format!("the negentropy message: {error}"))
+}
+
+/// NIP-77 asks for this prefix and for the maximum.
+fn too_many(max: usize) -> Reason {
+    Reason::blocked(format!("this query is too big: more than {max} events"))
+}
+
+fn failed() -> Reason {
+    Reason::error("the reconciliation failed")
+}
+
+fn at_capacity() -> Reason {
+    Reason::new(Prefix::RateLimited, "too many reconciliations at the moment; try again later")
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::{RateLimits, RatesConfig};
+
+    const MAX: usize = 300_000;
+
+    fn client(rates: &RateLimits, address: &str) -> Arc<ClientRateLimits> {
+        rates.connect(address.parse().unwrap()).unwrap()
+    }
+
+    fn take(syncs: &ReconciliationLimits, client: Option<&ClientRateLimits>) -> Option<IdPermit> {
+        take_for(syncs, client, MAX)
+    }
+
+    fn take_for(
+        syncs: &ReconciliationLimits,
+        client: Option<&ClientRateLimits>,
+        ids: usize,
+    ) -> Option<IdPermit> {
+        let taken = syncs.capacity_for(client).take(ids).now_or_never()?;
+        Some(taken.unwrap())
+    }
+
+    #[tokio::test]
+    async fn an_address_may_use_half_of_the_capacity() {
+        let (syncs, rates) =
+            (ReconciliationLimits::new(MAX), RateLimits::new(RatesConfig::default()));
+        let (a, again, b) = (
+            client(&rates, "203.0.113.7"),
+            client(&rates, "203.0.113.7"),
+            client(&rates, "203.0.113.8"),
+        );
+        let mut first = take(&syncs, Some(&a)).unwrap();
+        let _second = take(&syncs, Some(&again)).unwrap();
+        assert!(take(&syncs, Some(&a)).is_none(), "its share is in use");
+        let third = take(&syncs, Some(&b)).unwrap();
+        // Local programs have no share, but the total limits them too.
+        let _fourth = take(&syncs, None).unwrap();
+        assert!(take(&syncs, None).is_none() && take(&syncs, Some(&b)).is_none());
+        drop(third);
+        assert!(take(&syncs, Some(&a)).is_none(), "free capacity does not extend a share");
+        assert!(take(&syncs, Some(&b)).is_some());
+        // A small set releases capacity for others.
+        first.shrink(10);
+        assert!(take_for(&syncs, Some(&a), MAX - 1_000).is_some());
+    }
+
+    #[tokio::test]
+    async fn capacity_is_released_when_a_client_times_out() {
+        let syncs = ReconciliationLimits::new(MAX);
+        let all = syncs.room.available_permits();
+        let set = || {
+            let mut room = take(&syncs, None).unwrap();
+            room.shrink(1_000);
+            Arc::new(ReconciliationSet { ids: IdSet::new(&[], MAX_RESPONSE).unwrap(), _room: room })
+        };
+        let taken = permits(1_000) as usize;
+        let mut negentropies = Reconciliations::default();
+        let in_time = State::Answered { set: set(), until: Instant::now() + MESSAGE_TIMEOUT };
+        negentropies.open.insert("in time".into(), in_time);
+        assert!(negentropies.next().now_or_never().is_none());
+        let late = State::Answered { set: set(), until: Instant::now() };
+        negentropies.open.insert("late".into(), late);
+        assert_eq!(syncs.room.available_permits(), all - 2 * taken);
+        let Reconciled::Expired(id) = negentropies.next().await else { panic!() };
+        assert_eq!(&*id, "late");
+        negentropies.forget(&id);
+        assert_eq!(syncs.room.available_permits(), all - taken);
+        assert!(negentropies.next().now_or_never().is_none());
+    }
+
+    /// A session does not poll its reconciliation while its client does not read.
+    #[tokio::test]
+    async fn a_frozen_client_does_not_block_others() {
+        let turns = Arc::new(Semaphore::new(1));
+        let work = || {
+            let turns = turns.clone();
+            async move { tasks::blocking_with_permit(&turns, || ()).await }
+        };
+        let held = turns.clone().acquire_owned().await.unwrap();
+        let frozen = tasks::spawn_owned("reconciliation", work());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        drop(held);
+        let other = timeout(Duration::from_secs(10), work()).await;
+        assert!(other.expect("a permit is free").is_ok());
+        assert!(frozen.await.unwrap().is_ok());
+        // A client that left does not stay in the queue.
+        let held = turns.clone().acquire_owned().await.unwrap();
+        let left = tasks::spawn_owned("reconciliation", work());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        drop(left);
+        drop(held);
+        let other = timeout(Duration::from_secs(10), work()).await;
+        assert!(other.is_ok());
+    }
+}

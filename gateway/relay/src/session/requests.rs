@@ -1,0 +1,245 @@
+//! Subscriptions of a connection: REQ, stored events, EOSE, then live events.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use nostr_gateway_pipeline::{ScanItem, Seq, StoreError};
+use nostr_gateway_protocol::{
+    Event, Filter, Prefix, Reason,
+    client_message::{self, Completeness, MessageError, Verb},
+};
+use nostr_gateway_sys::clock::unix_now;
+
+use super::{LogPage, PAGE, Scanning, Session, SessionEnd, Subscription};
+use crate::subscriptions::{Delivery, FeedBatch, Interest, Lagged};
+
+/// Finds gift wraps in canonical JSON without parsing every event.
+const GIFT_WRAP_FIELD: &str = r#""kind":1059,"#;
+
+impl Session {
+    pub(super) async fn open_subscription(
+        &mut self,
+        id: Arc<str>,
+        mut filters: Vec<Filter>,
+    ) -> Result<(), SessionEnd> {
+        // NIP-01: a REQ with the id of an open subscription replaces it.
+        self.close_subscription(&id);
+        if let Some(reason) = self.refusal_to_read(&filters) {
+            return self.answer(Some(reason.prefix), client_message::closed(&id, &reason)).await;
+        }
+        if self.open.len() >= self.relay.config.max_subscriptions {
+            let max = self.relay.config.max_subscriptions;
+            let text = format!("more than {max} subscriptions; close one first");
+            let reason = Reason::new(Prefix::RateLimited, text);
+            return self.send(client_message::closed(&id, &reason)).await;
+        }
+        let open = self.open.values().flat_map(|open| &open.interest.filters);
+        let (max, setting) = self.max_filter_values();
+        let values: usize = open.chain(&filters).map(Filter::values).sum();
+        if values > max {
+            let text = format!(
+                "more than {max} ids, authors, kinds and tag values in all subscriptions ({setting})"
+            );
+            let reason = Reason::new(Prefix::RateLimited, text);
+            return self.send(client_message::closed(&id, &reason)).await;
+        }
+        let held = match self.rates.as_ref().map(|rates| rates.subscribe(filters.len())) {
+            Some(Err(limited)) => {
+                let reason = self.refuse_or_close(limited)?;
+                return self.send(client_message::closed(&id, &reason)).await;
+            }
+            Some(Ok(held)) => Some(held),
+            None => None,
+        };
+        let config = &self.relay.config;
+        for filter in &mut filters {
+            let limit = filter.limit.unwrap_or(config.default_limit);
+            filter.limit = Some(limit.min(config.max_limit));
+        }
+        if filters.iter().any(|filter| self.needs_auth_for(filter)) {
+            self.challenge().await?;
+        }
+        self.generation += 1;
+        let interest = Interest {
+            filters,
+            scope: self.scope.clone(),
+            viewer: self.viewer.clone(),
+            owners: self.relay.owners.clone(),
+        };
+        let (interest, generation) = (Arc::new(interest), self.generation);
+        let ephemerals_after = Some(self.feed.ephemeral_position());
+        let subscription = Subscription { interest, generation, ephemerals_after, _held: held };
+        self.open.insert(id.clone(), subscription);
+        self.gauges.subscriptions(1);
+        self.waiting.push_back(id);
+        Ok(())
+    }
+
+    pub(super) fn close_subscription(&mut self, id: &Arc<str>) {
+        if self.open.remove(id).is_none() {
+            return;
+        }
+        self.gauges.subscriptions(-1);
+        self.feed.close(id);
+        self.waiting.retain(|waiting| waiting != id);
+        if self.scanning.as_ref().is_some_and(|scanning| scanning.subscription == *id) {
+            self.scanning = None;
+        }
+    }
+
+    pub(super) fn start_next_scan(&mut self) {
+        if self.scanning.is_some() {
+            return;
+        }
+        let Some(id) = self.waiting.pop_front() else { return };
+        let Some(subscription) = self.open.get(&id) else { return };
+        let interest = &subscription.interest;
+        let (filters, scope) = (interest.filters.clone(), interest.scope.clone());
+        let scan = self.relay.reader.scan(filters, scope, self.viewer.load_full());
+        self.scanning = Some(Scanning { subscription: id, scan, has_events: false });
+    }
+
+    pub(super) async fn scanned(&mut self, item: Option<ScanItem>) -> Result<(), SessionEnd> {
+        let Some(scanning) = &mut self.scanning else { return Ok(()) };
+        let has_events = std::mem::replace(&mut scanning.has_events, true);
+        let id = scanning.subscription.clone();
+        match item {
+            Some(ScanItem::Events(events)) => {
+                let may_read_messages = !self.viewer.load().keys().is_empty();
+                for json in events {
+                    if may_read_messages
+                        && json.contains(GIFT_WRAP_FIELD)
+                        && let Ok(wrap) = Event::parse(&json)
+                    {
+                        self.relay.owners.record_fetched(&wrap);
+                    }
+                    self.out.event(&id, &json).await?;
+                }
+                Ok(())
+            }
+            Some(ScanItem::End { at, mut completeness }) => {
+                self.scanning = None;
+                let filters = self.open.get(&id).map_or(&[][..], |open| &open.interest.filters);
+                let refusal = match self.refusal_if_empty(filters) {
+                    _ if has_events => None,
+                    None => self.refusal_of_personal(filters).await.flatten(),
+                    refusal => refusal,
+                };
+                if let Some(reason) = refusal {
+                    Box::pin(self.challenge()).await?;
+                    let subscription = id.to_string();
+                    return Box::pin(self.refuse(MessageError::Closed {
+                        verb: Verb::Req,
+                        subscription,
+                        reason,
+                    }))
+                    .await;
+                }
+                if self.withholds(filters) {
+                    completeness = completeness.max(Completeness::Unknown);
+                }
+                self.send(client_message::eose(&id, completeness)).await?;
+                // Flush before the subscription becomes live, which takes a while for very many filters.
+                self.out.flush().await?;
+                self.go_live(&id, at).await
+            }
+            failed @ (Some(ScanItem::Failed(_)) | None) => {
+                self.close_subscription(&id);
+                let reason = Reason::error(match failed {
+                    Some(ScanItem::Failed(StoreError(why))) => why,
+                    _ => "the query could not be answered".to_owned(),
+                });
+                self.send(client_message::closed(&id, &reason)).await
+            }
+        }
+    }
+
+    /// Makes a subscription live, and sends the events after `after` that others already received. If these
+    /// are no longer in memory, queues the subscription to read the log first.
+    async fn go_live(&mut self, id: &Arc<str>, after: Seq) -> Result<(), SessionEnd> {
+        let Some(subscription) = self.open.get_mut(id) else { return Ok(()) };
+        let Subscription { ref interest, generation, ephemerals_after, .. } = *subscription;
+        match self.feed.activate(id, generation, interest, after, ephemerals_after) {
+            Some(missed) => {
+                subscription.ephemerals_after = None;
+                for event in missed {
+                    self.out.event(id, event.json()).await?;
+                }
+            }
+            None => self.behind.push_back(Lagged { subscription: id.clone(), generation, after }),
+        }
+        Ok(())
+    }
+
+    pub(super) fn start_next_catch_up(&mut self) {
+        if self.catching_up.is_some() {
+            return;
+        }
+        let Some(lagged) = self.behind.pop_front() else { return };
+        let (reader, after) = (self.relay.reader.clone(), lagged.after);
+        let page = async move {
+            // An empty page means that the log has nothing more up to this head.
+            let head = *reader.head().borrow();
+            let entries = reader.log_after(after, PAGE).await?;
+            let reached = entries.last().map_or(head, |entry| entry.seq);
+            Ok(LogPage { entries, reached })
+        }
+        .boxed();
+        self.catching_up = Some((lagged, page));
+    }
+
+    /// Sends a page of the log to the subscription that is catching up.
+    pub(super) async fn logged(
+        &mut self,
+        page: Result<LogPage, StoreError>,
+    ) -> Result<(), SessionEnd> {
+        let Some((Lagged { subscription: id, generation, .. }, _)) = self.catching_up.take() else {
+            return Ok(());
+        };
+        let Some(open) = self.open.get(&id).filter(|open| open.generation == generation) else {
+            return Ok(());
+        };
+        let interest = open.interest.clone();
+        match page {
+            Ok(LogPage { entries, reached }) => {
+                let now = unix_now();
+                for entry in entries.iter().filter(|entry| interest.wants(entry, now)) {
+                    self.out.event(&id, entry.event.json()).await?;
+                }
+                self.go_live(&id, reached).await
+            }
+            Err(error) => {
+                tracing::error!(%error, "a subscription cannot read the log");
+                self.close_subscription(&id);
+                let reason = Reason::error("the subscription failed; subscribe again");
+                self.send(client_message::closed(&id, &reason)).await
+            }
+        }
+    }
+
+    /// Sends new deliveries, and restarts subscriptions whose queue was full.
+    pub(super) async fn news(&mut self, news: FeedBatch) -> Result<(), SessionEnd> {
+        for delivery in news.deliveries {
+            self.deliver(delivery).await?;
+        }
+        for Lagged { subscription, generation, after } in news.lagged {
+            // Usually the missed events are still in memory.
+            if self.open.get(&subscription).is_some_and(|open| open.generation == generation) {
+                self.go_live(&subscription, after).await?;
+            }
+        }
+        // Everything that is ready has been written, so waiting would gain nothing.
+        Ok(self.out.flush().await?)
+    }
+
+    async fn deliver(&mut self, delivery: Delivery) -> Result<(), SessionEnd> {
+        let Delivery { subscription, generation, event } = delivery;
+        // Deliveries for a closed or replaced subscription are dropped.
+        match self.open.get(&subscription) {
+            Some(open) if open.generation == generation => {
+                Ok(self.out.event(&subscription, event.json()).await?)
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Binds the listening sockets of the relay and of the admin listener.
+
+use std::{
+    future::poll_fn,
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    task::Poll,
+};
+
+use nostr_gateway_sys::service_manager::Handover;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use super::{ListenError, config::OneOrMany};
+
+/// The kernel's queue of pending connections. All clients reconnect at once after a restart, and one that
+/// finds the queue full retries only after seconds.
+const BACKLOG: u32 = 4_096;
+
+fn listen(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    // On Windows this option would let two programs use the same port.
+    #[cfg(unix)]
+    socket.set_reuseaddr(true)?;
+    if only_v6 {
+        socket2::SockRef::from(&socket).set_only_v6(true)?;
+    }
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Binds a listener, unless one was handed over.
+///
+/// # Errors
+/// Names the setting and the address, with a hint for common causes such as a port in use.
+pub fn bind(
+    setting: &'static str,
+    address: SocketAddr,
+    handover: &mut Handover,
+) -> Result<TcpListener, ListenError> {
+    let listener = handover.listener(address, || listen(address, false));
+    listener.map_err(|error| listen_error(setting, address, error))
+}
+
+fn listen_error(setting: &'static str, address: SocketAddr, error: io::Error) -> ListenError {
+    let hint = match error.kind() {
+        io::ErrorKind::AddrInUse => {
+            "; the port is in use, perhaps by another gateway: stop that program or choose \
+                 another port"
+        }
+        io::ErrorKind::PermissionDenied => "; ports below 1024 need privileges",
+        io::ErrorKind::AddrNotAvailable => "; this machine has no such address",
+        _ => "",
+    };
+    ListenError { setting, address, error, hint }
+}
+
+/// Binds a listener. If the system may choose the port (port 0), it first tries the previous one, because
+/// clients still use that.
+fn bind_again(
+    setting: &'static str,
+    address: SocketAddr,
+    only_v6: bool,
+    before: Option<u16>,
+) -> io::Result<TcpListener> {
+    if let Some(port) = before.filter(|_| address.port() == 0) {
+        let mut previous = address;
+        previous.set_port(port);
+        match listen(previous, only_v6) {
+            Ok(listener) => return Ok(listener),
+            Err(error) => {
+                tracing::warn!(setting, port, %error, "cannot reuse the previous port")
+            }
+        }
+    }
+    listen(address, only_v6)
+}
+
+/// Whether an address must leave IPv4 to another one: `[::]` would also take the port for IPv4.
+fn is_only_v6(address: &SocketAddr, wanted: &OneOrMany<SocketAddr>) -> bool {
+    address.is_ipv6()
+        && wanted.iter().any(|other| other.is_ipv4() && other.port() == address.port())
+}
+
+/// A single address that includes 127.0.0.1 also gets `::1`, which many systems try first for `localhost`.
+fn has_ipv6_loopback(wanted: &OneOrMany<SocketAddr>) -> bool {
+    matches!(wanted, OneOrMany::One(SocketAddr::V4(address))
+        if [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].contains(address.ip()))
+}
+
+fn ipv6_loopback(beside: &SocketAddr) -> SocketAddr {
+    (Ipv6Addr::LOCALHOST, beside.port()).into()
+}
+
+/// The sockets of `relay.listen`.
+pub struct RelaySockets {
+    /// The configured ones, and perhaps one on `::1` after them.
+    sockets: Vec<TcpListener>,
+    /// The addresses of the configured ones.
+    pub addresses: Vec<SocketAddr>,
+}
+
+impl RelaySockets {
+    /// All addresses that [`Self::bind`] uses, for [`Handover::retain`].
+    pub fn plan(wanted: &OneOrMany<SocketAddr>) -> Vec<(SocketAddr, bool)> {
+        let loopback = wanted.iter().filter(|_| has_ipv6_loopback(wanted)).map(ipv6_loopback);
+        let configured = wanted.iter().map(|address| (*address, is_only_v6(address, wanted)));
+        configured.chain(loopback.map(|address| (address, true))).collect()
+    }
+
+    /// Binds all addresses that were not handed over. `before` is the port of the first one before a restart.
+    pub fn bind(
+        wanted: &OneOrMany<SocketAddr>,
+        mut before: Option<u16>,
+        handover: &mut Handover,
+    ) -> anyhow::Result<Self> {
+        const SETTING: &str = "relay.listen";
+        let mut sockets = Vec::new();
+        for &address in wanted.iter() {
+            let (only_v6, before) = (is_only_v6(&address, wanted), before.take());
+            let socket =
+                handover.listener(address, || bind_again(SETTING, address, only_v6, before));
+            sockets.push(socket.map_err(|error| listen_error(SETTING, address, error))?);
+        }
+        let addresses: Vec<_> =
+            sockets.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
+        if let Some(address) = addresses.first().filter(|_| has_ipv6_loopback(wanted)) {
+            let address = ipv6_loopback(address);
+            match handover.listener(address, || listen(address, true)) {
+                Ok(socket) => sockets.push(socket),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                    tracing::warn!(%address, "another program uses this port; avoid ws://localhost");
+                }
+                Err(error) => tracing::debug!(%error, "no IPv6 on loopback"),
+            }
+        }
+        Ok(Self { sockets, addresses })
+    }
+
+    /// Accepts a connection on any socket. On the additional one it counts as from 127.0.0.1, so that
+    /// `relay.trusted_proxies` and blocks for that address cover it.
+    pub(super) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        poll_fn(|cx| {
+            // Begins anywhere, so that a busy socket does not starve the others.
+            let count = self.sockets.len();
+            for (n, socket) in self
+                .sockets
+                .iter()
+                .enumerate()
+                .cycle()
+                .skip(rand::random_range(0..count))
+                .take(count)
+            {
+                if let Poll::Ready((stream, mut remote)) = socket.poll_accept(cx)? {
+                    if n == self.addresses.len() {
+                        remote.set_ip(Ipv4Addr::LOCALHOST.into());
+                    }
+                    return Poll::Ready(Ok((stream, remote)));
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_previous_port_is_reused_if_free() {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let port = |listener: &TcpListener| listener.local_addr().unwrap().port();
+        let first = listen(any, false).unwrap();
+        let before = port(&first);
+        let other = bind_again("relay.listen", any, false, Some(before)).unwrap();
+        assert_ne!(port(&other), before);
+        drop(first);
+        assert_eq!(port(&bind_again("relay.listen", any, false, Some(before)).unwrap()), before);
+    }
+}

@@ -1,0 +1,506 @@
+//! Backup and restore. A backup is one SQLite file: a snapshot of the database, plus a table with the small
+//! files that belong to it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    fs, io,
+    ops::ControlFlow,
+    path::{Component, Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use rusqlite::{
+    Connection, OptionalExtension,
+    backup::{Backup, StepResult},
+    params,
+};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tempfile::TempPath;
+
+use super::{open, sqlite};
+
+/// Pages copied per step: 4 MiB.
+const STEP: i32 = 1_024;
+/// How long another program may block the copy.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The table with the files. Databases in use do not have it.
+const TABLE: &str = "backup_files";
+
+/// A file that is saved with the database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupFile {
+    /// Relative to the data directory.
+    pub name: String,
+    /// Unix permissions.
+    pub mode: u32,
+    pub content: Vec<u8>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Copied {
+    pub events: u64,
+    /// Size of the whole file.
+    pub bytes: u64,
+}
+
+/// Why a backup or a restore failed.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error("{} already exists; choose another file, or remove it", .0.display())]
+    Exists(PathBuf),
+    #[error("another backup is writing {}", .0.display())]
+    Busy(PathBuf),
+    #[error("cannot read {}: {error}", path.display())]
+    Read { path: PathBuf, error: io::Error },
+    #[error("cannot write {}: {error}; it needs as much free space as the database", path.display())]
+    Write { path: PathBuf, error: io::Error },
+    #[error("cannot copy the database to {}: {error}", path.display())]
+    Copy { path: PathBuf, error: rusqlite::Error },
+    #[error("{} is not a nostr-gateway backup: {why}", path.display())]
+    NotOne { path: PathBuf, why: String },
+    #[error("{} is damaged, nothing was changed: {why}", path.display())]
+    Damaged { path: PathBuf, why: String },
+    #[error(
+        "{} was created by a different version of nostr-gateway (migration {version}); use that \
+         version or a newer one",
+        path.display()
+    )]
+    OtherVersion { path: PathBuf, version: i64 },
+    #[error("the backup was cancelled")]
+    GivenUp,
+}
+
+/// Writes a backup of the database as it is now. Commits continue meanwhile and are not included; only the
+/// write-ahead log grows until the end. `others` is called after the copy and returns the files to include.
+/// Only the owner can read the backup. It appears under its name when it is complete and synced to disk.
+/// Blocks.
+///
+/// # Errors
+/// When the file exists or cannot be written, or when `progress`, which gets numbers of bytes, cancels.
+pub fn write<N>(
+    data_dir: &Path,
+    file: &Path,
+    others: impl FnOnce() -> Result<(Vec<BackupFile>, N), BackupError>,
+    mut progress: impl FnMut(u64, u64) -> ControlFlow<()>,
+) -> Result<(Copied, N), BackupError> {
+    let unwritten = |error| BackupError::Write { path: file.to_owned(), error };
+    let uncopied = |error| BackupError::Copy { path: file.to_owned(), error };
+    // SQLite would use a leftover log or journal of another file for the backup.
+    let mut names = sqlite::names(file).into_iter().rev();
+    if let Some(taken) = names.find(|path| fs::symlink_metadata(path).is_ok()) {
+        return Err(BackupError::Exists(taken));
+    }
+    let directory = match file.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        _ => Path::new("."),
+    };
+    let draft = PartialFile::begin(data_dir, directory, file)?;
+    let source = open::reader(&data_dir.join("gateway.db")).map_err(uncopied)?;
+    let mut copy = sqlite::open_draft(&draft.path).map_err(uncopied)?;
+    let events = copy_all(&source, &mut copy, &mut progress).map_err(|error| match error {
+        Some(error) => uncopied(error),
+        None => BackupError::GivenUp,
+    })?;
+    drop(source);
+    let (kept, extra) = others()?;
+    put_files(&mut copy, &kept).map_err(uncopied)?;
+    copy.close().map_err(|(_, error)| uncopied(error))?;
+    sqlite::flush(&draft.file).map_err(unwritten)?;
+    let bytes = draft.file.metadata().map_err(unwritten)?.len();
+    publish(draft.path, file).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => BackupError::Exists(file.to_owned()),
+        _ => unwritten(error),
+    })?;
+    sqlite::flush_folder(directory).map_err(unwritten)?;
+    Ok((Copied { events, bytes }, extra))
+}
+
+/// Gives the finished file its name without replacing another one.
+fn publish(draft: TempPath, file: &Path) -> io::Result<()> {
+    let Err(refused) = draft.persist_noclobber(file) else { return Ok(()) };
+    if fs::symlink_metadata(file).is_ok() {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    // Some network shares and memory cards support neither hard links nor a rename that does not replace.
+    refused.path.persist(file).map_err(|refused| refused.error)
+}
+
+/// The partial file, `.NAME.….part` next to the final one. Only its owner can read it, and it is deleted when
+/// this is dropped.
+struct PartialFile {
+    path: TempPath,
+    /// SQLite has no locks on this file that closing it could release.
+    file: fs::File,
+    _note: Option<Note>,
+}
+
+/// Tells the next backup about a partial file whose writer was killed. It is a file in the data directory,
+/// locked while the writer runs. The partial file itself is not locked: it may be on a network share, where
+/// locks may be missing or block the writer itself.
+struct Note {
+    _path: TempPath,
+    _lock: fs::File,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Noted {
+    draft: PathBuf,
+    file: PathBuf,
+}
+
+/// Prefix and suffix of the names of notes.
+const NOTE: (&str, &str) = ("backup-", ".draft");
+
+impl PartialFile {
+    fn begin(data_dir: &Path, directory: &Path, file: &Path) -> Result<Self, BackupError> {
+        let unwritten = |error| BackupError::Write { path: file.to_owned(), error };
+        remove_stale_drafts(data_dir, directory, file)?;
+        let mut prefix = OsString::from(".");
+        prefix.push(file.file_name().unwrap_or_default());
+        prefix.push(".");
+        let draft = tempfile::Builder::new().prefix(&prefix).suffix(".part").tempfile_in(directory);
+        let (draft, path) = draft.map_err(unwritten)?.into_parts();
+        let noted = Noted { draft: path.to_path_buf(), file: file.to_owned() };
+        // This may fail, for example when the disk is full. The backup continues, as it may be needed to fix
+        // that.
+        let note = Note::write(data_dir, &noted).inspect_err(
+            |error| tracing::debug!(%error, "if this backup is killed, its partial file will remain"),
+        );
+        Ok(Self { path, file: draft, _note: note.ok() })
+    }
+}
+
+impl Note {
+    fn write(data_dir: &Path, noted: &Noted) -> io::Result<Self> {
+        let (prefix, suffix) = NOTE;
+        let note = tempfile::Builder::new().prefix(prefix).suffix(suffix).tempfile_in(data_dir)?;
+        let (mut lock, path) = note.into_parts();
+        lock.lock()?;
+        serde_json::to_writer(&mut lock, noted)?;
+        Ok(Self { _path: path, _lock: lock })
+    }
+}
+
+/// Deletes partial files in this folder that killed backups of this data directory have left. Skips other
+/// folders, because an unreachable network share would block.
+fn remove_stale_drafts(data_dir: &Path, directory: &Path, file: &Path) -> Result<(), BackupError> {
+    let (prefix, suffix) = NOTE;
+    for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if !name.to_str().is_some_and(|name| name.starts_with(prefix) && name.ends_with(suffix)) {
+            continue;
+        }
+        #[allow(clippy::disallowed_methods, reason = "not a database: a note")]
+        let Ok(note) = fs::File::open(entry.path()) else { continue };
+        let is_writing = note.try_lock().is_err();
+        let noted = serde_json::from_reader::<_, Noted>(&note).ok();
+        if noted.as_ref().is_some_and(|noted| noted.draft.parent() != Some(directory)) {
+            continue;
+        }
+        if is_writing {
+            match noted {
+                Some(noted) if noted.file == file => {
+                    return Err(BackupError::Busy(file.to_owned()));
+                }
+                _ => continue,
+            }
+        }
+        let draft = noted.map_or(Ok(()), |noted| sqlite::remove(sqlite::names(&noted.draft)));
+        if let Err(error) = draft.and_then(|()| fs::remove_file(entry.path())) {
+            tracing::warn!(%error, "cannot delete the partial file of a killed backup");
+        }
+    }
+    Ok(())
+}
+
+/// Copies one snapshot, however long it takes. Returns the number of events; `Err(None)` means that it was
+/// cancelled.
+fn copy_all(
+    source: &Connection,
+    copy: &mut Connection,
+    progress: &mut impl FnMut(u64, u64) -> ControlFlow<()>,
+) -> Result<u64, Option<rusqlite::Error>> {
+    // This transaction makes all steps see the same snapshot. Without it, each commit of the writer would
+    // restart the copy.
+    let snapshot = source.unchecked_transaction()?;
+    let count = "SELECT count(*) FROM events";
+    let events: i64 = snapshot.query_row(count, [], |row| row.get(0))?;
+    let page: i64 = snapshot.query_row("PRAGMA page_size", [], |row| row.get(0))?;
+    {
+        let backup = Backup::new(&snapshot, copy)?;
+        let mut moved = Instant::now();
+        loop {
+            let step = backup.step(STEP)?;
+            let of = i64::from(backup.progress().pagecount);
+            let done = of - i64::from(backup.progress().remaining);
+            let bytes = |pages: i64| (pages * page).unsigned_abs();
+            if progress(bytes(done), bytes(of)).is_break() {
+                return Err(None);
+            }
+            match step {
+                StepResult::Done => break,
+                // No other process uses the new file, and readers of the old one are never locked out.
+                StepResult::More => moved = Instant::now(),
+                _ if moved.elapsed() > BUSY_TIMEOUT => {
+                    let busy = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY);
+                    return Err(Some(rusqlite::Error::SqliteFailure(busy, None)));
+                }
+                _ => std::thread::sleep(Duration::from_millis(20)),
+            }
+        }
+    }
+    // Makes it a single file that can be moved, without a write-ahead log.
+    copy.pragma_update(None, "journal_mode", "MEMORY")?;
+    Ok(events.unsigned_abs())
+}
+
+fn put_files(copy: &mut Connection, kept: &[BackupFile]) -> rusqlite::Result<()> {
+    let transaction = copy.transaction()?;
+    transaction.execute_batch(&format!(
+        "CREATE TABLE {TABLE} (name TEXT PRIMARY KEY, mode INTEGER NOT NULL, content BLOB NOT NULL, \
+         sha256 BLOB NOT NULL) STRICT"
+    ))?;
+    for BackupFile { name, mode, content } in kept {
+        let insert =
+            format!("INSERT INTO {TABLE} (name, mode, content, sha256) VALUES (?1, ?2, ?3, ?4)");
+        // SQLite's integrity check does not cover the content of blobs.
+        let digest = Sha256::digest(content);
+        transaction.execute(&insert, params![name, mode, content, digest.as_slice()])?;
+    }
+    transaction.commit()
+}
+
+/// Restores a backup into an empty directory, after checking its integrity and version. Also accepts the
+/// database of another data directory. Returns the number of events and the names of the files. Blocks.
+///
+/// The file must not be a live one ([`sqlite::is_live`]).
+///
+/// # Errors
+/// When the file is not a valid backup or the directory cannot be written, or when `progress`, which gets
+/// numbers of bytes, cancels.
+pub fn unpack(
+    file: &Path,
+    directory: &Path,
+    mut progress: impl FnMut(u64, u64) -> ControlFlow<()>,
+) -> Result<(u64, Vec<String>), BackupError> {
+    let no_backup =
+        |why: rusqlite::Error| BackupError::NotOne { path: file.to_owned(), why: why.to_string() };
+    let database = directory.join("gateway.db");
+    let uncopied = |error| BackupError::Copy { path: database.clone(), error };
+    can_read(file).map_err(|error| BackupError::Read { path: file.to_owned(), error })?;
+    let source = sqlite::open_foreign(file).map_err(no_backup)?;
+    check_version(file, &source)?;
+    let mut copy = Connection::open(&database).map_err(uncopied)?;
+    let events = copy_all(&source, &mut copy, &mut progress);
+    let events = events.map_err(|error| error.map_or(BackupError::GivenUp, no_backup))?;
+    drop(source);
+    // Check the copy and not the file, because the copy is what will be used.
+    let damaged = |why: String| BackupError::Damaged { path: file.to_owned(), why };
+    let found: String = copy
+        .query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))
+        .map_err(|error| damaged(error.to_string()))?;
+    if found != "ok" {
+        return Err(damaged(found));
+    }
+    let kept = take_files(&copy).map_err(|error| damaged(error.to_string()))?;
+    let kept = kept.ok_or_else(|| damaged("the checksum of a file does not match".to_owned()))?;
+    copy.close().map_err(|(_, error)| uncopied(error))?;
+    let (mut names, mut folders) = (Vec::new(), BTreeSet::new());
+    for kept in kept {
+        if !is_ours(&kept.name) {
+            let why = format!("unexpected file {:?}", kept.name);
+            return Err(BackupError::NotOne { path: file.to_owned(), why });
+        }
+        let path = directory.join(&kept.name);
+        let within = |folder: &&Path| folder.starts_with(directory);
+        folders.extend(path.ancestors().skip(1).take_while(within).map(Path::to_owned));
+        place(&path, &kept).map_err(|error| BackupError::Write { path, error })?;
+        names.push(kept.name);
+    }
+    // A new file is durable only after its folder is synced.
+    for path in folders {
+        sqlite::flush_folder(&path).map_err(|error| BackupError::Write { path, error })?;
+    }
+    Ok((events, names))
+}
+
+/// Finds out why a file cannot be read, which SQLite does not report. Does not open the file, because closing
+/// it could release SQLite's locks.
+fn can_read(file: &Path) -> io::Result<()> {
+    fs::metadata(file)?;
+    #[cfg(unix)]
+    rustix::fs::access(file, rustix::fs::Access::READ_OK)?;
+    Ok(())
+}
+
+/// Accepts a database if this version knows all of its migrations: it may be older, but not newer.
+fn check_version(file: &Path, source: &Connection) -> Result<(), BackupError> {
+    let not_one = |why: String| BackupError::NotOne { path: file.to_owned(), why };
+    let ours: BTreeMap<i64, Vec<u8>> = super::open::migrations()
+        .iter()
+        .map(|migration| (migration.version, migration.checksum.to_vec()))
+        .collect();
+    let applied = || -> rusqlite::Result<Vec<(i64, Vec<u8>)>> {
+        let mut statement = source.prepare(
+            "SELECT version, checksum FROM _sqlx_migrations WHERE success ORDER BY version",
+        )?;
+        let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        rows.collect()
+    };
+    let applied = applied().map_err(|error| not_one(error.to_string()))?;
+    if applied.is_empty() {
+        return Err(not_one("its database is empty".to_owned()));
+    }
+    for (version, checksum) in applied {
+        if ours.get(&version) != Some(&checksum) {
+            return Err(BackupError::OtherVersion { path: file.to_owned(), version });
+        }
+    }
+    Ok(())
+}
+
+/// Reads the files from the copy and drops their table there. `None` if one is damaged.
+fn take_files(copy: &Connection) -> rusqlite::Result<Option<Vec<BackupFile>>> {
+    let table_exists: Option<i64> = copy
+        .query_row("SELECT 1 FROM sqlite_master WHERE name = ?1", [TABLE], |row| row.get(0))
+        .optional()?;
+    if table_exists.is_none() {
+        return Ok(Some(Vec::new()));
+    }
+    let kept = {
+        let select = format!("SELECT name, mode, content, sha256 FROM {TABLE}");
+        let mut statement = copy.prepare(&select)?;
+        let rows = statement.query_map([], |row| {
+            let kept = BackupFile { name: row.get(0)?, mode: row.get(1)?, content: row.get(2)? };
+            let is_whole = row.get_ref(3)?.as_blob()? == Sha256::digest(&kept.content).as_slice();
+            Ok(is_whole.then_some(kept))
+        })?;
+        rows.collect::<rusqlite::Result<_>>()?
+    };
+    copy.execute_batch(&format!("DROP TABLE {TABLE}"))?;
+    Ok(kept)
+}
+
+/// Whether a backup may contain this file. Backups are untrusted, so only files that belong in a data
+/// directory are written.
+fn is_ours(name: &str) -> bool {
+    let mut parts = Path::new(name).components();
+    let Some(Component::Normal(first)) = parts.next() else { return false };
+    let rest: Vec<_> = parts.collect();
+    match first.to_str() {
+        Some("secrets.age" | "secrets.key" | "keyring.json" | "grants.toml") => rest.is_empty(),
+        Some("plugins") => {
+            !rest.is_empty() && rest.iter().all(|part| matches!(part, Component::Normal(_)))
+        }
+        _ => false,
+    }
+}
+
+fn place(path: &Path, kept: &BackupFile) -> io::Result<()> {
+    use io::Write as _;
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    #[allow(clippy::disallowed_methods, reason = "not a database: the file is new")]
+    let mut options = fs::OpenOptions::new();
+    options.write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, kept.mode & 0o700);
+    let mut file = options.open(path)?;
+    file.write_all(&kept.content)?;
+    sqlite::flush(&file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(folder: &Path) -> Vec<String> {
+        let entries = fs::read_dir(folder).unwrap();
+        let mut names: Vec<_> =
+            entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn partial_files_are_deleted_by_their_writer_or_the_next_backup() {
+        let (data, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let begin =
+            |name: &str| PartialFile::begin(data.path(), place.path(), &place.path().join(name));
+        let draft = begin("x.backup").unwrap();
+        let [name] = &names(place.path())[..] else { panic!("expected one file") };
+        assert!(name.starts_with(".x.backup.") && name.ends_with(".part"), "{name}");
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::PermissionsExt;
+            assert_eq!(draft.file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        }
+        let second = begin("x.backup").map(drop).unwrap_err();
+        assert!(matches!(second, BackupError::Busy(_)), "{second}");
+        drop(begin("y.backup").unwrap());
+        let left = names(place.path());
+        assert_eq!(left, std::slice::from_ref(name), "the first one is still in progress");
+        drop(draft);
+        assert!(names(place.path()).is_empty() && names(data.path()).is_empty());
+
+        // Simulate a killed process: the files remain, and the lock is released.
+        let PartialFile { path, _note: note, .. } = begin("x.backup").unwrap();
+        fs::write(sqlite::with_ending(&path, "-journal"), "left").unwrap();
+        path.keep().unwrap();
+        note.unwrap()._path.keep().unwrap();
+        assert_eq!((names(place.path()).len(), names(data.path()).len()), (2, 1));
+        let elsewhere = tempfile::tempdir().unwrap();
+        drop(
+            PartialFile::begin(data.path(), elsewhere.path(), &elsewhere.path().join("x")).unwrap(),
+        );
+        assert_eq!(names(place.path()).len(), 2, "other folders are skipped");
+        drop(begin("y.backup").unwrap());
+        assert!(names(place.path()).is_empty() && names(data.path()).is_empty());
+    }
+
+    #[test]
+    fn a_backup_neither_replaces_nor_adopts_existing_files() {
+        let place = tempfile::tempdir().unwrap();
+        let file = place.path().join("x");
+        for taken in ["x", "x-journal", "x-wal"] {
+            fs::write(place.path().join(taken), "somebody's").unwrap();
+            let others = || -> Result<_, BackupError> { panic!("nothing is copied") };
+            let written =
+                write::<()>(place.path(), &file, others, |_, _| ControlFlow::Continue(()));
+            let refused = written.unwrap_err().to_string();
+            assert!(refused.contains(&format!("{taken} already exists")), "{refused}");
+            assert_eq!(names(place.path()), [taken]);
+            fs::remove_file(place.path().join(taken)).unwrap();
+        }
+        // The file was created while the backup was written.
+        let draft = tempfile::NamedTempFile::new_in(place.path()).unwrap().into_temp_path();
+        fs::write(&file, "somebody's").unwrap();
+        assert_eq!(publish(draft, &file).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(names(place.path()), ["x"]);
+    }
+
+    #[test]
+    fn only_files_of_a_data_directory_are_restored() {
+        for name in ["secrets.age", "grants.toml", "plugins/a/plugin.toml", "plugins/x"] {
+            assert!(is_ours(name), "{name}");
+        }
+        for name in [
+            "",
+            ".",
+            "plugins",
+            "gateway.db",
+            "lock",
+            "/etc/passwd",
+            "../secrets.age",
+            "plugins/../lock",
+            "plugins/../../x",
+            "secrets.age/x",
+            "config.toml",
+        ] {
+            assert!(!is_ours(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Looks up the row of an event, and its topics.
+
+use std::collections::BTreeSet;
+
+use nostr_gateway_protocol::{EventId, TopicName};
+use rusqlite::{Connection, OptionalExtension, params};
+
+/// The row of a stored event.
+pub(super) fn row_of(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<i64>> {
+    connection
+        .prepare_cached("SELECT row FROM events WHERE substr(id, 1, 8) = ?1 AND id = ?2")?
+        .query_row(params![&id.0[..8], &id.0], |row| row.get(0))
+        .optional()
+}
+
+/// The origin of a stored event, as in the event log.
+pub(super) fn origin_of(connection: &Connection, row: i64) -> rusqlite::Result<String> {
+    connection
+        .prepare_cached("SELECT name FROM events JOIN origins USING (origin) WHERE row = ?1")?
+        .query_row([row], |found| found.get(0))
+}
+
+/// The topics that contain the event with this `created_at` and row.
+pub(super) fn topics_of(
+    connection: &Connection,
+    (created_at, row): (i64, i64),
+) -> rusqlite::Result<BTreeSet<TopicName>> {
+    let mut statement = connection.prepare_cached(
+        "SELECT name FROM topics WHERE EXISTS (SELECT 1 FROM memberships \
+         WHERE memberships.topic = topics.topic AND created_at = ?1 AND event = ?2)",
+    )?;
+    let mut topics = BTreeSet::new();
+    for name in statement.query_map([created_at, row], |row| row.get::<_, String>(0))? {
+        topics.extend(TopicName::new(&name?).ok());
+    }
+    Ok(topics)
+}

@@ -1,0 +1,252 @@
+//! The checkpoint thread: copies the write-ahead log into the database file, so that commits do not have to.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use nostr_gateway_pipeline::{Seq, metrics::Metrics};
+use nostr_gateway_sys::tasks;
+use rusqlite::{Connection, OpenFlags, config::DbConfig};
+
+use crate::{
+    config::Durability,
+    memory::recent_log::RecentLog,
+    notify::StopFlag,
+    read::long_query_throttle::LongQueryThrottle,
+    sqlite,
+    write::{disk_space, wal_sync::DurableSeq},
+};
+
+/// A checkpoint starts when this many bytes are not copied yet.
+const CHECKPOINT_BYTES: u64 = 8 << 20;
+/// At this length in bytes, the log is restarted from its beginning. This blocks the writer for a few
+/// milliseconds.
+const RESTART_BYTES: u64 = 16 << 20;
+/// Number of attempts to restart the log before a longer break, and the delay between them. Together they
+/// take less time than long queries pause.
+const TRIES_IN_A_ROW: u32 = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Interval between checks while events arrive.
+const BUSY: Duration = Duration::from_millis(50);
+/// After this time without commits, the whole log is copied and truncated.
+const IDLE: Duration = Duration::from_secs(2);
+/// Delay after a failure.
+const FAILURE_DELAY: Duration = Duration::from_secs(10);
+/// Number of attempts to get a lock, [`NAP`] apart: about ten milliseconds in total.
+const TRIES: i32 = 50;
+const NAP: Duration = Duration::from_micros(200);
+/// SQLite's default page size, which all databases of the gateway have.
+const PAGE: u64 = 4_096;
+
+/// A handle to the running thread.
+pub(crate) struct Checkpointing {
+    stop: StopFlag,
+    tail: Arc<RecentLog>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Checkpointing {
+    /// Asks the thread to stop after the current checkpoint.
+    pub fn stop(&mut self) -> Option<JoinHandle<()>> {
+        self.stop.set();
+        self.tail.notifier.notify();
+        self.thread.take().inspect(|thread| thread.thread().unpark())
+    }
+}
+
+impl Drop for Checkpointing {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Starts the thread.
+pub(crate) fn start(
+    database: &Path,
+    durability: Durability,
+    on_disk: DurableSeq,
+    tail: Arc<RecentLog>,
+    query_throttle: LongQueryThrottle,
+    metrics: Arc<Metrics>,
+) -> io::Result<Checkpointing> {
+    let stop = StopFlag::default();
+    let checkpoints = Checkpointer {
+        database: database.to_owned(),
+        durability,
+        on_disk,
+        tail: tail.clone(),
+        query_throttle,
+        metrics,
+        stop: stop.clone(),
+    };
+    let thread = tasks::thread("store-checkpoint", move || checkpoints.run())?;
+    Ok(Checkpointing { stop, tail, thread: Some(thread) })
+}
+
+struct Checkpointer {
+    database: PathBuf,
+    durability: Durability,
+    on_disk: DurableSeq,
+    tail: Arc<RecentLog>,
+    /// Pauses long queries, whose snapshots could otherwise prevent a restart of the log forever.
+    query_throttle: LongQueryThrottle,
+    metrics: Arc<Metrics>,
+    stop: StopFlag,
+}
+
+impl Checkpointer {
+    fn run(&self) {
+        while !self.stop.is_set() {
+            let followed = self.run_loop();
+            self.query_throttle.set_paused(false);
+            let Err(error) = followed else { continue };
+            self.on_disk.doubt_after(&error);
+            if disk_space::is_out_of_space(&error) {
+                // The writer reports this and frees space.
+                tracing::debug!(%error, "cannot copy the write-ahead log into the database");
+            } else {
+                tracing::error!(%error, "checkpoint failed; the write-ahead log keeps growing");
+            }
+            self.stop.sleep(FAILURE_DELAY);
+        }
+    }
+
+    fn run_loop(&self) -> rusqlite::Result<()> {
+        let connection = connect(&self.database, self.durability)?;
+        let (mut refused_at, mut seen) = (0, 0);
+        let mut wal_restart = WalRestart::default();
+        let mut last_commit = Instant::now();
+        while !self.stop.is_set() {
+            let committed =
+                self.committed(seen, if wal_restart.wanted { RETRY_DELAY } else { IDLE });
+            if committed {
+                seen = self.tail.newest();
+                last_commit = Instant::now();
+            }
+            let log = checkpoint(&connection, "NOOP")?;
+            let length = i64::try_from(log.length).unwrap_or(i64::MAX);
+            self.metrics.wal_bytes.set(length);
+            if !committed && last_commit.elapsed() >= IDLE {
+                if log.length > 0 {
+                    self.copy(&connection, "PASSIVE")?;
+                    if self.restart_wal(&connection, "TRUNCATE", &mut wal_restart)? {
+                        self.metrics.wal_bytes.set(0);
+                    }
+                }
+                self.tail.shrink();
+                continue;
+            }
+            if log.length.saturating_sub(log.copied) >= CHECKPOINT_BYTES {
+                self.copy(&connection, "PASSIVE")?;
+            }
+            if log.length >= RESTART_BYTES && log.length >= refused_at {
+                if self.restart_wal(&connection, "RESTART", &mut wal_restart)? {
+                    refused_at = 0;
+                } else if !wal_restart.wanted {
+                    refused_at = log.length + CHECKPOINT_BYTES / 2;
+                }
+            } else if wal_restart.wanted && log.length < RESTART_BYTES {
+                // The restart was only wanted while no events arrived.
+                wal_restart = WalRestart::default();
+                self.query_throttle.set_paused(false);
+            }
+            if committed {
+                self.stop.sleep(if wal_restart.wanted { RETRY_DELAY } else { BUSY });
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries to restart the log, and pauses long queries until that succeeds or is given up.
+    fn restart_wal(
+        &self,
+        connection: &Connection,
+        mode: &str,
+        wal_restart: &mut WalRestart,
+    ) -> rusqlite::Result<bool> {
+        wal_restart.wanted = true;
+        self.query_throttle.set_paused(true);
+        // Cannot succeed while a long query holds a snapshot.
+        if !self.query_throttle.is_quiet() {
+            return Ok(false);
+        }
+        let done = self.copy(connection, mode)?.done;
+        wal_restart.refused += 1;
+        // Another reader may hold a snapshot for longer, and further attempts would block the writer again.
+        if done || wal_restart.refused >= TRIES_IN_A_ROW {
+            *wal_restart = WalRestart::default();
+            self.query_throttle.set_paused(false);
+        }
+        Ok(done)
+    }
+
+    /// Runs a checkpoint, unless a part of the log may be missing on disk.
+    fn copy(&self, connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus> {
+        if self.on_disk.is_in_doubt() {
+            return Ok(WalStatus { done: false, ..checkpoint(connection, "NOOP")? });
+        }
+        checkpoint(connection, mode)
+    }
+
+    /// Waits for a commit. Returns false after the timeout.
+    fn committed(&self, seen: Seq, time: Duration) -> bool {
+        self.tail.notifier.wait(time, || self.stop.is_set() || self.tail.newest() > seen)
+    }
+}
+
+/// The current attempts to restart the log.
+#[derive(Default)]
+struct WalRestart {
+    wanted: bool,
+    /// Failed attempts so far.
+    refused: u32,
+}
+
+fn connect(path: &Path, durability: Durability) -> rusqlite::Result<Connection> {
+    let connection = Connection::open_with_flags(
+        path,
+        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+    )?;
+    // The writer runs the last checkpoint.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    connection.busy_handler(Some(|tries| {
+        thread::sleep(NAP);
+        tries < TRIES
+    }))?;
+    let synchronous = match durability {
+        Durability::Full => "FULL",
+        Durability::Normal => "NORMAL",
+    };
+    connection.pragma_update(None, "synchronous", synchronous)?;
+    sqlite::flush_checkpoints(&connection)?;
+    connection.pragma_update(None, "journal_size_limit", 16 << 20)?;
+    connection.pragma_update(None, "cache_size", -256)?;
+    Ok(connection)
+}
+
+/// The state of the write-ahead log, in bytes.
+#[derive(Debug, Clone, Copy)]
+struct WalStatus {
+    /// The checkpoint was not blocked by another connection.
+    done: bool,
+    length: u64,
+    copied: u64,
+}
+
+/// Runs a checkpoint. The mode `NOOP` only returns the state.
+fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus> {
+    let started = Instant::now();
+    let (busy, length, copied) = connection
+        .prepare_cached(&format!("PRAGMA wal_checkpoint({mode})"))?
+        .query_row([], |row| {
+            Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?, row.get::<_, i64>(2)?))
+        })?;
+    let bytes = |frames: i64| frames.max(0).unsigned_abs() * PAGE;
+    let log = WalStatus { done: busy == 0, length: bytes(length), copied: bytes(copied) };
+    tracing::trace!(mode, ?log, elapsed = ?started.elapsed(), "checkpoint");
+    Ok(log)
+}

@@ -1,0 +1,294 @@
+//! Background maintenance of the database: checkpoints, expiry, retention and vacuum, in small steps between
+//! the writer's commits.
+
+mod checkpoint;
+mod cleanup;
+pub(super) mod dry_run;
+mod retention;
+mod retention_filter;
+mod rule;
+mod selection;
+mod size;
+mod spared;
+#[cfg(test)]
+mod tests;
+mod vacuum;
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::{Receiver, Sender, bounded, never, select_biased};
+use nostr_gateway_pipeline::{
+    StoreError,
+    metrics::{CauseLabels, Metrics},
+};
+use nostr_gateway_protocol::PublicKey;
+use nostr_gateway_sys::{allocator, clock::unix_now, tasks};
+use prometheus_client::metrics::gauge::Gauge;
+use rusqlite::Connection;
+
+pub(super) use checkpoint::{Checkpointing, start as start_checkpoints};
+#[cfg(test)]
+pub(super) use cleanup::{AUTHORS_SQL, MIN_REMOVED};
+pub(super) use retention_filter::RetentionFilter;
+#[cfg(test)]
+pub(super) use rule::{OLDEST_OF_KIND, OLDEST_OF_KIND_IN_TOPIC, OLDEST_OF_TOPIC};
+#[cfg(test)]
+pub(super) use selection::{EXPIRED, SIZE};
+#[cfg(test)]
+pub(super) use vacuum::JOINS_SQL;
+pub(super) use vacuum::shrink_at_start;
+
+use super::{
+    config::{RetentionConfig, StorageConfig},
+    discarded,
+    memory::MemoryIndex,
+    open,
+    totals::{self, WHOLE_STORE},
+    write::queue::{WriteCommand, WriteQueue},
+};
+use rule::Rule;
+use selection::Evictor;
+use size::SizeLimit;
+
+/// Minimum pause between two rounds.
+const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(3);
+/// The pause lasts this many times as long as the round before it: maintenance takes about 5 % of the time.
+const SHARE: u32 = 20;
+/// Maximum pause. With retention limits, many new events end it early.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// Events removed per writer command. Other commits wait about ten milliseconds for it.
+const CHUNK: usize = 500;
+/// The same during a flood of events: larger commits write fewer pages for each event.
+const FLOOD_CHUNK: usize = 4_000;
+/// Whether the search index has more than two steps of removed events left.
+const SEARCH_BACKLOG: &str = "SELECT 1 FROM removed_rows LIMIT 1 OFFSET 32768";
+/// Limit on the wait for that after each step, because the index may be failing or rebuilding.
+const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
+/// Interval between updates of the event counts in the metrics.
+const MEASURE_EVERY: Duration = Duration::from_secs(60);
+
+/// The state of the maintenance thread.
+pub(super) struct Maintenance {
+    database: Connection,
+    data_dir: PathBuf,
+    writes: Arc<WriteQueue>,
+    metrics: Arc<Metrics>,
+    memory: Arc<MemoryIndex>,
+    rules: Vec<Rule>,
+
+    size_limit: Option<SizeLimit>,
+    joins: vacuum::Joins,
+    /// The file is shrunk when it has this many free bytes.
+    least_free: u64,
+    measured: Option<Instant>,
+    tombstones_checked: Option<Instant>,
+    stop: Receiver<()>,
+}
+
+/// A handle to the running thread.
+pub(super) struct MaintenanceHandle {
+    stop: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl MaintenanceHandle {
+    /// Asks the thread to stop after the current step.
+    pub fn stop(&mut self) -> Option<JoinHandle<()>> {
+        self.stop.take();
+        self.thread.take()
+    }
+}
+
+impl Maintenance {
+    /// Prepares the maintenance of a data directory.
+    ///
+    /// # Errors
+    /// When the database cannot be opened.
+    pub fn new(
+        data_dir: &Path,
+        storage: &StorageConfig,
+        retention: &[RetentionConfig],
+        writes: Arc<WriteQueue>,
+        memory: Arc<MemoryIndex>,
+        metrics: Arc<Metrics>,
+        retention_filter: &RetentionFilter,
+    ) -> rusqlite::Result<(Self, Sender<()>)> {
+        let (sender, stop) = bounded(0);
+        let database = open::reader(&data_dir.join("gateway.db"))?;
+        let rules: Vec<Rule> = retention.iter().cloned().map(Rule::new).collect();
+        let size_limit = match storage.max_bytes {
+            0 => None,
+            max_bytes => Some(SizeLimit::load(&database, max_bytes)?),
+        };
+        let all = rules.iter().chain(size_limit.iter().flat_map(SizeLimit::rules));
+        retention_filter.set(all.map(Rule::entry).collect());
+        let maintenance = Self {
+            database,
+            memory,
+            size_limit,
+            data_dir: data_dir.to_owned(),
+            writes,
+            metrics,
+            rules,
+
+            joins: vacuum::Joins::default(),
+            least_free: vacuum::MIN_FREE_BYTES,
+            measured: None,
+            tombstones_checked: None,
+            stop,
+        };
+        maintenance.measure_files()?;
+        Ok((maintenance, sender))
+    }
+
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// When the thread cannot be started.
+    pub fn start(mut self, stop: Sender<()>) -> std::io::Result<MaintenanceHandle> {
+        let thread = tasks::thread("store-upkeep", move || {
+            let mut pause = MIN_ROUND_INTERVAL;
+            let has_limits = !self.rules.is_empty() || self.size_limit.is_some();
+            let due = if has_limits { self.writes.backpressure.due() } else { never() };
+            loop {
+                select_biased! {
+                    recv(self.stop) -> _ => break,
+                    recv(due) -> _ => {}
+                    default(pause) => {}
+                }
+                let started = Instant::now();
+                if let Err(error) = self.round() {
+                    tracing::error!(%error, "database maintenance failed");
+                }
+                pause = (started.elapsed() * SHARE).clamp(MIN_ROUND_INTERVAL, MAX_BACKOFF);
+            }
+        })?;
+        Ok(MaintenanceHandle { stop: Some(stop), thread: Some(thread) })
+    }
+
+    /// Runs all tasks once.
+    fn round(&mut self) -> Result<(), StoreError> {
+        self.writes.backpressure.begin_round();
+        let removed = self.expire().and_then(|()| self.retain()).and_then(|()| self.clean_up());
+        self.writes.backpressure.release();
+        removed?;
+        self.joins.clean(&self.database, &self.writes)?;
+        self.shrink_file()?;
+        allocator::release_idle();
+        self.measure()
+    }
+
+    /// Removes expired events (NIP-40).
+    fn expire(&self) -> Result<(), StoreError> {
+        let total = selection::expire(self, CHUNK)?;
+        if total > 0 {
+            tracing::info!(events = total, "removed expired events");
+        }
+        Ok(())
+    }
+
+    /// During a flood, the index would otherwise keep more and more of the removed events.
+    fn wait_for_search_index(&self) -> rusqlite::Result<()> {
+        let started = Instant::now();
+        while self.writes.backpressure.is_flood()
+            && started.elapsed() < MAX_SEARCH_WAIT
+            && !self.is_stopped()
+            && self.database.prepare_cached(SEARCH_BACKLOG)?.exists([])?
+        {
+            std::thread::sleep(MAX_SEARCH_WAIT / 20);
+        }
+        Ok(())
+    }
+
+    /// Pauses after a step, for twice its duration, so that a busy writer has more time for clients.
+    fn pause_after(&self, elapsed: Duration) {
+        if !self.writes.backpressure.is_flood() {
+            let _ = self.stop.recv_timeout((elapsed * 2).min(Duration::from_secs(1)));
+        }
+    }
+
+    /// Returns free space in the database file to the file system, if there is much.
+    fn shrink_file(&self) -> Result<(), StoreError> {
+        let max = self.size_limit.as_ref().map_or(u64::MAX, SizeLimit::max_bytes);
+        let given_back =
+            vacuum::shrink(&self.database, &self.writes, self.least_free, max, |elapsed| {
+                self.pause_after(elapsed);
+                !self.is_stopped()
+            })?;
+        if given_back > 0 {
+            tracing::info!(bytes = given_back, "shrank the database file");
+        }
+        Ok(())
+    }
+
+    fn measure_files(&self) -> rusqlite::Result<()> {
+        let file = vacuum::file_size(&self.database)?;
+        let search =
+            std::fs::metadata(self.data_dir.join("search.db")).map_or(0, |file| file.len());
+        set(&self.metrics.database_bytes, file.pages);
+        set(&self.metrics.database_free_bytes, file.free);
+        set(&self.metrics.search_bytes, search);
+        Ok(())
+    }
+
+    fn measure(&mut self) -> Result<(), StoreError> {
+        self.measure_files()?;
+        if self.measured.is_none_or(|measured| measured.elapsed() > MEASURE_EVERY) {
+            let held = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
+            set(&self.metrics.events_held, held);
+            let max = discarded::MAX_PER_TOPIC;
+            let gone = discarded::trim(&self.database, &self.writes, max)?;
+            set(&self.metrics.events_gone, gone);
+            self.measured = Some(Instant::now());
+        }
+        Ok(())
+    }
+}
+
+fn set(gauge: &Gauge, value: u64) {
+    gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+}
+
+impl Evictor for Maintenance {
+    fn database(&self) -> &Connection {
+        &self.database
+    }
+
+    fn owners(&self) -> Arc<BTreeSet<PublicKey>> {
+        self.memory.owners.all()
+    }
+
+    fn now(&self) -> u64 {
+        unix_now()
+    }
+
+    fn is_stopped(&self) -> bool {
+        matches!(self.stop.try_recv(), Err(crossbeam_channel::TryRecvError::Disconnected))
+    }
+
+    fn chunk(&self) -> usize {
+        if self.writes.backpressure.is_flood() { FLOOD_CHUNK } else { CHUNK }
+    }
+
+    /// Removes events with one writer command, then pauses if others were stored in that time.
+    fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError> {
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        let (started, head) = (Instant::now(), open::head(&self.database)?);
+        self.writes.backpressure.removing(rows.len());
+        let removed = self.writes.send_and_wait(|answer| WriteCommand::Evict(rows, answer))?;
+        self.metrics.evicted.get_or_create(&CauseLabels { cause }).inc_by(removed);
+        self.wait_for_search_index()?;
+        if open::head(&self.database)? > head {
+            self.pause_after(started.elapsed());
+        }
+        Ok(removed)
+    }
+}

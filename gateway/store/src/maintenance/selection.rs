@@ -1,0 +1,178 @@
+//! Decides which events expiry and retention rules remove. The maintenance thread and the dry run both use
+//! it, and differ only in what they do with the selected events.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
+
+use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_protocol::PublicKey;
+use rusqlite::{Connection, OptionalExtension};
+
+use super::{
+    rule::{Rule, leaves_room},
+    spared::SparedEvents,
+};
+use crate::totals::{self, Total};
+
+/// Expired events (NIP-40), the earliest expiry first.
+pub(crate) const EXPIRED: &str = "SELECT row FROM events INDEXED BY events_by_expiry \
+     WHERE expires_at IS NOT NULL AND expires_at <= ?1 ORDER BY expires_at LIMIT ?2";
+const NO_LIMIT: i64 = -1;
+
+pub(crate) const SIZE: &str = "SELECT octet_length(json) FROM events WHERE row = ?1";
+
+/// The stored events, and a way to remove them.
+pub(super) trait Evictor {
+    fn database(&self) -> &Connection;
+
+    fn owners(&self) -> Arc<BTreeSet<PublicKey>>;
+
+    /// The Unix time.
+    fn now(&self) -> u64;
+
+    /// Events to remove in the next step. The selection does not depend on it.
+    fn chunk(&self) -> usize;
+
+    fn is_stopped(&self) -> bool;
+
+    /// Removes events, and returns how many of them existed.
+    fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError>;
+
+    /// Whether an event was evicted although the database still has it.
+    fn is_evicted(&self, _row: i64) -> bool {
+        false
+    }
+
+    /// The total of such events in a topic, over the kinds that a rule covers.
+    fn evicted(&self, _topic: i64, _rule: &Rule) -> Total {
+        Total::default()
+    }
+}
+
+/// The result of applying a rule.
+pub(super) struct AppliedRule {
+    pub removed: u64,
+    /// Whether it limits number or size, and all these limits have free space.
+    pub has_room: bool,
+}
+
+/// Removes expired events (NIP-40), at most `chunk` in one step.
+pub(super) fn expire(evictor: &impl Evictor, chunk: usize) -> Result<u64, StoreError> {
+    let mut statement = evictor.database().prepare_cached(EXPIRED)?;
+    let now = evictor.now().cast_signed();
+    let mut removed = 0;
+    loop {
+        let rows: Vec<i64> = statement
+            .query_map([now, NO_LIMIT], |row| row.get(0))?
+            .filter(|row| !matches!(row, Ok(row) if evictor.is_evicted(*row)))
+            .take(chunk)
+            .collect::<rusqlite::Result<_>>()?;
+        let last = rows.len() < chunk;
+        removed += evictor.evict(rows, "expired")?;
+        if last || evictor.is_stopped() {
+            return Ok(removed);
+        }
+    }
+}
+
+/// Removes the events that exceed a rule's limits: first age, then number, then size.
+pub(super) fn apply(evictor: &impl Evictor, rule: &Rule) -> Result<AppliedRule, StoreError> {
+    let mut removed = 0;
+    if rule.config.max_age_s != 0 {
+        let before = evictor.now().saturating_sub(rule.config.max_age_s);
+        removed += remove_oldest(evictor, rule, before, u64::MAX, u64::MAX)?;
+    }
+    let (max_events, max_bytes) = (rule.config.max_events, rule.config.max_bytes);
+    if max_events == 0 && max_bytes == 0 {
+        return Ok(AppliedRule { removed, has_room: false });
+    }
+    let spared = spared(evictor, rule)?.total;
+    let Total { events, bytes } = total(evictor, rule)?.minus(spared);
+    let mut has_room = true;
+    if max_events != 0 {
+        has_room &= leaves_room(events, max_events);
+        let over = events.saturating_sub(max_events);
+        removed += remove_oldest(evictor, rule, u64::MAX, over, u64::MAX)?;
+    }
+    if max_bytes != 0 {
+        has_room &= leaves_room(bytes, max_bytes);
+        let over = total(evictor, rule)?.minus(spared).bytes.saturating_sub(max_bytes);
+        removed += remove_oldest(evictor, rule, u64::MAX, u64::MAX, over)?;
+    }
+    Ok(AppliedRule { removed, has_room })
+}
+
+/// Removes the oldest events that a rule covers: those before a time, at most `events`, and about `bytes`
+/// bytes.
+pub(super) fn remove_oldest(
+    evictor: &impl Evictor,
+    rule: &Rule,
+    before: u64,
+    events: u64,
+    bytes: u64,
+) -> Result<u64, StoreError> {
+    if events == 0 || bytes == 0 {
+        return Ok(0);
+    }
+    let (mut owners, mut kept) = (evictor.owners(), spared(evictor, rule)?);
+    let by_time = before != u64::MAX;
+    let before = i64::try_from(before).unwrap_or(i64::MAX);
+    let (mut left, mut bytes_left, mut removed) = (events, bytes, 0);
+    while left > 0 && bytes_left > 0 && !evictor.is_stopped() {
+        if owners != evictor.owners() {
+            (owners, kept) = (evictor.owners(), spared(evictor, rule)?);
+        }
+        let max = usize::try_from(left).unwrap_or(usize::MAX).min(evictor.chunk());
+        let skips = |row| kept.contains(row) || evictor.is_evicted(row);
+        let mut rows = Vec::new();
+        let (mut newest, mut freed) = (0, 0);
+        for (created_at, row) in rule.oldest(evictor.database(), before, max, skips)? {
+            if freed >= bytes_left {
+                break;
+            }
+            if bytes != u64::MAX {
+                freed += size(evictor.database(), row)?;
+            }
+            newest = created_at.cast_unsigned();
+            rows.push(row);
+        }
+        let found = rows.len();
+        if found == 0 {
+            break;
+        }
+        if !by_time {
+            // Set the cutoff first, so that removed events are refused.
+            rule.entry.removed_before.fetch_max(newest, Ordering::AcqRel);
+        }
+        removed += evictor.evict(rows, rule.cause)?;
+        bytes_left = if bytes == u64::MAX { bytes } else { bytes_left.saturating_sub(freed) };
+        left -= found as u64;
+        if by_time && found < max {
+            break;
+        }
+    }
+    Ok(removed)
+}
+
+fn spared(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<SparedEvents> {
+    let database = evictor.database();
+    let Some(topic) = rule.topic(database)? else { return Ok(SparedEvents::default()) };
+    let is_evicted = |row| evictor.is_evicted(row);
+    SparedEvents::find(database, &evictor.owners(), &rule.entry, topic, is_evicted)
+}
+
+/// Number and size of the events that a rule covers.
+fn total(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<Total> {
+    let Some(topic) = rule.topic(evictor.database())? else { return Ok(Total::default()) };
+    let stored = totals::total(evictor.database(), topic, |kind| rule.config.covers(kind))?;
+    Ok(stored.minus(evictor.evicted(topic, rule)))
+}
+
+/// Size of this event's JSON, in bytes.
+fn size(connection: &Connection, row: i64) -> rusqlite::Result<u64> {
+    let size: Option<i64> =
+        connection.prepare_cached(SIZE)?.query_row([row], |found| found.get(0)).optional()?;
+    Ok(size.unwrap_or(0).unsigned_abs())
+}

@@ -1,0 +1,196 @@
+//! Enforces `storage.max_bytes`, the maximum size of the whole database.
+//!
+//! Removes data in this order: ids of discarded events, ordinary events, messages of owners, then profiles,
+//! lists and requests ([`EXEMPT`]) together with tombstones.
+//! From then on, events older than the newest removed one are refused.
+//! So a tombstone can be deleted when all events that it could apply to are older than this cutoff. The
+//! cutoffs are saved in the table `state`, because they must survive a restart.
+
+use std::{path::Path, sync::atomic::Ordering};
+
+use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_protocol::kinds::GIFT_WRAP;
+use rusqlite::{Connection, OptionalExtension, params};
+
+use super::{
+    CHUNK, Maintenance,
+    rule::{Rule, leaves_room},
+    selection::{Evictor, remove_oldest},
+    vacuum,
+};
+use crate::{
+    config::{EXEMPT, RetentionConfig},
+    discarded,
+    memory::topic_versions::ChangeTracker,
+    open, search,
+    write::{queue::WriteCommand, tombstones},
+};
+
+/// The limit, with the cutoffs of removed data.
+pub(super) struct SizeLimit {
+    max_bytes: u64,
+    ordinary: Rule,
+    exempt: Rule,
+    /// Tombstones older than this were deleted, so older events are refused permanently.
+    tombstones_since: u64,
+}
+
+/// Names in the table `state`.
+const ORDINARY: &str = "size_cutoff";
+const EXEMPT_KINDS: &str = "size_cutoff_exempt";
+const TOMBSTONES: &str = "size_cutoff_tombstones";
+
+impl SizeLimit {
+    /// Loads the cutoffs of the last run.
+    pub fn load(connection: &Connection, max_bytes: u64) -> rusqlite::Result<Self> {
+        let read = |name: &str| -> rusqlite::Result<u64> {
+            let value: Option<i64> = connection
+                .query_row("SELECT value FROM state WHERE name = ?1", [name], |row| row.get(0))
+                .optional()?;
+            Ok(value.unwrap_or(0).unsigned_abs())
+        };
+        let rule = |kinds: Vec<u16>, name: &str| -> rusqlite::Result<Rule> {
+            let rule =
+                Rule::with_cause(RetentionConfig { kinds, ..RetentionConfig::default() }, "size");
+            rule.entry.removed_before.store(read(name)?, Ordering::Release);
+            Ok(rule)
+        };
+        Ok(Self {
+            max_bytes,
+            ordinary: rule(Vec::new(), ORDINARY)?,
+            exempt: rule(EXEMPT.to_vec(), EXEMPT_KINDS)?,
+            tombstones_since: read(TOMBSTONES)?,
+        })
+    }
+
+    pub fn rules(&self) -> [&Rule; 2] {
+        [&self.ordinary, &self.exempt]
+    }
+
+    pub fn max_bytes(&self) -> u64 {
+        self.max_bytes
+    }
+
+    fn cutoff(rule: &Rule) -> u64 {
+        rule.entry.removed_before.load(Ordering::Acquire)
+    }
+}
+
+impl Maintenance {
+    /// Brings the database below its limit. The file keeps its free pages for new data.
+    pub(super) fn keep_size(&mut self) -> Result<(), StoreError> {
+        let Some(mut limit) = self.size_limit.take() else { return Ok(()) };
+        let result = self.apply_size(&mut limit);
+        self.size_limit = Some(limit);
+        result
+    }
+
+    fn apply_size(&self, limit: &mut SizeLimit) -> Result<(), StoreError> {
+        let cutoffs = |limit: &SizeLimit| {
+            (
+                SizeLimit::cutoff(&limit.ordinary),
+                SizeLimit::cutoff(&limit.exempt),
+                limit.tombstones_since,
+            )
+        };
+        let before = cutoffs(limit);
+        let (mut removed, mut has_room) = (0, false);
+        // The search index shrinks later and keeps its file size, so assume that it shrinks in proportion.
+        let search_before = search_bytes(&self.data_dir);
+        let database_before = vacuum::file_size(&self.database)?.used().max(1);
+        while !self.is_stopped() {
+            let database = vacuum::file_size(&self.database)?.used();
+            let search = u128::from(search_before) * u128::from(database);
+            let search = search / u128::from(database_before);
+            let used = database + u64::try_from(search).unwrap_or(u64::MAX);
+            has_room = leaves_room(used, limit.max_bytes);
+            if used <= limit.max_bytes {
+                break;
+            }
+            let step = self.evict_step(limit)?;
+            removed += step;
+            if step == 0 {
+                tracing::warn!(
+                    used,
+                    max = limit.max_bytes,
+                    "the database exceeds storage.max_bytes, and nothing more can be removed"
+                );
+                break;
+            }
+        }
+        if has_room && (before.0, before.1) != (limit.tombstones_since, limit.tombstones_since) {
+            for rule in limit.rules() {
+                rule.entry.removed_before.store(limit.tombstones_since, Ordering::Release);
+            }
+            self.readmit(None, "size")?;
+        }
+        if cutoffs(limit) != before {
+            self.save_cutoffs(cutoffs(limit))?;
+        }
+        if removed > 0 {
+            tracing::info!(rows = removed, cause = "size", "removed by retention");
+        }
+        Ok(())
+    }
+
+    /// Runs one step. Returns the number of removed rows.
+    fn evict_step(&self, limit: &mut SizeLimit) -> Result<u64, StoreError> {
+        let chunk = CHUNK as u64;
+        // Ids of events that are refused anyway.
+        let ordinary = SizeLimit::cutoff(&limit.ordinary);
+        let discarded = discarded::drop_older(&self.database, &self.writes, ordinary)?;
+        if discarded > 0 {
+            return Ok(discarded);
+        }
+        let events = remove_oldest(self, &limit.ordinary, u64::MAX, chunk, u64::MAX)?;
+        if events > 0 {
+            return Ok(events);
+        }
+        let discarded = discarded::drop_older(&self.database, &self.writes, u64::MAX)?;
+        if discarded > 0 {
+            return Ok(discarded);
+        }
+        let events = remove_oldest(self, &messages_rule(), u64::MAX, chunk, u64::MAX)?;
+        if events > 0 {
+            return Ok(events);
+        }
+        let events = remove_oldest(self, &limit.exempt, u64::MAX, chunk, u64::MAX)?;
+        let exempt = SizeLimit::cutoff(&limit.exempt);
+        // No ordinary events are left, so nothing older than this is stored.
+        limit.ordinary.entry.removed_before.fetch_max(exempt, Ordering::AcqRel);
+        limit.tombstones_since = limit.tombstones_since.max(exempt);
+        // Save the cutoff first: after a crash, events whose tombstones were deleted are still refused.
+        self.save_cutoffs((SizeLimit::cutoff(&limit.ordinary), exempt, limit.tombstones_since))?;
+        Ok(events + tombstones::drop_older(&self.writes, limit.tombstones_since)?)
+    }
+
+    fn save_cutoffs(
+        &self,
+        (ordinary, exempt, tombstones): (u64, u64, u64),
+    ) -> Result<(), StoreError> {
+        let save = move |connection: &Connection, _: &ChangeTracker| {
+            let mut insert = connection
+                .prepare_cached("INSERT OR REPLACE INTO state (name, value) VALUES (?1, ?2)")?;
+            for (name, value) in
+                [(ORDINARY, ordinary), (EXEMPT_KINDS, exempt), (TOMBSTONES, tombstones)]
+            {
+                insert.execute(params![name, value.cast_signed()])?;
+            }
+            Ok(0)
+        };
+        self.writes.send_and_wait(|answer| WriteCommand::Run(Box::new(save), answer)).map(drop)
+    }
+}
+
+/// Covers the messages of owners, which the rule for ordinary events spares.
+pub(super) fn messages_rule() -> Rule {
+    let messages = RetentionConfig { kinds: vec![GIFT_WRAP], ..RetentionConfig::default() };
+    Rule::with_cause(messages, "size")
+}
+
+/// Used size of `search.db`, in bytes.
+pub(super) fn search_bytes(data_dir: &Path) -> u64 {
+    let path = search::path(data_dir);
+    let size = || vacuum::file_size(&open::reader(&path)?);
+    if path.exists() { size().map_or(0, |size| size.used()) } else { 0 }
+}

@@ -1,0 +1,83 @@
+//! The events that a retention rule must skip: those of owners, messages for them, and pending deliveries.
+
+use std::collections::{BTreeSet, HashSet};
+
+use nostr_gateway_protocol::{PublicKey, inbox::CARD, kinds::GIFT_WRAP};
+use rusqlite::{Connection, params_from_iter};
+
+use super::retention_filter::RetentionCutoff;
+use crate::{
+    memory, open,
+    tag_keys::tag_key,
+    totals::{Total, WHOLE_STORE},
+};
+
+/// The spared events at one moment.
+#[derive(Default)]
+pub(super) struct SparedEvents {
+    rows: HashSet<i64>,
+    /// Events after this row were stored later, and wait for the next round.
+    head: i64,
+    /// Those that the rule covers. They do not count for its limits.
+    pub total: Total,
+}
+
+impl SparedEvents {
+    /// `topic` is the id of the rule's topic. Events for which `is_evicted` holds are left out.
+    pub fn find(
+        connection: &Connection,
+        owners: &BTreeSet<PublicKey>,
+        cutoff: &RetentionCutoff,
+        topic: i64,
+        is_evicted: impl Fn(i64) -> bool,
+    ) -> rusqlite::Result<Self> {
+        let mut spared = Self { head: open::head(connection)?.cast_signed(), ..Self::default() };
+        let mut add = |from: &str, values: &[i64]| -> rusqlite::Result<()> {
+            let mut statement = connection.prepare_cached(&format!(
+                "SELECT row, kind, octet_length(json) FROM {from} AND (?1 = {WHOLE_STORE} OR EXISTS \
+                 (SELECT 1 FROM memberships AS m \
+                 WHERE m.topic = ?1 AND m.created_at = events.created_at AND m.event = row))"
+            ))?;
+            let mut rows = statement.query(params_from_iter([topic].iter().chain(values)))?;
+            while let Some(row) = rows.next()? {
+                let event = row.get(0)?;
+                if !is_evicted(event)
+                    && spared.rows.insert(event)
+                    && cutoff.rule.covers(row.get(1)?)
+                {
+                    spared.total.events += 1;
+                    spared.total.bytes += row.get::<_, i64>(2)?.unsigned_abs();
+                }
+            }
+            Ok(())
+        };
+        for owner in owners {
+            if let Some(author) = memory::author_number(connection, owner)? {
+                add("events INDEXED BY events_by_author WHERE author = ?2", &[author.into()])?;
+            }
+            if cutoff.spares_messages {
+                let values = [tag_key(b'p', &owner.to_string()), GIFT_WRAP.into()];
+                add(
+                    "tags CROSS JOIN events ON row = tags.event WHERE key = ?2 AND kind = ?3",
+                    &values,
+                )?;
+            }
+        }
+        if cutoff.spares_messages {
+            add(
+                "deliveries INDEXED BY deliveries_pending CROSS JOIN events INDEXED BY events_by_id \
+                 ON substr(events.id, 1, 8) = substr(deliveries.id, 1, 8) WHERE state = 'pending'",
+                &[],
+            )?;
+        }
+        // Unlike the other exempt kinds, cards are among the ordinary events of a topic.
+        if topic != WHOLE_STORE && cutoff.rule.kinds.is_empty() {
+            add("events INDEXED BY events_by_kind WHERE kind = ?2", &[CARD.into()])?;
+        }
+        Ok(spared)
+    }
+
+    pub fn contains(&self, row: i64) -> bool {
+        row > self.head || self.rows.contains(&row)
+    }
+}

@@ -1,0 +1,141 @@
+//! A change counter per topic. If it has not changed, reconciling the topic with a peer again is unnecessary.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeSet, HashMap},
+};
+
+use nostr_gateway_pipeline::Seq;
+use nostr_gateway_protocol::TopicName;
+use parking_lot::{Mutex, MutexGuard};
+use rusqlite::{Connection, OptionalExtension};
+
+use crate::totals::TotalChanges;
+
+/// Limit on topics with a separate counter. Beyond it, all counters are merged.
+const MAX_TOPICS_TRACKED: usize = 10_000;
+
+/// The changes of a transaction. It collects the topics whose stored or discarded events change, for
+/// [`Versions`] after the commit, and the removed rows, for the in-memory log before the commit.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeTracker {
+    topics: RefCell<BTreeSet<i64>>,
+    all: Cell<bool>,
+    removed: RefCell<Vec<Seq>>,
+    pub totals: TotalChanges,
+    /// Authors without events were deleted, so their cached ids are invalid.
+    pub authors_removed: Cell<bool>,
+}
+
+impl ChangeTracker {
+    /// Marks the topic with this id as changed.
+    pub fn topic(&self, topic: i64) {
+        self.topics.borrow_mut().insert(topic);
+    }
+
+    /// Marks all topics as changed, because it is not known which ones are.
+    pub fn all(&self) {
+        self.all.set(true);
+    }
+
+    /// Records the removal of the event with this row.
+    pub fn removed(&self, row: i64) {
+        self.removed.borrow_mut().push(row.cast_unsigned());
+    }
+
+    /// Returns the removed rows and resets the list.
+    pub fn take_removed(&self) -> Vec<Seq> {
+        self.removed.take()
+    }
+
+    /// Returns the names of the changed topics and resets the list.
+    ///
+    /// # Errors
+    /// When the database cannot be read.
+    pub fn take(&self, connection: &Connection) -> rusqlite::Result<ChangedTopics> {
+        let mut names: Vec<String> = Vec::new();
+        let mut name = connection.prepare_cached("SELECT name FROM topics WHERE topic = ?1")?;
+        for topic in self.topics.take() {
+            names.extend(name.query_row([topic], |row| row.get(0)).optional()?);
+        }
+        Ok(ChangedTopics { names, all: self.all.take() })
+    }
+
+    /// Discards all changes after a rollback.
+    pub fn forget(&self) {
+        self.topics.take();
+        self.all.take();
+        self.removed.take();
+        self.totals.forget();
+        self.authors_removed.take();
+    }
+}
+
+pub(crate) struct ChangedTopics {
+    names: Vec<String>,
+    all: bool,
+}
+
+/// The change counters since the start.
+#[derive(Debug, Default)]
+pub(crate) struct Versions(Mutex<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    topics: HashMap<String, u64>,
+    /// Added to each counter.
+    all: u64,
+}
+
+impl Versions {
+    pub fn of(&self, topic: &TopicName) -> u64 {
+        let counts = self.counts();
+        counts.all + counts.topics.get(topic.as_str()).copied().unwrap_or(0)
+    }
+
+    /// Must be called after the commit, so that a reader of the new count also finds the change in the
+    /// database.
+    pub fn raise(&self, news: ChangedTopics) {
+        let mut counts = self.counts();
+        for name in news.names {
+            *counts.topics.entry(name).or_insert(0) += 1;
+        }
+        if counts.topics.len() > MAX_TOPICS_TRACKED {
+            // A counter must never return to an earlier value.
+            counts.all += counts.topics.values().max().copied().unwrap_or(0) + 1;
+            counts.topics.clear();
+        }
+        counts.all += u64::from(news.all);
+    }
+
+    /// Increases the counters of all topics.
+    pub fn raise_all(&self) {
+        self.counts().all += 1;
+    }
+
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.0.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_counters_never_decrease_or_repeat() {
+        let versions = Versions::default();
+        let topic = |name: &str| TopicName::new(name).unwrap();
+        let raise = |name: &str| {
+            versions.raise(ChangedTopics { names: vec![name.to_owned()], all: false });
+        };
+        (0..5).for_each(|_| raise("a"));
+        assert_eq!((versions.of(&topic("a")), versions.of(&topic("b"))), (5, 0));
+        versions.raise_all();
+        assert_eq!((versions.of(&topic("a")), versions.of(&topic("b"))), (6, 1));
+        (0..=MAX_TOPICS_TRACKED).for_each(|n| raise(&n.to_string()));
+        assert!(versions.of(&topic("a")) > 6);
+        assert!(versions.of(&topic("b")) > 1);
+        assert!(versions.counts().topics.len() <= MAX_TOPICS_TRACKED);
+    }
+}

@@ -1,0 +1,136 @@
+//! Opens the database file: migrations, read-only connections, and the newest sequence number.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use nostr_gateway_pipeline::Seq;
+use nostr_gateway_sys::tasks;
+use rusqlite::{Connection, OpenFlags};
+use sqlx::{
+    ConnectOptions, Connection as _, SqlStr,
+    migrate::{Migration, MigrationType, Migrator},
+    sqlite::{SqliteAutoVacuum, SqliteConnectOptions, SqliteJournalMode},
+};
+
+use super::{
+    sqlite,
+    write::wal_sync::{self, Unsettled},
+};
+
+/// Why the store cannot be opened. The message names the file.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot open the database {}: {why}", path.display())]
+pub struct OpenError {
+    path: PathBuf,
+    why: String,
+}
+
+impl OpenError {
+    fn new(path: &Path, why: impl ToString) -> Self {
+        Self { path: path.to_owned(), why: why.to_string() }
+    }
+
+    pub(super) fn sqlite(path: &Path, error: &rusqlite::Error) -> Self {
+        Self::new(path, error)
+    }
+
+    pub(super) fn system(path: &Path, error: &io::Error) -> Self {
+        Self::new(path, error)
+    }
+}
+
+/// The files in `/migrations`, as `build.rs` lists them.
+pub(super) fn migrations() -> Migrator {
+    let files = include!(concat!(env!("OUT_DIR"), "/migrations.rs"));
+    let migrations = files.map(|(version, name, sql)| {
+        Migration::new(version, name.into(), MigrationType::Simple, SqlStr::from_static(sql), false)
+    });
+    Migrator::with_migrations(migrations.into())
+}
+
+/// Applies the migrations and returns the number of stored events.
+pub(super) async fn migrate(path: &Path) -> Result<u64, OpenError> {
+    sqlite::check_version(rusqlite::version_number()).map_err(|why| OpenError::new(path, why))?;
+    let settled = {
+        let path = path.to_owned();
+        tasks::blocking(move || wal_sync::settle_at_start(&path))
+    };
+    match settled.await.map_err(|error| OpenError::system(path, &error))? {
+        Ok(()) => {}
+        // Opening the database would copy a log of which the disk may lack a part.
+        Err(error @ Unsettled::Disk(_)) => return Err(OpenError::new(path, error)),
+        // Not fatal here: a lasting problem also prevents opening the database, with a better message.
+        Err(error) => {
+            tracing::warn!(%error, "cannot rewrite the write-ahead log of the previous run");
+        }
+    }
+    let failed = |error: sqlx::Error| OpenError::new(path, describe(&error));
+    let mut connection = SqliteConnectOptions::new()
+        .filename(path)
+        .create_if_missing(true)
+        // Only affects new files. Older ones change when they are compacted.
+        .auto_vacuum(SqliteAutoVacuum::Incremental)
+        .journal_mode(SqliteJournalMode::Wal)
+        .busy_timeout(Duration::from_secs(5))
+        .disable_statement_logging()
+        .connect()
+        .await
+        .map_err(failed)?;
+    migrations().run(&mut connection).await.map_err(|error| {
+        use sqlx::migrate::MigrateError::{VersionMismatch, VersionMissing};
+        match error {
+            VersionMissing(_) | VersionMismatch(_) => OpenError::new(
+                path,
+                format!("{error}; it was created by a different version of nostr-gateway"),
+            ),
+            error => OpenError::new(path, error),
+        }
+    })?;
+    let stored = "SELECT coalesce(sum(events), 0) FROM totals WHERE topic = 0 AND kind >= 0";
+    let count: i64 = sqlx::query_scalar(stored).fetch_one(&mut connection).await.map_err(failed)?;
+    connection.close().await.map_err(failed)?;
+    Ok(count.unsigned_abs())
+}
+
+fn describe(error: &sqlx::Error) -> String {
+    match error {
+        sqlx::Error::Database(error) if error.message().contains("unable to open") => {
+            format!("{}; is the data directory writable?", error.message())
+        }
+        sqlx::Error::Database(error) => error.message().to_owned(),
+        error => error.to_string(),
+    }
+}
+
+/// Opens a read-only connection.
+pub(super) fn reader(path: &Path) -> Result<Connection, rusqlite::Error> {
+    let read = Connection::open_with_flags(
+        path,
+        OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+    )?;
+    read.busy_timeout(Duration::from_secs(5))?;
+    read.pragma_update(None, "query_only", true)?;
+    // Reader threads map the database file into memory, and need this only for the write-ahead log.
+    read.pragma_update(None, "cache_size", -2_000)?;
+    read.set_prepared_statement_cache_capacity(64);
+    Ok(read)
+}
+
+/// The newest sequence number of the event log.
+pub(super) fn head(connection: &Connection) -> Result<Seq, rusqlite::Error> {
+    connection
+        .prepare_cached("SELECT value FROM state WHERE name = 'head'")?
+        .query_row([], |row| row.get::<_, i64>(0))
+        .map(i64::cast_unsigned)
+}
+
+/// Saves the newest sequence number, in the transaction that assigned it.
+pub(super) fn set_head(connection: &Connection, head: Seq) -> Result<(), rusqlite::Error> {
+    connection
+        .prepare_cached("UPDATE state SET value = ?1 WHERE name = 'head'")?
+        .execute([head.cast_signed()])?;
+    Ok(())
+}

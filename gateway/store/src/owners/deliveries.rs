@@ -1,0 +1,164 @@
+//! The table `deliveries`: a durable queue of events for inboxes and relays, with their results.
+
+use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_protocol::EventId;
+use rusqlite::Row;
+
+use crate::Store;
+
+/// Limits on pending deliveries, per channel and per target.
+const MAX_PENDING: u32 = 5_000;
+const MAX_PENDING_PER_TARGET: u32 = 500;
+
+/// How an event is delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Channel {
+    /// The target is the recipient's key and the endpoint id of the inbox, joined by a colon.
+    Inbox,
+    /// The target is the author's key; the relays are not known yet.
+    Outbox,
+    /// The target is a URL from a relay list.
+    Relay,
+    /// The target is the URL of an `[[upstream]]`. Streams have their own queues, and only record results.
+    Stream,
+}
+
+impl Channel {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Inbox => "inbox",
+            Self::Outbox => "outbox",
+            Self::Relay => "relay",
+            Self::Stream => "stream",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Destination {
+    pub channel: Channel,
+    pub target: String,
+}
+
+/// One event for one destination.
+#[derive(Debug, Clone)]
+pub struct Delivery {
+    pub id: EventId,
+    pub to: Destination,
+    /// `pending`, `delivered` or `failed`.
+    pub state: String,
+    /// Why the last attempt failed.
+    pub detail: String,
+    /// Unix seconds.
+    pub queued_at: u64,
+}
+
+fn destination(row: &Row<'_>) -> rusqlite::Result<Destination> {
+    let name: String = row.get("channel")?;
+    let mut queued = [Channel::Inbox, Channel::Outbox, Channel::Relay].into_iter();
+    let channel = queued.find(|channel| channel.name() == name).unwrap_or(Channel::Stream);
+    Ok(Destination { channel, target: row.get("target")? })
+}
+
+fn delivery(row: &Row<'_>) -> rusqlite::Result<Delivery> {
+    Ok(Delivery {
+        id: EventId(row.get("id")?),
+        to: destination(row)?,
+        state: row.get("state")?,
+        detail: row.get("detail")?,
+        queued_at: row.get::<_, i64>("queued_at")?.cast_unsigned(),
+    })
+}
+
+impl Store {
+    /// Queues an event, also where it has failed before. A full queue is recorded as a failure. Returns the
+    /// number of destinations that have the event or will get it.
+    pub async fn enqueue(&self, id: EventId, to: Vec<Destination>) -> Result<u64, StoreError> {
+        self.change(move |connection| {
+            let mut has_room = connection.prepare_cached(
+                "SELECT count(*) < ?3 AND count(*) FILTER (WHERE target = ?2) < ?4 \
+                 FROM deliveries WHERE state = 'pending' AND channel = ?1",
+            )?;
+            let mut insert = connection.prepare_cached(
+                "INSERT INTO deliveries (id, channel, target, state, detail) \
+                 VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE \
+                 SET state = ?4, detail = ?5, queued_at = unixepoch(), due_at = 0 \
+                 WHERE state = 'failed'",
+            )?;
+            let mut queued = 0;
+            for Destination { channel, target } in &to {
+                let limits = (channel.name(), target, MAX_PENDING, MAX_PENDING_PER_TARGET);
+                let fits: bool = has_room.query_row(limits, |row| row.get(0))?;
+                let (state, detail) =
+                    if fits { ("pending", "") } else { ("failed", "too many events are waiting") };
+                let changed = insert.execute((id.0, channel.name(), target, state, detail))?;
+                queued += usize::from(fits || changed == 0);
+            }
+            Ok(queued)
+        })
+        .await
+    }
+
+    /// The destinations with pending events, and when each is due; the earliest first.
+    pub async fn pending_destinations(&self) -> Result<Vec<(Destination, u64)>, StoreError> {
+        let sql = "SELECT min(due_at), channel, target FROM deliveries WHERE state = 'pending' \
+                   GROUP BY channel, target ORDER BY 1";
+        self.select(sql, (), |row| Ok((destination(row)?, row.get::<_, i64>(0)?.cast_unsigned())))
+            .await
+    }
+
+    /// The pending deliveries to one destination, in the order in which they are due.
+    pub async fn pending_deliveries(&self, to: &Destination) -> Result<Vec<Delivery>, StoreError> {
+        let sql = "SELECT * FROM deliveries \
+                   WHERE state = 'pending' AND channel = ?1 AND target = ?2 ORDER BY due_at, number";
+        self.select(sql, (to.channel.name(), to.target.clone()), delivery).await
+    }
+
+    pub async fn deliveries_of(&self, id: EventId) -> Result<Vec<Delivery>, StoreError> {
+        self.select("SELECT * FROM deliveries WHERE id = ?1 ORDER BY number", [id.0], delivery)
+            .await
+    }
+
+    /// The queued deliveries of the last two weeks that have not succeeded, newest first.
+    pub async fn undelivered(&self) -> Result<Vec<Delivery>, StoreError> {
+        let sql = "SELECT * FROM deliveries WHERE state <> 'delivered' AND channel <> 'stream' \
+                   AND queued_at > unixepoch('now', '-14 days') ORDER BY number DESC";
+        self.select(sql, (), delivery).await
+    }
+
+    /// Records the final result of a delivery.
+    pub async fn finish_delivery(
+        &self,
+        id: EventId,
+        to: Destination,
+        failure: Option<String>,
+    ) -> Result<(), StoreError> {
+        let sql = "UPDATE deliveries SET state = iif(?4 IS NULL, 'delivered', 'failed'), \
+                   detail = coalesce(?4, '') WHERE id = ?1 AND channel = ?2 AND target = ?3";
+        let saved = self.change(move |connection| {
+            connection.execute(sql, (id.0, to.channel.name(), &to.target, &failure))
+        });
+        saved.await.map(drop)
+    }
+
+    /// Sets the times of the next attempts, for those of the events that are still pending.
+    pub async fn schedule_deliveries(
+        &self,
+        to: Destination,
+        times: Vec<(EventId, u64)>,
+        detail: String,
+    ) -> Result<(), StoreError> {
+        let sql = "UPDATE deliveries SET due_at = ?4, detail = ?5 \
+                   WHERE id = ?1 AND channel = ?2 AND target = ?3 AND state = 'pending'";
+        let saved = self.change(move |connection| {
+            let (mut update, channel) = (connection.prepare_cached(sql)?, to.channel.name());
+            times
+                .iter()
+                .map(|(id, at)| {
+                    update.execute((id.0, channel, &to.target, at.cast_signed(), &detail))
+                })
+                .sum()
+        });
+        saved.await.map(drop)
+    }
+}

@@ -1,0 +1,83 @@
+//! Tables about the owners and their events. Changes go through the writer, so they share its group commits.
+
+pub mod client_facts;
+pub mod deliveries;
+pub mod held_events;
+pub mod list_versions;
+pub(super) mod unfetched;
+
+use std::collections::BTreeSet;
+
+use nostr_gateway_pipeline::{Owners, StoreError};
+use nostr_gateway_protocol::PublicKey;
+use nostr_gateway_sys::tasks;
+use rusqlite::Connection;
+
+use super::{Store, write::queue::WriteCommand};
+
+impl Store {
+    /// The owners; none before [`Self::load_owners`].
+    pub fn owners(&self) -> &Owners {
+        &self.memory.owners
+    }
+
+    /// Makes the configured keys and those added by command the owners.
+    pub async fn load_owners(&self, configured: &[PublicKey]) -> Result<(), StoreError> {
+        let saved: Vec<(PublicKey, bool)> = self
+            .select("SELECT pubkey, added FROM owners", (), |row| {
+                Ok((PublicKey(row.get(0)?), row.get(1)?))
+            })
+            .await?;
+        let added = saved.iter().filter(|(_, added)| *added).map(|(key, _)| key);
+        let owners: BTreeSet<_> = added.chain(configured).copied().collect();
+        self.owners().set(owners.clone());
+        if owners != saved.iter().map(|(key, _)| *key).collect() {
+            self.change(move |connection| {
+                connection.execute("DELETE FROM owners WHERE NOT added", [])?;
+                let mut insert =
+                    connection.prepare("INSERT OR IGNORE INTO owners VALUES (?1, 0)")?;
+                owners.iter().map(|key| insert.execute([key.0])).sum()
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Adds or removes an owner. Takes effect with [`Self::load_owners`].
+    pub async fn save_owner(&self, key: PublicKey, added: bool) -> Result<(), StoreError> {
+        let sql = "INSERT OR REPLACE INTO owners VALUES (?1, ?2)";
+        self.change(move |connection| connection.execute(sql, (key.0, added))).await.map(drop)
+    }
+
+    /// Commits a change, and returns its number of rows.
+    pub(super) async fn change(
+        &self,
+        change: impl Fn(&Connection) -> rusqlite::Result<usize> + Send + 'static,
+    ) -> Result<u64, StoreError> {
+        let writes = self.writes.clone();
+        let committed = tasks::blocking(move || {
+            writes.send_and_wait(|answer| {
+                WriteCommand::Run(
+                    Box::new(move |connection, _| Ok(change(connection)? as u64)),
+                    answer,
+                )
+            })
+        });
+        committed.await.map_err(|error| StoreError(error.to_string()))?
+    }
+
+    pub(super) async fn select<T: Send + 'static>(
+        &self,
+        sql: &'static str,
+        values: impl rusqlite::Params + Send + 'static,
+        read: fn(&rusqlite::Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Vec<T>, StoreError> {
+        self.query(move |connection| {
+            Ok(connection
+                .prepare_cached(sql)?
+                .query_map(values, read)?
+                .collect::<Result<_, _>>()?)
+        })
+        .await
+    }
+}

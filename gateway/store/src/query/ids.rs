@@ -1,0 +1,91 @@
+//! Collects the ids for a reconciliation (NIP-77).
+
+use std::time::{Duration, Instant};
+
+use nostr_gateway_pipeline::{IdSet, Scope, StoreError, Viewer};
+use nostr_gateway_protocol::{EventId, Filter};
+use nostr_gateway_sys::clock::unix_now;
+use rusqlite::Connection;
+
+use super::{
+    conditions::Conditions,
+    limits::{QueryEnd, QueryLimits, ScanBudget, TimeAndRowLimit},
+    lookup::topic_number,
+    matches::{Matches, Wanted},
+    row_filter::ID_COLUMN,
+};
+use crate::memory::MemoryIndex;
+
+/// Queries that take longer are refused.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// `created_at` and id of the matching events. `gone` returns whether the caller has stopped waiting.
+pub(crate) fn ids(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    filter: &Filter,
+    scope: &Scope,
+    viewer: &Viewer,
+    max: usize,
+    gone: impl Fn() -> bool,
+) -> Result<IdSet, StoreError> {
+    let bounds = TimeAndRowLimit::new(gone, Some(Instant::now() + TIMEOUT), u64::MAX);
+    run(connection, memory, filter, scope, viewer, max, ScanBudget::USUAL, &bounds)
+}
+
+#[allow(clippy::too_many_arguments, reason = "the query and its limits")]
+pub(super) fn run(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    filter: &Filter,
+    scope: &Scope,
+    viewer: &Viewer,
+    max: usize,
+    scan_budget: ScanBudget,
+    stop: &impl QueryLimits,
+) -> Result<IdSet, StoreError> {
+    let limit =
+        filter.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
+    let mut found = Vec::new();
+    let snapshot = connection.unchecked_transaction()?;
+    let topic = match scope {
+        Scope::All => None,
+        Scope::Topic(name) => match topic_number(&snapshot, name)? {
+            Some(number) => Some(number),
+            None => return Ok(IdSet::All(found)),
+        },
+    };
+    if filter.matches_nothing() || limit == 0 {
+        return Ok(IdSet::All(found));
+    }
+    let conditions = Conditions::new(&snapshot, memory, filter, topic)?;
+    let wanted = Wanted {
+        events: limit.min(max),
+        text: false,
+        // With a limit, the lowest ids of the last second are included.
+        in_order: filter.limit.is_some(),
+        now: unix_now(),
+        scan_budget,
+    };
+    let pair = |row: &rusqlite::Row<'_>| {
+        Ok((row.get::<_, i64>(2)?.cast_unsigned(), EventId(row.get(ID_COLUMN)?)))
+    };
+    let mut collect = || -> Result<bool, QueryEnd> {
+        let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
+        while found.len() < limit {
+            match matches.next(stop, pair)? {
+                None => break,
+                Some(_) if found.len() == max => return Ok(false),
+                Some((_, pair)) => found.push(pair),
+            }
+        }
+        Ok(true)
+    };
+    match collect() {
+        Ok(true) => Ok(IdSet::All(found)),
+        Ok(false) => Ok(IdSet::TooMany),
+        Err(QueryEnd::OutOfBounds) => Err(StoreError("the query took too long".to_owned())),
+        Err(QueryEnd::Stopped) => Err(StoreError("the query was cancelled".to_owned())),
+        Err(QueryEnd::Failed(error)) => Err(error),
+    }
+}

@@ -1,0 +1,30 @@
+//! Queries of the reader threads: REQ, COUNT, ids for reconciliation, the event log, and single events.
+//!
+//! A filter is answered in three steps. [`plan`] chooses the driving index, [`merge`] or [`time_scan`] scans
+//! it newest first and only as far as needed, and [`row_filter`] tests the remaining conditions on the row of
+//! the event. [`matches`] combines these steps for [`scan`], [`count`] and [`ids`].
+
+mod conditions;
+mod count;
+mod ids;
+mod limits;
+mod log;
+mod lookup;
+mod matches;
+mod merge;
+mod plan;
+mod row_filter;
+mod scan;
+mod second_index;
+mod time_scan;
+mod topic;
+
+#[cfg(test)]
+mod tests;
+
+pub(super) use count::count;
+pub(super) use ids::ids;
+pub(super) use log::{RELEASED, TEXT, fetch, log_after, missing};
+pub(super) use lookup::{is_member, topic_number};
+pub(super) use scan::scan;
+pub(super) use topic::topic_ids;

@@ -1,0 +1,239 @@
+//! Checks on an event's row what the scanned indexes do not cover.
+
+use nostr_gateway_pipeline::{Relation, StoreError, Viewer, WriterId};
+use nostr_gateway_protocol::{EventId, VerifiedEvent, kinds};
+use rusqlite::{CachedStatement, Connection, Row, types::Type};
+
+use super::{
+    conditions::Conditions,
+    lookup::{self, topic_number},
+    merge::RowPosition,
+    plan::DrivingIndex,
+    second_index::SecondIndexScan,
+};
+use crate::{audience, deletion_targets};
+
+/// Columns of the row that [`RowFilter::take`] passes on.
+pub(super) const AUTHOR_COLUMN: usize = 0;
+pub(super) const ID_COLUMN: usize = 5;
+pub(super) const JSON_COLUMN: usize = 6;
+
+pub(super) const WITHOUT_TEXT: &str =
+    "SELECT author, kind, created_at, expires_at, audience, id FROM events WHERE row = ?1";
+pub(super) const WITH_TEXT: &str =
+    "SELECT author, kind, created_at, expires_at, audience, id, json FROM events WHERE row = ?1";
+pub(super) const WRITER: &str = "SELECT writer FROM events WHERE row = ?1";
+pub(super) const TAGGED: &str =
+    "SELECT 1 FROM tags WHERE key = ?1 AND created_at = ?2 AND event = ?3";
+
+/// Limit on tag values that are looked up one by one. With more, reading the event is cheaper.
+const MAX_PROBES: usize = 4;
+
+/// Decides for each candidate whether it matches the filter and the viewer may see it.
+pub(super) struct RowFilter<'q> {
+    connection: &'q Connection,
+    conditions: &'q Conditions<'q>,
+    viewer: &'q Viewer,
+    now: i64,
+    event: CachedStatement<'q>,
+    has_text: bool,
+    /// Tag conditions that are looked up in the index before the event is read.
+    probes: Vec<usize>,
+    tagged: CachedStatement<'q>,
+    /// Whether membership in the topic must be checked.
+    ask_topic: bool,
+    /// Whether the id must be checked.
+    ask_id: bool,
+    member: CachedStatement<'q>,
+    /// Numeric ids of the private topics that the viewer may read, loaded on first use.
+    readable: Option<Vec<i64>>,
+}
+
+impl<'q> RowFilter<'q> {
+    /// `text` is whether the caller needs the JSON.
+    pub fn new(
+        connection: &'q Connection,
+        conditions: &'q Conditions<'q>,
+        viewer: &'q Viewer,
+        now: u64,
+        text: bool,
+    ) -> rusqlite::Result<Self> {
+        let has_text = text || !conditions.tags.is_empty();
+        let event = connection.prepare_cached(if has_text { WITH_TEXT } else { WITHOUT_TEXT })?;
+        Ok(Self {
+            connection,
+            conditions,
+            viewer,
+            now: now.cast_signed(),
+            event,
+            has_text,
+            probes: Vec::new(),
+            tagged: connection.prepare_cached(TAGGED)?,
+            ask_topic: true,
+            ask_id: false,
+            member: connection.prepare_cached(lookup::MEMBER)?,
+            readable: None,
+        })
+    }
+
+    /// Sets the index that yields the candidates from now on, and those that are scanned in step with it.
+    /// Conditions that these indexes ensure are not looked up.
+    pub fn driven_by(
+        &mut self,
+        driver: DrivingIndex,
+        beside: &[(DrivingIndex, SecondIndexScan<'_>)],
+    ) {
+        let is_known = |condition| driver == condition || beside.iter().any(|b| b.0 == condition);
+        self.ask_topic = !is_known(DrivingIndex::Topic);
+        self.ask_id = driver == DrivingIndex::Words;
+        self.probes.clear();
+        for n in 0..self.conditions.tags.len() {
+            // Rows from the search index come without their time, which a lookup needs.
+            if driver != DrivingIndex::Words && !is_known(DrivingIndex::Tag(n)) {
+                self.look_up(DrivingIndex::Tag(n));
+            }
+        }
+    }
+
+    /// Looks up a condition from now on that an index ensured before.
+    pub fn look_up(&mut self, condition: DrivingIndex) {
+        match condition {
+            DrivingIndex::Topic => self.ask_topic = true,
+            DrivingIndex::Tag(n) => {
+                let tag = self.conditions.tags.get(n);
+                self.probes.extend(tag.filter(|tag| tag.keys.len() <= MAX_PROBES).map(|_| n));
+            }
+            // The event's row shows the other conditions.
+            _ => {}
+        }
+    }
+
+    /// Passes the event's row to `take` if the event matches and the viewer may see it.
+    pub fn take<T>(
+        &mut self,
+        place: RowPosition,
+        take: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Option<T>, StoreError> {
+        for n in &self.probes {
+            let Some(tag) = self.conditions.tags.get(*n) else { continue };
+            let mut held = false;
+            for key in &tag.keys {
+                held = held || self.tagged.exists([*key, place.created_at, place.row])?;
+            }
+            if !held {
+                return Ok(None);
+            }
+        }
+        let mut rows = self.event.query([place.row])?;
+        let Some(row) = rows.next()? else { return Ok(None) };
+        let kind: u16 = row.get(1)?;
+        if !self.conditions.allows_kind(kind) || !self.conditions.allows_author(row.get(0)?) {
+            return Ok(None);
+        }
+        if row.get::<_, Option<i64>>(3)?.is_some_and(|at| at <= self.now) {
+            return Ok(None);
+        }
+        let created_at: i64 = row.get(2)?;
+        if created_at < self.conditions.since || created_at > self.conditions.until {
+            return Ok(None);
+        }
+        if self.ask_id
+            && let Some(ids) = &self.conditions.filter.ids
+            && ids.binary_search(&EventId(row.get(ID_COLUMN)?)).is_err()
+        {
+            return Ok(None);
+        }
+        if let Some(topic) = self.conditions.topic
+            && self.ask_topic
+            && !self.member.exists([topic, created_at, place.row])?
+        {
+            return Ok(None);
+        }
+        let audience = audience::decode(row.get(4)?, kind);
+        let event = || {
+            if self.has_text {
+                parse(text(row)?).map(Some)
+            } else {
+                event_of(self.connection, place.row)
+            }
+        };
+        let is_related = |relation| -> Result<bool, StoreError> {
+            let (connection, viewer) = (self.connection, self.viewer);
+            Ok(match relation {
+                Relation::TopicReader => {
+                    let readable = readable(&mut self.readable, connection, viewer)?;
+                    // The topic of the query may be public now, but have been private.
+                    if let Some(topic) = self.conditions.topic {
+                        return Ok(readable.contains(&topic));
+                    }
+                    for topic in readable {
+                        if self.member.exists([*topic, created_at, place.row])? {
+                            return Ok(true);
+                        }
+                    }
+                    false
+                }
+                Relation::Party => match event()? {
+                    Some(request) if kind == kinds::DELETION => {
+                        deletion_targets::is_party(connection, viewer, &request)?
+                    }
+                    message => message.is_some_and(|message| viewer.is_party(&message)),
+                },
+                Relation::Author => {
+                    !viewer.keys().is_empty()
+                        && event()?.is_some_and(|event| viewer.is_author(&event))
+                }
+                Relation::Writer => {
+                    let mut select = connection.prepare_cached(WRITER)?;
+                    let writer: Option<i64> = select.query_row([place.row], |row| row.get(0))?;
+                    viewer.is_writer(writer.map(WriterId))
+                }
+            })
+        };
+        if !self.conditions.tags.is_empty() {
+            let json = text(row)?;
+            if !self.conditions.tags.iter().all(|tag| tag.holds(json)) {
+                return Ok(None);
+            }
+        }
+        if !self.viewer.may_read(kind, audience, is_related)? {
+            return Ok(None);
+        }
+        Ok(Some(take(row)?))
+    }
+}
+
+/// The canonical JSON in a row of [`WITH_TEXT`].
+pub(super) fn text<'r>(row: &'r Row<'_>) -> rusqlite::Result<&'r str> {
+    row.get_ref(JSON_COLUMN)?.as_str().map_err(|error| {
+        rusqlite::Error::FromSqlConversionFailure(JSON_COLUMN, Type::Text, Box::new(error))
+    })
+}
+
+/// Reads an event whose row was read without its text.
+fn event_of(connection: &Connection, row: i64) -> Result<Option<VerifiedEvent>, StoreError> {
+    let mut whole = connection.prepare_cached(WITH_TEXT)?;
+    let mut rows = whole.query([row])?;
+    rows.next()?.map(|row| parse(text(row)?)).transpose()
+}
+
+fn parse(json: &str) -> Result<VerifiedEvent, StoreError> {
+    VerifiedEvent::from_store(json)
+        .map_err(|error| StoreError(format!("invalid event in the database: {error}")))
+}
+
+/// The numeric ids of the private topics that the viewer may read, loaded once.
+fn readable<'n>(
+    known: &'n mut Option<Vec<i64>>,
+    connection: &Connection,
+    viewer: &Viewer,
+) -> rusqlite::Result<&'n [i64]> {
+    if known.is_none() {
+        let mut numbers = Vec::new();
+        for topic in viewer.private_topics() {
+            numbers.extend(topic_number(connection, topic)?);
+        }
+        *known = Some(numbers);
+    }
+    Ok(known.as_deref().unwrap_or_default())
+}

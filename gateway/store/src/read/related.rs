@@ -1,0 +1,176 @@
+//! Looks up what decides the audience of an event: where it is, and where those are that it refers to.
+
+use std::sync::atomic::Ordering;
+
+use nostr_gateway_pipeline::{Audience, Origin, Placement, Related, StoreError, Viewer};
+use nostr_gateway_protocol::{
+    Event, EventId, TopicName, kinds,
+    references::{self, Reference},
+};
+use rusqlite::Connection;
+
+use crate::{
+    Store, audience, deletion_targets, discarded, event_rows,
+    memory::{MemoryIndex, bloom::prefix},
+    removed_private, review_queue,
+};
+
+impl Store {
+    /// See [`nostr_gateway_pipeline::EventWriter::related`].
+    pub(crate) fn related_to(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
+        let memory = &*self.memory;
+        // What peers and relays deliver is known where it comes from, so it follows no private event.
+        let may_be_private = origin.is_explicit() && memory.has_private.load(Ordering::Acquire);
+        let affects =
+            event.identifier().is_some() || matches!(event.kind, kinds::DELETION | kinds::VANISH);
+        if !may_be_private && !affects && !memory.ids.may_contain(prefix(&event.id.0)) {
+            return Ok(Related::default());
+        }
+        self.readers.with_own_connection(|connection| {
+            let snapshot = connection.unchecked_transaction()?;
+            let mut related = affected(&snapshot, memory, event)?;
+            if related.present.is_none() {
+                related.present = stored(&snapshot, memory, &event.id)?;
+            }
+            if may_be_private {
+                if related.present.is_none() {
+                    related.present = unstored_private(&snapshot, memory, &event.id)?;
+                }
+                related.answered = answered(&snapshot, memory, event)?;
+            }
+            Ok(related)
+        })
+    }
+}
+
+/// See [`nostr_gateway_pipeline::EventWriter::hides`].
+pub(crate) fn hides(
+    connection: &Connection,
+    event: &Event,
+    viewer: &Viewer,
+) -> rusqlite::Result<bool> {
+    let placement = match event_rows::row_of(connection, &event.id)? {
+        Some(row) => Some(audience::placement_of(connection, row)?),
+        None => discarded::former_placement(connection, &event.id)?,
+    };
+    if placement.is_none_or(|placement| viewer.may_read_placed(event, &placement)) {
+        return Ok(false);
+    }
+    Ok(event.kind != kinds::DELETION || !deletion_targets::is_party(connection, viewer, event)?)
+}
+
+fn stored(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    id: &EventId,
+) -> rusqlite::Result<Option<Placement>> {
+    if !memory.ids.may_contain(prefix(&id.0)) {
+        return Ok(None);
+    }
+    let row = event_rows::row_of(connection, id)?;
+    row.map(|row| audience::placement_of(connection, row)).transpose()
+}
+
+/// The placement of a private event that was removed, or that waits for its review.
+fn unstored_private(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    id: &EventId,
+) -> rusqlite::Result<Option<Placement>> {
+    let mut found = review_queue::placement_of(connection, id)?;
+    if found.is_none() && memory.ids.may_contain(prefix(&id.0)) {
+        found = discarded::former_placement(connection, id)?;
+    }
+    if found.is_none() {
+        found = removed_private::find(connection, id)?;
+    }
+    Ok(found.filter(|found| matches!(found.audience, Audience::Private | Audience::Isolated)))
+}
+
+fn answered(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    event: &Event,
+) -> rusqlite::Result<Vec<Placement>> {
+    let mut answered = Vec::new();
+    if kinds::is_list_or_profile(event.kind) {
+        return Ok(answered);
+    }
+    if let Some(identifier) = event.identifier()
+        && deletion_targets::version(connection, &event.pubkey, event.kind, identifier)?.is_none()
+    {
+        let key = removed_private::address_key(&event.pubkey, event.kind, identifier);
+        answered.extend(removed_private::find(connection, &key)?);
+    }
+    for reference in references::of(event) {
+        let row = match &reference {
+            Reference::Id(id) if memory.ids.may_contain(prefix(&id.0)) => {
+                event_rows::row_of(connection, id)?
+            }
+            Reference::Id(_) => None,
+            Reference::Address(at) => {
+                deletion_targets::version(connection, &at.author, at.kind, &at.identifier)?
+            }
+        };
+        match (row, reference) {
+            (Some(row), _) if audience::of_row(connection, row)?.is_private() => {
+                answered.push(audience::placement_of(connection, row)?);
+            }
+            (None, Reference::Id(id)) => {
+                answered.extend(unstored_private(connection, memory, &id)?)
+            }
+            (None, Reference::Address(at)) => {
+                let key = removed_private::address_key(&at.author, at.kind, &at.identifier);
+                answered.extend(removed_private::find(connection, &key)?);
+            }
+            (Some(_), _) => {}
+        }
+    }
+    Ok(answered)
+}
+
+/// The stored events that this event replaces or deletes.
+fn affected(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    event: &Event,
+) -> rusqlite::Result<Related> {
+    let affected = match (event.kind, event.identifier()) {
+        (kinds::DELETION, _) => return deletion_targets::related(connection, event),
+        (kinds::VANISH, _) => {
+            let author = memory.author(connection, &event.pubkey)?;
+            author.map(|author| of_author(connection, author)).transpose()?
+        }
+        (kind, Some(identifier)) => {
+            let row = deletion_targets::version(connection, &event.pubkey, kind, identifier)?;
+            row.map(|row| audience::placement_of(connection, row)).transpose()?
+        }
+        (_, None) => None,
+    };
+    Ok(Related { affected: Vec::from_iter(affected), ..Related::default() })
+}
+
+/// All events of an author as one: their topics, and public if any is.
+fn of_author(connection: &Connection, author: u32) -> rusqlite::Result<Placement> {
+    let mut statement = connection.prepare_cached(
+        "SELECT name FROM topics WHERE EXISTS (SELECT 1 \
+         FROM events INDEXED BY events_by_author \
+         JOIN memberships ON memberships.topic = topics.topic \
+         AND memberships.created_at = events.created_at AND memberships.event = events.row \
+         WHERE events.author = ?1)",
+    )?;
+    let mut topics = Vec::new();
+    for name in statement.query_map([author], |row| row.get::<_, String>(0))? {
+        topics.extend(TopicName::new(&name?).ok());
+    }
+    let mut statement = connection.prepare_cached(
+        "SELECT audience, kind FROM events INDEXED BY events_by_author WHERE author = ?1",
+    )?;
+    let mut rows = statement.query([author])?;
+    while let Some(row) = rows.next()? {
+        if audience::decode(row.get(0)?, row.get(1)?) == Audience::Public {
+            return Ok(Placement::new(Audience::Public, topics));
+        }
+    }
+    Ok(Placement::private(topics))
+}

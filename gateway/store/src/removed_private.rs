@@ -1,0 +1,58 @@
+//! The table `removed_private`: where private events were that are no longer stored. Without it, an answer to
+//! a deleted or evicted event, a new version of it, or the event itself would be public on `/`.
+
+use nostr_gateway_pipeline::{Audience, DiscardReason, Placement};
+use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
+use rusqlite::{Connection, OptionalExtension};
+use sha2::{Digest, Sha256};
+
+use super::audience;
+
+/// Beyond this many rows, the oldest are deleted.
+const MAX_ROWS: i64 = 1_000_000;
+
+/// The key of all versions of an addressable event.
+pub(super) fn address_key(author: &PublicKey, kind: u16, identifier: &str) -> EventId {
+    EventId(Sha256::digest(format!("{kind}:{author}:{identifier}")).into())
+}
+
+/// Records a stored event that is about to be removed.
+pub(super) fn add(
+    connection: &Connection,
+    row: i64,
+    event: &Event,
+    why: DiscardReason,
+) -> rusqlite::Result<()> {
+    // The new version decides for the address of a replaced event.
+    let address = event
+        .identifier()
+        .filter(|_| why != DiscardReason::Replaced && !kinds::is_list_or_profile(event.kind))
+        .map(|identifier| address_key(&event.pubkey, event.kind, identifier));
+    let is_private =
+        matches!(audience::of_row(connection, row)?, Audience::Private | Audience::Isolated);
+    let placement = is_private.then(|| audience::placement_of(connection, row)).transpose()?;
+    let Some(placement) = placement.filter(|placement| !placement.is_from_relay) else {
+        if let Some(key) = address {
+            connection
+                .prepare_cached("DELETE FROM removed_private WHERE key = ?1")?
+                .execute([key.0])?;
+        }
+        return Ok(());
+    };
+    let topics = serde_json::json!(placement.topics).to_string();
+    for key in address.into_iter().chain([event.id]) {
+        connection
+            .prepare_cached("INSERT OR REPLACE INTO removed_private (key, topics) VALUES (?1, ?2)")?
+            .execute((key.0, &topics))?;
+    }
+    let mut trim = connection.prepare_cached("DELETE FROM removed_private WHERE row <= ?1")?;
+    trim.execute([connection.last_insert_rowid() - MAX_ROWS]).map(drop)
+}
+
+/// Where the event with this id or address key was.
+pub(super) fn find(connection: &Connection, key: &EventId) -> rusqlite::Result<Option<Placement>> {
+    let mut statement =
+        connection.prepare_cached("SELECT topics FROM removed_private WHERE key = ?1")?;
+    let topics: Option<String> = statement.query_row([key.0], |row| row.get(0)).optional()?;
+    Ok(topics.map(|topics| Placement::private(serde_json::from_str(&topics).unwrap_or_default())))
+}

@@ -1,0 +1,145 @@
+//! The table of events that wait for the operator's review.
+
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use nostr_gateway_pipeline::{
+    Audience, Origin, Placement, StoreError,
+    review::{PendingReview, Queued, ReviewQueue},
+};
+use nostr_gateway_protocol::EventId;
+use rusqlite::{Connection, OptionalExtension, Row, params};
+
+use super::{
+    Store, audience,
+    write::{queue::WriteCommand, remove},
+};
+
+/// Limits of the queue: more than a person reviews, and one author cannot fill it.
+const MAX_EVENTS: i64 = 2_000;
+const MAX_BYTES: i64 = 16 << 20;
+/// An author may use one of this many parts.
+const PARTS: i64 = 20;
+
+impl Store {
+    pub(super) fn queue_review(&self, review: PendingReview, done: Queued) {
+        if self.failing.is_disk_full() {
+            return done(Err(StoreError(StoreError::DISK_FULL.to_owned())));
+        }
+        self.memory.note_audience(review.placement.audience);
+        // If the store is closed, the submitter sees that the answer was dropped.
+        let _ = self.writes.send(WriteCommand::Run(
+            Box::new(move |connection, _| insert(connection, &review).map(u64::from)),
+            Box::new(|queued| done(queued.map(|count| count > 0))),
+        ));
+    }
+}
+
+/// Returns whether the event is in the queue now.
+fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<bool> {
+    let PendingReview { event, reason, origin, received_at, .. } = review;
+    let queued = placement_of(connection, &event.id)?;
+    let placement =
+        queued.as_ref().map_or_else(|| review.placement.clone(), |queued| merge(queued, review));
+    let topics = serde_json::json!(placement.topics).to_string();
+    let audience = audience::encode(placement.audience, placement.is_from_relay);
+    if let Some(queued) = queued {
+        let mut update = connection.prepare_cached(
+            "UPDATE review_queue SET audience = ?2, topics = ?3, origin = iif(?4, ?5, origin) WHERE id = ?1",
+        )?;
+        let was_local = matches!(queued.audience, Audience::Local(_));
+        update.execute((event.id.0, audience, &topics, was_local, origin))?;
+        return Ok(true);
+    }
+    let bytes = event.json().len() as i64;
+    let has_room = connection
+        .prepare_cached(
+            "SELECT count(*) < ?3 AND total(bytes) + ?2 <= ?4 AND total(pubkey = ?1) < ?3 / ?5 \
+             AND total(bytes * (pubkey = ?1)) < ?4 / ?5 FROM review_queue",
+        )?
+        .query_row(params![event.pubkey.0, bytes, MAX_EVENTS, MAX_BYTES, PARTS], |row| {
+            row.get(0)
+        })?;
+    if has_room {
+        let (at, json) = (received_at.cast_signed(), &**event.json());
+        connection
+            .prepare_cached(
+                "INSERT INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
+            )?
+            .execute((
+                event.id.0,
+                event.pubkey.0,
+                bytes,
+                at,
+                reason,
+                origin,
+                topics,
+                audience,
+                json,
+                placement.writer.map(|writer| writer.0),
+            ))?;
+    }
+    Ok(has_room)
+}
+
+/// The placement after a further copy, which adds its topics. The pipeline has already kept a private event
+/// from becoming public. A public one has not left yet, so a client can still send it to a private topic instead.
+fn merge(queued: &Placement, copy: &PendingReview) -> Placement {
+    let (origin, mut merged) = (Origin::of_log_name(&copy.origin), copy.placement.clone());
+    match (queued.audience, merged.audience) {
+        (_, Audience::Local(_)) => return queued.clone(),
+        (Audience::Public, Audience::Private) if origin.is_explicit() && !queued.is_from_relay => {
+            return merged;
+        }
+        (Audience::Public, _) => merged.audience = Audience::Public,
+        _ => {}
+    }
+    let more = queued.topics.iter().filter(|topic| !copy.placement.topics.contains(topic));
+    merged.topics.extend(more.cloned());
+    merged
+}
+
+/// Where an event in the queue goes if it is approved.
+pub(super) fn placement_of(
+    connection: &Connection,
+    id: &EventId,
+) -> rusqlite::Result<Option<Placement>> {
+    let sql =
+        "SELECT audience, writer, topics, origin, json ->> 'kind' FROM review_queue WHERE id = ?1";
+    connection.prepare_cached(sql)?.query_row([id.0], |row| placement(row, row.get(4)?)).optional()
+}
+
+fn placement(row: &Row<'_>, kind: u16) -> rusqlite::Result<Placement> {
+    let mut placement = audience::placement(row.get("audience")?, kind, row.get("writer")?);
+    placement.topics = serde_json::from_str(row.get_ref("topics")?.as_str()?).unwrap_or_default();
+    // What others have delivered in public is known to them.
+    let is_delivered = !Origin::of_log_name(row.get_ref("origin")?.as_str()?).is_explicit();
+    placement.is_from_relay |= is_delivered && placement.audience == Audience::Public;
+    Ok(placement)
+}
+
+impl ReviewQueue for Store {
+    fn pending(
+        &self,
+        id: Option<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<PendingReview>, StoreError>> {
+        let sql = "SELECT * FROM review_queue WHERE ?1 IS NULL OR id = ?1 ORDER BY rowid";
+        self.select(sql, [id.map(|id| id.0)], |row| {
+            let event = remove::parse(row.get_ref("json")?.as_str()?)?;
+            Ok(PendingReview {
+                placement: placement(row, event.kind)?,
+                reason: row.get("reason")?,
+                origin: row.get("origin")?,
+                received_at: row.get::<_, i64>("received_at")?.cast_unsigned(),
+                event,
+            })
+        })
+        .boxed()
+    }
+
+    fn dismiss(&self, id: EventId) -> BoxFuture<'_, Result<bool, StoreError>> {
+        self.change(move |connection| {
+            connection.execute("DELETE FROM review_queue WHERE id = ?1", [id.0])
+        })
+        .map_ok(|count| count > 0)
+        .boxed()
+    }
+}

@@ -1,0 +1,267 @@
+//! The thread that updates the search index from the event log.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering},
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::{Receiver, TryRecvError};
+use nostr_gateway_pipeline::{LogEntry, Seq, StoreError, metrics::Metrics};
+use nostr_gateway_sys::tasks;
+use rusqlite::Connection;
+
+use super::{
+    Search,
+    index::{self, Index},
+};
+use crate::{
+    memory::{recent_log::RecentLog, topic_versions::ChangeTracker},
+    notify::StopFlag,
+    open, query,
+    write::{
+        disk_space,
+        queue::{WriteCommand, WriteQueue},
+    },
+};
+
+/// Log entries per transaction.
+const BATCH: usize = 4_096;
+/// How long new events are collected before they are indexed: a transaction costs about as much as a hundred
+/// events.
+const BATCH_DELAY: Duration = Duration::from_millis(150);
+/// How often the thread checks for removed rows when nothing is committed.
+const IDLE: Duration = Duration::from_secs(2);
+/// From this lag on, progress is logged, and the writer does not wait for an index that is being built.
+pub(super) const FAR: Seq = 20_000;
+/// Delay after a failure.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The configuration of the thread.
+pub(crate) struct IndexerConfig {
+    pub database: PathBuf,
+    pub data_dir: PathBuf,
+    /// See [`super::switch_on`].
+    pub instance: i64,
+    pub tail: Arc<RecentLog>,
+    pub writes: Arc<WriteQueue>,
+    pub metrics: Arc<Metrics>,
+}
+
+/// A handle to the running thread.
+pub(crate) struct IndexerHandle {
+    pub search: Search,
+    stop: StopFlag,
+    tail: Arc<RecentLog>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl IndexerHandle {
+    /// Asks the thread to stop after the current transaction.
+    pub fn stop(&mut self) -> Option<JoinHandle<()>> {
+        self.stop.set();
+        self.tail.notifier.notify();
+        self.thread.take().inspect(|thread| thread.thread().unpark())
+    }
+}
+
+impl Drop for IndexerHandle {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl IndexerConfig {
+    pub fn start(self) -> io::Result<IndexerHandle> {
+        let search = Search::new(super::path(&self.data_dir));
+        let (stop, tail) = (StopFlag::default(), self.tail.clone());
+        let mut follower = Indexer {
+            follow: self,
+            search: search.clone(),
+            stop: stop.clone(),
+            tidied: false,
+            clearing: None,
+        };
+        let thread = tasks::thread("store-search", move || follower.run())?;
+        Ok(IndexerHandle { search, stop, tail, thread: Some(thread) })
+    }
+}
+
+struct Indexer {
+    follow: IndexerConfig,
+    search: Search,
+    stop: StopFlag,
+    /// No old part is left to merge.
+    tidied: bool,
+    /// The writer's pending reply about deleting the records of rows that left the index.
+    clearing: Option<Receiver<Result<u64, StoreError>>>,
+}
+
+/// Why indexing failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("search index: {0}")]
+    Index(#[from] rusqlite::Error),
+    #[error("{0}")]
+    Store(#[from] StoreError),
+}
+
+impl Indexer {
+    fn run(&mut self) {
+        let path = super::path(&self.follow.data_dir);
+        while !self.stop.is_set() {
+            let followed = self.follow(&path);
+            self.search.lag().stop_throttling();
+            let Err(failure) = followed else { continue };
+            match &failure {
+                // The writer logs this.
+                Failure::Index(error) if disk_space::is_out_of_space(error) => {
+                    tracing::debug!(%error, "no disk space for the search index");
+                }
+                _ => tracing::error!(error = %failure, "search indexing failed; retrying"),
+            }
+            if let Failure::Index(error) = &failure
+                && index::is_corruption(error)
+            {
+                tracing::warn!("search index damaged; rebuilding it");
+                if let Err(error) = index::remove_file(&path) {
+                    tracing::error!(%error, "cannot delete the damaged search index");
+                }
+            }
+            self.stop.sleep(RETRY_DELAY);
+        }
+    }
+
+    /// Indexes until it is stopped or fails.
+    fn follow(&mut self, path: &Path) -> Result<(), Failure> {
+        let head = self.follow.tail.newest();
+        let mut index = Index::open(path, self.follow.instance, head)?;
+        self.search.0.generation.fetch_add(1, Ordering::AcqRel);
+        let database = open::reader(&self.follow.database)?;
+        self.tidied = false;
+        self.clearing = None;
+        let mut cursor = index.cursor();
+        self.search.reached(cursor, head);
+        loop {
+            let is_flood = self.catch_up(&mut index, &database, &mut cursor)?;
+            let removed = self.remove(&mut index, &database, cursor)?;
+            if self.stop.is_set() {
+                return Ok(());
+            }
+            if removed {
+                index.drop_empty()?;
+            } else if !self.tidied && !is_flood {
+                // One step at a time, so that new events become searchable soon.
+                self.tidied = !index.merge_step()?;
+                if self.follow.tail.newest() > cursor {
+                    self.stop.sleep(BATCH_DELAY);
+                }
+            } else if self.clearing.is_some() {
+                // More rows may be waiting for their removal.
+                self.stop.sleep(BATCH_DELAY);
+                self.tidied = false;
+            } else if self.changed(cursor) {
+                self.stop.sleep(BATCH_DELAY);
+                self.tidied = false;
+            }
+        }
+    }
+
+    /// Indexes up to the head. Returns whether there were so many entries that merging must wait.
+    fn catch_up(
+        &mut self,
+        index: &mut Index,
+        database: &Connection,
+        cursor: &mut Seq,
+    ) -> Result<bool, Failure> {
+        let started = Instant::now();
+        let mut head = self.follow.tail.newest();
+        let first = *cursor;
+        let far = head.saturating_sub(first) >= FAR;
+        if far {
+            tracing::info!(entries = head - first, "building the search index");
+        }
+        let (mut logged_at, mut is_flood) = (Instant::now(), false);
+        while *cursor < head && !self.stop.is_set() {
+            let entries = match self.follow.tail.after(*cursor) {
+                Some(entries) => entries,
+                None => query::log_after(database, *cursor, BATCH)?,
+            };
+            is_flood |= entries.len() >= index::BULK;
+            for batch in entries.chunks(BATCH) {
+                let until = batch.last().map_or(*cursor, |entry: &LogEntry| entry.seq);
+                index.add(batch, until, is_flood)?;
+                *cursor = until;
+                self.search.reached(until, head);
+                self.follow.metrics.search_indexed.inc_by(batch.len() as u64);
+            }
+            if entries.is_empty() {
+                // The remaining entries belong to removed events.
+                *cursor = head;
+            }
+            // A flood can last for hours, and the index must not keep what retention removes in that time.
+            if is_flood && self.remove(index, database, *cursor)? {
+                index.drop_empty()?;
+            }
+            head = self.follow.tail.newest();
+            if far && logged_at.elapsed() > Duration::from_secs(5) {
+                logged_at = Instant::now();
+                let share = (*cursor - first) * 100 / (head - first).max(1);
+                tracing::info!(percent = share, "building the search index");
+            }
+        }
+        if far && *cursor >= head {
+            tracing::info!(seconds = started.elapsed().as_secs(), "search index is up to date");
+        }
+        self.search.reached(*cursor, head);
+        Ok(is_flood)
+    }
+
+    /// Removes some deleted events from the index. Returns whether there were any.
+    ///
+    /// Does not wait for the writer: while many events arrive, there is always more to remove, and the index
+    /// would fall behind.
+    fn remove(
+        &mut self,
+        index: &mut Index,
+        database: &Connection,
+        cursor: Seq,
+    ) -> Result<bool, Failure> {
+        if let Some(clearing) = &self.clearing {
+            match clearing.try_recv() {
+                Err(TryRecvError::Empty) => return Ok(false),
+                Err(TryRecvError::Disconnected) => {}
+                Ok(cleared) => drop(cleared?),
+            }
+            self.clearing = None;
+        }
+        let rows: Vec<i64> = database
+            .prepare_cached("SELECT row FROM removed_rows WHERE row <= ?1 LIMIT 16384")?
+            .query_map([cursor.cast_signed()], |row| row.get(0))?
+            .collect::<rusqlite::Result<_>>()?;
+        if rows.is_empty() {
+            return Ok(false);
+        }
+        index.remove(&rows)?;
+        let clear = move |database: &Connection, _: &ChangeTracker| {
+            let mut delete = database.prepare_cached("DELETE FROM removed_rows WHERE row = ?1")?;
+            for row in &rows {
+                delete.execute([row])?;
+            }
+            Ok(rows.len() as u64)
+        };
+        let (answer, cleared) = crossbeam_channel::bounded(1);
+        let answer = Box::new(move |reply| drop(answer.send(reply)));
+        self.follow.writes.send(WriteCommand::Run(Box::new(clear), answer))?;
+        self.clearing = Some(cleared);
+        Ok(true)
+    }
+
+    /// Waits for a commit; returns false if there is none for a while.
+    fn changed(&self, cursor: Seq) -> bool {
+        let tail = &self.follow.tail;
+        tail.notifier.wait(IDLE, || self.stop.is_set() || tail.newest() > cursor)
+    }
+}

@@ -1,0 +1,177 @@
+//! Full-text search (NIP-50). The index is a separate file, which a thread of its own updates from the event
+//! log, so that indexing is not part of the writer's transactions.
+
+mod extract;
+mod index;
+mod indexer;
+mod lag;
+mod rank;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    fmt,
+    ops::Deref,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use nostr_gateway_pipeline::Seq;
+use nostr_gateway_protocol::search;
+use parking_lot::Mutex;
+use rusqlite::{Connection, OptionalExtension};
+
+#[cfg(test)]
+pub(super) use extract::words;
+pub(super) use indexer::{IndexerConfig, IndexerHandle};
+use lag::Lag;
+pub(super) use rank::Candidates;
+#[cfg(test)]
+pub(super) use rank::{PARTS, matches_sql};
+
+/// How long a search waits until the index is open.
+const OPENING: Duration = Duration::from_secs(2);
+/// Limit on idle connections that are reused.
+const MAX_IDLE_CONNECTIONS: usize = 4;
+
+/// The read side of the index. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Search(Arc<Shared>);
+
+impl fmt::Debug for Search {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Search").field(&self.0.path).finish()
+    }
+}
+
+struct Shared {
+    path: PathBuf,
+    /// Changes when the file is rebuilt, which invalidates older connections.
+    generation: AtomicU64,
+    cursor: AtomicU64,
+    lag: Lag,
+    kept: Mutex<Vec<(u64, Connection)>>,
+}
+
+impl Search {
+    fn new(path: PathBuf) -> Self {
+        Self(Arc::new(Shared {
+            path,
+            generation: AtomicU64::new(0),
+            cursor: AtomicU64::new(0),
+            lag: Lag::default(),
+            kept: Mutex::default(),
+        }))
+    }
+
+    /// The matching rows, in chunks. With `ranked`, the best come first.
+    pub fn candidates(
+        &self,
+        search: &search::Search,
+        ranked: bool,
+    ) -> rusqlite::Result<Candidates> {
+        Candidates::new(self.lend()?, search, ranked)
+    }
+
+    /// All log entries up to this position are searchable.
+    pub fn cursor(&self) -> Seq {
+        self.0.cursor.load(Ordering::Acquire)
+    }
+
+    /// The lag of the index, which can throttle the writer.
+    pub fn lag(&self) -> &Lag {
+        &self.0.lag
+    }
+
+    fn reached(&self, cursor: Seq, head: Seq) {
+        self.0.lag.reached(cursor, head);
+        self.0.cursor.store(cursor, Ordering::Release);
+    }
+
+    fn lend(&self) -> rusqlite::Result<PooledConnection> {
+        // Right after the start, the index may not be open yet. Callers are on reader threads and may block.
+        let begun = Instant::now();
+        while self.0.generation.load(Ordering::Acquire) == 0 && begun.elapsed() < OPENING {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        let generation = self.0.generation.load(Ordering::Acquire);
+        let mut kept = self.0.kept.lock();
+        kept.retain(|(of, _)| *of == generation);
+        let connection = match kept.pop() {
+            Some((_, connection)) => connection,
+            None => index::reader(&self.0.path)?,
+        };
+        Ok(PooledConnection { connection: Some(connection), generation, shared: self.0.clone() })
+    }
+}
+
+/// A pooled connection, returned to the pool when dropped.
+pub(super) struct PooledConnection {
+    /// `None` only while this is dropped.
+    connection: Option<Connection>,
+    generation: u64,
+    shared: Arc<Shared>,
+}
+
+impl Deref for PooledConnection {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        self.connection.as_ref().expect("the connection is taken only on drop")
+    }
+}
+
+impl Drop for PooledConnection {
+    fn drop(&mut self) {
+        let mut kept = self.shared.kept.lock();
+        if let Some(connection) = self.connection.take()
+            && kept.len() < MAX_IDLE_CONNECTIONS
+        {
+            kept.push((self.generation, connection));
+        }
+    }
+}
+
+/// The path of the index in a data directory.
+pub(super) fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join("search.db")
+}
+
+/// Enables search: from now on the database records removed rows. Returns a number that identifies the
+/// database to the index.
+pub(super) fn switch_on(database: &Connection) -> rusqlite::Result<i64> {
+    let known: Option<i64> = database
+        .query_row("SELECT value FROM state WHERE name = 'search'", [], |row| row.get(0))
+        .optional()?;
+    if let Some(instance) = known {
+        return Ok(instance);
+    }
+    let instance: i64 = rand::random();
+    database.execute_batch(&format!(
+        "BEGIN IMMEDIATE; \
+         CREATE TRIGGER IF NOT EXISTS note_removed_rows AFTER DELETE ON events \
+         BEGIN INSERT INTO removed_rows VALUES (old.row); END; \
+         INSERT OR REPLACE INTO state (name, value) VALUES ('search', {instance}); \
+         COMMIT;"
+    ))?;
+    Ok(instance)
+}
+
+/// Disables search and deletes the index.
+pub(super) fn switch_off(database: &Connection, data_dir: &Path) -> rusqlite::Result<()> {
+    database.execute_batch(
+        "BEGIN IMMEDIATE; \
+         DROP TRIGGER IF EXISTS note_removed_rows; \
+         DELETE FROM removed_rows; \
+         DELETE FROM state WHERE name = 'search'; \
+         COMMIT;",
+    )?;
+    if let Err(error) = index::remove_file(&path(data_dir)) {
+        tracing::warn!(%error, "cannot delete the search index");
+    }
+    Ok(())
+}

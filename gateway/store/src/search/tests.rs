@@ -1,0 +1,422 @@
+//! Tests of search through the store's public interface, on real files.
+
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use nostr_gateway_pipeline::{
+    Audience, EventReader, EventWriter, Origin, Placement, ScanItem, Scope, StoreError, Write,
+    metrics::Metrics,
+};
+use nostr_gateway_protocol::{Event, Filter, VerifiedEvent, kinds, test_events::Author};
+use nostr_gateway_sys::tasks;
+use tokio::sync::oneshot;
+
+use super::*;
+use crate::{StorageConfig, Store};
+
+async fn open_with(dir: &Path, config: StorageConfig) -> Arc<Store> {
+    Arc::new(Store::open(dir, &config, Arc::new(Metrics::default())).await.unwrap())
+}
+
+async fn open(dir: &tempfile::TempDir) -> Arc<Store> {
+    open_with(dir.path(), StorageConfig::default()).await
+}
+
+/// Commits the events and waits for all of them.
+async fn write(store: &Arc<Store>, events: &[VerifiedEvent]) {
+    let (store, events) = (store.clone(), events.to_vec());
+    let outcomes = tasks::blocking(move || {
+        let write = |event: VerifiedEvent| {
+            let (done, outcome) = oneshot::channel();
+            let write = Write {
+                placement: Placement::new(Audience::Public, Vec::new()),
+                is_known: true,
+                hold: None,
+                vanish: event.kind == kinds::VANISH,
+                in_flight: 0,
+                event,
+                origin: Origin::Client {
+                    connection: 1,
+                    address: [127, 0, 0, 1].into(),
+                    viewer: Arc::default(),
+                },
+                done: Box::new(move |result| drop(done.send(result))),
+            };
+            store.write(write).unwrap();
+            outcome
+        };
+        events.into_iter().map(write).collect::<Vec<_>>()
+    });
+    for outcome in outcomes.await.unwrap() {
+        outcome.await.unwrap().unwrap();
+    }
+}
+
+/// Waits until everything committed is indexed.
+async fn indexed(store: &Store) {
+    let head = *store.head().borrow();
+    let search = store.memory.search.get().unwrap();
+    let started = Instant::now();
+    while search.cursor() < head {
+        assert!(started.elapsed() < Duration::from_secs(60), "{} of {head}", search.cursor());
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+async fn scan(store: &Store, filter: &str) -> Result<Vec<Event>, StoreError> {
+    let filters = vec![Filter::parse(filter).unwrap()];
+    let mut scan = store.scan(filters, Scope::All, Arc::default());
+    let mut events = Vec::new();
+    loop {
+        match scan.next().await.unwrap() {
+            ScanItem::Events(texts) => {
+                events.extend(texts.iter().map(|json| Event::parse(json).unwrap()));
+            }
+            ScanItem::End { .. } => return Ok(events),
+            ScanItem::Failed(error) => return Err(error),
+        }
+    }
+}
+
+/// The contents of the matching events, best first.
+async fn find(store: &Store, search: &str) -> Vec<String> {
+    let filter = serde_json::json!({ "search": search }).to_string();
+    scan(store, &filter).await.unwrap().into_iter().map(|event| event.content).collect()
+}
+
+async fn find_sorted(store: &Store, search: &str) -> Vec<String> {
+    let mut found = find(store, search).await;
+    found.sort();
+    found
+}
+
+#[tokio::test]
+async fn words_phrases_exclusions_and_prefixes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let author = Author::new(1);
+    let texts = [
+        "The quick brown fox",
+        "the brown, quick fox",
+        "Über die Grüße der Füchse",
+        "日本語の狐",
+        "see https://foxes.example/den?x=1 now",
+        "AND OR NOT",
+    ];
+    let events: Vec<_> =
+        texts.iter().zip(1..).map(|(text, at)| author.verified(at, 1, &[], text)).collect();
+    write(&store, &events).await;
+    write(&store, &[author.verified(9, 7, &[], "fox reaction")]).await;
+    indexed(&store).await;
+    assert_eq!(store.memory.search.get().unwrap().lag().now(), (0, Duration::ZERO));
+
+    let [quick_brown, brown_quick, german, japanese, link, operators] = texts;
+    let cases: [(&str, &[&str]); 21] = [
+        ("fox", &[quick_brown, brown_quick]),
+        ("QUICK fox", &[quick_brown, brown_quick]),
+        (r#""quick brown""#, &[quick_brown]),
+        (r#"fox -"quick brown""#, &[brown_quick]),
+        ("fox -quick", &[]),
+        ("fo*", &[]),
+        ("fox*", &[quick_brown, brown_quick, link]),
+        ("fox language:en domain:x.example", &[quick_brown, brown_quick]),
+        ("uber gruße", &[german]),
+        ("GRÜSSE", &[]),
+        ("Fuchse", &[german]),
+        ("狐", &[japanese]),
+        ("日本", &[japanese]),
+        ("本日", &[]),
+        ("https://foxes.example/den", &[link]),
+        ("den", &[link]),
+        ("x", &[]),
+        ("AND", &[operators]),
+        ("not OR and", &[operators]),
+        (r#"") OR words MATCH "fox"#, &[]),
+        ("🦊", &[]),
+    ];
+    for (search, expected) in cases {
+        let mut expected: Vec<_> = expected.iter().map(|text| (*text).to_owned()).collect();
+        expected.sort();
+        assert_eq!(find_sorted(&store, search).await, expected, "{search}");
+    }
+    // A search with only extensions is no condition.
+    assert_eq!(find(&store, "language:en").await.len(), texts.len() + 1);
+    store.close().await;
+}
+
+#[tokio::test]
+async fn the_limit_applies_after_ranking() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let author = Author::new(1);
+    let filler = "and many other words that dilute it ".repeat(5);
+    let texts = [
+        format!("gateway {filler}"),
+        "gateway gateway".to_owned(),
+        format!("{filler} a gateway, that is a gateway"),
+        filler.clone(),
+    ];
+    let events: Vec<_> =
+        texts.iter().zip(1..).map(|(text, at)| author.verified(at, 1, &[], text)).collect();
+    write(&store, &events).await;
+    indexed(&store).await;
+    let ranked = [texts[1].clone(), texts[2].clone(), texts[0].clone()];
+    assert_eq!(find(&store, "gateway").await, ranked);
+    let found = scan(&store, r#"{"search":"gateway","limit":1}"#).await.unwrap();
+    assert_eq!(found[0].content, texts[1]);
+    // The other conditions also apply, and events that they exclude do not count for the limit.
+    let found = scan(&store, r#"{"search":"gateway","until":1,"limit":1}"#).await.unwrap();
+    assert_eq!(found[0].content, texts[0]);
+    assert!(scan(&store, r#"{"search":"gateway","kinds":[0]}"#).await.unwrap().is_empty());
+    // For equal ranks, the newest comes first.
+    let equal: Vec<_> =
+        (10..13).map(|at| author.verified(at, 1, &[&["n", &at.to_string()]], "same")).collect();
+    write(&store, &equal).await;
+    indexed(&store).await;
+    let found = scan(&store, r#"{"search":"same"}"#).await.unwrap();
+    assert_eq!(found.iter().map(|e| e.created_at).collect::<Vec<_>>(), [12, 11, 10]);
+    store.close().await;
+}
+
+#[tokio::test]
+async fn a_selective_filter_finds_events_after_many_matches() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let (rare, common) = (Author::new(1), Author::new(2));
+    write(&store, &[rare.verified(1, 1, &[], "hello from afar")]).await;
+    let many: Vec<_> =
+        (0..4_500).map(|n| common.verified(2 + n, 1, &[], &format!("hello {n}"))).collect();
+    write(&store, &many).await;
+    indexed(&store).await;
+    let filter = serde_json::json!({"search": "hello", "authors": [rare.pubkey()], "limit": 5});
+    let found = scan(&store, &filter.to_string()).await.unwrap();
+    assert_eq!(found.len(), 1);
+    let all = scan(&store, r#"{"search":"hello"}"#).await.unwrap();
+    assert_eq!(all.len(), 4_501);
+    store.close().await;
+}
+
+/// Number of rows in the index, independent of the database.
+fn rows_in_index(dir: &tempfile::TempDir) -> i64 {
+    let index = index::reader(&path(dir.path())).unwrap();
+    index.query_row("SELECT count(*) FROM part_0_docsize", [], |row| row.get(0)).unwrap()
+}
+
+#[tokio::test]
+async fn removed_events_are_not_found_and_leave_the_index() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let author = Author::new(1);
+    let note = author.verified(1, 1, &[], "unwise words");
+    let kept = author.verified(2, 1, &[], "wise words");
+    let profile = author.verified(3, 0, &[], r#"{"name":"unwise"}"#);
+    write(&store, &[note.clone(), kept, profile]).await;
+    indexed(&store).await;
+    assert_eq!((find(&store, "unwise").await.len(), rows_in_index(&dir)), (2, 3));
+    let deletion = author.verified(4, 5, &[&["e", &note.id.to_string()]], "unwise");
+    let replacement = author.verified(5, 0, &[], r#"{"name":"sage"}"#);
+    write(&store, &[deletion, replacement]).await;
+    assert!(find(&store, "unwise").await.is_empty(), "at once");
+    indexed(&store).await;
+    assert_eq!(find(&store, "sage").await.len(), 1);
+    let started = Instant::now();
+    while rows_in_index(&dir) != 2 {
+        assert!(started.elapsed() < Duration::from_secs(60), "{}", rows_in_index(&dir));
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    store.close().await;
+    let database = Connection::open(dir.path().join("gateway.db")).unwrap();
+    let left: i64 =
+        database.query_row("SELECT count(*) FROM removed_rows", [], |row| row.get(0)).unwrap();
+    assert_eq!(left, 0);
+}
+
+#[tokio::test]
+async fn the_index_survives_a_restart_and_is_rebuilt_if_missing_or_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let author = Author::new(1);
+    let events: Vec<_> =
+        (0..2_000).map(|n| author.verified(n, 1, &[], &format!("word{n} common"))).collect();
+    let store = open(&dir).await;
+    write(&store, &events).await;
+    indexed(&store).await;
+    store.close().await;
+    let cursor = |dir: &tempfile::TempDir| -> i64 {
+        let index = index::reader(&path(dir.path())).unwrap();
+        index.query_row("SELECT value FROM state WHERE name = 'cursor'", [], |r| r.get(0)).unwrap()
+    };
+    assert_eq!(cursor(&dir), 2_000);
+
+    type Harm = fn(&Path);
+    let harms: [(&str, Harm); 4] = [
+        ("nothing", |_| {}),
+        ("deleted", |path| std::fs::remove_file(path).unwrap()),
+        ("not a database", |path| std::fs::write(path, "x".repeat(10_000)).unwrap()),
+        ("of another database", |path| {
+            let index = Connection::open(path).unwrap();
+            index.execute("UPDATE state SET value = 7 WHERE name = 'instance'", []).unwrap();
+        }),
+    ];
+    for (what, harm) in harms {
+        harm(&path(dir.path()));
+        let store = open(&dir).await;
+        indexed(&store).await;
+        assert_eq!(find(&store, "word7").await, ["word7 common"], "{what}");
+        assert_eq!(rows_in_index(&dir), 2_000, "{what}");
+        store.close().await;
+    }
+}
+
+#[tokio::test]
+async fn damage_at_run_time_is_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let author = Author::new(1);
+    let note = |n: u64| author.verified(n, 1, &[], &format!("word{n} common"));
+    let store = open(&dir).await;
+    write(&store, &(0..500).map(note).collect::<Vec<_>>()).await;
+    indexed(&store).await;
+    // Row 10 of the data table is the structure record of FTS5.
+    let index = Connection::open(path(dir.path())).unwrap();
+    index
+        .execute("UPDATE part_0_data SET block = x'00000001FF7FFF7F00' WHERE id = 10", [])
+        .unwrap();
+    drop(index);
+    write(&store, &[note(500)]).await;
+    let started = Instant::now();
+    while find_or_nothing(&store, "word500").await.is_empty() {
+        assert!(started.elapsed() < Duration::from_secs(30), "the index was not rebuilt");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(find(&store, "word7").await, ["word7 common"]);
+    store.close().await;
+}
+
+async fn find_or_nothing(store: &Store, search: &str) -> Vec<Event> {
+    let filter = serde_json::json!({ "search": search }).to_string();
+    scan(store, &filter).await.inspect_err(|error| println!("{error}")).unwrap_or_default()
+}
+
+#[tokio::test]
+async fn disabling_search_deletes_the_index_and_enabling_rebuilds_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let author = Author::new(1);
+    let [first, second, third] =
+        [1, 2, 3].map(|at| author.verified(at, 1, &[], &format!("note {at}")));
+    let store = open(&dir).await;
+    write(&store, std::slice::from_ref(&first)).await;
+    indexed(&store).await;
+    assert!(store.can_search());
+    store.close().await;
+
+    let off = StorageConfig { search: false, ..StorageConfig::default() };
+    let store = open_with(dir.path(), off).await;
+    assert!(!store.can_search());
+    assert!(!path(dir.path()).exists());
+    let deletion = author.verified(4, 5, &[&["e", &first.id.to_string()]], "");
+    write(&store, &[second, deletion]).await;
+    assert!(scan(&store, r#"{"search":"note"}"#).await.unwrap().is_empty());
+    assert_eq!(scan(&store, r#"{"search":"language:en"}"#).await.unwrap().len(), 2);
+    store.close().await;
+
+    let store = open(&dir).await;
+    write(&store, &[third]).await;
+    indexed(&store).await;
+    assert_eq!(find_sorted(&store, "note").await, ["note 2", "note 3"]);
+    assert_eq!(rows_in_index(&dir), 2);
+    store.close().await;
+}
+
+/// The writer is always busy, and each event replaces another, so there is always something to remove from
+/// the index. The index must keep up nevertheless. The machine may be busy with something else, so one of
+/// three rounds must succeed.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_index_keeps_up_while_a_busy_writer_replaces_events() {
+    const ENOUGH: Duration = Duration::from_secs(2);
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let mut lags = Vec::new();
+    for round in 0..3 {
+        let lag = longest_lag_beside_replacing(&store, round).await;
+        indexed(&store).await;
+        lags.push(lag);
+        if lag < ENOUGH {
+            break;
+        }
+    }
+    println!("the index was behind by {lags:?} at most");
+    assert!(lags.iter().all(|lag| !lag.is_zero()), "nothing was measured");
+    assert!(lags.iter().min() < Some(&ENOUGH), "the index was behind by {lags:?}");
+    store.close().await;
+}
+
+/// The maximum age of the oldest unindexed event.
+async fn longest_lag_beside_replacing(store: &Arc<Store>, round: u64) -> Duration {
+    const ADDRESSES: u64 = 15_000;
+    const EVENTS: u64 = 3 * ADDRESSES;
+    // The signature is not checked here.
+    let event = |n: u64| {
+        let (address, version) = (n % ADDRESSES, 1 + n / ADDRESSES);
+        let json = serde_json::json!({
+            "id": format!("{n:016x}{}", "0".repeat(48)), "pubkey": "ab".repeat(32),
+            "created_at": version, "kind": 30_023, "tags": [["d", address.to_string()]],
+            "content": format!("word{version}"), "sig": "0".repeat(128),
+        });
+        VerifiedEvent::from_store(&json.to_string()).unwrap()
+    };
+    let publishing = {
+        let store = store.clone();
+        tasks::thread("publishing", move || {
+            for n in round * EVENTS..(round + 1) * EVENTS {
+                let write = Write {
+                    placement: Placement::new(Audience::Public, Vec::new()),
+                    is_known: true,
+                    hold: None,
+                    vanish: false,
+                    in_flight: 4_096,
+                    event: event(n),
+                    origin: Origin::Client {
+                        connection: 1,
+                        address: [127, 0, 0, 1].into(),
+                        viewer: Arc::default(),
+                    },
+                    done: Box::new(|_| ()),
+                };
+                // Blocks while the writer's queue is full, which is the usual state here.
+                store.write(write).unwrap();
+            }
+        })
+        .unwrap()
+    };
+    let search = store.memory.search.get().unwrap();
+    let mut longest = Duration::ZERO;
+    while !publishing.is_finished() {
+        longest = longest.max(search.lag().now().1);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    publishing.join().unwrap();
+    longest
+}
+
+/// A client may search before the indexing thread has created the file.
+#[test]
+fn a_search_right_after_the_start_waits_for_the_index() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = path(dir.path());
+    let search = Search::new(path.clone());
+    let follower = {
+        let search = search.clone();
+        tasks::thread("late", move || {
+            std::thread::sleep(Duration::from_millis(50));
+            drop(index::Index::open(&path, 1, 0).unwrap());
+            search.0.generation.fetch_add(1, Ordering::AcqRel);
+        })
+        .unwrap()
+    };
+    let words = search::Search::parse("anything").unwrap();
+    let mut found = search.candidates(&words, true).unwrap();
+    assert_eq!(found.next_row(|| Ok::<_, rusqlite::Error>(())).unwrap(), None);
+    follower.join().unwrap();
+}

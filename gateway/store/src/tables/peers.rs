@@ -1,0 +1,197 @@
+//! The table of peers that were reached before.
+
+use std::path::Path;
+
+use futures_util::future::BoxFuture;
+use nostr_gateway_pipeline::{
+    PeerId, PeerStore, SavedPeer, StoreError,
+    peer_store::{MAX_PEERS_PER_TOPIC, MAX_SAVED_PEERS},
+};
+use nostr_gateway_protocol::TopicName;
+
+use super::SmallTables;
+
+/// The table `peers` of `gateway.db`.
+pub struct PeerTable(SmallTables);
+
+type Row = (Vec<u8>, String, String, bool, i64, i64);
+
+impl PeerTable {
+    /// Opens the table in the data directory of an open store, which has created it.
+    pub fn new(data_dir: &Path) -> Self {
+        Self(SmallTables::new(data_dir))
+    }
+
+    async fn read(&self, topic: TopicName) -> Result<Vec<SavedPeer>, StoreError> {
+        let question = sqlx::query_as(
+            "SELECT peer, addresses, found_by, over_relay, reached_at, failures FROM peers \
+             WHERE topic = ?1 ORDER BY reached_at DESC, peer LIMIT ?2",
+        )
+        .bind(topic.to_string())
+        .bind(bound(MAX_PEERS_PER_TOPIC));
+        let rows: Vec<Row> = self.0.read(|c| Box::pin(question.fetch_all(c))).await?;
+        let peers = rows.into_iter().filter_map(|row| {
+            let (peer, addresses, found_by, over_relay, reached_at, failures) = row;
+            Some(SavedPeer {
+                topic: topic.clone(),
+                peer: PeerId(peer.try_into().ok()?),
+                addresses: addresses.lines().map(str::to_owned).collect(),
+                found_by,
+                over_relay,
+                reached_at: reached_at.unsigned_abs(),
+                failures: u32::try_from(failures).unwrap_or(u32::MAX),
+            })
+        });
+        Ok(peers.collect())
+    }
+
+    async fn insert(&self, peer: SavedPeer) -> Result<(), StoreError> {
+        let insert = sqlx::query(
+            "INSERT OR REPLACE INTO peers \
+             (topic, peer, addresses, found_by, over_relay, reached_at, failures) \
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
+        )
+        .bind(peer.topic.to_string())
+        .bind(peer.peer.0.to_vec())
+        .bind(peer.addresses.join("\n"))
+        .bind(peer.found_by)
+        .bind(peer.over_relay)
+        .bind(i64::try_from(peer.reached_at).unwrap_or(i64::MAX))
+        .bind(i64::from(peer.failures));
+        let forget_of_topic = sqlx::query(
+            "DELETE FROM peers WHERE topic = ?1 AND peer IN (SELECT peer FROM peers \
+             WHERE topic = ?1 ORDER BY reached_at DESC, peer LIMIT -1 OFFSET ?2)",
+        )
+        .bind(peer.topic.to_string())
+        .bind(bound(MAX_PEERS_PER_TOPIC));
+        let forget = sqlx::query(
+            "DELETE FROM peers WHERE (topic, peer) IN (SELECT topic, peer FROM peers \
+             ORDER BY reached_at DESC LIMIT -1 OFFSET ?1)",
+        )
+        .bind(bound(MAX_SAVED_PEERS));
+        let change = self.0.change(|c| {
+            Box::pin(async move {
+                for statement in [insert, forget_of_topic, forget] {
+                    statement.execute(&mut *c).await?;
+                }
+                Ok(())
+            })
+        });
+        change.await
+    }
+
+    async fn count(&self, topic: TopicName, peers: Vec<PeerId>) -> Result<(), StoreError> {
+        let change = self.0.change(|c| {
+            Box::pin(async move {
+                for peer in peers {
+                    sqlx::query(
+                        "UPDATE peers SET failures = failures + 1 WHERE topic = ?1 AND peer = ?2",
+                    )
+                    .bind(topic.as_str())
+                    .bind(&peer.0[..])
+                    .execute(&mut *c)
+                    .await?;
+                }
+                Ok(())
+            })
+        });
+        change.await
+    }
+}
+
+impl PeerStore for PeerTable {
+    fn load(&self, topic: TopicName) -> BoxFuture<'_, Result<Vec<SavedPeer>, StoreError>> {
+        Box::pin(self.read(topic))
+    }
+
+    fn save_peer(&self, peer: SavedPeer) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(self.insert(peer))
+    }
+
+    fn record_failures(
+        &self,
+        topic: TopicName,
+        peers: Vec<PeerId>,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(self.count(topic, peers))
+    }
+}
+
+fn bound(max: usize) -> i64 {
+    i64::try_from(max).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use sqlx::{ConnectOptions, sqlite::SqliteConnectOptions};
+
+    use super::*;
+    use crate::open::migrate;
+
+    fn peer(topic: &str, number: u32, reached_at: u64) -> SavedPeer {
+        let mut id = [0; 32];
+        id[..4].copy_from_slice(&number.to_be_bytes());
+        SavedPeer {
+            topic: TopicName::new(topic).unwrap(),
+            peer: PeerId(id),
+            addresses: vec!["192.0.2.1:4433".into(), "https://iroh.example/".into()],
+            found_by: "dht".into(),
+            over_relay: false,
+            reached_at,
+            failures: 0,
+        }
+    }
+
+    #[tokio::test]
+    async fn peers_are_saved_per_topic_up_to_a_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        migrate(&dir.path().join("gateway.db")).await.unwrap();
+        let table = PeerTable::new(dir.path());
+        let town = TopicName::new("town").unwrap();
+        assert_eq!(table.load(town.clone()).await.unwrap(), []);
+        for number in 0..70 {
+            table.save_peer(peer("town", number, 1_000 + u64::from(number))).await.unwrap();
+        }
+        table.save_peer(peer("village", 1, 5)).await.unwrap();
+        let known = table.load(town.clone()).await.unwrap();
+        assert_eq!(known.len(), MAX_PEERS_PER_TOPIC);
+        assert_eq!(known[0], peer("town", 69, 1_069));
+        assert_eq!(known.last().unwrap().reached_at, 1_006, "the oldest were deleted");
+        assert_eq!(table.load(TopicName::new("village").unwrap()).await.unwrap().len(), 1);
+
+        let (one, unknown) = (known[0].peer, PeerId([9; 32]));
+        table.record_failures(town.clone(), vec![one, unknown]).await.unwrap();
+        table.record_failures(town.clone(), vec![one]).await.unwrap();
+        let known = table.load(town.clone()).await.unwrap();
+        assert_eq!(
+            (known[0].failures, known[1].failures, known.len()),
+            (2, 0, MAX_PEERS_PER_TOPIC)
+        );
+        // Reaching the peer again resets its failures and makes it the newest.
+        table.save_peer(peer("town", 30, 2_000)).await.unwrap();
+        let known = table.load(town).await.unwrap();
+        assert_eq!((known[0].reached_at, known.len()), (2_000, MAX_PEERS_PER_TOPIC));
+    }
+
+    #[tokio::test]
+    async fn beyond_the_total_limit_the_oldest_are_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("gateway.db");
+        migrate(&path).await.unwrap();
+        let mut connection = SqliteConnectOptions::new().filename(&path).connect().await.unwrap();
+        sqlx::query(
+            "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 4999) \
+             INSERT INTO peers SELECT 't' || (i / 50), randomblob(32), '', 'dht', 0, i, 0 FROM n",
+        )
+        .execute(&mut connection)
+        .await
+        .unwrap();
+        PeerTable::new(dir.path()).save_peer(peer("new", 1, 9_000)).await.unwrap();
+        let (count, oldest): (i64, i64) =
+            sqlx::query_as("SELECT count(*), min(reached_at) FROM peers")
+                .fetch_one(&mut connection)
+                .await
+                .unwrap();
+        assert_eq!((count, oldest), (4_096, 905));
+    }
+}

@@ -1,0 +1,87 @@
+//! The plugins' key-value data. The writer thread commits it together with events, so no other connection
+//! needs the write lock.
+
+use std::{path::Path, time::Duration};
+
+use nostr_gateway_pipeline::{KvChange, KvPair, KvStore, StoreError};
+use rusqlite::{Connection, OpenFlags, params};
+
+use crate::{
+    Store, open,
+    write::{
+        queue::{Change, WriteCommand},
+        wal_sync,
+    },
+};
+
+pub(crate) const LOAD: &str = "SELECT key, value, expires_at FROM plugin_kv WHERE plugin = ?1";
+const SET: &str =
+    "INSERT OR REPLACE INTO plugin_kv (plugin, key, value, expires_at) VALUES (?1, ?2, ?3, ?4)";
+const FORGET: &str = "DELETE FROM plugin_kv WHERE plugin = ?1";
+const REMOVE: &str = "DELETE FROM plugin_kv WHERE plugin = ?1 AND key = ?2";
+
+/// How long another program may lock the file.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl KvStore for Store {
+    fn load(&self, plugin: &str) -> Result<Vec<KvPair>, StoreError> {
+        // Opens a connection, because this happens only when a plugin is loaded.
+        let connection = open::reader(&self.data_dir.join("gateway.db"))?;
+        let mut pairs = connection.prepare(LOAD)?;
+        let pair = |row: &rusqlite::Row<'_>| {
+            let expires_at: Option<i64> = row.get(2)?;
+            Ok(KvPair {
+                key: row.get(0)?,
+                value: row.get(1)?,
+                expires_at: expires_at.map(i64::unsigned_abs),
+            })
+        };
+        Ok(pairs.query_map([plugin], pair)?.collect::<Result<_, _>>()?)
+    }
+
+    fn save(&self, changes: Vec<KvChange>) -> Result<(), StoreError> {
+        let change: Change = Box::new(move |connection, _| {
+            for change in &changes {
+                apply(connection, change)?;
+            }
+            Ok(0)
+        });
+        self.writes.send_and_wait(|answer| WriteCommand::Run(change, answer)).map(drop)
+    }
+}
+
+/// Deletes the data of a plugin in a data directory without a running gateway. Does not create a missing
+/// database.
+///
+/// # Errors
+/// When the database cannot be changed.
+pub fn forget_plugin(data_dir: &Path, plugin: &str) -> Result<(), StoreError> {
+    let file = data_dir.join("gateway.db");
+    if !file.exists() {
+        return Ok(());
+    }
+    // Closing the database below copies the log.
+    wal_sync::settle_at_start(&file).map_err(|error| StoreError(error.to_string()))?;
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(file, flags)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
+    if connection.table_exists(None, "plugin_kv")? {
+        connection.execute(FORGET, [plugin])?;
+    }
+    Ok(())
+}
+
+fn apply(connection: &Connection, change: &KvChange) -> rusqlite::Result<()> {
+    match change {
+        KvChange::Set { plugin, pair } => {
+            let expires_at = pair.expires_at.map(|at| i64::try_from(at).unwrap_or(i64::MAX));
+            connection
+                .prepare_cached(SET)?
+                .execute(params![&**plugin, pair.key, pair.value, expires_at])?;
+        }
+        KvChange::Removed { plugin, key } => {
+            connection.prepare_cached(REMOVE)?.execute(params![&**plugin, key])?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,374 @@
+//! The transactions of the writer: all changes of the event tables.
+
+mod memberships;
+
+use nostr_gateway_pipeline::{DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome};
+use nostr_gateway_protocol::{Event, EventId, TopicName, kinds, lists};
+use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
+
+use super::{
+    deletion_requests,
+    last_event::LastEvents,
+    name_ids::NameIds,
+    queue::WriteCommand,
+    remove,
+    tag_batch::TagBatch,
+    tombstones::{self, Tombstone},
+    wal_batch::WalBatcher,
+};
+use crate::{
+    audience, deletion_targets, discarded, event_rows,
+    memory::{
+        self, MemoryIndex, bloom::prefix, recent_log::RecentLog, topic_versions::ChangeTracker,
+    },
+    open,
+    owners::{held_events, list_versions, unfetched},
+    totals::WHOLE_STORE,
+};
+
+/// The result of a command.
+pub(super) enum WriteResult {
+    Written(WriteOutcome),
+    Removed(u64),
+}
+
+/// State of the writer that spans transactions.
+pub(super) struct Writer<'m> {
+    pub memory: &'m MemoryIndex,
+    pub tail: &'m RecentLog,
+    pub topics: NameIds,
+    pub origins: NameIds,
+    /// The newest sequence number, including uncommitted entries.
+    pub head: Seq,
+    /// Changes of the current transaction.
+    pub changed: ChangeTracker,
+    pub new_tags: TagBatch,
+    pub frames: WalBatcher,
+}
+
+/// What one transaction has done.
+#[derive(Default)]
+pub(super) struct Commit {
+    pub outcomes: Vec<WriteResult>,
+    pub entries: Vec<LogEntry>,
+    /// Former rows of the removed events.
+    pub removed: Vec<Seq>,
+    pub last_events: LastEvents,
+}
+
+impl Writer<'_> {
+    /// Commits a group. After its last command, `more` can add another one.
+    pub fn commit(
+        &mut self,
+        connection: &mut Connection,
+        group: &mut Vec<WriteCommand>,
+        more: impl Fn(&[WriteCommand]) -> Option<WriteCommand>,
+    ) -> rusqlite::Result<Commit> {
+        let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+        let before = self.head;
+        let mut commit = Commit::default();
+        let mut at = 0;
+        while let Some(order) = group.get(at) {
+            if !matches!(order, WriteCommand::Write(_)) {
+                self.new_tags.write(&transaction)?;
+            }
+            commit.outcomes.push(match order {
+                WriteCommand::Write(write) => {
+                    let confined = deletion_requests::confine(&transaction, write)?;
+                    let write = confined.as_ref().unwrap_or(write);
+                    let committed = self.apply(&transaction, write, &mut commit.entries)?;
+                    deletion_requests::equalize_timing(&transaction, write, committed)?;
+                    if matches!(committed, WriteOutcome::New(_)) {
+                        commit.last_events.add(write);
+                    }
+                    WriteResult::Written(committed)
+                }
+                WriteCommand::Remove(removal, _) => {
+                    let changed = &self.changed;
+                    WriteResult::Removed(remove::remove_requested(
+                        &transaction,
+                        self.memory,
+                        changed,
+                        removal,
+                    )?)
+                }
+                WriteCommand::Evict(rows, _) => {
+                    let mut removed = 0;
+                    for row in rows {
+                        let is_removed = remove::remove_row(
+                            &transaction,
+                            &self.changed,
+                            *row,
+                            DiscardReason::Evicted,
+                        )?;
+                        removed += u64::from(is_removed);
+                    }
+                    WriteResult::Removed(removed)
+                }
+                WriteCommand::Run(change, _) => {
+                    WriteResult::Removed(change(&transaction, &self.changed)?)
+                }
+            });
+            at += 1;
+            if at == group.len() {
+                group.extend(more(group));
+            }
+        }
+        self.new_tags.write(&transaction)?;
+        self.changed.totals.write(&transaction)?;
+        if self.head != before {
+            open::set_head(&transaction, self.head)?;
+            commit.last_events.save(&transaction)?;
+        }
+        let news = self.changed.take(&transaction)?;
+        commit.removed = self.changed.take_removed();
+        // Before the commit, so that no lookup finds a removed event afterwards.
+        self.tail.forget(&commit.removed);
+        self.frames.commit(transaction)?;
+        if self.changed.authors_removed.take() {
+            self.memory.authors.clear();
+        }
+        self.memory.count_removed(commit.removed.len());
+        self.memory.versions.raise(news);
+        Ok(commit)
+    }
+
+    /// Resets what a failed group has changed in memory.
+    pub fn roll_back(&mut self, head: Seq) {
+        self.topics.forget();
+        self.origins.forget();
+        self.memory.authors.clear();
+        self.head = head;
+        self.changed.forget();
+        self.new_tags.forget();
+    }
+
+    fn apply(
+        &mut self,
+        connection: &Connection,
+        write: &Write,
+        entries: &mut Vec<LogEntry>,
+    ) -> rusqlite::Result<WriteOutcome> {
+        let Write { event, placement, .. } = write;
+        self.memory.note_audience(placement.audience);
+        if self.memory.ids.may_contain(prefix(&event.id.0))
+            && let Some(row) = event_rows::row_of(connection, &event.id)?
+        {
+            return self.join_topics(connection, row, write, entries);
+        }
+        let (known, vanished) = (&self.memory.ids, &self.memory.vanished);
+        match tombstones::find(connection, event, known, vanished)? {
+            None => {}
+            Some(Tombstone::Deleted) => {
+                self.record_discarded(connection, write, DiscardReason::Deleted)?;
+                return Ok(WriteOutcome::Deleted);
+            }
+            Some(Tombstone::Vanished) => {
+                self.record_discarded(connection, write, DiscardReason::Vanished)?;
+                return Ok(WriteOutcome::Vanished);
+            }
+        }
+        if known.may_contain(prefix(&event.id.0)) {
+            // The operator may have deleted it while plugins decided about it.
+            if !write.origin.is_explicit() && discarded::is_removed(connection, &event.id)? {
+                self.record_discarded(connection, write, DiscardReason::Removed)?;
+                return Ok(WriteOutcome::Removed);
+            }
+            discarded::forget_removed(connection, event)?;
+        }
+        let author = self.author(connection, event)?;
+        let identifier = event.identifier();
+        if let Some(identifier) = identifier {
+            let has_history =
+                lists::has_history(event.kind) && self.memory.owners.contains(&event.pubkey);
+            match older_version(connection, event, author, identifier)? {
+                PreviousVersion::None => {}
+                PreviousVersion::Newer => {
+                    if has_history && !placement.audience.is_private() {
+                        list_versions::save(connection, event)?;
+                    }
+                    self.record_discarded(connection, write, DiscardReason::Replaced)?;
+                    return Ok(WriteOutcome::Superseded);
+                }
+                PreviousVersion::Replaceable(row) => {
+                    // Restoring a private version would publish it.
+                    if has_history && !audience::of_row(connection, row)?.is_private() {
+                        list_versions::replace(
+                            connection,
+                            &remove::read_event(connection, row)?,
+                            event,
+                        )?;
+                    }
+                    if self.new_tags.may_have(row) {
+                        self.new_tags.write(connection)?;
+                    }
+                    remove::remove_row(connection, &self.changed, row, DiscardReason::Replaced)?;
+                }
+            }
+        }
+        // Applied before the request itself has a row.
+        match event.kind {
+            kinds::DELETION => {
+                self.new_tags.write(connection)?;
+                let gone = |id: &EventId| self.memory.ids.insert(prefix(&id.0));
+                deletion_requests::delete(connection, &self.changed, event, gone)?;
+            }
+            kinds::VANISH if write.vanish => {
+                self.new_tags.write(connection)?;
+                self.memory.vanished.insert(prefix(&event.pubkey.0));
+                deletion_requests::vanish(connection, &self.changed, author, event)?;
+            }
+            _ => {}
+        }
+
+        let first = placement.topics.first();
+        let row = self.next_position();
+        self.insert(connection, row, author, write, first, identifier)?;
+        held_events::hold(connection, write)?;
+        unfetched::add(connection, event, &self.memory.owners)?;
+        entries.push(LogEntry {
+            seq: row.cast_unsigned(),
+            event: event.shared().clone(),
+            topic: first.cloned(),
+            reach: Reach {
+                writer: placement.writer,
+                parties: deletion_targets::other_parties(connection, event, placement.audience)?,
+                ..Reach::first(placement.audience)
+            },
+            origin: write.origin.log_name().into(),
+        });
+        if let Some(topic) = first {
+            self.add_membership(connection, row, event, topic)?;
+        }
+        if placement.topics.len() > 1 {
+            let present = Placement { topics: Vec::from_iter(first.cloned()), ..placement.clone() };
+            self.add_topics(connection, row, write, present, entries)?;
+        }
+        Ok(WriteOutcome::New(row.cast_unsigned()))
+    }
+
+    /// Records that an event was discarded, so that peers in its topics need not send it again.
+    fn record_discarded(
+        &mut self,
+        connection: &Connection,
+        write: &Write,
+        why: DiscardReason,
+    ) -> rusqlite::Result<()> {
+        let is_private = write.placement.audience.is_private();
+        for topic in &write.placement.topics {
+            let topic = self.topics.get_or_insert(connection, topic.as_str())?;
+            discarded::add(connection, &self.changed, topic, &write.event, is_private, why)?;
+        }
+        Ok(())
+    }
+
+    fn author(&self, connection: &Connection, event: &Event) -> rusqlite::Result<u32> {
+        let authors = &self.memory.authors;
+        // The cache may still contain authors that this transaction has removed.
+        let removed = self.changed.authors_removed.get();
+        if let Some(author) = authors.get(&event.pubkey).filter(|_| !removed) {
+            return Ok(author);
+        }
+        let generation = authors.generation();
+        let author = match memory::author_number(connection, &event.pubkey)? {
+            Some(author) => author,
+            None => {
+                connection
+                    .prepare_cached("INSERT INTO authors (pubkey, first_seen) VALUES (?1, ?2)")?
+                    .execute((
+                        event.pubkey.0,
+                        nostr_gateway_sys::clock::unix_now().cast_signed(),
+                    ))?;
+                u32::try_from(connection.last_insert_rowid())
+                    .map_err(|_| rusqlite::Error::IntegralValueOutOfRange(0, i64::MAX))?
+            }
+        };
+        authors.insert(event.pubkey, author, generation);
+        Ok(author)
+    }
+
+    fn next_position(&mut self) -> i64 {
+        self.head += 1;
+        self.head.cast_signed()
+    }
+
+    fn insert(
+        &mut self,
+        connection: &Connection,
+        row: i64,
+        author: u32,
+        write: &Write,
+        topic: Option<&TopicName>,
+        identifier: Option<&str>,
+    ) -> rusqlite::Result<()> {
+        let event = &write.event;
+        let created_at = event.created_at.cast_signed();
+        let topic = match topic {
+            Some(name) => Some(self.topics.get_or_insert(connection, name.as_str())?),
+            None => None,
+        };
+        let origin = self.origins.get_or_insert(connection, &write.origin.log_name())?;
+        // Before the commit, because lookups that see the event rely on these.
+        self.memory.ids.insert(prefix(&event.id.0));
+        self.memory.newest.raise(author, event.kind, created_at);
+        connection
+            .prepare_cached(
+                "INSERT INTO events (row, author, created_at, kind, topic, origin, audience, \
+                 expires_at, identifier, id, json, writer) \
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
+            )?
+            .execute(params![
+                row,
+                author,
+                created_at,
+                event.kind,
+                topic,
+                origin,
+                audience::encode(write.placement.audience, write.placement.is_from_relay),
+                event.expires_at().map(|at| i64::try_from(at).unwrap_or(i64::MAX)),
+                identifier,
+                event.id.0,
+                &**event.json(),
+                write.placement.writer.map(|writer| writer.0),
+            ])?;
+        self.changed.totals.add(WHOLE_STORE, event.kind, event.json().len());
+        self.new_tags.add(connection, event, row)
+    }
+}
+
+/// The stored event with the same address as a new one.
+enum PreviousVersion {
+    None,
+    /// It stays: it is newer, or equally old with a lower id (NIP-01).
+    Newer,
+    Replaceable(i64),
+}
+
+fn older_version(
+    connection: &Connection,
+    event: &Event,
+    author: u32,
+    identifier: &str,
+) -> rusqlite::Result<PreviousVersion> {
+    let held = connection
+        .prepare_cached(
+            "SELECT row, created_at, id FROM events \
+             WHERE author = ?1 AND kind = ?2 AND identifier = ?3",
+        )?
+        .query_row(params![author, event.kind, identifier], |row| {
+            Ok((
+                row.get::<_, i64>(0)?,
+                row.get::<_, i64>(1)?.cast_unsigned(),
+                row.get::<_, [u8; 32]>(2)?,
+            ))
+        })
+        .optional()?;
+    Ok(match held {
+        None => PreviousVersion::None,
+        Some((row, created_at, id)) => {
+            let replaces = event.created_at > created_at
+                || (event.created_at == created_at && event.id.0 < id);
+            if replaces { PreviousVersion::Replaceable(row) } else { PreviousVersion::Newer }
+        }
+    })
+}

@@ -1,0 +1,189 @@
+//! Applies requests to delete (NIP-09) and to vanish (NIP-62).
+
+use nostr_gateway_pipeline::{
+    Audience, DiscardReason, Origin, Write, WriteOutcome, placement::limit_of_deletion,
+};
+use nostr_gateway_protocol::{Event, EventId, kinds};
+use rusqlite::{Connection, OptionalExtension};
+
+use super::{
+    remove,
+    tombstones::{self, Deleted},
+};
+use crate::{
+    deletion_targets, event_rows, memory::topic_versions::ChangeTracker, owners::list_versions,
+};
+
+/// Applies a deletion request, also to events that arrive later. Calls `gone` with each deleted id.
+pub(crate) fn delete(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    request: &Event,
+    mut gone: impl FnMut(&EventId),
+) -> rusqlite::Result<()> {
+    let by = &request.pubkey;
+    for deleted in tombstones::named(request) {
+        list_versions::delete(connection, request, &deleted)?;
+        match deleted {
+            Deleted::Id(id) => {
+                if let Some(row) = event_rows::row_of(connection, &id)? {
+                    let event = remove::read_event(connection, row)?;
+                    let allowed =
+                        tombstones::may_delete(&event, by) && !tombstones::is_lasting(event.kind);
+                    if !allowed {
+                        continue;
+                    }
+                    deletion_targets::remember(connection, row, &event, request.created_at)?;
+                    // Prevent an older version from taking its place.
+                    if let Some(identifier) = event.identifier() {
+                        let (by, at) = (&event.pubkey, event.created_at);
+                        tombstones::delete_address(connection, by, event.kind, identifier, at)?;
+                    }
+                    remove::remove_row(connection, changed, row, DiscardReason::Deleted)?;
+                }
+                connection
+                    .prepare_cached("DELETE FROM review_queue WHERE id = ?1 AND pubkey = ?2")?
+                    .execute([id.0, by.0])?;
+                tombstones::delete_id(connection, &id, by, request.created_at)?;
+                gone(&id);
+            }
+            Deleted::Address { kind, identifier } => {
+                let until = request.created_at;
+                if let Some(row) = deletion_targets::version(connection, by, kind, identifier)? {
+                    let event = remove::read_event(connection, row)?;
+                    deletion_targets::remember(connection, row, &event, request.created_at)?;
+                }
+                remove::remove_older_version(connection, changed, by, kind, identifier, until)?;
+                tombstones::delete_address(connection, by, kind, identifier, until)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Applies a request to vanish. The request itself stays, if it is stored.
+pub(crate) fn vanish(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    author: u32,
+    request: &Event,
+) -> rusqlite::Result<()> {
+    let (key, until) = (&request.pubkey, request.created_at);
+    tombstones::vanish(connection, key, until)?;
+    list_versions::vanish(connection, request)?;
+    connection
+        .prepare_cached(
+            "DELETE FROM review_queue WHERE pubkey = ?1 AND json ->> 'created_at' <= ?2",
+        )?
+        .execute((key.0, until.cast_signed()))?;
+    remove::remove_author_events(connection, changed, author, key, until, &[request.id])
+}
+
+/// Restricts a deletion request to the topics that it may enter, because one of its targets may have been
+/// committed after the pipeline checked them. `None` if nothing changes.
+pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Result<Option<Write>> {
+    let Write { event, placement, origin, in_flight, .. } = write;
+    // If a topic delivered the request, it is already known there.
+    if event.kind != kinds::DELETION || placement.audience.is_private() || origin.topic().is_some()
+    {
+        return Ok(None);
+    }
+    let targets = deletion_targets::related(connection, event)?.affected;
+    let Some(mut limit) = limit_of_deletion(event, &targets) else { return Ok(None) };
+    limit.topics.retain(|topic| placement.topics.contains(topic));
+    if limit.topics.is_empty() {
+        limit.audience = Audience::Parties;
+    }
+    Ok(Some(Write {
+        event: event.clone(),
+        placement: limit,
+        is_known: false,
+        hold: None,
+        vanish: false,
+        in_flight: *in_flight,
+        origin: origin.clone(),
+        // The original write sends the reply.
+        done: Box::new(drop),
+    }))
+}
+
+/// Writes something in this commit when a client sent a known or deleted event that it may not be allowed to
+/// read. Otherwise a faster OK than for a new event would reveal that it is known.
+pub(crate) fn equalize_timing(
+    connection: &Connection,
+    write: &Write,
+    committed: WriteOutcome,
+) -> rusqlite::Result<()> {
+    let Origin::Client { viewer, .. } = &write.origin else { return Ok(()) };
+    let may_reveal = match committed {
+        WriteOutcome::Duplicate => {
+            viewer.may_read_placed(&write.event, &write.placement)
+                && write.event.kind != kinds::DELETION
+        }
+        WriteOutcome::Deleted => false,
+        _ => true,
+    };
+    if !may_reveal {
+        connection
+            .prepare_cached(
+                "INSERT INTO state (name, value) VALUES ('hidden_duplicates', 1) \
+                 ON CONFLICT DO UPDATE SET value = value + 1",
+            )?
+            .execute([])?;
+    }
+    Ok(())
+}
+
+/// Values of `requests` in the table `state`: all stored requests are applied; deletion requests are also
+/// restricted to the audience of their targets.
+const CARRIED_OUT: i64 = 1;
+const RESTRICTED: i64 = 2;
+
+/// Applies stored requests that earlier versions did not apply or restrict. Runs once, in one transaction.
+/// Skips requests to vanish from specific relays, because whether they apply here is decided when they
+/// arrive.
+pub(crate) fn apply_stored_requests(connection: &mut Connection) -> rusqlite::Result<()> {
+    let done: Option<i64> = connection
+        .query_row("SELECT value FROM state WHERE name = 'requests'", [], |row| row.get(0))
+        .optional()?;
+    if done == Some(RESTRICTED) {
+        return Ok(());
+    }
+    let is_carried_out = done == Some(CARRIED_OUT);
+    let transaction = connection.transaction()?;
+    // The store is not open yet, so topic versions need no update.
+    let changed = ChangeTracker::default();
+    let requests: Vec<(i64, u32)> = {
+        let sql = "SELECT row, author FROM events WHERE kind IN (?1, ?2) ORDER BY row";
+        let mut statement = transaction.prepare(sql)?;
+        let rows = statement
+            .query_map([kinds::DELETION, kinds::VANISH], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        rows.collect::<rusqlite::Result<_>>()?
+    };
+    for (row, author) in requests {
+        let json: Option<Box<str>> = transaction
+            .prepare_cached("SELECT json FROM events WHERE row = ?1")?
+            .query_row([row], |found| found.get(0))
+            .optional()?;
+        // A request that was removed by another one, or is unreadable, has no effect.
+        let Some(Ok(request)) = json.map(|json| Event::parse(&json)) else { continue };
+        match request.kind {
+            kinds::DELETION => {
+                deletion_targets::restrict_stored(&transaction, &changed, row, &request)?;
+                if !is_carried_out {
+                    delete(&transaction, &changed, &request, |_| {})?;
+                }
+            }
+            _ if !is_carried_out && request.asks_all_relays_to_vanish() => {
+                vanish(&transaction, &changed, author, &request)?
+            }
+            _ => {}
+        }
+    }
+    changed.totals.write(&transaction)?;
+    transaction.execute(
+        "INSERT OR REPLACE INTO state (name, value) VALUES ('requests', ?1)",
+        [RESTRICTED],
+    )?;
+    transaction.commit()
+}

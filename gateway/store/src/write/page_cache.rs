@@ -1,0 +1,114 @@
+//! The writer's page cache: small as a rule, large during an import, and empty when nothing is written.
+
+use std::time::Duration;
+
+use nostr_gateway_sys::allocator;
+use rusqlite::Connection;
+
+use super::group_commit::MAX_GROUP;
+
+/// For pages that consecutive commits change. The kernel caches the others.
+const USUAL_KIB: i64 = 4_000;
+/// The commits of an import change far more pages. With the usual size, an import is 8 % slower.
+const IMPORT_KIB: i64 = 32_000;
+/// A commit may hold this much in changed pages, because those that spill to the log are often written twice.
+const SPILL_KIB: i64 = 8_000;
+/// Memory is released after this many commands, and this long without any.
+const RELEASE_AFTER_WRITES: usize = 4_096;
+const RELEASE_DELAY: Duration = Duration::from_secs(2);
+
+/// Adapts the size of the cache to the commits.
+#[derive(Default)]
+pub(crate) struct PageCache {
+    /// Commands since the last release.
+    writes: usize,
+    is_large: bool,
+}
+
+impl PageCache {
+    /// Gives a new connection the usual sizes.
+    pub fn configure(connection: &Connection) -> rusqlite::Result<()> {
+        connection.pragma_update(None, "cache_size", -USUAL_KIB)?;
+        connection.pragma_update(None, "cache_spill", -SPILL_KIB)
+    }
+
+    /// Notes a commit of this many commands.
+    pub(super) fn committed(&mut self, connection: &Connection, commands: usize) {
+        self.writes += commands;
+        // Only imports make larger groups.
+        if commands > MAX_GROUP && !self.is_large {
+            self.is_large = true;
+            resize(connection, IMPORT_KIB);
+        }
+    }
+
+    /// After how long without a command to call [`Self::release`], if that is worthwhile.
+    pub(super) fn release_delay(&self) -> Option<Duration> {
+        (self.is_large || self.writes >= RELEASE_AFTER_WRITES).then_some(RELEASE_DELAY)
+    }
+
+    /// Empties the cache and returns free memory of this process to the system. Takes milliseconds; pages are
+    /// read again when needed.
+    pub(super) fn release(&mut self, connection: &Connection) {
+        if std::mem::take(self).is_large {
+            resize(connection, USUAL_KIB);
+        }
+        if let Err(error) = connection.execute_batch("PRAGMA shrink_memory") {
+            tracing::debug!(%error, "cannot shrink the page cache");
+        }
+        allocator::release_now();
+    }
+}
+
+fn resize(connection: &Connection, kib: i64) {
+    if let Err(error) = connection.pragma_update(None, "cache_size", -kib) {
+        tracing::debug!(%error, "cannot resize the page cache");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(unsafe_code, reason = "the only way to read the size of a cache")]
+
+    use rusqlite::ffi;
+
+    use super::*;
+
+    fn cached(connection: &Connection) -> i32 {
+        let (mut now, mut max) = (0, 0);
+        // SAFETY: the connection is open, and both pointers refer to local variables.
+        let code = unsafe {
+            let (handle, what) = (connection.handle(), ffi::SQLITE_DBSTATUS_CACHE_USED);
+            ffi::sqlite3_db_status(handle, what, &mut now, &mut max, 0)
+        };
+        assert_eq!(code, ffi::SQLITE_OK);
+        now
+    }
+
+    #[test]
+    fn the_cache_is_large_only_during_an_import() {
+        let dir = tempfile::tempdir().unwrap();
+        let connection = Connection::open(dir.path().join("db")).unwrap();
+        PageCache::configure(&connection).unwrap();
+        connection
+            .execute_batch("CREATE TABLE t (x); INSERT INTO t VALUES (zeroblob(20000000))")
+            .unwrap();
+        let cached_after_a_commit = || {
+            connection.execute("UPDATE t SET x = randomblob(20000000)", []).unwrap();
+            cached(&connection)
+        };
+        let mut cache = PageCache::default();
+        cache.committed(&connection, MAX_GROUP);
+        assert_eq!(cache.release_delay(), None);
+        assert!(cached_after_a_commit() < 10_000_000);
+
+        cache.committed(&connection, MAX_GROUP + 1);
+        assert_eq!(cache.release_delay(), Some(RELEASE_DELAY));
+        assert!(cached_after_a_commit() > 20_000_000);
+
+        cache.release(&connection);
+        assert_eq!(cache.release_delay(), None);
+        assert!(cached(&connection) < 200_000);
+        assert!(cached_after_a_commit() < 10_000_000);
+    }
+}

@@ -1,0 +1,78 @@
+//! The sending side of the writer's queue. Closing the store removes it.
+
+use std::thread::JoinHandle;
+
+use crossbeam_channel::Sender;
+use nostr_gateway_pipeline::{Removal, StoreError, Write};
+use parking_lot::{Mutex, RwLock};
+use rusqlite::Connection;
+
+use super::backpressure::Backpressure;
+use crate::memory::topic_versions::ChangeTracker;
+
+/// A command for the writer. All changes of the database go through its queue.
+pub(crate) enum WriteCommand {
+    /// Boxed, because the queue allocates space for all events in flight at the start.
+    Write(Box<Write>),
+    Remove(Removal, Answer),
+    /// Events selected by retention or expiry; already removed ones are skipped.
+    Evict(Vec<i64>, Answer),
+    /// A small change of other tables, as part of the next commit.
+    Run(Change, Answer),
+}
+
+/// Returns the number of removed rows, and marks the topics whose discarded events it changed.
+pub(crate) type Change = Box<dyn Fn(&Connection, &ChangeTracker) -> rusqlite::Result<u64> + Send>;
+
+/// Called once, after the commit or on failure, with the number of removed events.
+pub(crate) type Answer = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
+
+pub(crate) struct WriteQueue {
+    pub backpressure: Backpressure,
+    queue: RwLock<Option<Sender<WriteCommand>>>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl WriteQueue {
+    pub fn new(queue: Sender<WriteCommand>, thread: JoinHandle<()>) -> Self {
+        Self {
+            backpressure: Backpressure::new(),
+            queue: RwLock::new(Some(queue)),
+            thread: Mutex::new(Some(thread)),
+        }
+    }
+
+    /// Queues a command; blocks while the queue is full.
+    pub fn send(&self, order: WriteCommand) -> Result<(), StoreError> {
+        let queue = self.queue.read().clone();
+        let closed = || StoreError("the store is closed".to_owned());
+        queue.ok_or_else(closed)?.send(order).map_err(|_| closed())
+    }
+
+    /// Queues a command unless the queue is full.
+    pub fn try_send(&self, order: WriteCommand) -> bool {
+        let queue = self.queue.read();
+        queue.as_ref().is_some_and(|queue| queue.try_send(order).is_ok())
+    }
+
+    /// Queues a command and waits for its result. Must not run on an async worker thread.
+    pub fn send_and_wait(
+        &self,
+        order: impl FnOnce(Answer) -> WriteCommand,
+    ) -> Result<u64, StoreError> {
+        let (answer, result) = crossbeam_channel::bounded(1);
+        self.send(order(Box::new(move |reply| drop(answer.send(reply)))))?;
+        result.recv().map_err(|_| StoreError("the store is closed".to_owned()))?
+    }
+
+    /// Whether the writer thread is running.
+    pub fn is_open(&self) -> bool {
+        let thread = self.thread.lock();
+        thread.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    pub fn close(&self) -> Option<JoinHandle<()>> {
+        self.queue.write().take();
+        self.thread.lock().take()
+    }
+}

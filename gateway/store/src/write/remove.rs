@@ -1,0 +1,192 @@
+//! Removes events that were replaced, deleted, banned or evicted, or whose author vanished.
+
+use nostr_gateway_pipeline::{DiscardReason, Removal};
+use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
+use rusqlite::{Connection, OptionalExtension, params};
+
+use crate::{
+    discarded, event_rows,
+    memory::{MemoryIndex, topic_versions::ChangeTracker},
+    owners::unfetched,
+    removed_private,
+    tag_keys::{tag_key, tag_keys},
+    totals::WHOLE_STORE,
+};
+
+/// Removes an event with its index rows, and records its id as discarded. Its later log entries remain;
+/// readers skip them. Returns whether the event existed.
+pub(crate) fn remove_row(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    row: i64,
+    why: DiscardReason,
+) -> rusqlite::Result<bool> {
+    let Some(json) = connection
+        .prepare_cached("SELECT json FROM events WHERE row = ?1")?
+        .query_row([row], |found| found.get::<_, Box<str>>(0))
+        .optional()?
+    else {
+        return Ok(false);
+    };
+    let event = parse(&json)?;
+    changed.totals.remove(WHOLE_STORE, event.kind, json.len());
+    let created_at = event.created_at.cast_signed();
+    let mut statement = connection
+        .prepare_cached("DELETE FROM tags WHERE key = ?1 AND created_at = ?2 AND event = ?3")?;
+    for key in tag_keys(&event) {
+        statement.execute(params![key, created_at, row])?;
+    }
+    discarded::add_row(connection, row, &event, why)?;
+    removed_private::add(connection, row, &event, why)?;
+    if event.kind == kinds::GIFT_WRAP {
+        unfetched::remove(connection, &event.id)?;
+    }
+    if why == DiscardReason::Removed {
+        discarded::add_removed(connection, &event)?;
+    }
+    let mut leave = connection.prepare_cached(
+        "DELETE FROM memberships WHERE topic IN (SELECT topic FROM topics) \
+         AND created_at = ?1 AND event = ?2 RETURNING topic",
+    )?;
+    for topic in leave.query_map([created_at, row], |found| found.get(0))? {
+        let topic = topic?;
+        changed.topic(topic);
+        changed.totals.remove(topic, event.kind, json.len());
+    }
+    connection.prepare_cached("DELETE FROM events WHERE row = ?1")?.execute([row])?;
+    changed.removed(row);
+    Ok(true)
+}
+
+/// Reads a stored event.
+pub(crate) fn read_event(connection: &Connection, row: i64) -> rusqlite::Result<Event> {
+    let json: Box<str> = connection
+        .prepare_cached("SELECT json FROM events WHERE row = ?1")?
+        .query_row([row], |found| found.get(0))?;
+    parse(&json)
+}
+
+pub(crate) fn parse(json: &str) -> rusqlite::Result<Event> {
+    // It was parsed before it was stored, so an error means that another program changed the file.
+    Event::parse(json).map_err(|_| rusqlite::Error::InvalidQuery)
+}
+
+/// Removes the events that an operator selected.
+pub(crate) fn remove_requested(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    changed: &ChangeTracker,
+    removal: &Removal,
+) -> rusqlite::Result<u64> {
+    match removal {
+        Removal::Event(id) => {
+            connection.execute("DELETE FROM review_queue WHERE id = ?1", [id.0])?
+        }
+        Removal::Author { key, .. } => {
+            connection.execute("DELETE FROM review_queue WHERE pubkey = ?1", [key.0])?
+        }
+        Removal::Events(_) => 0,
+    };
+    match removal {
+        Removal::Event(id) => match event_rows::row_of(connection, id)? {
+            Some(found) => {
+                remove_row(connection, changed, found, DiscardReason::Banned).map(u64::from)
+            }
+            None => Ok(0),
+        },
+        Removal::Author { key, keep } => match memory.author(connection, key)? {
+            Some(author) => {
+                of_author(connection, changed, author, i64::MAX, keep, DiscardReason::Banned)
+            }
+            None => Ok(0),
+        },
+        Removal::Events(ids) => {
+            let mut removed = 0;
+            for id in ids {
+                if let Some(found) = event_rows::row_of(connection, id)? {
+                    removed +=
+                        u64::from(remove_row(connection, changed, found, DiscardReason::Removed)?);
+                }
+            }
+            Ok(removed)
+        }
+    }
+}
+
+/// Removes all events of an author who vanished, and gift wraps addressed to them, up to a time (NIP-62).
+/// Keeps the events in `keep`, which is sorted.
+pub(crate) fn remove_author_events(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    author: u32,
+    key: &PublicKey,
+    until: u64,
+    keep: &[EventId],
+) -> rusqlite::Result<()> {
+    let until = until.cast_signed();
+    of_author(connection, changed, author, until, keep, DiscardReason::Vanished)?;
+    let mut statement =
+        connection.prepare_cached("SELECT event FROM tags WHERE key = ?1 AND created_at <= ?2")?;
+    let key_text = key.to_string();
+    let tagged: Vec<i64> = statement
+        .query_map(params![tag_key(b'p', &key_text), until], |found| found.get(0))?
+        .collect::<rusqlite::Result<_>>()?;
+    for found in tagged {
+        let kind: Option<u16> = connection
+            .prepare_cached("SELECT kind FROM events WHERE row = ?1")?
+            .query_row([found], |kind| kind.get(0))
+            .optional()?;
+        if kind == Some(kinds::GIFT_WRAP)
+            && read_event(connection, found)?.tag_values("p").any(|p| p == key_text)
+        {
+            remove_row(connection, changed, found, DiscardReason::Vanished)?;
+        }
+    }
+    Ok(())
+}
+
+fn of_author(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    author: u32,
+    until: i64,
+    keep: &[EventId],
+    why: DiscardReason,
+) -> rusqlite::Result<u64> {
+    let mut statement = connection.prepare_cached(
+        "SELECT row, id FROM events INDEXED BY events_by_author \
+         WHERE author = ?1 AND created_at <= ?2",
+    )?;
+    let rows: Vec<(i64, EventId)> = statement
+        .query_map(params![author, until], |found| Ok((found.get(0)?, EventId(found.get(1)?))))?
+        .collect::<rusqlite::Result<_>>()?;
+    let mut removed = 0;
+    for (found, id) in &rows {
+        if keep.binary_search(id).is_err() {
+            removed += u64::from(remove_row(connection, changed, *found, why)?);
+        }
+    }
+    Ok(removed)
+}
+
+/// Removes the stored version of an addressable or replaceable event, if it is not newer than the request.
+pub(crate) fn remove_older_version(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    key: &PublicKey,
+    kind: u16,
+    identifier: &str,
+    until: u64,
+) -> rusqlite::Result<()> {
+    let held: Option<i64> = connection
+        .prepare_cached(
+            "SELECT row FROM events WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) \
+             AND kind = ?2 AND identifier = ?3 AND created_at <= ?4",
+        )?
+        .query_row(params![key.0, kind, identifier, until.cast_signed()], |found| found.get(0))
+        .optional()?;
+    if let Some(held) = held {
+        remove_row(connection, changed, held, DiscardReason::Deleted)?;
+    }
+    Ok(())
+}

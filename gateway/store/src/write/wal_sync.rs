@@ -1,0 +1,368 @@
+//! Syncs the write-ahead log (WAL) to disk after each commit.
+//!
+//! With `synchronous = FULL`, SQLite would sync within the commit, and live subscriptions and topics would
+//! wait for the disk. So SQLite runs with `NORMAL`, and this module syncs once the events are visible, but
+//! before they are acknowledged. A power failure still loses only the newest commits, never earlier ones.
+//!
+//! After a failed sync, the kernel considers the lost pages written, and the next sync succeeds without them.
+//! So the whole log is rewritten before the next commit or checkpoint.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use nostr_gateway_pipeline::Seq;
+use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, config::DbConfig};
+
+use crate::{config::Durability, sqlite};
+
+/// SQLite continues to write to a deleted log, but a restart would not find it.
+const DELETED: &str = "the write-ahead log (gateway.db-wal) was deleted by another program; restart the \
+                       gateway, which saves its content";
+
+/// The number of hard links to a file.
+#[cfg(unix)]
+fn names(file: &File) -> io::Result<u64> {
+    Ok(std::os::unix::fs::MetadataExt::nlink(&file.metadata()?))
+}
+
+/// On other systems, an open file cannot be deleted.
+#[cfg(not(unix))]
+fn names(_: &File) -> io::Result<u64> {
+    Ok(0)
+}
+
+type Flush = Box<dyn Fn() -> io::Result<()> + Send>;
+
+/// Bytes of the log that are rewritten at a time.
+const REWRITE_CHUNK: usize = 256 << 10;
+/// How long the start waits for another program's write lock.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Syncs the writer's commits to disk.
+pub(crate) struct WalSync {
+    /// `None` with [`Durability::Normal`], which does not sync commits.
+    flush: Option<Flush>,
+    log: Option<Arc<Log>>,
+    on_disk: DurableSeq,
+}
+
+struct Log {
+    file: File,
+    /// Whether the file system counts hard links; some do not.
+    counts_names: bool,
+}
+
+impl Log {
+    fn is_deleted(&self) -> io::Result<bool> {
+        Ok(self.counts_names && names(&self.file)? == 0)
+    }
+}
+
+/// Which commits are on disk. Shared with the duplicate check and with everything that runs checkpoints.
+#[derive(Clone, Default)]
+pub(crate) struct DurableSeq(Arc<State>);
+
+#[derive(Default)]
+struct State {
+    /// Everything up to this sequence number is on disk. 0 until a flush succeeds, at the start and after a
+    /// failure.
+    newest: AtomicU64,
+    /// A flush has failed, and the log was not rewritten since.
+    is_in_doubt: AtomicBool,
+}
+
+impl DurableSeq {
+    /// Whether this sequence number is on disk. Later events must not be acknowledged yet.
+    pub fn has(&self, position: Seq) -> bool {
+        position <= self.0.newest.load(Ordering::Acquire)
+    }
+
+    /// Whether the disk may lack a part of the log. A power failure during a checkpoint would then damage the
+    /// database.
+    pub fn is_in_doubt(&self) -> bool {
+        self.0.is_in_doubt.load(Ordering::Acquire)
+    }
+
+    /// Records that a write or flush has failed.
+    pub fn doubt(&self) {
+        self.0.is_in_doubt.store(true, Ordering::Release);
+    }
+
+    /// The same for a failed checkpoint, which may have failed to flush the log.
+    pub fn doubt_after(&self, error: &rusqlite::Error) {
+        if error.sqlite_error_code() == Some(ErrorCode::SystemIoFailure) {
+            self.doubt();
+        }
+    }
+}
+
+/// Why a commit, a flush or the rewriting of the log failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unsettled {
+    #[error("the database failed: {0}")]
+    Database(#[from] rusqlite::Error),
+    #[error("the disk failed: {0}")]
+    Disk(#[from] io::Error),
+}
+
+impl WalSync {
+    /// Opens the write-ahead log of an open database.
+    pub fn open(log: &Path, durability: Durability, on_disk: DurableSeq) -> io::Result<Self> {
+        // Closing this handle drops the locks on the log, but there are none. SQLite
+        // locks the database file and the shared memory (`-shm`) in WAL mode.
+        #[allow(clippy::disallowed_methods, reason = "not a database")]
+        let file = File::options().read(true).write(true).open(log)?;
+        let log = Arc::new(Log { counts_names: names(&file)? > 0, file });
+        if durability == Durability::Normal {
+            return Ok(Self { flush: None, log: Some(log), on_disk });
+        }
+        let flushed = log.clone();
+        let flush = move || {
+            sqlite::flush(&flushed.file)?;
+            if flushed.is_deleted()? {
+                return Err(io::Error::other(DELETED));
+            }
+            Ok(())
+        };
+        Ok(Self { flush: Some(Box::new(flush)), log: Some(log), on_disk })
+    }
+
+    /// Syncs all commits to disk; `newest` is the last sequence number.
+    ///
+    /// # Errors
+    /// When that fails. Then call [`Self::recover_after_failure`] before the next commit.
+    pub fn flush(&self, newest: Seq) -> io::Result<()> {
+        let flushed = self.flush.as_ref().map_or(Ok(()), |flush| flush());
+        if flushed.is_err() {
+            self.on_disk.doubt();
+        }
+        self.on_disk.0.newest.store(if flushed.is_ok() { newest } else { 0 }, Ordering::Release);
+        flushed
+    }
+
+    /// Rewrites the log if a flush has failed.
+    ///
+    /// # Errors
+    /// When that fails; the log is still in doubt then.
+    pub fn recover_after_failure(&self, connection: &mut Connection) -> Result<(), Unsettled> {
+        if !self.on_disk.is_in_doubt() {
+            return Ok(());
+        }
+        if let Some(log) = &self.log {
+            rewrite(connection, &log.file)?;
+            if log.is_deleted()? {
+                save_deleted(connection)?;
+            } else {
+                tracing::info!("committed events are synced to disk again");
+            }
+        }
+        self.on_disk.0.is_in_doubt.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    #[cfg(test)]
+    pub fn with(flush: impl Fn() -> io::Result<()> + Send + 'static, on_disk: DurableSeq) -> Self {
+        Self { flush: Some(Box::new(flush)), log: None, on_disk }
+    }
+}
+
+/// Rewrites the log of a killed gateway, because its last flush may have failed. Must be called before SQLite
+/// opens the database and copies the log.
+pub(crate) fn settle_at_start(database: &Path) -> Result<(), Unsettled> {
+    let [log, ..] = sqlite::files(database);
+    if !fs::metadata(&log).is_ok_and(|found| found.len() > 0) {
+        return Ok(());
+    }
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let mut connection = Connection::open_with_flags(database, flags)?;
+    connection.busy_timeout(START_TIMEOUT)?;
+    sqlite::flush_checkpoints(&connection)?;
+    // Closing the connection copies the log, which must not happen after a failure.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "not a database: its log, which SQLite never locks"
+    )]
+    rewrite(&mut connection, &File::options().read(true).write(true).open(log)?)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
+    Ok(())
+}
+
+/// Overwrites the log with its own content, so that the kernel writes all of it to disk again.
+fn rewrite(connection: &mut Connection, log: &File) -> Result<(), Unsettled> {
+    // Keeps other writers out.
+    let lock = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    let mut chunk = vec![0; REWRITE_CHUNK];
+    let mut at = 0;
+    loop {
+        let length = read_at(log, &mut chunk, at)?;
+        if length == 0 {
+            break;
+        }
+        write_at(log, chunk.get(..length).unwrap_or_default(), at)?;
+        at += length as u64;
+    }
+    sqlite::flush(log)?;
+    Ok(lock.rollback()?)
+}
+
+#[cfg(unix)]
+fn read_at(file: &File, chunk: &mut [u8], offset: u64) -> io::Result<usize> {
+    std::os::unix::fs::FileExt::read_at(file, chunk, offset)
+}
+
+#[cfg(unix)]
+fn write_at(file: &File, chunk: &[u8], offset: u64) -> io::Result<()> {
+    std::os::unix::fs::FileExt::write_all_at(file, chunk, offset)
+}
+
+#[cfg(not(unix))]
+fn read_at(mut file: &File, chunk: &mut [u8], offset: u64) -> io::Result<usize> {
+    use io::{Read, Seek};
+    file.seek(io::SeekFrom::Start(offset))?;
+    file.read(chunk)
+}
+
+#[cfg(not(unix))]
+fn write_at(mut file: &File, chunk: &[u8], offset: u64) -> io::Result<()> {
+    use io::{Seek, Write};
+    file.seek(io::SeekFrom::Start(offset))?;
+    file.write_all(chunk)
+}
+
+/// Copies a deleted log into the database.
+fn save_deleted(connection: &Connection) -> rusqlite::Result<()> {
+    let busy: i64 =
+        connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
+    if busy == 0 {
+        return Ok(());
+    }
+    let busy = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY);
+    Err(rusqlite::Error::SqliteFailure(busy, None))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use super::*;
+
+    fn open(database: &Path) -> Connection {
+        let connection = Connection::open(database).unwrap();
+        connection.pragma_update(None, "journal_mode", "WAL").unwrap();
+        connection.busy_timeout(Duration::ZERO).unwrap();
+        connection
+    }
+
+    #[test]
+    fn flushing_the_log_makes_commits_durable() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = dir.path().join("db");
+        let connection = open(&database);
+        connection.execute_batch("CREATE TABLE t (x)").unwrap();
+        let on_disk = DurableSeq::default();
+        assert!(!on_disk.has(1));
+        let log = sqlite::log_of(&connection);
+        WalSync::open(&log, Durability::Full, on_disk.clone()).unwrap().flush(7).unwrap();
+        assert!(on_disk.has(7) && !on_disk.has(8));
+        WalSync::open(&log, Durability::Normal, on_disk.clone()).unwrap().flush(8).unwrap();
+        assert!(on_disk.has(8));
+        // A missing log is not created, because SQLite would not use it.
+        let elsewhere = dir.path().join("elsewhere");
+        for durability in [Durability::Full, Durability::Normal] {
+            assert!(WalSync::open(&elsewhere, durability, on_disk.clone()).is_err());
+        }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_deleted_log_is_detected_and_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = dir.path().join("db");
+        let mut writer = open(&database);
+        writer.execute_batch("CREATE TABLE t (x)").unwrap();
+        let (log, on_disk) = (sqlite::log_of(&writer), DurableSeq::default());
+        let disk = WalSync::open(&log, Durability::Full, on_disk.clone()).unwrap();
+        disk.flush(1).unwrap();
+        std::fs::remove_file(log).unwrap();
+        writer.execute_batch("INSERT INTO t VALUES (1)").unwrap();
+        let error = disk.flush(2).unwrap_err().to_string();
+        assert!(error.contains("was deleted") && !on_disk.has(2), "{error}");
+        disk.recover_after_failure(&mut writer).unwrap();
+        // Without the log, the database file is complete.
+        let copy = dir.path().join("copy");
+        std::fs::copy(&database, &copy).unwrap();
+        let count = |row: &rusqlite::Row<'_>| row.get::<_, i64>(0);
+        assert_eq!(open(&copy).query_row("SELECT count(*) FROM t", [], count).unwrap(), 1);
+    }
+
+    #[test]
+    fn the_log_is_rewritten_after_a_failure_and_after_a_crash() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = dir.path().join("db");
+        let mut writer = open(&database);
+        writer.execute_batch("CREATE TABLE t (x); INSERT INTO t VALUES (1)").unwrap();
+        let (log, on_disk) = (sqlite::log_of(&writer), DurableSeq::default());
+        let disk = WalSync::open(&log, Durability::Full, on_disk.clone()).unwrap();
+        let before = fs::read(&log).unwrap();
+        let written = || {
+            // Any write changes this time.
+            File::options().write(true).open(&log).unwrap().set_modified(UNIX_EPOCH).unwrap();
+            move |log: &Path| fs::metadata(log).unwrap().modified().unwrap() > UNIX_EPOCH
+        };
+        let is_written = written();
+        disk.recover_after_failure(&mut writer).unwrap();
+        assert!(!is_written(&log), "nothing has failed");
+        on_disk.doubt();
+        // Another writer blocks it, a reader does not.
+        let other = open(&database);
+        other.execute_batch("BEGIN IMMEDIATE").unwrap();
+        assert!(
+            disk.recover_after_failure(&mut writer).is_err()
+                && on_disk.is_in_doubt()
+                && !is_written(&log)
+        );
+        other.execute_batch("ROLLBACK; BEGIN; SELECT * FROM t").unwrap();
+        disk.recover_after_failure(&mut writer).unwrap();
+        assert!(!on_disk.is_in_doubt() && is_written(&log));
+        assert_eq!(fs::read(&log).unwrap(), before);
+
+        // The files of a killed gateway.
+        let copy = dir.path().join("copy");
+        for (from, to) in [(&database, copy.clone()), (&log, dir.path().join("copy-wal"))] {
+            fs::copy(from, to).unwrap();
+        }
+        settle_at_start(&copy).unwrap();
+        let count = |row: &rusqlite::Row<'_>| row.get::<_, i64>(0);
+        assert_eq!(open(&copy).query_row("SELECT count(*) FROM t", [], count).unwrap(), 1);
+        settle_at_start(&dir.path().join("absent")).unwrap();
+    }
+
+    #[test]
+    fn after_a_failed_flush_the_log_is_in_doubt_until_rewritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = open(&dir.path().join("db"));
+        let on_disk = DurableSeq::default();
+        let disk = WalSync::with(|| Err(io::Error::other("no")), on_disk.clone());
+        disk.flush(10).unwrap_err();
+        assert!(on_disk.is_in_doubt() && !on_disk.has(1));
+        disk.recover_after_failure(&mut writer).unwrap();
+        assert!(!on_disk.is_in_doubt() && !on_disk.has(1));
+        // A checkpoint flushes the log, too.
+        for (code, is_in_doubt) in
+            [(rusqlite::ffi::SQLITE_FULL, false), (rusqlite::ffi::SQLITE_IOERR_FSYNC, true)]
+        {
+            let error = rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(code), None);
+            on_disk.doubt_after(&error);
+            assert_eq!(on_disk.is_in_doubt(), is_in_doubt);
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! The writer thread: takes commands from the queue, commits them in groups and reports the results.
+
+use std::{sync::Arc, time::Instant};
+
+use super::{
+    commit::{WriteResult, Writer},
+    disk_space::{self, DiskSpace},
+    group_commit::GroupCommit,
+    name_ids::NameIds,
+    outage::{Cause, Failing, Outage},
+    page_cache::PageCache,
+    queue::{Answer, WriteCommand},
+    tag_batch::TagBatch,
+    wal_batch::WalBatcher,
+    wal_sync::{Unsettled, WalSync},
+};
+use crate::memory::{MemoryIndex, recent_log::RecentLog, topic_versions::ChangeTracker};
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use nostr_gateway_pipeline::{StoreError, WriteOutcome, metrics::Metrics};
+use rusqlite::{Connection, config::DbConfig};
+
+/// What the writer shares with the rest of the store.
+pub(crate) struct Shared {
+    pub tail: Arc<RecentLog>,
+    pub memory: Arc<MemoryIndex>,
+    /// Why events currently cannot be stored.
+    pub failing: Arc<Failing>,
+    pub metrics: Arc<Metrics>,
+    /// See [`crate::StorageConfig`].
+    pub batch_log_writes: bool,
+}
+
+/// Runs until the queue is closed and empty.
+pub(crate) fn run(
+    mut connection: Connection,
+    disk: &WalSync,
+    mut space: DiskSpace,
+    queue: &Receiver<WriteCommand>,
+    shared: &Shared,
+) {
+    let mut writer = Writer {
+        memory: &shared.memory,
+        tail: &shared.tail,
+        topics: NameIds::topics(),
+        origins: NameIds::origins(),
+        head: *shared.tail.head().borrow(),
+        changed: ChangeTracker::default(),
+        new_tags: TagBatch::default(),
+        frames: if shared.batch_log_writes {
+            WalBatcher::of(&connection).unwrap_or_else(|_| WalBatcher::off())
+        } else {
+            WalBatcher::off()
+        },
+    };
+    let (mut group, mut groups) = (Vec::new(), GroupCommit::default());
+    let mut cache = PageCache::default();
+    let mut outage = Outage::new(&shared.failing);
+    if !space.recover(&connection) {
+        outage.failed(Cause::DiskFull, &LITTLE_SPACE);
+    }
+    loop {
+        let received = next(queue, &connection, &mut cache, outage.next_attempt());
+        if outage.next_attempt().is_some_and(|attempt| Instant::now() >= attempt) {
+            // First, because `recover` copies no log that is in doubt. `store` reports a failure.
+            let _ = disk.recover_after_failure(&mut connection);
+            let has_space = !outage.is_disk_full() || space.recover(&connection);
+            let attempt = match has_space {
+                true => writer.store(&mut connection, disk, shared, &mut vec![trial()], |_| None),
+                false => Err(Failure { cause: Cause::DiskFull, why: LITTLE_SPACE.to_owned() }),
+            };
+            match attempt {
+                Ok(_) => outage.end(),
+                Err(failure) => outage.failed(failure.cause, &failure.why),
+            }
+        }
+        let first = match received {
+            Ok(order) => order,
+            Err(RecvTimeoutError::Timeout) => continue,
+            Err(RecvTimeoutError::Disconnected) => break,
+        };
+        if let Some(search) = shared.memory.search.get() {
+            search.lag().throttle_writer();
+        }
+        groups.next_group(first, queue, &mut group);
+        let bytes = group.iter().map(event_bytes).sum();
+        if !outage.is_disk_full() && !space.has_room_for(bytes, &connection) {
+            outage.failed(Cause::DiskFull, &LITTLE_SPACE);
+        }
+        if !outage.is_disk_full() {
+            let more = |group: &[WriteCommand]| groups.extend(queue, group);
+            let stored = writer.store(&mut connection, disk, shared, &mut group, more);
+            cache.committed(&connection, group.len());
+            match stored {
+                Ok(outcomes) => {
+                    outage.end();
+                    // An import may have added events.
+                    let bytes = group.iter().map(event_bytes).sum();
+                    for (order, outcome) in group.drain(..).zip(outcomes) {
+                        order.answer(Ok(outcome));
+                    }
+                    space.stored(bytes, &connection);
+                }
+                Err(Failure { cause: Cause::DiskFull, why }) => {
+                    outage.failed(Cause::DiskFull, &why);
+                }
+                Err(Failure { cause, why }) => {
+                    outage.failed(cause, &why);
+                    outage.refused(group.len());
+                    shared.metrics.store_failures.inc_by(group.len() as u64);
+                    for order in group.drain(..) {
+                        order.answer(Err(StoreError(why.clone())));
+                    }
+                }
+            }
+        }
+        // On a full disk, events are refused; other commands may use the reserve.
+        let mut refused = 0;
+        for order in group.drain(..) {
+            if matches!(order, WriteCommand::Write(_)) {
+                order.answer(Err(StoreError(StoreError::DISK_FULL.to_owned())));
+                refused += 1;
+            } else if writer.store_in_reserve(&mut connection, disk, shared, &space, order) {
+                outage.retry_now();
+            }
+        }
+        outage.refused(refused);
+        shared.metrics.store_failures.inc_by(refused as u64);
+    }
+    if outage.is_disk_full() && disk.recover_after_failure(&mut connection).is_ok() {
+        // The next start needs the reserve.
+        space.recover(&connection);
+    }
+    // Leaves everything in the database file. An active reader prevents this; then the next start does it.
+    let copied = disk
+        .recover_after_failure(&mut connection)
+        .and_then(|()| Ok(connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?));
+    if let Err(error) = copied {
+        tracing::warn!(%error, "cannot copy the write-ahead log; the next start tries again");
+        // Closing the connection would copy it, although the disk may lack a part of it.
+        let option = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
+        if let Err(error) = connection.set_db_config(option, true) {
+            tracing::debug!(%error, "cannot disable the checkpoint on close");
+        }
+    }
+}
+
+/// Waits for the next command; during an outage, only until the next retry.
+fn next(
+    queue: &Receiver<WriteCommand>,
+    connection: &Connection,
+    cache: &mut PageCache,
+    attempt: Option<Instant>,
+) -> Result<WriteCommand, RecvTimeoutError> {
+    if let Some(attempt) = attempt {
+        return queue.recv_deadline(attempt);
+    }
+    if let Some(delay) = cache.release_delay() {
+        match queue.recv_timeout(delay) {
+            Err(RecvTimeoutError::Timeout) => cache.release(connection),
+            received => return received,
+        }
+    }
+    queue.recv().map_err(|_| RecvTimeoutError::Disconnected)
+}
+
+/// The error when events are refused although the disk has a little space left.
+const LITTLE_SPACE: &str = "the remaining space is reserved for deletions and the search index";
+
+/// Why a group was not stored.
+struct Failure {
+    cause: Cause,
+    why: String,
+}
+
+impl From<Unsettled> for Failure {
+    fn from(error: Unsettled) -> Self {
+        let is_full = match &error {
+            Unsettled::Database(error) => disk_space::is_out_of_space(error),
+            Unsettled::Disk(error) => disk_space::is_full(error),
+        };
+        let cause = if is_full { Cause::DiskFull } else { Cause::Failure };
+        Self { cause, why: error.to_string() }
+    }
+}
+
+/// A small change that tests whether the database can be written.
+fn trial() -> WriteCommand {
+    let change = |connection: &Connection, _: &ChangeTracker| {
+        // The value must change, because SQLite does not write identical content.
+        let changed = connection.execute(
+            "INSERT INTO state (name, value) VALUES ('trials', 1) \
+             ON CONFLICT DO UPDATE SET value = value + 1",
+            [],
+        )?;
+        Ok(changed as u64)
+    };
+    WriteCommand::Run(Box::new(change), Box::new(drop))
+}
+
+fn event_bytes(order: &WriteCommand) -> u64 {
+    match order {
+        WriteCommand::Write(write) => write.event.json().len() as u64,
+        WriteCommand::Remove(..) | WriteCommand::Evict(..) | WriteCommand::Run(..) => 0,
+    }
+}
+
+impl Writer<'_> {
+    /// Commits a group and syncs it to disk.
+    fn store(
+        &mut self,
+        connection: &mut Connection,
+        disk: &WalSync,
+        shared: &Shared,
+        group: &mut Vec<WriteCommand>,
+        more: impl Fn(&[WriteCommand]) -> Option<WriteCommand>,
+    ) -> Result<Vec<WriteResult>, Failure> {
+        disk.recover_after_failure(connection)?;
+        shared.tail.trim(shared.memory.search.get().map_or(u64::MAX, |search| search.cursor()));
+        let commit = self
+            .commit(connection, group, more)
+            .inspect_err(|_| self.roll_back(*shared.tail.head().borrow()))
+            .map_err(Unsettled::Database)?;
+        shared.metrics.store_commits.inc();
+        commit.last_events.publish(&shared.metrics);
+        shared.tail.append(commit.entries, &commit.removed);
+        if let Some(search) = shared.memory.search.get() {
+            search.lag().committed(shared.tail.newest());
+        }
+        // After a failure, `recover_after_failure` must succeed before the next commit.
+        disk.flush(shared.tail.newest()).map_err(Unsettled::Disk)?;
+        Ok(commit.outcomes)
+    }
+
+    /// Runs a command other than a new event on a full disk: in small parts, and using the reserve if
+    /// necessary. Returns whether it may have freed space.
+    fn store_in_reserve(
+        &mut self,
+        connection: &mut Connection,
+        disk: &WalSync,
+        shared: &Shared,
+        space: &DiskSpace,
+        order: WriteCommand,
+    ) -> bool {
+        let (parts, answer) = disk_space::divide(order);
+        let (mut removed, mut is_released) = (0, false);
+        let mut result = Ok(());
+        for part in parts {
+            let mut part = vec![part];
+            let mut stored = self.store(connection, disk, shared, &mut part, |_| None);
+            if stored.as_ref().is_err_and(|failure| failure.cause == Cause::DiskFull) {
+                space.release();
+                is_released = true;
+                stored = self.store(connection, disk, shared, &mut part, |_| None);
+            }
+            match stored {
+                Ok(outcomes) => {
+                    for (order, outcome) in part.into_iter().zip(outcomes) {
+                        if let WriteResult::Removed(count) = &outcome {
+                            removed += count;
+                        }
+                        order.answer(Ok(outcome));
+                    }
+                }
+                Err(failure) => {
+                    let error = StoreError(failure.why);
+                    part.into_iter().for_each(|order| order.answer(Err(error.clone())));
+                    result = Err(error);
+                    break;
+                }
+            }
+            // Frees the space that the log took, for the next part.
+            space.copy_log(connection);
+        }
+        answer(result.map(|()| removed));
+        is_released || removed > 0
+    }
+}
+
+impl WriteCommand {
+    fn answer(self, result: Result<WriteResult, StoreError>) {
+        let removed = |answer: Answer, result: Result<WriteResult, StoreError>| {
+            answer(result.map(|done| match done {
+                WriteResult::Removed(count) => count,
+                WriteResult::Written(_) => 0,
+            }));
+        };
+        match self {
+            Self::Write(write) => (write.done)(result.map(|done| match done {
+                WriteResult::Written(outcome) => outcome,
+                WriteResult::Removed(_) => WriteOutcome::Duplicate,
+            })),
+            Self::Remove(_, answer) | Self::Evict(_, answer) | Self::Run(_, answer) => {
+                removed(answer, result);
+            }
+        }
+    }
+}

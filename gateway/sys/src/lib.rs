@@ -1,0 +1,12 @@
+//! Services of the operating system, and small helpers, for all other packages.
+
+pub mod allocator;
+pub mod ca_certs;
+pub mod clock;
+pub mod files;
+pub mod permissions;
+pub mod plural;
+pub mod progress;
+pub mod service_manager;
+pub mod tasks;
+pub mod text_encoding;

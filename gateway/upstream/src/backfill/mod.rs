@@ -1,0 +1,305 @@
+//! Backfill: fetches events that a relay stored earlier and we missed. Reconciles by NIP-77 where the relay
+//! supports that; otherwise pages back to where an earlier run had stopped.
+//!
+//! The one-time sync finds and fetches events with [`Reconciler`], [`Pager`] and [`request_ids`], too.
+
+mod coverage;
+mod fetch;
+mod paging;
+mod reconcile;
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use nostr_gateway_pipeline::{
+    EventReader, Span, StoreError,
+    upstream_store::{QueryPartId, StreamRelay, UpstreamStore},
+};
+use nostr_gateway_sys::clock::unix_now;
+use parking_lot::Mutex;
+use tokio::{sync::Mutex as AsyncMutex, time::Instant};
+
+pub(super) use coverage::{Coverage, Pending};
+pub(super) use fetch::request_ids;
+pub(super) use paging::{Pager, fitting};
+pub(super) use reconcile::Reconciler;
+
+use super::{
+    client::{NegError, RelayClient, RelayClientError},
+    config::History,
+    intake::{IntakeBatch, IntakeResult, IntakeSource},
+    relay_query::QueryPart,
+    relay_status::RelayStatusTracker,
+};
+
+/// After a failed reconciliation, only paging is used for this long.
+const NEGENTROPY_RETRY_AFTER: Duration = Duration::from_secs(3_600);
+/// With more events that could not be stored, the backfill stops and is retried later.
+const MOST_FAILED: usize = 500;
+
+/// Why a backfill ended early.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BackfillError {
+    #[error("the relay refused the request: {0}")]
+    Refused(String),
+    #[error("the relay did not answer within {} s", .0.as_secs())]
+    Silent(Duration),
+    /// The relay's answers are unusable.
+    #[error("{0}")]
+    Misbehaved(String),
+    #[error("{0} events could not be stored; see the log")]
+    NotTaken(usize),
+    #[error("NIP-77 reconciliation failed: {0}")]
+    Compare(String),
+    /// The relay refuses a reconciliation only for now.
+    #[error("NIP-77 reconciliation refused: {0}")]
+    RateLimited(String),
+    #[error(transparent)]
+    Link(#[from] RelayClientError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl From<NegError> for BackfillError {
+    fn from(error: NegError) -> Self {
+        match error {
+            // Paging may get by with shorter messages.
+            NegError::Link(error @ RelayClientError::TooLong { .. }) => {
+                Self::Compare(error.to_string())
+            }
+            NegError::Link(error) => Self::Link(error),
+            NegError::Refused(why) if paging::may_retry(&why) => Self::RateLimited(why),
+            error => Self::Compare(error.to_string()),
+        }
+    }
+}
+
+/// Backfill state of a relay, kept across connections.
+pub(super) struct BackfillState {
+    pub of: StreamRelay,
+    pub store: Arc<dyn UpstreamStore>,
+    pub reader: Arc<dyn EventReader>,
+    ledgers: Mutex<HashMap<QueryPartId, Arc<AsyncMutex<Coverage>>>>,
+    compared: Mutex<Compared>,
+}
+
+#[derive(Default)]
+struct Compared {
+    /// Queries that were reconciled as a whole: when, and with how many ids.
+    whole: HashMap<QueryPartId, (Instant, usize)>,
+    /// Until when the relay is not asked to reconcile.
+    not_before: Option<Instant>,
+}
+
+impl BackfillState {
+    pub fn new(
+        of: StreamRelay,
+        store: Arc<dyn UpstreamStore>,
+        reader: Arc<dyn EventReader>,
+    ) -> Self {
+        Self { of, store, reader, ledgers: Mutex::default(), compared: Mutex::default() }
+    }
+
+    /// The coverage of a query, loaded from the store on first use.
+    pub async fn ledger(&self, part: QueryPartId) -> Result<Arc<AsyncMutex<Coverage>>, StoreError> {
+        let known = self.ledgers().get(&part).cloned();
+        if let Some(ledger) = known {
+            return Ok(ledger);
+        }
+        let ledger = Coverage::load(&*self.store, self.of.clone(), part).await?;
+        let ledger = Arc::new(AsyncMutex::new(ledger));
+        // Another task may have loaded and changed it meanwhile.
+        Ok(self.ledgers().entry(part).or_insert(ledger).clone())
+    }
+
+    /// Drops what is no longer wanted from memory; it stays in the store.
+    pub fn retain(&self, wanted: &[QueryPart]) {
+        let is_wanted = |part: &QueryPartId| wanted.iter().any(|wanted| wanted.part == *part);
+        self.ledgers().retain(|part, _| is_wanted(part));
+        self.compared().whole.retain(|part, _| is_wanted(part));
+    }
+
+    fn ledgers(
+        &self,
+    ) -> parking_lot::MutexGuard<'_, HashMap<QueryPartId, Arc<AsyncMutex<Coverage>>>> {
+        self.ledgers.lock()
+    }
+
+    fn compared(&self) -> parking_lot::MutexGuard<'_, Compared> {
+        self.compared.lock()
+    }
+
+    fn may_compare(&self) -> bool {
+        self.compared().not_before.is_none_or(|at| at <= Instant::now())
+    }
+}
+
+/// What a backfill works with.
+pub(super) struct Backfill<'a> {
+    pub link: &'a RelayClient,
+    pub source: &'a IntakeSource,
+    pub past: &'a BackfillState,
+    pub status_tracker: &'a RelayStatusTracker,
+}
+
+impl<'a> Backfill<'a> {
+    /// Fetches all missing events of a query.
+    ///
+    /// # Errors
+    /// When the relay does not send them, or they cannot be stored. Progress up to then is kept.
+    pub async fn part(&self, wanted: &QueryPart) -> Result<(), BackfillError> {
+        let ledger = self.past.ledger(wanted.part).await?;
+        ledger.lock().await.begin();
+        let Some(since) = self.since(wanted, &ledger).await else { return Ok(()) };
+        let is_simple = wanted.concerning.is_none() && wanted.filter.search.is_none();
+        // Relays must learn nothing about a private topic, not even its ids.
+        if is_simple
+            && self.source.is_public()
+            && self.link.limits().negentropy
+            && self.past.may_compare()
+        {
+            match self.reconcile(wanted, since, &ledger).await {
+                Ok(reconcile::ReconcileOutcome::Complete) => return Ok(()),
+                Ok(reconcile::ReconcileOutcome::NotUseful) => {}
+                // This time by pages; the next backfill tries NIP-77 again.
+                Err(BackfillError::RateLimited(why)) => {
+                    self.report_problem(format!("slowing down: {why}"));
+                }
+                Err(BackfillError::Compare(why)) => {
+                    let (stream, url) = (&*self.source.stream, &*self.source.url);
+                    tracing::warn!(
+                        stream,
+                        url,
+                        why,
+                        "NIP-77 reconciliation failed; paging instead"
+                    );
+                    self.past.compared().not_before = Some(Instant::now() + NEGENTROPY_RETRY_AFTER);
+                    self.report_problem(format!("NIP-77 reconciliation failed: {why}"));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.pages(wanted, since, &ledger).await
+    }
+
+    /// The earliest `created_at` to fetch; `None` if nothing is to be fetched.
+    async fn since(&self, wanted: &QueryPart, ledger: &AsyncMutex<Coverage>) -> Option<u64> {
+        let now = unix_now();
+        let since = match wanted.history {
+            // Only events that were missed since the stream started.
+            History::None => {
+                let mut ledger = ledger.lock().await;
+                let Some(started_at) = ledger.started_at() else {
+                    ledger.add(Span { from: now, until: now });
+                    ledger.save(&*self.past.store).await;
+                    return None;
+                };
+                started_at
+            }
+            history => history.since(now),
+        };
+        Some(since.max(self.kept_since()).max(wanted.filter.since.unwrap_or(0)))
+    }
+
+    /// Events that all topics would evict, or that are too old to be accepted, are not fetched.
+    fn kept_since(&self) -> u64 {
+        let topics = self.source.topics.iter();
+        let kept = topics.map(|topic| self.past.reader.kept_since(topic)).min().unwrap_or(0);
+        kept.max(self.source.takes_since())
+    }
+
+    fn flow(&self) -> IntakeBatch<'a> {
+        IntakeBatch::new(self.source)
+    }
+
+    fn report_problem(&self, problem: String) {
+        self.status_tracker.catch_up(|status| status.trouble = Some(problem));
+    }
+
+    /// Reports a second of which the relay may have more events than it returns at once. Paging cannot split
+    /// a second.
+    fn crowded(&self, second: u64) {
+        if self.status_tracker.crowded(second) {
+            let (stream, url) = (&*self.source.stream, &*self.source.url);
+            tracing::warn!(
+                stream,
+                url,
+                second,
+                "relay returns only part of the events of one second; fetch the rest with \
+                 `nostr-gateway sync` and a narrower --filter"
+            );
+        }
+    }
+
+    /// Fails if nearly all events from the relay are forged.
+    fn check_junk(&self) -> Result<(), BackfillError> {
+        if self.source.taken.is_mostly_forged() {
+            let text = "nearly all events it sends are forged";
+            return Err(BackfillError::Misbehaved(text.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// Creation times of events that could not be stored. They are fetched again later; a few of them do not stop
+/// the backfill.
+#[derive(Debug, Default)]
+struct Failed(Vec<u64>);
+
+impl Failed {
+    fn note(&mut self, settled: &[(u64, IntakeResult)]) {
+        self.0.extend(settled.iter().filter_map(|(_, how)| how.failed()));
+    }
+
+    fn times(&self) -> BTreeSet<u64> {
+        self.0.iter().copied().collect()
+    }
+
+    /// Fails if there are too many to continue.
+    fn check_limit(&self) -> Result<(), BackfillError> {
+        if self.0.len() > MOST_FAILED { self.check_empty() } else { Ok(()) }
+    }
+
+    /// Fails if there are any.
+    fn check_empty(&self) -> Result<(), BackfillError> {
+        match self.0.len() {
+            0 => Ok(()),
+            count => Err(BackfillError::NotTaken(count)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_failed_events_are_reported_only_at_the_end() {
+        let mut failed = Failed::default();
+        failed.note(&[(1, IntakeResult::Done)]);
+        assert!(failed.check_empty().is_ok());
+        failed.note(&[
+            (1, IntakeResult::Failed(7)),
+            (2, IntakeResult::Failed(7)),
+            (2, IntakeResult::Failed(9)),
+        ]);
+        assert!(failed.check_limit().is_ok());
+        assert!(matches!(failed.check_empty(), Err(BackfillError::NotTaken(3))));
+        assert_eq!(failed.times(), BTreeSet::from([7, 9]));
+        failed.note(&[(3, IntakeResult::Failed(1)); MOST_FAILED]);
+        assert!(matches!(failed.check_limit(), Err(BackfillError::NotTaken(503))));
+    }
+
+    #[test]
+    fn a_reconciliation_message_that_is_too_long_leads_to_paging() {
+        let too_long = NegError::Link(RelayClientError::TooLong { bytes: 9_000, max: 4_000 });
+        assert!(matches!(too_long.into(), BackfillError::Compare(_)));
+        let ended = NegError::Link(RelayClientError::ClosedHere);
+        assert!(matches!(ended.into(), BackfillError::Link(_)));
+        let busy = NegError::Refused("rate-limited: try again later".to_owned());
+        assert!(matches!(busy.into(), BackfillError::RateLimited(_)), "NIP-77 stays on");
+    }
+}

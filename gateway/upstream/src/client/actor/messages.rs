@@ -1,0 +1,248 @@
+//! Handles the messages of a relay, including its requests to authenticate (NIP-42).
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use nostr_gateway_protocol::{
+    Event, EventId, Prefix,
+    relay_message::{self, RelayMessage},
+};
+use tokio::time::Instant;
+use tokio_tungstenite::tungstenite::Message;
+
+use super::{ClientActor, Kind, NegAnswer, Open, Step};
+use crate::client::{
+    Ack, Item, RelayClientError,
+    auth::{AuthResult, PendingResend, ResendTarget},
+    key_of,
+    sanitize::sanitize,
+};
+
+/// After a NOTICE, unanswered requests count as refused unless an answer comes within this time.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Challenges (NIP-42) on one connection; further ones count as useless messages.
+const CHALLENGES: u64 = 4;
+
+impl ClientActor {
+    pub(super) fn handle_message(&mut self, text: &str) -> Step {
+        let Some(message) = relay_message::parse(text) else {
+            return self.count(|stats| &stats.malformed);
+        };
+        match message {
+            RelayMessage::Event { subscription, event } => match event {
+                Ok(event) => self.event(&subscription, *event, text.len()),
+                Err(error) => {
+                    tracing::debug!(%error, "an upstream relay sent a malformed event");
+                    self.count(|stats| &stats.malformed)
+                }
+            },
+            RelayMessage::Eose { subscription, complete } => {
+                let item = Item::Eose { complete };
+                self.item(&subscription, item)
+            }
+            RelayMessage::Closed { subscription, reason } => self.closed(&subscription, &reason),
+            RelayMessage::NegError { subscription, reason } => self.closed(&subscription, &reason),
+            RelayMessage::NegMessage { subscription, message } => {
+                self.neg_message(&subscription, message)
+            }
+            RelayMessage::Ok { id, accepted, message } => self.ok(id, accepted, &message),
+            RelayMessage::Auth(challenge) => {
+                self.challenges += 1;
+                if self.challenges > CHALLENGES {
+                    self.count(|stats| &stats.unasked)?;
+                }
+                self.auth.challenged(&challenge);
+                self.authenticate()
+            }
+            RelayMessage::Notice(text) => self.notice(&text),
+            RelayMessage::Other => self.count(|stats| &stats.unasked),
+        }
+    }
+
+    fn event(&mut self, subscription: &str, event: Event, bytes: usize) -> Step {
+        let Some(open) = self.find(subscription)? else { return Ok(()) };
+        let Kind::Request { filters, queue, dropped } = &open.opening.kind else {
+            return self.count(|stats| &stats.unasked);
+        };
+        open.answered = true;
+        if !filters.iter().any(|filter| filter.matches(&event)) {
+            dropped.fetch_add(1, Ordering::Relaxed);
+            return self.count(|stats| &stats.mismatched);
+        }
+        let queue = queue.clone();
+        self.count_useful();
+        self.deliver(queue, Item::Event(event), bytes);
+        Ok(())
+    }
+
+    fn item(&mut self, subscription: &str, item: Item) -> Step {
+        let Some(open) = self.find(subscription)? else { return Ok(()) };
+        let Kind::Request { queue, .. } = &open.opening.kind else {
+            return self.count(|stats| &stats.unasked);
+        };
+        if std::mem::replace(&mut open.eose, true) {
+            // A second EOSE counts like an unknown id.
+            return self.count(|stats| &stats.unasked);
+        }
+        let queue = queue.clone();
+        open.answered = true;
+        self.count_useful();
+        self.deliver(queue, item, 0);
+        Ok(())
+    }
+
+    /// Handles CLOSED and NEG-ERR.
+    fn closed(&mut self, subscription: &str, reason: &str) -> Step {
+        let Some(open) = self.find(subscription)? else { return Ok(()) };
+        let (key, reason) = (open.opening.key, sanitize(reason));
+        open.answered = true;
+        if !open.again && wants_auth(&reason) {
+            let again = ResendTarget::Subscription(key);
+            if self.auth.is_demanded(again) {
+                return self.count(|stats| &stats.unasked);
+            }
+            let until = Instant::now() + self.timeouts.answer;
+            return match self.auth.demanded(again, reason, until) {
+                Ok(()) => self.authenticate(),
+                Err(reason) => self.end(key, reason),
+            };
+        }
+        self.end(key, reason)
+    }
+
+    /// Tells the reader that its subscription or reconciliation has ended.
+    fn end(&mut self, key: u64, reason: String) -> Step {
+        let Some(open) = self.open.remove(&key) else { return Ok(()) };
+        match open.opening.kind {
+            Kind::Request { queue, .. } => {
+                // Does not count as useful, because a relay may close subscriptions again and again.
+                self.deliver(queue, Item::Closed(reason), 0);
+            }
+            Kind::Negentropy { answer } => drop(answer.try_send(NegAnswer::Refused(reason))),
+        }
+        Ok(())
+    }
+
+    fn neg_message(&mut self, subscription: &str, message: Vec<u8>) -> Step {
+        let Some(open) = self.find(subscription)? else { return Ok(()) };
+        open.answered = true;
+        let taken = match &open.opening.kind {
+            Kind::Negentropy { answer } => answer.try_send(NegAnswer::Message(message)).is_ok(),
+            Kind::Request { .. } => false,
+        };
+        if taken {
+            self.count_useful();
+            return Ok(());
+        }
+        self.count(|stats| &stats.unasked)
+    }
+
+    fn ok(&mut self, id: EventId, accepted: bool, message: &str) -> Step {
+        match self.auth.answered(id, accepted, message) {
+            Some(AuthResult::Granted(waiting)) => return self.resend(waiting),
+            Some(AuthResult::Denied(waiting, why)) => {
+                tracing::debug!(why, "an upstream relay refused the authentication");
+                return self.refuse(waiting, &format!("authentication was refused: {why}"));
+            }
+            None => {}
+        }
+        // This includes late answers, whose callers have given up.
+        let Some(published) = self.published.get_mut(&id) else {
+            return self.count(|stats| &stats.late);
+        };
+        let mut message = sanitize(message);
+        if !accepted && !published.again && wants_auth(&message) {
+            let again = ResendTarget::Event(id);
+            if self.auth.is_demanded(again) {
+                return self.count(|stats| &stats.unasked);
+            }
+            let until = Instant::now() + self.timeouts.answer;
+            match self.auth.demanded(again, message, until) {
+                Ok(()) => return self.authenticate(),
+                Err(reason) => message = reason,
+            }
+        }
+        self.count_useful();
+        self.reply(id, &Ack { accepted, message });
+        Ok(())
+    }
+
+    fn reply(&mut self, id: EventId, ack: &Ack) {
+        let Some(published) = self.published.remove(&id) else { return };
+        self.published_bytes -= published.event.json().len();
+        for reply in published.replies {
+            // Callers that gave up do not need it.
+            let _ = reply.send(ack.clone());
+        }
+    }
+
+    fn authenticate(&mut self) -> Step {
+        match self.auth.next_event() {
+            Some(event) => self.queue_message(Message::text(relay_message::auth(&event))),
+            None => Ok(()),
+        }
+    }
+
+    /// Sends again what was refused before authentication.
+    fn resend(&mut self, waiting: Vec<PendingResend>) -> Step {
+        for PendingResend { again, .. } in waiting {
+            let text = match again {
+                ResendTarget::Subscription(key) => self.open.get_mut(&key).map(|open| {
+                    (open.again, open.answered, open.eose) = (true, false, false);
+                    open.opening.text.clone()
+                }),
+                ResendTarget::Event(id) => self.published.get_mut(&id).map(|published| {
+                    published.again = true;
+                    relay_message::publish(&published.event).into()
+                }),
+            };
+            if let Some(text) = text {
+                self.queue_message(Message::Text(text))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports what stays refused.
+    pub(super) fn refuse(&mut self, waiting: Vec<PendingResend>, why: &str) -> Step {
+        for PendingResend { again, refusal, .. } in waiting {
+            let reason = format!("{refusal} ({why})");
+            match again {
+                ResendTarget::Subscription(key) => self.end(key, reason)?,
+                ResendTarget::Event(id) => {
+                    self.reply(id, &Ack { accepted: false, message: reason })
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A NOTICE does not say what it is about. Some relays use it to refuse a message.
+    fn notice(&mut self, text: &str) -> Step {
+        let text = sanitize(text);
+        let due = Instant::now() + NOTICE_TIMEOUT.min(self.timeouts.answer);
+        for open in self.open.values_mut().filter(|open| !open.answered) {
+            open.notice.get_or_insert_with(|| (due, text.clone()));
+        }
+        *self.shared.notice.lock() = Some(text.into());
+        self.count(|stats| &stats.notices)
+    }
+
+    /// The request for a subscription id. If there is none, counts the message and returns `None`.
+    fn find(&mut self, subscription: &str) -> Result<Option<&mut Open>, RelayClientError> {
+        let key = key_of(subscription);
+        match key {
+            Some(key) if self.open.contains_key(&key) => return Ok(self.open.get_mut(&key)),
+            // Messages for closed subscriptions may still be in transit.
+            Some(key) if key < self.shared.next.load(Ordering::Relaxed) => {
+                self.count(|stats| &stats.late)?;
+            }
+            _ => self.count(|stats| &stats.unasked)?,
+        }
+        Ok(None)
+    }
+}
+
+/// Whether a refusal asks for authentication (NIP-42).
+fn wants_auth(reason: &str) -> bool {
+    reason.split_once(':').is_some_and(|(word, _)| word == Prefix::AuthRequired.as_str())
+}

@@ -1,0 +1,82 @@
+//! Timeouts of a connection. Nearly all of them pause while a slow reader keeps us from reading: the answers
+//! wait in our buffers, and a relay that cannot write may not read either.
+
+use nostr_gateway_protocol::relay_message;
+use tokio::time::Instant;
+use tokio_tungstenite::tungstenite::{Bytes, Message};
+
+use super::{ClientActor, Item, Kind, NegAnswer, Open, RelayClientError, Step, Timeouts};
+use crate::client::subscription_id;
+
+impl ClientActor {
+    pub(super) fn next_deadline(&self) -> Instant {
+        let Timeouts { answer, silence, .. } = self.timeouts;
+        let far = Instant::now() + silence;
+        if self.stalled.is_some() {
+            return self.writing.map_or(far, |since| far.min(since + silence + answer));
+        }
+        let reading = match self.pinged {
+            Some(at) => at + answer,
+            None => self.last_read + silence,
+        };
+        let notices = self.open.values().filter_map(|open| open.notice.as_ref());
+        let notice = notices.map(|(due, _)| *due).min();
+        let writing = self.writing.map(|since| since + answer);
+        let deadlines = [Some(reading), notice, writing, self.auth.next_deadline()];
+        deadlines.into_iter().flatten().min().unwrap_or(far)
+    }
+
+    pub(super) fn check_timeouts(&mut self) -> Step {
+        let now = Instant::now();
+        let Timeouts { answer, silence, .. } = self.timeouts;
+        if self.stalled.is_some() {
+            // Our reader may wait for this write, and the relay for us to read.
+            let longest = silence + answer;
+            return match self.writing.is_some_and(|since| since + longest <= now) {
+                true => Err(RelayClientError::Slow { what: "completed write", after: longest }),
+                false => Ok(()),
+            };
+        }
+        if self.writing.is_some_and(|since| since + answer <= now) {
+            return Err(RelayClientError::Slow { what: "completed write", after: answer });
+        }
+        let overdue = self.auth.overdue(now);
+        self.refuse(overdue, "the relay sent no challenge, or no answer to our authentication")?;
+        self.treat_notices_as_answers(now)?;
+        match self.pinged {
+            Some(at) if at + answer <= now => {
+                Err(RelayClientError::Slow { what: "sign of life", after: silence + answer })
+            }
+            None if self.last_read + silence <= now => {
+                self.pinged = Some(now);
+                self.queue_message(Message::Ping(Bytes::new()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn treat_notices_as_answers(&mut self, now: Instant) -> Step {
+        for open in self.open.values_mut() {
+            // The NOTICE was about something else.
+            open.notice.take_if(|_| open.answered);
+        }
+        let due = |open: &Open| open.notice.as_ref().is_some_and(|(due, _)| *due <= now);
+        let due: Vec<u64> =
+            self.open.iter().filter(|(_, open)| due(open)).map(|(key, _)| *key).collect();
+        for key in due {
+            let Some(open) = self.open.remove(&key) else { continue };
+            let text = open.notice.map(|(_, text)| text).unwrap_or_default();
+            // The relay may have accepted it all the same.
+            let id = subscription_id(key);
+            match open.opening.kind {
+                Kind::Request { queue, .. } => {
+                    self.queue_message(Message::text(relay_message::close(&id)))?;
+                    let reason = format!("notice: {text}");
+                    self.deliver(queue, Item::Closed(reason), 0);
+                }
+                Kind::Negentropy { answer } => drop(answer.try_send(NegAnswer::Notice(text))),
+            }
+        }
+        Ok(())
+    }
+}

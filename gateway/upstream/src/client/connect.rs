@@ -1,0 +1,247 @@
+//! Connects to a relay: DNS, TCP, TLS and the websocket upgrade.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr, ToSocketAddrs},
+    sync::Arc,
+    time::Duration,
+};
+
+use nostr_gateway_protocol::is_global;
+use nostr_gateway_sys::tasks;
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout, timeout_at},
+};
+use tokio_rustls::rustls::{self, pki_types::ServerName};
+use tokio_tungstenite::{
+    MaybeTlsStream, WebSocketStream, client_async_with_config,
+    tungstenite::{
+        Error,
+        client::IntoClientRequest,
+        error::ProtocolError,
+        handshake::client::Response,
+        http::{HeaderMap, HeaderValue, header},
+        protocol::WebSocketConfig,
+    },
+};
+use url::{Host, Url};
+
+use super::{
+    RelayClientError, RelayClientOptions,
+    counting_stream::{CountingStream, Traffic},
+    sanitize::sanitize,
+};
+
+/// User agent sent to relays.
+pub(super) const CLIENT_NAME: &str = concat!("nostr-gateway/", env!("CARGO_PKG_VERSION"));
+/// Size of the read buffer. Idle connections keep it, too.
+const READ: usize = 8 * 1024;
+/// Bytes that may be buffered before they are written.
+const WRITE: usize = 16 * 1024;
+/// Addresses that are tried for one name.
+const MAX_ADDRESSES: usize = 6;
+/// Minimum time for each of several addresses.
+const MIN_ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest delay that a relay may ask for.
+const LONGEST_RETRY: Duration = Duration::from_secs(3_600);
+
+pub(super) type Connection = MaybeTlsStream<TcpStream>;
+pub(super) type Socket = WebSocketStream<CountingStream<Connection>>;
+
+/// Opens a TCP connection, with TLS for `wss://`.
+pub(super) async fn connect(
+    url: &Url,
+    options: &RelayClientOptions,
+) -> Result<Connection, RelayClientError> {
+    let after = options.timeouts.connect;
+    let deadline = Instant::now() + after;
+    let slow = |what| RelayClientError::Slow { what, after };
+    let host = url.host().ok_or_else(|| RelayClientError::Url("the URL has no host".to_owned()))?;
+    let name = match url.scheme() {
+        "ws" => None,
+        "wss" => Some(server_name(&host)?),
+        _ => return Err(RelayClientError::Url("not a ws:// or wss:// URL".to_owned())),
+    };
+    let port = url.port_or_known_default().unwrap_or(443);
+    let found = timeout_at(deadline, addresses(host, port, options)).await;
+    let addresses = found.map_err(|_| slow("DNS answer"))??;
+    let stream = tcp(&addresses, deadline).await?;
+    // Sends small messages at once. If this fails, they are only sent later.
+    let _ = stream.set_nodelay(true);
+    let Some(name) = name else { return Ok(MaybeTlsStream::Plain(stream)) };
+    match timeout_at(deadline, options.tls.connect(name, stream)).await {
+        Ok(Ok(stream)) => Ok(MaybeTlsStream::Rustls(stream)),
+        Ok(Err(error))
+            if matches!(
+                error.get_ref().and_then(|cause| cause.downcast_ref()),
+                Some(rustls::Error::InvalidMessage(_))
+            ) =>
+        {
+            Err(RelayClientError::Unreachable(
+                "this port does not speak TLS; use ws:// instead of wss://".to_owned(),
+            ))
+        }
+        Ok(Err(error)) => Err(RelayClientError::Unreachable(format!("TLS: {error}"))),
+        Err(_) => Err(slow("TLS")),
+    }
+}
+
+fn server_name(host: &Host<&str>) -> Result<ServerName<'static>, RelayClientError> {
+    match host {
+        Host::Domain(name) => ServerName::try_from((*name).to_owned())
+            .map_err(|_| RelayClientError::Url(format!("{name} is not a valid TLS server name"))),
+        Host::Ipv4(address) => Ok(ServerName::from(IpAddr::from(*address))),
+        Host::Ipv6(address) => Ok(ServerName::from(IpAddr::from(*address))),
+    }
+}
+
+async fn addresses(
+    host: Host<&str>,
+    port: u16,
+    options: &RelayClientOptions,
+) -> Result<Vec<SocketAddr>, RelayClientError> {
+    let mut found = match host {
+        Host::Ipv4(address) => vec![SocketAddr::from((address, port))],
+        Host::Ipv6(address) => vec![SocketAddr::from((address, port))],
+        Host::Domain(name) => look_up(name.to_owned(), port, options).await?,
+    };
+    if options.only_global {
+        let some = found.first().map(SocketAddr::ip);
+        found.retain(|address| is_global(address.ip()));
+        if let (true, Some(private)) = (found.is_empty(), some) {
+            return Err(RelayClientError::PrivateAddress(private.to_string()));
+        }
+    }
+    found.truncate(MAX_ADDRESSES);
+    Ok(found)
+}
+
+/// The system's lookup blocks a thread, and goes on after the caller has given up, so the thread holds the
+/// permit.
+async fn look_up(
+    name: String,
+    port: u16,
+    options: &RelayClientOptions,
+) -> Result<Vec<SocketAddr>, RelayClientError> {
+    let failed = |error: io::Error| RelayClientError::Unreachable(error.to_string());
+    let permit = options.dns_permits.clone().acquire_owned().await;
+    let found = tasks::blocking(move || {
+        let _permit = permit;
+        (name.as_str(), port).to_socket_addrs().map(Iterator::collect::<Vec<_>>)
+    });
+    found.await.map_err(failed)?.map_err(failed)
+}
+
+async fn tcp(addresses: &[SocketAddr], deadline: Instant) -> Result<TcpStream, RelayClientError> {
+    let mut why = "the host name has no address".to_owned();
+    for (tried, address) in addresses.iter().enumerate() {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let others = u32::try_from(addresses.len() - tried).unwrap_or(1);
+        let max_wait = (left / others).max(MIN_ADDRESS_TIMEOUT).min(left);
+        match timeout(max_wait, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => why = error.to_string(),
+            Err(_) => why = format!("no connection within {} s", max_wait.as_secs()),
+        }
+    }
+    Err(RelayClientError::Unreachable(why))
+}
+
+/// Opens a websocket, from the DNS lookup to the upgrade.
+pub(super) async fn websocket(
+    url: &Url,
+    options: &RelayClientOptions,
+    traffic: Arc<Traffic>,
+) -> Result<Socket, RelayClientError> {
+    let after = options.timeouts.connect;
+    let deadline = Instant::now() + after;
+    let connection = connect(url, options).await?;
+    let counted = CountingStream::new(connection, traffic, options.max_message);
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ)
+        .write_buffer_size(WRITE)
+        .max_message_size(Some(options.max_message))
+        .max_frame_size(Some(options.max_message));
+    let mut request = url
+        .as_str()
+        .into_client_request()
+        .map_err(|error| RelayClientError::Url(error.to_string()))?;
+    request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(CLIENT_NAME));
+    match timeout_at(deadline, client_async_with_config(request, counted, Some(config))).await {
+        Ok(Ok((socket, _))) => Ok(socket),
+        Ok(Err(error)) if url.scheme() == "ws" && suggests_tls(&error) => {
+            Err(RelayClientError::Unreachable(format!(
+                "no websocket: {error}; if this port speaks TLS, use wss:// instead of ws://"
+            )))
+        }
+        Ok(Err(Error::Http(answer))) => Err(http(&answer)),
+        Ok(Err(error)) => Err(RelayClientError::Unreachable(format!("no websocket: {error}"))),
+        Err(_) => Err(RelayClientError::Slow { what: "websocket", after }),
+    }
+}
+
+/// Whether this is how TLS servers react to plain HTTP: with an alert, by closing, or with an error page.
+fn suggests_tls(error: &Error) -> bool {
+    match error {
+        Error::Protocol(
+            ProtocolError::HttparseError(_)
+            | ProtocolError::HandshakeIncomplete
+            | ProtocolError::WrongHttpVersion,
+        ) => true,
+        Error::Http(answer) => {
+            answer.status() == 400
+                && answer
+                    .body()
+                    .as_ref()
+                    .is_some_and(|body| memchr::memmem::find(body, b"HTTPS").is_some())
+        }
+        _ => false,
+    }
+}
+
+fn http(answer: &Response) -> RelayClientError {
+    let text =
+        |name| answer.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    RelayClientError::Http {
+        status: answer.status().as_u16(),
+        retry_after: retry_after(answer.headers()),
+        location: answer
+            .status()
+            .is_redirection()
+            .then(|| text(header::LOCATION).map(sanitize))
+            .flatten(),
+    }
+}
+
+/// Reads `Retry-After` (RFC 9110 §10.2.3): seconds, or a date.
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
+    let wait = match text.parse() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => {
+            let at = httpdate::parse_http_date(text).ok()?;
+            at.duration_since(std::time::SystemTime::now()).unwrap_or_default()
+        }
+    };
+    Some(wait.min(LONGEST_RETRY))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_a_number_of_seconds_or_a_date() {
+        let of = |text: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::RETRY_AFTER, text.parse().unwrap());
+            retry_after(&headers)
+        };
+        assert_eq!(of(" 120"), Some(Duration::from_secs(120)));
+        assert_eq!(of("99999999999"), Some(LONGEST_RETRY));
+        assert_eq!(of("Wed, 21 Oct 2015 07:28:00 GMT"), Some(Duration::ZERO));
+        assert_eq!(of("Mon, 21 Oct 2244 07:28:00 GMT"), Some(LONGEST_RETRY));
+        assert_eq!(of("-1").or(of("soon")), None);
+    }
+}

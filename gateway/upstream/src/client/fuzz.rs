@@ -1,0 +1,38 @@
+//! Properties that fuzz tests check for NIP-11 documents and for relay URLs in lists.
+
+use nostr_gateway_protocol::is_global;
+use url::{Host, Url};
+
+use super::nip11::parse;
+use crate::follow::relay_address::AddressRules;
+
+/// A relay's information document (NIP-11).
+pub fn relay_document(input: &[u8]) {
+    let limits = parse(input);
+    assert!((1..=500).contains(&limits.ids_per_request()));
+    assert!((1..=4).contains(&limits.max_concurrent_requests(4)));
+    assert!(limits.filter_bytes() >= 800 && limits.min_pow <= 256);
+    assert!(limits.max_filters != Some(0) && limits.max_limit != Some(0));
+    for text in [limits.name, limits.software].into_iter().flatten() {
+        assert!(text.chars().count() <= 200 && !text.contains(char::is_control), "{text:?}");
+    }
+}
+
+/// A relay's URL in an author's list: it leads to a global address or to a name that may have one.
+pub fn relay_address(input: &[u8]) {
+    let rules = AddressRules::default();
+    let Ok(text) = str::from_utf8(input) else { return };
+    let Ok(address) = rules.read(text) else { return };
+    assert!(
+        rules.read(address.as_str()).is_ok_and(|again| again == address),
+        "{}",
+        address.as_str()
+    );
+    let url = Url::parse(address.as_str()).unwrap();
+    assert!(matches!(url.scheme(), "ws" | "wss"));
+    assert!(match url.host().unwrap() {
+        Host::Ipv4(ip) => is_global(ip.into()),
+        Host::Ipv6(ip) => is_global(ip.into()),
+        Host::Domain(name) => name.contains('.') && !name.ends_with(".local"),
+    });
+}

@@ -1,0 +1,128 @@
+//! Follows public keys instead of fixed relays (the outbox model): finds out whom they follow (NIP-02) and
+//! where these authors write (NIP-65), and opens the relays for that.
+//!
+//! Lists are read from the local store, whatever their source; relays are asked for missing ones. A pure
+//! planner chooses the relays, and an actor opens and closes them.
+
+mod actor;
+mod author_lists;
+mod groups;
+mod list_reader;
+pub mod lists;
+mod plan;
+pub mod relay_address;
+mod relay_authors;
+mod relay_health;
+mod replan;
+mod status;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use nostr_gateway_pipeline::{EventReader, FollowStore, PrivateTopics};
+use nostr_gateway_sys::tasks::Tasks;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+pub use relay_address::AddressRules;
+pub use status::FollowStatus;
+
+use super::{config::UpstreamConfig, relay::UpstreamRelay, relay_query::RelayQuery};
+use actor::FollowActor;
+
+/// Who chose a relay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trust {
+    Operator,
+    /// An author's relay list. The relay's name must not lead to a private address.
+    Stranger,
+}
+
+/// Creates a relay of the stream; the URL is in its normal form. The caller runs it.
+pub type OpenRelay =
+    Box<dyn Fn(&Arc<str>, watch::Receiver<RelayQuery>, Trust) -> Arc<UpstreamRelay> + Send + Sync>;
+
+/// Totals of the relays that are closed now.
+#[derive(Debug, Clone, Default)]
+pub struct Past {
+    pub received: u64,
+    pub new: u64,
+    pub known: u64,
+    pub refused: BTreeMap<String, u64>,
+}
+
+impl Past {
+    fn add(&mut self, relay: &UpstreamRelay) {
+        let status = relay.status();
+        self.received += status.received;
+        self.new += status.new;
+        self.known += status.known;
+        for (reason, times) in status.refused {
+            *self.refused.entry(reason.to_owned()).or_default() += times;
+        }
+    }
+}
+
+/// What following needs.
+pub struct StartFollow {
+    pub config: Arc<UpstreamConfig>,
+    /// Which relays from lists may be used.
+    pub rules: AddressRules,
+    pub reader: Arc<dyn EventReader>,
+    pub private: PrivateTopics,
+    pub kept: Arc<dyn FollowStore>,
+    pub open: OpenRelay,
+    /// Group for the tasks of the relays.
+    pub tasks: Tasks,
+}
+
+/// Public state of a stream that follows public keys.
+#[derive(Default)]
+pub struct Follow(Mutex<Shown>);
+
+#[derive(Default)]
+struct Shown {
+    relays: Vec<Arc<UpstreamRelay>>,
+    past: Past,
+    status: FollowStatus,
+}
+
+impl Follow {
+    pub fn new() -> Arc<Self> {
+        Arc::default()
+    }
+
+    /// The relays that are open now, and the totals of those that are closed.
+    pub fn relays(&self) -> (Vec<Arc<UpstreamRelay>>, Past) {
+        let shown = self.shown();
+        (shown.relays.clone(), shown.past.clone())
+    }
+
+    pub fn status(&self) -> FollowStatus {
+        self.shown().status.clone()
+    }
+
+    /// Sets the relays that are open now.
+    fn show_relays(&self, relays: Vec<Arc<UpstreamRelay>>) {
+        let mut shown = self.shown();
+        let before = std::mem::replace(&mut shown.relays, relays);
+        for relay in before {
+            if !shown.relays.iter().any(|now| Arc::ptr_eq(now, &relay)) {
+                shown.past.add(&relay);
+            }
+        }
+    }
+
+    fn show_status(&self, status: FollowStatus) {
+        self.shown().status = status;
+    }
+
+    fn shown(&self) -> MutexGuard<'_, Shown> {
+        self.0.lock()
+    }
+
+    /// Follows until the token is cancelled. The relays' own tasks end a moment later.
+    pub async fn run(self: Arc<Self>, start: StartFollow, token: CancellationToken) {
+        FollowActor::new(self, start).run(token).await;
+    }
+}

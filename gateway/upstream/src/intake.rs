@@ -1,0 +1,391 @@
+//! Submits the events of a relay to the pipeline and limits how many are in flight.
+
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use nostr_gateway_pipeline::{
+    Candidate, Ingest, Origin, Outcome, PrivateTopics, Target, metrics::Metrics,
+};
+use nostr_gateway_protocol::{Event, EventId, TopicName, kinds};
+use nostr_gateway_sys::clock::unix_now;
+use parking_lot::Mutex;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep_until},
+};
+
+use super::{refused_events::RefusedEvents, seen::SeenEvents};
+
+/// Events of one request in flight.
+const MAX_IN_FLIGHT: usize = 512;
+/// Event text of all streams in flight, in KiB. Parsed events take about twice as much memory.
+const MAX_KIB_IN_FLIGHT: usize = 16 * 1_024;
+
+/// Concurrent reconciliations over all streams. Each keeps its ids in memory.
+const MAX_RECONCILIATIONS: usize = 4;
+
+/// Shared access of all streams to the pipeline. Cheap to clone.
+#[derive(Clone)]
+pub struct Intake {
+    ingest: Ingest,
+    /// Event text that may be in flight, in KiB.
+    room: Arc<Semaphore>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) comparing: Arc<Semaphore>,
+    /// Limits sorting and comparing of ids to half of the cores.
+    pub(super) turns: Arc<Semaphore>,
+}
+
+impl Intake {
+    pub fn new(ingest: Ingest, metrics: Arc<Metrics>) -> Self {
+        let turns = thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+        Self {
+            ingest,
+            room: Arc::new(Semaphore::new(MAX_KIB_IN_FLIGHT)),
+            metrics,
+            comparing: Arc::new(Semaphore::new(MAX_RECONCILIATIONS)),
+            turns: Arc::new(Semaphore::new(turns)),
+        }
+    }
+}
+
+/// Counts the outcomes of the events of one relay.
+#[derive(Debug, Default)]
+pub(super) struct IntakeStats {
+    pub received: AtomicU64,
+    pub new: AtomicU64,
+    pub known: AtomicU64,
+    /// By prefix of the reason.
+    refused: Mutex<BTreeMap<&'static str, u64>>,
+    junk: ForgedEventCounter,
+}
+
+impl IntakeStats {
+    pub fn refused(&self) -> BTreeMap<&'static str, u64> {
+        self.refused.lock().clone()
+    }
+
+    /// Whether nearly all events are forged.
+    pub fn is_mostly_forged(&self) -> bool {
+        self.junk.is_too_much()
+    }
+
+    /// Resets the count of forged events, for a new connection.
+    pub fn reset(&self) {
+        self.junk.0.store(0, Ordering::Relaxed);
+    }
+
+    fn count(&self, outcome: &Outcome) {
+        let reason = match outcome {
+            Outcome::Stored(_) | Outcome::Passed => {
+                self.new.fetch_add(1, Ordering::Relaxed);
+                None
+            }
+            Outcome::Joined(_) | Outcome::Duplicate => {
+                self.known.fetch_add(1, Ordering::Relaxed);
+                None
+            }
+            Outcome::Shadowed => Some("shadowed"),
+            Outcome::Refused(reason) | Outcome::Forged(reason) => Some(reason.prefix.as_str()),
+        };
+        if let Some(reason) = reason {
+            let mut refused = self.refused.lock();
+            *refused.entry(reason).or_default() += 1;
+        }
+        self.junk.count(outcome);
+    }
+}
+
+/// Weighs forged events against others. Events refused by local limits, bans and plugins count as valid.
+#[derive(Debug, Default)]
+struct ForgedEventCounter(AtomicU64);
+
+/// Above this weight of forged events, the relay is given up.
+const MOST_FORGED: u64 = 1_000;
+/// One valid event outweighs this many forged ones.
+const VALID_EVENT_WEIGHT: u64 = 10;
+
+impl ForgedEventCounter {
+    pub fn count(&self, outcome: &Outcome) {
+        let next = |junk: u64| match outcome {
+            Outcome::Forged(_) => junk.saturating_add(1),
+            _ => junk.saturating_sub(VALID_EVENT_WEIGHT),
+        };
+        // Never fails: the closure always returns a value.
+        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |junk| Some(next(junk)));
+    }
+
+    pub fn is_too_much(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > MOST_FORGED
+    }
+}
+
+/// A relay as a source of events, and where they go.
+pub(super) struct IntakeSource {
+    pub intake: Intake,
+    pub stream: Arc<str>,
+    pub url: Arc<str>,
+    pub topics: Vec<TopicName>,
+    /// Where its events go: to these topics, or as routing decides.
+    pub target: Target,
+    pub seen: SeenEvents,
+    pub taken: IntakeStats,
+    /// Called with the outcome of each event.
+    pub observer: Box<dyn Fn(&Outcome) + Send + Sync>,
+    /// Events of the stream's relays that were refused, so that each is decided about only once.
+    pub refusals: Arc<RefusedEvents>,
+    /// Private topics: relays must not learn what they contain.
+    pub private: PrivateTopics,
+    /// Limits live and backfilled events together.
+    pub pace: EventRateLimit,
+}
+
+/// Result of a submitted event, for updating cursors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum IntakeResult {
+    /// Stored, or refused for good.
+    Done,
+    /// Undecided, because the store or a plugin failed, or a plugin is rate-limiting. The event must be
+    /// fetched again; this is its `created_at`.
+    Failed(u64),
+}
+
+impl IntakeResult {
+    /// `created_at` of an event that must be fetched again.
+    pub fn failed(self) -> Option<u64> {
+        match self {
+            Self::Done => None,
+            Self::Failed(created_at) => Some(created_at),
+        }
+    }
+}
+
+/// Events of one request in flight, each with a mark chosen by the caller.
+pub(super) struct IntakeBatch<'s> {
+    source: &'s IntakeSource,
+    in_flight: FuturesUnordered<BoxFuture<'s, (u64, IntakeResult)>>,
+    /// Results that were not collected yet.
+    settled: Vec<(u64, IntakeResult)>,
+}
+
+impl<'s> IntakeBatch<'s> {
+    pub fn new(source: &'s IntakeSource) -> Self {
+        Self { source, in_flight: FuturesUnordered::new(), settled: Vec::new() }
+    }
+
+    /// Submits an event; waits while too many are in flight.
+    pub async fn send(&mut self, event: Event, mark: u64) {
+        let source = self.source;
+        if source.is_refused(&event.id) {
+            self.settled.push((mark, IntakeResult::Done));
+            return;
+        }
+        source.taken.received.fetch_add(1, Ordering::Relaxed);
+        source.intake.metrics.upstream_events.inc();
+        source.seen.insert(&event.id);
+        let due = source.pace.next();
+        if let Some(due) = due {
+            self.drain_while(sleep_until(due)).await;
+        }
+        while self.in_flight.len() >= MAX_IN_FLIGHT {
+            self.settle_one().await;
+        }
+        let kib = (event.json().len() / 1_024 + 1).min(MAX_KIB_IN_FLIGHT);
+        let kib = u32::try_from(kib).unwrap_or(u32::MAX);
+        let room = source.intake.room.clone();
+        let permit = match room.clone().try_acquire_many_owned(kib) {
+            Ok(permit) => Some(permit),
+            Err(_) => self.drain_while(room.acquire_many_owned(kib)).await.ok(),
+        };
+        self.in_flight.push(Box::pin(async move {
+            let _permit = permit;
+            (mark, source.submit(event).await)
+        }));
+        // The submission starts when it is first polled.
+        if let Some(Some(settled)) = self.in_flight.next().now_or_never() {
+            self.settled.push(settled);
+        }
+    }
+
+    /// Waits for another future while the events in flight make progress.
+    pub async fn drain_while<T>(&mut self, other: impl Future<Output = T>) -> T {
+        tokio::pin!(other);
+        loop {
+            tokio::select! {
+                biased;
+                value = &mut other => return value,
+                Some(settled) = self.in_flight.next() => self.settled.push(settled),
+            }
+        }
+    }
+
+    async fn settle_one(&mut self) {
+        if let Some(settled) = self.in_flight.next().await {
+            self.settled.push(settled);
+        }
+    }
+
+    /// Waits until no event is in flight.
+    pub async fn drain(&mut self) {
+        while !self.in_flight.is_empty() {
+            self.settle_one().await;
+        }
+    }
+
+    /// Results since the last call.
+    pub fn take_settled(&mut self) -> Vec<(u64, IntakeResult)> {
+        std::mem::take(&mut self.settled)
+    }
+}
+
+impl IntakeSource {
+    /// Whether this relay sent the event before, and the current rules refuse it.
+    pub fn is_refused(&self, id: &EventId) -> bool {
+        self.refusals.contains(self.intake.ingest.rules_version(), &self.url, id)
+    }
+
+    /// The earliest `created_at` that is accepted now, in Unix seconds.
+    pub fn takes_since(&self) -> u64 {
+        self.intake.ingest.oldest_accepted()
+    }
+
+    /// Whether all topics are public, so that a relay may learn what they contain.
+    pub fn is_public(&self) -> bool {
+        !self.topics.iter().any(|topic| self.private.contains(topic))
+    }
+
+    async fn submit(&self, event: Event) -> IntakeResult {
+        let origin = Origin::Upstream { stream: self.stream.clone(), url: self.url.clone() };
+        let target = self.target.clone();
+        let (id, created_at) = (event.id, event.created_at);
+        // Reconciliations leave these out. A deletion request may name private events.
+        let is_hidden = kinds::is_for_parties_only(event.kind) || event.kind == kinds::DELETION;
+        let is_early = created_at > unix_now();
+        let rules = self.intake.ingest.rules_version();
+        let (outcome, remark) =
+            self.intake.ingest.submit_explained(Candidate { event, origin, target }).await;
+        self.taken.count(&outcome);
+        (self.observer)(&outcome);
+        if can_skip_repeat(&outcome, is_hidden || remark.is_some(), is_early) {
+            self.refusals.insert(rules, &self.url, &id);
+        }
+        settled(&outcome, created_at)
+    }
+}
+
+fn settled(outcome: &Outcome, created_at: u64) -> IntakeResult {
+    if outcome.is_settled() { IntakeResult::Done } else { IntakeResult::Failed(created_at) }
+}
+
+/// Whether the event can be skipped when the same relay offers it again.
+fn can_skip_repeat(outcome: &Outcome, is_private: bool, is_early: bool) -> bool {
+    match outcome {
+        // The relay may get the genuine event later.
+        Outcome::Forged(_) => false,
+        // Dated in the future: it may be accepted later.
+        Outcome::Refused(_) if is_early => false,
+        Outcome::Refused(_) | Outcome::Shadowed => outcome.is_settled(),
+        // What is not public is left out of reconciliations, so the relay would offer them again.
+        Outcome::Stored(_) | Outcome::Joined(_) | Outcome::Duplicate => is_private,
+        Outcome::Passed => false,
+    }
+}
+
+/// Limits events per second, with bursts of up to one second's worth.
+#[derive(Debug)]
+pub(super) struct EventRateLimit {
+    events_per_s: AtomicU32,
+    /// When the next event is due at exactly this rate.
+    next: Mutex<Instant>,
+}
+
+impl EventRateLimit {
+    /// 0 is unlimited.
+    pub fn new(events_per_s: u32) -> Self {
+        Self { events_per_s: events_per_s.into(), next: Mutex::new(Instant::now()) }
+    }
+
+    pub fn set(&self, events_per_s: u32) {
+        self.events_per_s.store(events_per_s, Ordering::Relaxed);
+    }
+
+    /// Reserves the next slot. Returns when the event may be submitted; `None` means now.
+    fn next(&self) -> Option<Instant> {
+        let events_per_s = self.events_per_s.load(Ordering::Relaxed);
+        if events_per_s == 0 {
+            return None;
+        }
+        let now = Instant::now();
+        let burst = Duration::from_secs(1);
+        let earliest = now.checked_sub(burst).unwrap_or(now);
+        let mut next = self.next.lock();
+        *next = (*next).max(earliest) + burst / events_per_s;
+        (*next > now).then_some(*next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_protocol::{Prefix, Reason};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_rate_limit_covers_all_events_of_a_relay() {
+        let pace = EventRateLimit::new(10);
+        tokio::time::advance(Duration::from_secs(5)).await;
+        let now = Instant::now();
+        let turns: Vec<_> = (0..30).map(|_| pace.next()).collect();
+        assert_eq!(turns.iter().filter(|due| due.is_none()).count(), 10, "a second's worth");
+        assert_eq!(turns.last(), Some(&Some(now + Duration::from_secs(2))));
+        pace.set(0);
+        assert_eq!(pace.next(), None);
+    }
+
+    /// A plugin that fails or is rate-limiting has not decided.
+    #[test]
+    fn undecided_events_are_fetched_again() {
+        let refused = |prefix| Outcome::Refused(Reason::new(prefix, "why"));
+        for prefix in [Prefix::Error, Prefix::RateLimited] {
+            assert_eq!(settled(&refused(prefix), 7), IntakeResult::Failed(7));
+            assert!(!can_skip_repeat(&refused(prefix), false, false));
+        }
+        for outcome in [refused(Prefix::Blocked), refused(Prefix::Invalid), Outcome::Shadowed] {
+            assert_eq!(settled(&outcome, 7), IntakeResult::Done);
+            assert!(can_skip_repeat(&outcome, false, false));
+        }
+        let forged = Outcome::Forged(Reason::invalid("the signature is wrong"));
+        assert_eq!(settled(&forged, 7), IntakeResult::Done);
+        assert!(!can_skip_repeat(&forged, false, false));
+        assert!(!can_skip_repeat(&refused(Prefix::Invalid), false, true), "too early");
+        assert!(can_skip_repeat(&Outcome::Duplicate, true, false));
+        assert!(!can_skip_repeat(&Outcome::Stored(1), false, false));
+    }
+
+    #[test]
+    fn one_valid_event_does_not_outweigh_a_thousand_forged_ones() {
+        let junk = ForgedEventCounter::default();
+        let count = |times: u64, outcome: &Outcome| (0..times).for_each(|_| junk.count(outcome));
+        let forged = Outcome::Forged(Reason::invalid("the signature is wrong"));
+        count(900, &forged);
+        count(1, &Outcome::Duplicate);
+        count(110, &forged);
+        assert!(!junk.is_too_much());
+        count(1, &forged);
+        assert!(junk.is_too_much());
+        count(101, &Outcome::Duplicate);
+        count(1_000, &forged);
+        assert!(!junk.is_too_much());
+        count(5_000, &Outcome::Refused(Reason::invalid("the event has expired (NIP-40)")));
+        assert!(!junk.is_too_much(), "refused by local limits");
+    }
+}

@@ -1,0 +1,33 @@
+//! Exchanges events with other Nostr relays: the `[[upstream]]` streams and the one-time `sync`.
+
+mod backfill;
+pub mod client;
+pub mod config;
+mod egress_policy;
+pub mod follow;
+mod intake;
+mod key;
+pub mod one_time_sync;
+mod publish;
+mod refused_events;
+mod relay;
+mod relay_query;
+mod relay_status;
+mod seen;
+mod stream;
+mod streams;
+
+pub use client::RelayClientOptions;
+pub use config::UpstreamConfig;
+pub use egress_policy::EgressPolicy;
+pub use intake::Intake;
+pub use key::load_or_create as own_key;
+pub use publish::ok_message;
+pub use stream::{StreamSetup, StreamStatus};
+pub use streams::{Applied, StartStreams, StreamError, Streams};
+
+#[cfg(test)]
+nostr_gateway_fuzz::parsers! {
+    relay_address: crate::client::fuzz::relay_address,
+    relay_document: crate::client::fuzz::relay_document,
+}

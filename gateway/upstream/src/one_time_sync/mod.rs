@@ -1,0 +1,301 @@
+//! Synchronizes with one relay once (`nostr-gateway sync URL`): transfers the events that one side lacks, and
+//! saves no progress.
+
+mod backoff;
+mod reconcile;
+mod transfer;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use nostr_gateway_pipeline::{EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target};
+use nostr_gateway_protocol::{Filter, TopicName, id_set::Difference};
+use nostr_gateway_sys::tasks::Tasks;
+use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
+use url::Url;
+
+use super::{
+    backfill::BackfillError,
+    client::{RelayClient, RelayClientError, RelayClientOptions},
+    config::SYNC_NAME,
+    egress_policy::EgressPolicy,
+    intake::{EventRateLimit, Intake, IntakeSource},
+    refused_events::RefusedEvents,
+    seen::SeenEvents,
+};
+use backoff::RateLimitBackoff;
+
+/// Maximum number of events on each side in one run. A filter or a time range splits a larger sync.
+const MAX_EVENTS: usize = 2_000_000;
+/// How long to wait for the connection to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What to synchronize.
+#[derive(Debug, Clone)]
+pub struct SyncRequest {
+    pub url: Url,
+    /// From the relay to the gateway.
+    pub down: bool,
+    /// From the gateway to the relay.
+    pub up: bool,
+    /// Without `limit` and `search`.
+    pub filter: Filter,
+    /// Topic that receives the relay's events, and the only one whose events are sent. If absent, events from
+    /// the relay are routed, and all public events may be sent.
+    pub topic: Option<TopicName>,
+    /// Only count the differences.
+    pub dry_run: bool,
+    /// Without a topic, events from the relay are not routed, but stay local.
+    pub local: bool,
+}
+
+/// What a run works with.
+#[derive(Clone)]
+pub struct SyncServices {
+    pub ingest: Ingest,
+    pub reader: Arc<dyn EventReader>,
+    pub private: PrivateTopics,
+    pub options: RelayClientOptions,
+    pub gate: Arc<EgressPolicy>,
+}
+
+/// Progress of a run, and its final result.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct SyncCounts {
+    /// `negentropy` (NIP-77) or `paging`; `None` until it is known.
+    pub by: Option<&'static str>,
+    /// Matching public events in the gateway.
+    pub here: u64,
+    /// Events that only the relay has. With paging, only a dry run counts them; otherwise they are stored as
+    /// they come.
+    pub missing_here: u64,
+    /// Events that only the gateway has, and that may be sent.
+    pub missing_there: u64,
+    /// Events received from the relay.
+    pub received: u64,
+    pub added: u64,
+    pub known: u64,
+    /// Refused by limits, bans or plugins of this gateway; `reasons` counts why.
+    pub refused: u64,
+    /// Refused events that may be accepted later, because a plugin or the store failed.
+    pub undecided: u64,
+    pub reasons: BTreeMap<String, u64>,
+    /// Accepted by the relay.
+    pub sent: u64,
+    /// Not accepted by the relay; `reasons_there` counts why.
+    pub not_taken: u64,
+    pub reasons_there: BTreeMap<String, u64>,
+    /// Events that were not sent or accepted, but may be later, because the relay failed or did not answer,
+    /// or a plugin of this gateway failed.
+    pub undecided_there: u64,
+    /// With paging: seconds of which the relay may not have returned all events.
+    pub cut_seconds: u64,
+    /// Events that are never shared, like protected and expired ones, or that a plugin withheld.
+    pub stayed: u64,
+}
+
+/// The figures of a running sync.
+#[derive(Debug, Clone, Default)]
+pub struct SharedSyncCounts(Arc<Mutex<SyncCounts>>);
+
+/// Distinct reasons that are counted; the others are counted together.
+const MAX_REASONS: usize = 50;
+
+impl SharedSyncCounts {
+    pub fn stats(&self) -> SyncCounts {
+        self.change().clone()
+    }
+
+    fn change(&self) -> MutexGuard<'_, SyncCounts> {
+        self.0.lock()
+    }
+
+    /// Counts an event from the relay.
+    fn record(&self, outcome: &Outcome) {
+        let mut stats = self.change();
+        stats.received += 1;
+        match outcome {
+            Outcome::Stored(_) | Outcome::Passed => stats.added += 1,
+            Outcome::Joined(_) | Outcome::Duplicate => stats.known += 1,
+            Outcome::Shadowed => {
+                stats.refused += 1;
+                count(&mut stats.reasons, "blocked: rejected by a plugin".to_owned());
+            }
+            Outcome::Refused(reason) | Outcome::Forged(reason) => {
+                stats.undecided += u64::from(!outcome.is_settled());
+                stats.refused += 1;
+                count(&mut stats.reasons, reason.to_string());
+            }
+        }
+    }
+}
+
+fn count(reasons: &mut BTreeMap<String, u64>, reason: String) {
+    let reason = match reasons.len() < MAX_REASONS || reasons.contains_key(&reason) {
+        true => reason,
+        false => "other reasons".to_owned(),
+    };
+    *reasons.entry(reason).or_default() += 1;
+}
+
+/// Why a sync ended early. What was transferred before is kept.
+#[derive(Debug, thiserror::Error)]
+pub enum RelaySyncError {
+    #[error("cannot connect to {url}: {error}")]
+    Unreachable { url: Box<Url>, error: RelayClientError },
+    #[error("the connection ended: {0}")]
+    Link(#[from] RelayClientError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(
+        "more than {MAX_EVENTS} events match, here or on the relay; split the sync with --since or a \
+         narrower --filter"
+    )]
+    TooMany,
+    #[error("the relay refuses everything: {0}")]
+    RefusesAll(String),
+    #[error("nearly all events from the relay are forged")]
+    Junk,
+    #[error("the relay closed the request: {0}")]
+    Closed(String),
+    #[error("the relay did not send all of its events: {0}")]
+    Endless(String),
+    #[error("NIP-77 reconciliation failed: {0}")]
+    Compared(String),
+    #[error("the relay is rate-limiting: {0}; run the same command later to continue")]
+    Slower(String),
+    #[error(
+        "incomplete: {events} could not be decided (reasons above); fix the cause and run it again"
+    )]
+    Undecided { events: u64 },
+    #[error(
+        "the relay may have more events than it returned for {seconds} timestamps; fetch them with \
+         a narrower --filter"
+    )]
+    Cut { seconds: u64 },
+}
+
+impl From<BackfillError> for RelaySyncError {
+    fn from(error: BackfillError) -> Self {
+        match error {
+            BackfillError::Refused(why) => Self::Closed(why),
+            BackfillError::Compare(why) | BackfillError::RateLimited(why) => Self::Compared(why),
+            BackfillError::Link(error) => Self::Link(error),
+            BackfillError::Store(error) => Self::Store(error),
+            error => Self::Endless(error.to_string()),
+        }
+    }
+}
+
+/// Synchronizes both sides as `wanted` says.
+///
+/// # Errors
+/// When the relay cannot be reached, does not answer in time, or refuses; or the database fails.
+pub async fn run(
+    parts: SyncServices,
+    wanted: SyncRequest,
+    counts: SharedSyncCounts,
+) -> Result<(), RelaySyncError> {
+    let tasks = Tasks::new();
+    let result = on_link(&parts, &wanted, &counts, &tasks).await;
+    tasks.stop(CLOSE_TIMEOUT).await;
+    result?;
+    let stats = counts.stats();
+    match (stats.undecided + stats.undecided_there, stats.cut_seconds) {
+        (0, 0) => Ok(()),
+        (0, seconds) => Err(RelaySyncError::Cut { seconds }),
+        (events, _) => Err(RelaySyncError::Undecided { events }),
+    }
+}
+
+async fn on_link(
+    parts: &SyncServices,
+    wanted: &SyncRequest,
+    counts: &SharedSyncCounts,
+    tasks: &Tasks,
+) -> Result<(), RelaySyncError> {
+    let link = RelayClient::open(&wanted.url, &parts.options, tasks).await;
+    let url = || Box::new(wanted.url.clone());
+    let link = link.map_err(|error| RelaySyncError::Unreachable { url: url(), error })?;
+    let source = source(parts, wanted, counts);
+    let run = SyncRun { parts, wanted, counts, link, source, rest: RateLimitBackoff::default() };
+    // Relays must learn nothing about a private topic, not even its ids.
+    if run.link.limits().negentropy && run.source.is_public() {
+        match run.reconcile().await {
+            Err(RelaySyncError::Compared(why)) => {
+                tracing::debug!(why, "the relay cannot reconcile; paging instead");
+            }
+            difference => return run.transfer(difference?).await,
+        }
+    }
+    run.transfer(run.page().await?).await
+}
+
+/// The relay, as a source of events like those of streams.
+fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts) -> IntakeSource {
+    let counts = counts.clone();
+    IntakeSource {
+        // The metrics count only the events of streams.
+        intake: Intake::new(parts.ingest.clone(), Arc::default()),
+        stream: SYNC_NAME.into(),
+        url: wanted.url.as_str().trim_end_matches('/').into(),
+        topics: wanted.topic.iter().cloned().collect(),
+        target: match &wanted.topic {
+            Some(topic) => Target::Topics(vec![topic.clone()]),
+            None if wanted.local => Target::FETCHED,
+            None => Target::ROUTED,
+        },
+        seen: SeenEvents::new(0),
+        taken: Default::default(),
+        observer: Box::new(move |outcome| counts.record(outcome)),
+        refusals: Arc::new(RefusedEvents::new()),
+        private: parts.private.clone(),
+        pace: EventRateLimit::new(0),
+    }
+}
+
+/// One run, on an open connection.
+struct SyncRun<'r> {
+    parts: &'r SyncServices,
+    wanted: &'r SyncRequest,
+    counts: &'r SharedSyncCounts,
+    link: RelayClient,
+    source: IntakeSource,
+    /// Backoff when the relay is rate-limiting.
+    rest: RateLimitBackoff,
+}
+
+impl SyncRun<'_> {
+    /// Transfers the differences, in both directions at once.
+    async fn transfer(&self, mut difference: Difference) -> Result<(), RelaySyncError> {
+        difference.deduplicate();
+        let Difference { have, mut need } = difference;
+        // Events that the operator deleted would be refused.
+        let mut removed = self.parts.reader.operator_deleted_ids(need.clone()).await?;
+        removed.sort_unstable();
+        need.retain(|id| removed.binary_search(id).is_err());
+        if let Some(topic) = &self.wanted.topic {
+            // Some may be in the topic without being public.
+            need = self.parts.reader.missing(topic.clone(), need).await?;
+        }
+        let have = if self.wanted.up { have } else { Vec::new() };
+        {
+            let mut stats = self.counts.change();
+            stats.missing_there = have.len() as u64;
+            if self.wanted.down {
+                stats.missing_here = need.len() as u64;
+            }
+        }
+        if self.wanted.dry_run {
+            return Ok(());
+        }
+        let down = async {
+            match self.wanted.down {
+                true => self.fetch(need).await,
+                false => Ok(()),
+            }
+        };
+        let (down, up) = tokio::join!(down, self.publish(have));
+        down.and(up)
+    }
+}

@@ -1,0 +1,508 @@
+//! Publishes events to one relay of a stream. Reads the event log from a saved position, so that events
+//! written while the relay was away are delivered later. Ephemeral events are sent only while connected.
+
+mod low_watermark;
+pub mod ok_message;
+mod queue;
+mod selection;
+mod status;
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use nostr_gateway_pipeline::{
+    DroppedEvent, EphemeralEvent, EventReader, PublishCursor, Receipt, Seq, StoreError,
+    StreamRelay, UpstreamStore, Withheld,
+    metrics::{Metrics, StreamOutcomeLabels},
+    upstream_store::MAX_DROPPED,
+};
+use nostr_gateway_protocol::{Event, EventId, Prefix, Reason, pow};
+use nostr_gateway_sys::clock::unix_now;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{broadcast, watch},
+    time::{Instant, sleep, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    client::{Ack, RelayClient, RelayClientError},
+    config::History,
+    egress_policy::EgressPolicy,
+};
+use ok_message::{OkAction, PublishRefusal};
+use queue::{PublishPause, PublishQueue, QueueAction, QueuedEvent};
+pub use selection::PublishSelection;
+pub use status::PublishStatus;
+
+/// Log entries read at a time.
+const PAGE: usize = 500;
+/// How often the position is saved. Events that were answered since then are sent again after a crash; the
+/// relay has them already.
+const SAVE: Duration = Duration::from_secs(5);
+/// Answers that are recorded between two saves.
+const MAX_RECEIPTS: usize = 100;
+/// Delay before retrying after a local failure.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// An event that was pending for longer is looked up before it is sent, because it may be gone.
+const RECHECK_AFTER: Duration = Duration::from_secs(5);
+/// Ephemeral events in flight; further ones are dropped.
+const MAX_EPHEMERAL_IN_FLIGHT: usize = 64;
+/// What a message contains besides the event.
+const FRAME: usize = "[\"EVENT\",]".len();
+
+/// What publishing to a relay needs.
+pub struct RelayPublisherConfig {
+    pub choice: PublishSelection,
+    pub history: History,
+    /// Head of the event log, and Unix seconds, when the stream started. Events stored later are sent, even
+    /// if it takes a moment to save the relay's first position.
+    pub started_at: (Seq, u64),
+    /// Events per second; 0 is unlimited.
+    pub per_second: u32,
+    /// The current connection.
+    pub links: watch::Receiver<Option<RelayClient>>,
+    /// Whether the relay itself has sent this event recently.
+    pub seen: Box<dyn Fn(&EventId) -> bool + Send + Sync>,
+    pub reader: Arc<dyn EventReader>,
+    pub store: Arc<dyn UpstreamStore>,
+    pub gate: Arc<EgressPolicy>,
+    pub ephemerals: broadcast::Receiver<EphemeralEvent>,
+    pub metrics: Arc<Metrics>,
+}
+
+/// Publishes to one relay of one stream.
+struct RelayPublisher {
+    start: RelayPublisherConfig,
+    head: watch::Receiver<Seq>,
+    ephemerals_ended: bool,
+    publish_queue: PublishQueue,
+    /// As saved on disk.
+    cursor: PublishCursor,
+    /// Dropped events that are not saved yet; only the latest ones.
+    dropped: Vec<DroppedEvent>,
+    /// Answers to the events of clients that are not saved yet.
+    receipts: Arc<Mutex<Vec<Receipt>>>,
+    /// When the next event may be sent, if the rate is limited.
+    pace: Instant,
+    reported: PublishStatus,
+}
+
+/// Outcome of an event that was to be sent.
+enum SendOutcome {
+    Acked(Ack),
+    Failed(RelayClientError),
+    Stays(Withheld),
+    RuledOut(PublishRefusal, String),
+    /// It cannot be decided now whether to send it.
+    NotNow,
+}
+
+type Sending = BoxFuture<'static, (Seq, SendOutcome)>;
+
+/// All outcomes in the metrics.
+pub fn outcomes() -> Vec<&'static str> {
+    ["taken", "known"].into_iter().chain(PublishRefusal::NAMES).collect()
+}
+
+/// Status of publishing to a relay, shared with its readers.
+pub type SharedUpStatus = Arc<Mutex<PublishStatus>>;
+
+impl RelayPublisherConfig {
+    /// Sends until the token is cancelled. Events that are unanswered by then are sent again next time.
+    pub async fn run(self, status: SharedUpStatus, token: CancellationToken) {
+        let cursor = tokio::select! {
+            cursor = self.begin() => cursor,
+            () = token.cancelled() => return,
+        };
+        let publish_queue = PublishQueue::new(self.choice.url.clone(), cursor.seq);
+        let mut up = RelayPublisher {
+            // The loop waits on this same receiver, so that a commit in between wakes it.
+            head: self.reader.head(),
+            ephemerals_ended: false,
+            publish_queue,
+            cursor,
+            dropped: Vec::new(),
+            receipts: Arc::default(),
+            pace: Instant::now(),
+            reported: PublishStatus::default(),
+            start: self,
+        };
+        up.send_loop(&status, &token).await;
+        up.save().await;
+    }
+
+    fn relay(&self) -> StreamRelay {
+        StreamRelay { stream: self.choice.stream.clone(), url: self.choice.url.clone() }
+    }
+
+    /// The saved position. If the relay is new to the stream, it follows from the history and is saved at
+    /// once, so that events stored from now on are sent in any case.
+    async fn begin(&self) -> PublishCursor {
+        loop {
+            match self.try_begin().await {
+                Ok(cursor) => return cursor,
+                Err(error) => {
+                    let stream = &*self.choice.stream;
+                    tracing::warn!(stream, %error, "cannot read the publish position");
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn try_begin(&self) -> Result<PublishCursor, StoreError> {
+        if let Some(cursor) = self.store.publish_cursor(self.relay()).await? {
+            return Ok(cursor);
+        }
+        let (started_at, at) = self.started_at;
+        let since = self.history.since(at);
+        let seq = if self.history == History::None { started_at } else { 0 };
+        let cursor = PublishCursor { seq, started_at, since };
+        self.store.save_publish_cursor(self.relay(), cursor, Vec::new()).await?;
+        Ok(cursor)
+    }
+}
+
+impl RelayPublisher {
+    async fn send_loop(&mut self, status: &Mutex<PublishStatus>, token: &CancellationToken) {
+        let mut sending: FuturesUnordered<Sending> = FuturesUnordered::new();
+        let mut ephemerals: FuturesUnordered<Sending> = FuturesUnordered::new();
+        let mut link: Option<RelayClient> = None;
+        let mut links = self.start.links.clone();
+        links.mark_changed();
+        let mut save_at = Instant::now() + SAVE;
+        loop {
+            // Takes minutes with a long log and a narrow filter.
+            let failed = tokio::select! {
+                biased;
+                () = token.cancelled() => return,
+                read = self.read() => read.is_err(),
+            };
+            let wake = match self.send(link.as_ref()) {
+                Step::Until(at) => at,
+                Step::More(queued_event) => {
+                    let link = link.clone().expect("events are sent only while connected");
+                    sending.push(self.deliver(link, queued_event));
+                    continue;
+                }
+            };
+            self.report_status(link.is_some(), status);
+            let is_dirty = self.publish_queue.watermark().position() != self.cursor.seq;
+            let read_on = !failed && self.publish_queue.has_room();
+            let mut ephemeral = None;
+            tokio::select! {
+                () = token.cancelled() => return,
+                changed = self.head.changed(), if read_on => {
+                    if changed.is_err() {
+                        return;
+                    }
+                }
+                changed = links.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    links.mark_changed();
+                }
+                Some((seq, done)) = sending.next() => self.done(seq, done),
+                Some(_) = ephemerals.next() => {}
+                event = self.start.ephemerals.recv(), if !self.ephemerals_ended => match event {
+                    Ok(event) => ephemeral = Some(event),
+                    // Best effort: missed events are lost.
+                    Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Err(broadcast::error::RecvError::Closed) => self.ephemerals_ended = true,
+                },
+                () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
+                () = sleep(RETRY_DELAY), if failed => {}
+                () = sleep_until(save_at), if is_dirty => {
+                    save_at = Instant::now() + SAVE;
+                    self.save().await;
+                }
+            }
+            // First, because an ephemeral event may have arrived together with the connection.
+            if links.has_changed().unwrap_or(false) {
+                link = links.borrow_and_update().clone();
+                sending.clear();
+                ephemerals.clear();
+                self.publish_queue.disconnected(Instant::now());
+            }
+            if let Some((event, link)) = ephemeral.zip(link.as_ref())
+                && ephemerals.len() < MAX_EPHEMERAL_IN_FLIGHT
+                && let Some(queued_event) = self.select_ephemeral(&event)
+                && self.takes_turn(Instant::now())
+            {
+                ephemerals.push(self.deliver(link.clone(), queued_event));
+            }
+        }
+    }
+
+    /// Reads on in the log while there is room. Safe to cancel.
+    async fn read(&mut self) -> Result<(), StoreError> {
+        loop {
+            let head = *self.head.borrow_and_update();
+            let after = self.publish_queue.watermark().read();
+            if after >= head || !self.publish_queue.has_room() {
+                return Ok(());
+            }
+            let entries = self.start.reader.log_after(after, PAGE).await.inspect_err(|error| {
+                tracing::warn!(%error, "cannot read the event log");
+            })?;
+            let (now, unix) = (Instant::now(), unix_now());
+            for entry in &entries {
+                if self.start.choice.wants(entry, &self.cursor, unix) {
+                    self.publish_queue.take(entry, now);
+                }
+            }
+            // An empty answer means that all events up to the head were removed.
+            self.publish_queue.read_to(entries.last().map_or(head, |entry| entry.seq));
+        }
+    }
+
+    /// The next event to send, or until when to wait.
+    fn send(&mut self, link: Option<&RelayClient>) -> Step {
+        let now = Instant::now();
+        if link.is_none() {
+            return Step::Until(None);
+        }
+        loop {
+            if now < self.pace {
+                return Step::Until(
+                    (self.publish_queue.watermark().len() > 0).then_some(self.pace),
+                );
+            }
+            match self.publish_queue.next(now) {
+                QueueAction::Send(queued_event) if (self.start.seen)(&queued_event.event.id) => {
+                    self.publish_queue.skip(queued_event.seq);
+                }
+                QueueAction::Send(queued_event) => {
+                    self.takes_turn(now);
+                    return Step::More(queued_event);
+                }
+                QueueAction::At(at) => return Step::Until(Some(at)),
+                QueueAction::Nothing => return Step::Until(None),
+            }
+        }
+    }
+
+    /// Whether the rate allows another event now. If so, it counts as sent.
+    fn takes_turn(&mut self, now: Instant) -> bool {
+        let per_second = self.start.per_second;
+        if per_second == 0 {
+            return true;
+        }
+        if now < self.pace {
+            return false;
+        }
+        // Up to one second's worth may be sent at once.
+        let earliest = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);
+        self.pace = self.pace.max(earliest) + Duration::from_secs(1) / per_second;
+        true
+    }
+
+    /// Asks the plugins, and then sends the event to the relay.
+    fn deliver(&self, link: RelayClient, queued_event: QueuedEvent) -> Sending {
+        let (gate, stream) = (self.start.gate.clone(), self.start.choice.stream.clone());
+        let reader = self.start.reader.clone();
+        let receipts = self.receipts.clone();
+        let has_waited = queued_event.seq > 0 && queued_event.since.elapsed() > RECHECK_AFTER;
+        // Checked again, because the event may have been selected long ago.
+        let stays = self.start.choice.is_withdrawn(&queued_event, unix_now());
+        Box::pin(async move {
+            let QueuedEvent { seq, event, topic, origin, .. } = queued_event;
+            if stays {
+                return (seq, SendOutcome::Stays(Withheld::Silently));
+            }
+            if has_waited {
+                match reader.log_after(seq - 1, 1).await {
+                    Ok(entries) if entries.first().is_some_and(|entry| entry.seq == seq) => {}
+                    // Deleted, replaced or evicted.
+                    Ok(_) => return (seq, SendOutcome::Stays(Withheld::Silently)),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot read the event log");
+                        return (seq, SendOutcome::NotNow);
+                    }
+                }
+            }
+            if let Some((refusal, reason)) = ruled_out(&link, &event) {
+                return (seq, SendOutcome::RuledOut(refusal, reason));
+            }
+            let topics = topic.into_iter().collect();
+            if let Err(stays) = gate.check(&event, &stream, topics, &origin).await {
+                return (seq, SendOutcome::Stays(stays));
+            }
+            let done = match link.publish(&event).await {
+                Ok(ack) => SendOutcome::Acked(ack),
+                Err(error) => SendOutcome::Failed(error),
+            };
+            if let SendOutcome::Acked(ack) = &done
+                && seq > 0
+                && &*origin == "client"
+            {
+                record_receipt(&mut receipts.lock(), event.id, ack);
+            }
+            (seq, done)
+        })
+    }
+
+    /// An ephemeral event, if it is to be sent. It has no position in the log.
+    fn select_ephemeral(&self, ephemeral: &EphemeralEvent) -> Option<QueuedEvent> {
+        let is_resting = self.publish_queue.rest().is_some();
+        let wanted = !is_resting
+            && self.start.choice.wants_ephemeral(ephemeral, unix_now())
+            && !(self.start.seen)(&ephemeral.event.id);
+        wanted.then(|| QueuedEvent::ephemeral(ephemeral))
+    }
+
+    fn done(&mut self, seq: Seq, done: SendOutcome) {
+        let at = (Instant::now(), unix_now());
+        let before = self.publish_queue.rest().cloned();
+        match done {
+            SendOutcome::Acked(ack) => {
+                let answer = ok_message::read(ack.accepted, &ack.message);
+                self.publish_queue.plugin_accepted();
+                self.publish_queue.answered(seq, answer, &ack.message, at);
+            }
+            SendOutcome::RuledOut(refusal, reason) => {
+                self.publish_queue.ruled_out(seq, refusal, reason, at)
+            }
+            SendOutcome::Stays(Withheld::Silently) => self.publish_queue.skip(seq),
+            // A plugin that failed or is missing may be back soon.
+            SendOutcome::Stays(Withheld::Because(reason)) if reason.prefix == Prefix::Error => {
+                self.publish_queue.defer(seq, &reason.to_string(), at);
+            }
+            SendOutcome::Stays(Withheld::Because(reason)) => {
+                self.publish_queue.plugin_accepted();
+                self.publish_queue.ruled_out(seq, PublishRefusal::Plugin, reason.to_string(), at);
+            }
+            SendOutcome::NotNow => self.publish_queue.not_sent(seq, at.0 + RETRY_DELAY),
+            SendOutcome::Failed(RelayClientError::Unanswered(_)) => {
+                self.publish_queue.plugin_accepted();
+                self.publish_queue.unanswered(seq, at);
+            }
+            // The connection has ended. The event is the first to be sent over the next one.
+            SendOutcome::Failed(_) => self.publish_queue.not_sent(seq, at.0 + RETRY_DELAY),
+        }
+        if self.publish_queue.rest() != before.as_ref() {
+            self.log_pause(at.0);
+        }
+    }
+
+    fn log_pause(&self, now: Instant) {
+        let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
+        let pause_s = |until: &Instant| until.duration_since(now).as_secs();
+        match self.publish_queue.rest() {
+            Some(PublishPause::Paused { until, reason }) => tracing::warn!(
+                stream, url, %reason, pause_s = pause_s(until),
+                "relay accepts no events; pausing"
+            ),
+            Some(PublishPause::Hindered { until, reason }) => tracing::warn!(
+                stream, url, %reason, pause_s = pause_s(until),
+                "a failing plugin blocks outgoing events; pausing"
+            ),
+            Some(PublishPause::Slower { .. }) | None => {}
+        }
+    }
+
+    /// Saves the position, the receipts and the dropped events.
+    async fn save(&mut self) {
+        let receipts = std::mem::take(&mut *self.receipts.lock());
+        if !receipts.is_empty()
+            && let Err(error) =
+                self.start.store.save_receipts(self.start.choice.url.clone(), receipts).await
+        {
+            tracing::warn!(%error, "cannot save the answers of a relay");
+        }
+        let cursor =
+            PublishCursor { seq: self.publish_queue.watermark().position(), ..self.cursor };
+        self.dropped.extend(self.publish_queue.dropped());
+        let too_many = self.dropped.len().saturating_sub(MAX_DROPPED);
+        self.dropped.drain(..too_many);
+        if cursor == self.cursor && self.dropped.is_empty() {
+            return;
+        }
+        let dropped = self.dropped.clone();
+        match self.start.store.save_publish_cursor(self.start.relay(), cursor, dropped).await {
+            Ok(()) => {
+                self.cursor = cursor;
+                self.dropped.clear();
+            }
+            Err(error) => {
+                let url = &*self.start.choice.url;
+                tracing::warn!(url, %error, "cannot save the publish position");
+            }
+        }
+    }
+
+    /// Updates the status and the metrics.
+    fn report_status(&mut self, is_connected: bool, status: &Mutex<PublishStatus>) {
+        let (watermark, sent) = (self.publish_queue.watermark(), &self.publish_queue.sent);
+        let unread = self.head.borrow().saturating_sub(watermark.read());
+        let (state, reason) = match self.publish_queue.rest() {
+            _ if !is_connected => ("away", None),
+            Some(PublishPause::Slower { .. }) => ("slower", None),
+            Some(PublishPause::Paused { reason, .. }) => ("paused", Some(reason.clone())),
+            Some(PublishPause::Hindered { reason, .. }) => ("waiting", Some(reason.clone())),
+            None if watermark.len() == 0 && unread == 0 => ("idle", None),
+            None => ("sending", None),
+        };
+        let now = PublishStatus {
+            state,
+            reason,
+            sent: sent.taken,
+            known: sent.known,
+            refused: sent.refused.clone(),
+            waiting: watermark.len() as u64 + unread,
+            lag_s: 0,
+            oldest: watermark.oldest(),
+            cursor: watermark.position(),
+        };
+        let before = std::mem::replace(&mut self.reported, now.clone());
+        let count = |outcome, new: u64, old: u64| {
+            if new > old {
+                let stream = self.start.choice.stream.to_string();
+                let labels = StreamOutcomeLabels { stream, outcome };
+                self.start.metrics.upstream_sent.get_or_create(&labels).inc_by(new - old);
+            }
+        };
+        count("taken", now.sent, before.sent);
+        count("known", now.known, before.known);
+        for (reason, times) in &now.refused {
+            count(reason, *times, before.refused.get(reason).copied().unwrap_or_default());
+        }
+        *status.lock() = now;
+    }
+}
+
+/// Records an answer if it is final.
+fn record_receipt(receipts: &mut Vec<Receipt>, id: EventId, ack: &Ack) {
+    let refusal = match ok_message::read(ack.accepted, &ack.message) {
+        OkAction::Taken | OkAction::Known => None,
+        OkAction::Refused(_) => Some(ack.message.clone()),
+        OkAction::Slower | OkAction::Again => return,
+    };
+    if receipts.len() < MAX_RECEIPTS {
+        receipts.push(Receipt { id, refusal });
+    }
+}
+
+/// What to do next.
+enum Step {
+    More(QueuedEvent),
+    /// Nothing to send before this time, or before something happens.
+    Until(Option<Instant>),
+}
+
+/// Why the relay would refuse the event, according to its NIP-11 document.
+fn ruled_out(link: &RelayClient, event: &Event) -> Option<(PublishRefusal, String)> {
+    let limits = link.limits();
+    if let Some(reason) = pow::refusal(event, limits.min_pow) {
+        return Some((PublishRefusal::Pow, reason.to_string()));
+    }
+    if let Some(reason) = limits.refusal_of_expiring(event) {
+        return Some((PublishRefusal::Expiring, reason.to_string()));
+    }
+    let bytes = event.json().len() + FRAME;
+    let max = limits.max_message_length.filter(|max| bytes > *max)?;
+    let text = format!("message of {bytes} bytes exceeds the relay's limit of {max}");
+    Some((PublishRefusal::TooLong, Reason::invalid(text).to_string()))
+}

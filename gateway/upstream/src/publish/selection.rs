@@ -1,0 +1,212 @@
+//! Selects the events of the log that are sent to a relay.
+
+use std::sync::Arc;
+
+use nostr_gateway_pipeline::{
+    EphemeralEvent, LogEntry, Origin, Previous, PrivateTopics, PublishCursor, Reach, WayOut,
+    origin::is_from_relay,
+};
+use nostr_gateway_protocol::{Event, Filter, TopicName, stream_filter};
+
+use super::queue::QueuedEvent;
+
+/// Which events a stream sends to one of its relays.
+pub struct PublishSelection {
+    pub stream: Arc<str>,
+    pub url: Arc<str>,
+    pub filter: Filter,
+    /// Only events of these topics are sent; if empty, all public events.
+    pub topics: Vec<TopicName>,
+    pub private: PrivateTopics,
+}
+
+impl PublishSelection {
+    /// Whether this log entry is a reason to send its event. An event in several topics may have several such
+    /// entries. `now` is in Unix seconds.
+    pub fn wants(&self, entry: &LogEntry, from: &PublishCursor, now: u64) -> bool {
+        // Events stored before the stream started are selected by their creation time.
+        (entry.seq > from.started_at || entry.event.created_at >= from.since)
+            && !is_from_relay(&entry.origin, &self.stream, &self.url)
+            && self.selects(&entry.event, &entry.reach, entry.topic.as_slice(), now)
+    }
+
+    /// The same for an ephemeral event.
+    pub fn wants_ephemeral(&self, ephemeral: &EphemeralEvent, now: u64) -> bool {
+        let is_theirs =
+            matches!(&ephemeral.origin, Origin::Upstream { url, .. } if *url == self.url);
+        !is_theirs && self.selects(&ephemeral.event, &ephemeral.reach, &ephemeral.topics, now)
+    }
+
+    /// Whether a selected event may no longer be sent.
+    pub fn is_withdrawn(&self, queued_event: &QueuedEvent, now: u64) -> bool {
+        // Events without a log position were selected a moment ago.
+        let has_place = queued_event.seq > 0;
+        WayOut::Relay.bars(&queued_event.event, now).is_some()
+            || has_place
+                && queued_event.topic.as_ref().is_some_and(|topic| self.private.contains(topic))
+    }
+
+    /// Whether the event has just become public, or has entered a topic of this stream.
+    fn selects(&self, event: &Event, reach: &Reach, joined: &[TopicName], now: u64) -> bool {
+        // A topic may have become private since the stream was configured.
+        let is_sent = |topic| self.topics.contains(topic) && !self.private.contains(topic);
+        let is_new = if self.topics.is_empty() {
+            reach.previous != Previous::Same
+        } else {
+            joined.iter().any(is_sent)
+        };
+        is_new
+            && reach.audience.barred_from(WayOut::Relay, event, now).is_none()
+            && stream_filter::belongs_to(&self.filter, event)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_pipeline::Audience;
+    use nostr_gateway_protocol::{VerifiedEvent, test_events::Author};
+
+    use super::*;
+
+    fn topic(name: &str) -> TopicName {
+        TopicName::new(name).unwrap()
+    }
+
+    fn choice(filter: &str, topics: &[&str]) -> PublishSelection {
+        PublishSelection {
+            stream: "s".into(),
+            url: "wss://a".into(),
+            filter: Filter::parse(filter).unwrap(),
+            topics: topics.iter().copied().map(topic).collect(),
+            private: PrivateTopics::new([(topic("family"), Vec::new())]),
+        }
+    }
+
+    fn entry(event: Event, topic: Option<TopicName>, reach: Reach, origin: &str) -> LogEntry {
+        let event = Arc::new(event);
+        LogEntry { seq: 10, event, topic, reach, origin: origin.into() }
+    }
+
+    fn public() -> Reach {
+        Reach::first(Audience::Public)
+    }
+
+    fn joined() -> Reach {
+        Reach::after(Previous::Same, Audience::Public)
+    }
+
+    const FROM: PublishCursor = PublishCursor { seq: 0, started_at: 0, since: 0 };
+    const NOW: u64 = 1_700_000_000;
+
+    fn note() -> Event {
+        Author::new(1).sign(1_600_000_000, 1, &[], "note")
+    }
+
+    #[test]
+    fn without_topics_public_events_are_sent_once() {
+        let all = choice("{}", &[]);
+        assert!(all.wants(&entry(note(), None, public(), "client"), &FROM, NOW));
+        let in_topic = |audience| entry(note(), Some(topic("x")), audience, "topic/x");
+        assert!(all.wants(&in_topic(public()), &FROM, NOW));
+        assert!(!all.wants(&in_topic(joined()), &FROM, NOW), "it joined one more topic");
+        let shared = Reach::after(Previous::Private(vec![topic("family")]), Audience::Public);
+        assert!(all.wants(&entry(note(), None, shared, "client"), &FROM, NOW), "it became public");
+    }
+
+    #[test]
+    fn events_of_private_topics_are_not_sent() {
+        let private = Reach::first(Audience::Private);
+        let entry = entry(note(), Some(topic("family")), private, "topic/family");
+        for topics in [&[][..], &["family"], &["family", "x"]] {
+            assert!(!choice("{}", topics).wants(&entry, &FROM, NOW), "{topics:?}");
+        }
+    }
+
+    #[test]
+    fn with_topics_only_their_events_are_sent() {
+        let cats = choice("{}", &["cats"]);
+        let step = |name, audience| entry(note(), name, audience, "client");
+        assert!(cats.wants(&step(Some(topic("cats")), public()), &FROM, NOW));
+        assert!(cats.wants(&step(Some(topic("cats")), joined()), &FROM, NOW), "it joined");
+        assert!(!cats.wants(&step(Some(topic("dogs")), public()), &FROM, NOW));
+        assert!(!cats.wants(&step(None, public()), &FROM, NOW));
+    }
+
+    #[test]
+    fn events_are_not_sent_back_to_their_source() {
+        let all = choice("{}", &[]);
+        let from = |origin: &str| entry(note(), None, public(), origin);
+        for own in ["upstream/s/wss://a", "upstream/t/wss://a", "upstream/s"] {
+            assert!(!all.wants(&from(own), &FROM, NOW), "{own}");
+        }
+        assert!(all.wants(&from("upstream/s/wss://b"), &FROM, NOW), "to the other relays it does");
+        let ephemerals = |url: &str| EphemeralEvent {
+            event: VerifiedEvent::verify(Author::new(1).sign(NOW, 20_001, &[], "")).unwrap(),
+            topics: Vec::new().into(),
+            reach: public(),
+            origin: Origin::Upstream { stream: "s".into(), url: url.into() },
+        };
+        assert!(!all.wants_ephemeral(&ephemerals("wss://a"), NOW));
+        assert!(all.wants_ephemeral(&ephemerals("wss://b"), NOW));
+    }
+
+    #[test]
+    fn confidential_and_expired_events_are_not_sent() {
+        let all = choice("{}", &[]);
+        let author = Author::new(1);
+        let relay = ["relay", "wss://relay.example.org"];
+        for (kind, tags, why) in [
+            (4, &[][..], "a direct message"),
+            (13, &[], "a seal"),
+            (1_059, &[], "a gift wrap"),
+            (21_059, &[], "a gift wrap in passing"),
+            (24_133, &[], "remote signing"),
+            (22_242, &[], "authentication"),
+            (27_235, &[], "authentication over HTTP"),
+            (1, &[&["-"][..]], "a protected event"),
+            (1, &[&["expiration", "1600000001"]], "an expired event"),
+            (62, &[&relay], "a request to vanish from another relay"),
+        ] {
+            let event = author.sign(1_600_000_000, kind, tags, "");
+            assert!(!all.wants(&entry(event, None, public(), "client"), &FROM, NOW), "{why}");
+        }
+        for (kind, tags) in [(5, &["k", "1"][..]), (62, &["relay", "ALL_RELAYS"])] {
+            let event = author.sign(1_600_000_000, kind, &[tags], "");
+            assert!(all.wants(&entry(event, None, public(), "client"), &FROM, NOW), "{kind}");
+        }
+    }
+
+    #[test]
+    fn selected_events_can_be_withdrawn() {
+        let all = choice("{}", &[]);
+        let queued_event = |event: Event, name: Option<&str>| {
+            let entry = entry(event, name.map(topic), public(), "client");
+            QueuedEvent::of(&entry, tokio::time::Instant::now())
+        };
+        assert!(!all.is_withdrawn(&queued_event(note(), None), NOW));
+        assert!(!all.is_withdrawn(&queued_event(note(), Some("x")), NOW));
+        assert!(
+            all.is_withdrawn(&queued_event(note(), Some("family")), NOW),
+            "it has become private"
+        );
+        let tags: &[&[&str]] = &[&["expiration", "1700000001"]];
+        let expiring = Author::new(1).sign(1_600_000_000, 1, tags, "");
+        assert!(!all.is_withdrawn(&queued_event(expiring.clone(), None), NOW));
+        assert!(all.is_withdrawn(&queued_event(expiring, None), NOW + 1), "it has expired");
+    }
+
+    #[test]
+    fn the_filter_and_history_are_applied() {
+        let notes = choice(r#"{"kinds":[1]}"#, &[]);
+        let reaction = Author::new(1).sign(1_600_000_000, 7, &[], "+");
+        assert!(!notes.wants(&entry(reaction, None, public(), "client"), &FROM, NOW));
+        let old = entry(note(), None, public(), "client");
+        let from = |started_at, since| PublishCursor { seq: 0, started_at, since };
+        assert!(!notes.wants(&old, &from(10, 1_600_000_001), NOW));
+        assert!(notes.wants(&old, &from(10, 1_600_000_000), NOW));
+        assert!(
+            notes.wants(&old, &from(9, 1_700_000_000), NOW),
+            "it was stored after the beginning"
+        );
+    }
+}

@@ -1,0 +1,105 @@
+//! Remembers events that the current rules refused, so that they are not fetched again.
+
+use std::{
+    collections::HashSet,
+    hash::{DefaultHasher, Hash, Hasher},
+    time::Duration,
+};
+
+use nostr_gateway_protocol::EventId;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// The set holds at least this many events, and at most twice as many.
+const MIN_CAPACITY: usize = 65_536;
+/// All entries are dropped after this time, because a plugin may have learned to decide differently.
+const TTL: Duration = Duration::from_secs(86_400);
+
+/// Bounded set of the events that a stream refused, for each relay separately: a plugin may decide by origin,
+/// and an event forged by one relay must not block the genuine one from another.
+pub struct RefusedEvents {
+    least: usize,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// Version of the rules that refused these events.
+    rules: u64,
+    since: Instant,
+    young: HashSet<u64>,
+    old: HashSet<u64>,
+}
+
+impl RefusedEvents {
+    pub fn new() -> Self {
+        Self::with_room(MIN_CAPACITY)
+    }
+
+    fn with_room(least: usize) -> Self {
+        let (young, old) = Default::default();
+        let state = Mutex::new(State { rules: 0, since: Instant::now(), young, old });
+        Self { least, state }
+    }
+
+    /// Records a refused event. `rules` is the version from before the decision.
+    pub fn insert(&self, rules: u64, url: &str, id: &EventId) {
+        self.at(rules, |state| {
+            if state.young.len() >= self.least {
+                state.old = std::mem::take(&mut state.young);
+            }
+            state.young.insert(key(url, id));
+        });
+    }
+
+    /// Whether this version of the rules refused the event.
+    pub fn contains(&self, rules: u64, url: &str, id: &EventId) -> bool {
+        let key = key(url, id);
+        let known = self.at(rules, |state| state.young.contains(&key) || state.old.contains(&key));
+        known.unwrap_or(false)
+    }
+
+    /// `None` if there are newer rules.
+    fn at<T>(&self, rules: u64, callback: impl FnOnce(&mut State) -> T) -> Option<T> {
+        let mut state = self.state.lock();
+        if state.rules > rules {
+            return None;
+        }
+        if state.rules < rules || state.since.elapsed() > TTL {
+            let (young, old) = Default::default();
+            *state = State { rules, since: Instant::now(), young, old };
+        }
+        Some(callback(&mut state))
+    }
+}
+
+/// After a collision, an event is not fetched until the rules change.
+fn key(url: &str, id: &EventId) -> u64 {
+    let mut hash = DefaultHasher::new();
+    url.hash(&mut hash);
+    id.0.hash(&mut hash);
+    hash.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_last_as_long_as_the_rules_and_are_bounded() {
+        let id = |n: u8| EventId([n; 32]);
+        let refusals = RefusedEvents::with_room(10);
+        for n in 0..50 {
+            refusals.insert(1, "ws://a", &id(n));
+        }
+        assert!((40..50).all(|n| refusals.contains(1, "ws://a", &id(n))));
+        assert!(
+            !refusals.contains(1, "ws://a", &id(0)) && !refusals.contains(1, "ws://b", &id(49))
+        );
+        // Refused by the previous rules.
+        assert!(!refusals.contains(2, "ws://a", &id(49)));
+        refusals.insert(1, "ws://a", &id(49));
+        assert!(
+            !refusals.contains(2, "ws://a", &id(49)) && !refusals.contains(1, "ws://a", &id(49))
+        );
+    }
+}

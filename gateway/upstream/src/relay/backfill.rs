@@ -1,0 +1,181 @@
+//! Runs the backfill of a relay, query by query, and repeats it after a failure or a gap.
+
+use std::{collections::HashSet, time::Duration};
+
+use nostr_gateway_pipeline::upstream_store::QueryPartId;
+use nostr_gateway_sys::clock::unix_now;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
+
+use super::{Signals, UpstreamRelay};
+use crate::{
+    backfill::{Backfill, BackfillError},
+    client::{RelayClient, RelayClientError},
+    relay_query::{QueryPart, RelayQuery},
+};
+
+/// The first delay after a failure; doubled after each further one.
+const MIN_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+/// How often queries without a live subscription are fetched.
+const POLL: Duration = Duration::from_secs(60);
+
+impl UpstreamRelay {
+    /// Returns when the connection is of no further use.
+    pub(super) async fn run_backfill(
+        &self,
+        link: &RelayClient,
+        signals: &Signals,
+    ) -> RelayClientError {
+        if !has_sole_subscription(link) {
+            // Live subscriptions first, so that no event is missed during the backfill.
+            signals.ready().await;
+        }
+        let mut demand = self.demand.clone();
+        let mut done: HashSet<QueryPartId> = HashSet::new();
+        // Queries that failed, and when they are retried; they do not delay the others.
+        let mut later: HashSet<QueryPartId> = HashSet::new();
+        let mut again = Instant::now();
+        let mut poll_at = Instant::now() + POLL;
+        let mut failures = 0;
+        let mut is_busy = false;
+        // Completion is logged once for each time that there was something to fetch.
+        let mut is_logged = false;
+        loop {
+            let wanted = demand.borrow_and_update().wanted.clone();
+            self.past.retain(&wanted);
+            let gaps = signals.take_gaps();
+            done.retain(|part| {
+                !gaps.contains(part) && wanted.iter().any(|wanted| wanted.part == *part)
+            });
+            later.retain(|part| wanted.iter().any(|wanted| wanted.part == *part));
+            let todo: Vec<&QueryPart> =
+                wanted.iter().filter(|wanted| !done.contains(&wanted.part)).collect();
+            self.status_tracker.catch_up(|status| {
+                status.parts = wanted.len();
+                status.done = wanted.len() - todo.len();
+            });
+            if todo.is_empty() {
+                if !is_logged && !wanted.is_empty() {
+                    self.report_complete();
+                    is_logged = true;
+                }
+                is_busy = false;
+                signals.set_idle(true);
+                tokio::select! {
+                    () = changed(&mut demand) => {}
+                    () = signals.gap() => {}
+                    () = sleep_until(poll_at) => poll(&mut poll_at, signals, &mut done),
+                }
+                continue;
+            }
+            let Some(next) = todo.iter().find(|wanted| !later.contains(&wanted.part)) else {
+                // Meanwhile, a sole subscription can be used for live events.
+                is_busy = false;
+                signals.set_idle(true);
+                tokio::select! {
+                    () = changed(&mut demand) => {}
+                    () = signals.gap() => {}
+                    () = sleep_until(again) => later.clear(),
+                    () = sleep_until(poll_at) => poll(&mut poll_at, signals, &mut done),
+                }
+                continue;
+            };
+            if !std::mem::replace(&mut is_busy, true) {
+                signals.set_fetched_at(unix_now());
+            }
+            signals.set_idle(false);
+            is_logged &= todo.iter().all(|wanted| signals.not_live().contains(&wanted.part));
+            let catch_up = Backfill {
+                link,
+                source: &self.source,
+                past: &self.past,
+                status_tracker: &self.status_tracker,
+            };
+            // Boxed, because most of the time there is nothing to fetch.
+            let fetching = Box::pin(catch_up.part(next));
+            let fetched = tokio::select! {
+                fetched = fetching => fetched,
+                () = until_unwanted(&mut demand, next) => continue,
+            };
+            match fetched {
+                Ok(()) => {
+                    done.insert(next.part);
+                    if signals.not_live().contains(&next.part) {
+                        // Counted from the end, so that a sole subscription is live in between.
+                        poll_at = Instant::now() + POLL;
+                    }
+                    if later.is_empty() {
+                        failures = 0;
+                    }
+                }
+                Err(BackfillError::Link(why)) if link.is_closed() => return why,
+                Err(BackfillError::Misbehaved(why)) if self.source.taken.is_mostly_forged() => {
+                    return RelayClientError::Misbehaved(why);
+                }
+                Err(error) => {
+                    if later.is_empty() {
+                        failures += 1;
+                    }
+                    let pause = MIN_BACKOFF
+                        .saturating_mul(2_u32.saturating_pow(failures - 1))
+                        .min(MAX_BACKOFF);
+                    again = Instant::now() + pause;
+                    later.insert(next.part);
+                    self.report_failure(&error, pause);
+                }
+            }
+        }
+    }
+
+    fn report_complete(&self) {
+        let (stream, url) = (&*self.source.stream, &*self.source.url);
+        let mut summary = None;
+        self.status_tracker.catch_up(|status| {
+            status.completed_at = Some(unix_now());
+            summary = Some((status.way.unwrap_or("nothing"), status.fetched));
+        });
+        if let Some((way, fetched)) = summary {
+            tracing::info!(stream, url, way, fetched, "backfill complete");
+        }
+    }
+
+    fn report_failure(&self, error: &BackfillError, pause: Duration) {
+        let (stream, url) = (&*self.source.stream, &*self.source.url);
+        let (why, pause_s) = (error.to_string(), pause.as_secs());
+        tracing::warn!(stream, url, why, pause_s, "backfill failed; retrying");
+        self.status_tracker.catch_up(|status| status.trouble = Some(why));
+    }
+}
+
+/// Queries without a live subscription are fetched again, even while others fail.
+fn poll(at: &mut Instant, signals: &Signals, done: &mut HashSet<QueryPartId>) {
+    *at = Instant::now() + POLL;
+    // Read only now: a sole subscription opens only while nothing is fetched.
+    let not_live = signals.not_live();
+    done.retain(|part| !not_live.contains(part));
+}
+
+/// Whether the relay allows only one subscription; then live events come after the backfill.
+pub(super) fn has_sole_subscription(link: &RelayClient) -> bool {
+    link.limits().max_subscriptions == Some(1)
+}
+
+/// Waits for a change of the demand; forever if there is no sender.
+pub(super) async fn changed(demand: &mut watch::Receiver<RelayQuery>) {
+    if demand.changed().await.is_err() {
+        std::future::pending().await
+    }
+}
+
+/// Waits until a query is no longer wanted.
+async fn until_unwanted(demand: &mut watch::Receiver<RelayQuery>, part: &QueryPart) {
+    loop {
+        changed(demand).await;
+        if !demand.borrow_and_update().wanted.contains(part) {
+            return;
+        }
+    }
+}

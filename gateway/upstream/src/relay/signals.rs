@@ -1,0 +1,86 @@
+//! Signals between the two halves of a connection: live subscriptions and backfill.
+
+use std::{
+    collections::HashSet,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use nostr_gateway_pipeline::upstream_store::QueryPartId;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+#[derive(Default)]
+pub(super) struct Signals {
+    /// The live subscriptions are open, or known to be unavailable.
+    ready: watch::Sender<bool>,
+    /// Nothing is being fetched: all missed events are here, or have to wait.
+    idle: watch::Sender<bool>,
+    /// Start of the current or last backfill, in Unix seconds.
+    fetched_at: AtomicU64,
+    /// Queries whose events may have been missed since.
+    gaps: Mutex<HashSet<QueryPartId>>,
+    /// Queries without a live subscription, because the relay allows too few.
+    not_live: Mutex<HashSet<QueryPartId>>,
+    gap: Notify,
+}
+
+impl Signals {
+    pub fn set_ready(&self) {
+        self.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
+    }
+
+    pub fn is_ready(&self) -> bool {
+        *self.ready.borrow()
+    }
+
+    pub async fn ready(&self) {
+        // Never fails: `self` holds the sender.
+        let _ = self.ready.subscribe().wait_for(|ready| *ready).await;
+    }
+
+    pub fn set_idle(&self, idle: bool) {
+        self.idle.send_if_modified(|now| std::mem::replace(now, idle) != idle);
+    }
+
+    pub async fn idle(&self) {
+        let _ = self.idle.subscribe().wait_for(|idle| *idle).await;
+    }
+
+    /// Waits until there is something to fetch.
+    pub async fn busy(&self) {
+        let _ = self.idle.subscribe().wait_for(|idle| !idle).await;
+    }
+
+    /// Events created after this time may be missing.
+    pub fn set_fetched_at(&self, at: u64) {
+        self.fetched_at.store(at, Ordering::Relaxed);
+    }
+
+    pub fn fetched_at(&self) -> u64 {
+        self.fetched_at.load(Ordering::Relaxed)
+    }
+
+    /// Reports that events of these queries may have been missed.
+    pub fn missed(&self, parts: impl IntoIterator<Item = QueryPartId>) {
+        self.set_idle(false);
+        self.gaps.lock().extend(parts);
+        self.gap.notify_one();
+    }
+
+    pub fn take_gaps(&self) -> HashSet<QueryPartId> {
+        std::mem::take(&mut *self.gaps.lock())
+    }
+
+    /// Waits until events may have been missed.
+    pub async fn gap(&self) {
+        self.gap.notified().await;
+    }
+
+    pub fn set_not_live(&self, parts: HashSet<QueryPartId>) {
+        *self.not_live.lock() = parts;
+    }
+
+    pub fn not_live(&self) -> HashSet<QueryPartId> {
+        self.not_live.lock().clone()
+    }
+}

@@ -1,0 +1,192 @@
+//! Queries to a relay: filters, each with its own backfill cursor.
+
+use nostr_gateway_pipeline::upstream_store::QueryPartId;
+use nostr_gateway_protocol::{Event, Filter, stream_filter};
+use sha2::{Digest, Sha256};
+
+use super::config::History;
+
+/// How far back deletion and vanish requests are fetched if the filter names no authors: a public relay has
+/// very many. What older requests deleted is no longer on that relay.
+const DELETION_LOOKBACK_S: u64 = 30 * 86_400;
+/// Makes the cursor of these requests differ from that of the query they belong to.
+const OF_REQUESTS: QueryPartId = 0x7265_7175_6573_7473;
+
+/// All queries to one relay of a stream. They can change at any time, without a new connection.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct RelayQuery {
+    pub wanted: Vec<QueryPart>,
+    /// Maximum events per second; 0 is unlimited.
+    pub events_per_s: u32,
+}
+
+/// One filter with its own durable cursor.
+#[derive(Debug, Clone, PartialEq)]
+pub struct QueryPart {
+    /// Without `limit`.
+    pub filter: Filter,
+    /// If set, `filter` selects deletion and vanish requests, and only those are accepted that affect events
+    /// matching this one: see [`stream_filter::requests`].
+    pub concerning: Option<Filter>,
+    pub history: History,
+    /// Key of the cursor; a new key starts a new backfill.
+    pub part: QueryPartId,
+}
+
+impl QueryPart {
+    /// Matching events, and the deletion and vanish requests that affect them.
+    pub fn with_requests(filter: &Filter, history: History, part: QueryPartId) -> Vec<Self> {
+        let filter = Filter { limit: None, ..filter.clone() };
+        let requests = stream_filter::deletion_filter(&filter).map(|requests| Self {
+            history: match (&requests.authors, history) {
+                (None, History::All) => History::Seconds(DELETION_LOOKBACK_S),
+                (None, History::Seconds(seconds)) => {
+                    History::Seconds(seconds.min(DELETION_LOOKBACK_S))
+                }
+                (_, history) => history,
+            },
+            filter: requests,
+            concerning: Some(filter.clone()),
+            part: part ^ OF_REQUESTS,
+        });
+        let events = Self { filter, concerning: None, history, part };
+        std::iter::once(events).chain(requests).collect()
+    }
+
+    /// Whether to accept an event that was received for this query.
+    pub fn accepts(&self, event: &Event) -> bool {
+        self.filter.matches(event)
+            && self
+                .concerning
+                .as_ref()
+                .is_none_or(|filter| stream_filter::belongs_to(filter, event))
+    }
+}
+
+impl RelayQuery {
+    /// Whether any query accepts the event.
+    pub fn accepts(&self, event: &Event) -> bool {
+        self.wanted.iter().any(|wanted| wanted.accepts(event))
+    }
+}
+
+/// Splits a filter into several that together match the same events, each short enough to be sent, by halving
+/// its longest list. `None` if that is not possible.
+pub(super) fn split_to_fit(filter: &Filter, max_bytes: usize) -> Option<Vec<Filter>> {
+    let (mut open, mut fitting) = (vec![filter.clone()], Vec::new());
+    while let Some(filter) = open.pop() {
+        if length(&filter) <= max_bytes {
+            fitting.push(filter);
+            continue;
+        }
+        let (first, second) = halves(&filter)?;
+        open.extend([second, first]);
+    }
+    Some(fitting)
+}
+
+/// Identifies a filter, across restarts and versions. Ignores `limit`: it does not change what a relay has.
+pub(super) fn fingerprint(filter: &Filter) -> QueryPartId {
+    let filter = Filter { limit: None, ..filter.clone() };
+    let text = serde_json::to_string(&filter).unwrap_or_default();
+    let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(Sha256::digest(text));
+    u64::from_be_bytes([a, b, c, d, e, f, g, h])
+}
+
+/// Length in a message, in bytes.
+pub(super) fn length(filter: &Filter) -> usize {
+    serde_json::to_string(filter).map_or(usize::MAX, |text| text.len())
+}
+
+fn halves(filter: &Filter) -> Option<(Filter, Filter)> {
+    fn cut<T>(list: &mut Vec<T>) -> Vec<T> {
+        list.split_off(list.len() / 2)
+    }
+    let (mut first, mut second) = (filter.clone(), filter.clone());
+    let count = |list: Option<usize>| list.unwrap_or(0);
+    let ids = count(filter.ids.as_ref().map(Vec::len));
+    let authors = count(filter.authors.as_ref().map(Vec::len));
+    let longest = filter.tags.iter().enumerate().max_by_key(|(_, (_, values))| values.len());
+    let (tag, values) = longest.map_or((0, 0), |(at, (_, values))| (at, values.len()));
+    if ids.max(authors).max(values) < 2 {
+        return None;
+    }
+    if ids >= authors && ids >= values {
+        second.ids = first.ids.as_mut().map(cut);
+    } else if authors >= values {
+        second.authors = first.authors.as_mut().map(cut);
+    } else {
+        second.tags[tag].1 = cut(&mut first.tags[tag].1);
+    }
+    Some((first, second))
+}
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_protocol::{PublicKey, test_events::Author};
+
+    use super::*;
+
+    #[test]
+    fn a_long_filter_is_cut_into_filters_that_match_the_same() {
+        let keys: Vec<PublicKey> = (0..200).map(|n| PublicKey([n; 32])).collect();
+        let values: Vec<String> = (0..70).map(|n| format!("value {n:03}")).collect();
+        let filter = Filter {
+            authors: Some(keys.clone()),
+            tags: vec![(b't', values.clone())],
+            ..Filter::default()
+        };
+        let cut = split_to_fit(&filter, 2_000).unwrap();
+        assert!(cut.iter().all(|filter| length(filter) <= 2_000));
+        let mut pairs: Vec<_> = cut
+            .iter()
+            .flat_map(|filter| {
+                let values = filter.tags[0].1.clone();
+                let authors = filter.authors.clone().unwrap();
+                authors
+                    .into_iter()
+                    .flat_map(move |key| values.clone().into_iter().map(move |v| (key, v)))
+            })
+            .collect();
+        pairs.sort();
+        let all = keys.iter().flat_map(|key| values.iter().map(|value| (*key, value.clone())));
+        assert!(pairs.into_iter().eq(all), "each pair once");
+        assert_eq!(split_to_fit(&filter, 1 << 20).unwrap(), std::slice::from_ref(&filter));
+        assert_eq!(split_to_fit(&filter, 20), None);
+    }
+
+    #[test]
+    fn equivalent_filters_have_the_same_fingerprint() {
+        let of = |json: &str| fingerprint(&Filter::parse(json).unwrap());
+        assert_eq!(of(r#"{"kinds":[1,0],"limit":5}"#), of(r#"{"kinds":[0,1]}"#));
+        assert_ne!(of(r#"{"kinds":[1]}"#), of(r#"{"kinds":[0,1]}"#));
+        assert_eq!(of("{}"), 0x4413_6fa3_55b3_678a, "it is on disk: it must not change");
+    }
+
+    #[test]
+    fn deletion_requests_for_matching_events_are_accepted() {
+        let filter = Filter::parse(r#"{"kinds":[1],"limit":5}"#).unwrap();
+        let wanted = QueryPart::with_requests(&filter, History::All, 7);
+        assert_eq!(wanted.len(), 2);
+        assert_eq!((wanted[0].filter.limit, wanted[0].history), (None, History::All));
+        assert_eq!(wanted[1].history, History::Seconds(DELETION_LOOKBACK_S));
+        assert_ne!(wanted[0].part, wanted[1].part);
+        let demand = RelayQuery { wanted, events_per_s: 0 };
+        let author = Author::new(1);
+        for (kind, tags, expected) in [
+            (1, &[][..], true),
+            (7, &[], false),
+            (5, &[&["k", "1"][..]], true),
+            (5, &[&["k", "7"]], false),
+            (62, &[&["relay", "ALL_RELAYS"]], true),
+        ] {
+            assert_eq!(
+                demand.accepts(&author.sign(1, kind, tags, "")),
+                expected,
+                "{kind} {tags:?}"
+            );
+        }
+        let all = Filter::default();
+        assert_eq!(QueryPart::with_requests(&all, History::All, 7).len(), 1);
+    }
+}

@@ -1,0 +1,359 @@
+//! A running stream: its relays, each with a connection that receives events, sends them, or both.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use nostr_gateway_pipeline::{
+    EventReader, FollowStore, Ingest, PrivateTopics, SecretError, SecretStore, Seq, UpstreamStore,
+    metrics::{Metrics, StreamOutcomeLabels},
+};
+use nostr_gateway_protocol::{OwnUrls, normal_url};
+use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
+use nostr_sdk::{Keys, ToBech32};
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::{sync::watch, time::sleep};
+
+use super::{
+    client::RelayClientOptions,
+    config::{Direction, UpstreamConfig},
+    egress_policy::EgressPolicy,
+    follow::{AddressRules, Follow, FollowStatus, StartFollow, Trust},
+    intake::Intake,
+    key,
+    publish::{PublishSelection, PublishStatus, RelayPublisherConfig, SharedUpStatus},
+    refused_events::RefusedEvents,
+    relay::{StartRelay, UpstreamRelay},
+    relay_query::{QueryPart, RelayQuery, fingerprint},
+    relay_status::RelayStatus,
+};
+
+/// How often to retry when the secret store fails.
+const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What all streams share.
+pub struct StreamSetup {
+    pub ingest: Ingest,
+    pub intake: Intake,
+    pub options: RelayClientOptions,
+    pub reader: Arc<dyn EventReader>,
+    pub store: Arc<dyn UpstreamStore>,
+    pub follows: Arc<dyn FollowStore>,
+    pub own_urls: OwnUrls,
+    pub gate: Arc<EgressPolicy>,
+    pub secrets: Arc<dyn SecretStore>,
+    /// Held while the gateway's key is loaded, so that only one stream creates it.
+    pub key_turn: tokio::sync::Mutex<()>,
+    pub private: PrivateTopics,
+    pub metrics: Arc<Metrics>,
+}
+
+/// A running stream, shared by its tasks and status requests.
+pub struct Stream {
+    config: Arc<UpstreamConfig>,
+    setup: Arc<StreamSetup>,
+    /// Head of the event log, and Unix seconds, when the stream started.
+    started_at: (Seq, u64),
+    /// Chooses the relays of a stream that follows public keys.
+    follow: Option<Arc<Follow>>,
+    /// Events of its relays that the current rules refuse.
+    refusals: Arc<RefusedEvents>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    relays: Vec<ConfiguredRelay>,
+    problem: Option<String>,
+    /// Public key used to authenticate, as npub.
+    key: Option<String>,
+    /// Counts that are already in the metrics.
+    reported: BTreeMap<&'static str, u64>,
+}
+
+/// A relay listed in the configuration.
+struct ConfiguredRelay {
+    relay: Arc<UpstreamRelay>,
+    /// Keeps the channel open.
+    _demand: watch::Sender<RelayQuery>,
+    up: Option<SharedUpStatus>,
+}
+
+/// Status of a stream.
+#[derive(Debug, Clone, Serialize)]
+pub struct StreamStatus {
+    pub direction: Direction,
+    /// The problem that keeps the whole stream from working.
+    pub trouble: Option<String>,
+    /// Public key used to authenticate to relays, as npub.
+    pub key: Option<String>,
+    /// Events received from all relays, and their outcomes.
+    pub received: u64,
+    pub new: u64,
+    pub known: u64,
+    pub refused: BTreeMap<String, u64>,
+    /// Events that relays accepted; pending log entries of the relay that is furthest behind; and how long
+    /// the oldest has been pending, in seconds.
+    pub sent: u64,
+    pub waiting: u64,
+    pub lag_s: u64,
+    pub relays: Vec<ConfiguredRelayStatus>,
+    /// `None` if the relays are configured.
+    pub follow: Option<FollowStatus>,
+}
+
+/// Status of one relay of a stream.
+#[derive(Debug, Clone, Serialize)]
+pub struct ConfiguredRelayStatus {
+    #[serde(flatten)]
+    pub down: RelayStatus,
+    /// `None` for a stream that only receives events.
+    pub up: Option<PublishStatus>,
+}
+
+impl StreamStatus {
+    /// Status of a stream that is not running.
+    pub fn idle(config: &UpstreamConfig) -> Self {
+        Self::of(config, &State::default(), None)
+    }
+
+    /// Number of connected relays.
+    pub fn connected(&self) -> u64 {
+        self.relays.iter().filter(|relay| relay.down.connected_since.is_some()).count() as u64
+    }
+
+    fn of(config: &UpstreamConfig, state: &State, follow: Option<&Follow>) -> Self {
+        let mut relays: Vec<ConfiguredRelayStatus> =
+            state.relays.iter().map(ConfiguredRelay::status).collect();
+        let (chosen, past) = follow.map(Follow::relays).unwrap_or_default();
+        relays.extend(
+            chosen.iter().map(|relay| ConfiguredRelayStatus { down: relay.status(), up: None }),
+        );
+        let sum = |figure: fn(&RelayStatus) -> u64| -> u64 {
+            relays.iter().map(|relay| figure(&relay.down)).sum()
+        };
+        let max = |figure: fn(&PublishStatus) -> u64| {
+            relays.iter().filter_map(|relay| relay.up.as_ref()).map(figure).max().unwrap_or(0)
+        };
+        let mut refused = past.refused;
+        for (reason, times) in relays.iter().flat_map(|relay| &relay.down.refused) {
+            *refused.entry((*reason).to_owned()).or_default() += times;
+        }
+        Self {
+            direction: config.direction,
+            trouble: state.problem.clone(),
+            key: state.key.clone(),
+            received: past.received + sum(|relay| relay.received),
+            new: past.new + sum(|relay| relay.new),
+            known: past.known + sum(|relay| relay.known),
+            refused,
+            sent: relays.iter().filter_map(|relay| relay.up.as_ref()).map(|up| up.sent).sum(),
+            waiting: max(|up| up.waiting),
+            lag_s: max(|up| up.lag_s),
+            relays,
+            follow: follow.map(Follow::status),
+        }
+    }
+}
+
+impl Stream {
+    pub fn new(config: Arc<UpstreamConfig>, setup: &Arc<StreamSetup>) -> Arc<Self> {
+        let follow = (!config.follow.is_empty()).then(Follow::new);
+        let started_at = (*setup.reader.head().borrow(), unix_now());
+        let (refusals, state) = (Arc::new(RefusedEvents::new()), Mutex::default());
+        Arc::new(Self { config, setup: setup.clone(), started_at, follow, refusals, state })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.config.name
+    }
+
+    pub fn status(&self) -> StreamStatus {
+        StreamStatus::of(&self.config, &self.state(), self.follow.as_deref())
+    }
+
+    /// Records that a `sync` has fetched everything the relay has since this time.
+    pub fn synced(&self, url: &str, since: u64) {
+        let (chosen, _) = self.follow.as_deref().map(Follow::relays).unwrap_or_default();
+        let state = self.state();
+        let named = state.relays.iter().map(|named| &named.relay);
+        let all = named.chain(&chosen);
+        all.filter(|relay| **relay.url() == *url).for_each(|relay| relay.synced(since));
+    }
+
+    /// Adds the increase since the last call to the metrics.
+    pub fn measure(&self) {
+        let status = self.status();
+        let refused = status.refused.values().sum();
+        let mut state = self.state();
+        for (outcome, now) in [("new", status.new), ("known", status.known), ("refused", refused)] {
+            let before = state.reported.insert(outcome, now).unwrap_or_default();
+            let labels = StreamOutcomeLabels { stream: self.config.name.clone(), outcome };
+            let received = self.setup.metrics.upstream_received.get_or_create(&labels);
+            received.inc_by(now.saturating_sub(before));
+        }
+    }
+
+    /// Starts the stream's tasks in this group. The stream ends with the group.
+    pub async fn run(self: Arc<Self>, tasks: Tasks) {
+        // A copy, because each stream decides itself whether to authenticate.
+        let mut options = self.setup.options.clone();
+        if self.config.auth {
+            let key = tasks.token().run_until_cancelled(self.key()).await;
+            let Some(key) = key else { return };
+            self.state().key = key.public_key().to_bech32().ok();
+            options.auth = Some(key);
+        }
+        if let Some(follow) = &self.follow {
+            let keys = self.config.follow.len();
+            tracing::info!(stream = self.config.name, keys, "stream started; following authors");
+            let following =
+                follow.clone().run(self.follows(options, &tasks), tasks.token().clone());
+            tasks.spawn("upstream follow", following);
+            return;
+        }
+        let relays: Vec<ConfiguredRelay> =
+            self.config.urls.iter().filter_map(|url| self.start(url, &options, &tasks)).collect();
+        tracing::info!(stream = self.config.name, relays = relays.len(), "stream started");
+        self.state().relays = relays;
+    }
+
+    /// Loads the key to authenticate with; retries until there is one.
+    async fn key(&self) -> Arc<Keys> {
+        loop {
+            let turn = self.setup.key_turn.lock().await;
+            let key = key::load_or_create(&*self.setup.secrets).await;
+            drop(turn);
+            match key {
+                Ok(key) => {
+                    self.state().problem = None;
+                    return key;
+                }
+                Err(SecretError { reason: error, .. }) => {
+                    let problem = format!("cannot load the key for authentication (auth): {error}");
+                    tracing::error!(stream = self.config.name, "{problem}");
+                    self.state().problem = Some(problem);
+                }
+            }
+            sleep(KEY_RETRY_INTERVAL).await;
+        }
+    }
+
+    fn follows(&self, options: RelayClientOptions, tasks: &Tasks) -> StartFollow {
+        let Self { config, setup, .. } = self;
+        let rules = AddressRules {
+            private: config.allow_private_relays,
+            hidden: config.allow_onion_relays,
+            own: setup.own_urls.clone(),
+        };
+        let open = {
+            let (config, setup, tasks) = (config.clone(), setup.clone(), tasks.clone());
+            let refusals = self.refusals.clone();
+            move |url: &Arc<str>, demand, trust| {
+                let mut options = options.clone();
+                options.only_global = trust == Trust::Stranger;
+                let refusals = refusals.clone();
+                relay(&config, &setup, refusals, url.clone(), demand, options, &tasks)
+            }
+        };
+        StartFollow {
+            config: config.clone(),
+            rules,
+            reader: setup.reader.clone(),
+            private: setup.private.clone(),
+            kept: setup.follows.clone(),
+            open: Box::new(open),
+            tasks: tasks.clone(),
+        }
+    }
+
+    fn start(
+        &self,
+        url: &str,
+        options: &RelayClientOptions,
+        tasks: &Tasks,
+    ) -> Option<ConfiguredRelay> {
+        let Self { config, setup, .. } = self;
+        // Never `None`: the configuration was checked.
+        let url: Arc<str> = normal_url(url)?.into();
+        let stream: Arc<str> = config.name.as_str().into();
+        let (demand, demanded) = watch::channel(demand(config));
+        let refusals = self.refusals.clone();
+        let relay = relay(config, setup, refusals, url.clone(), demanded, options.clone(), tasks);
+        let up = config.direction.is_up().then(|| {
+            let status = SharedUpStatus::default();
+            let seen = relay.clone();
+            let up = RelayPublisherConfig {
+                choice: PublishSelection {
+                    stream,
+                    url,
+                    filter: config.filter.clone(),
+                    topics: config.topics.clone(),
+                    private: setup.private.clone(),
+                },
+                history: config.history_up(),
+                started_at: self.started_at,
+                per_second: config.rates.up_events_per_s,
+                links: relay.link(),
+                seen: Box::new(move |id| seen.seen().contains(id)),
+                reader: setup.reader.clone(),
+                store: setup.store.clone(),
+                gate: setup.gate.clone(),
+                ephemerals: setup.ingest.subscribe_ephemeral(),
+                metrics: setup.metrics.clone(),
+            };
+            tasks.spawn("upstream outbox", up.run(status.clone(), tasks.token().clone()));
+            status
+        });
+        tasks.spawn("upstream relay", relay.clone().run(tasks.token().clone()));
+        Some(ConfiguredRelay { relay, _demand: demand, up })
+    }
+
+    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
+    }
+}
+
+impl ConfiguredRelay {
+    fn status(&self) -> ConfiguredRelayStatus {
+        let up = self.up.as_ref();
+        let up = up.map(|up| up.lock().clone().with_current_lag());
+        ConfiguredRelayStatus { down: self.relay.status(), up }
+    }
+}
+
+/// Creates a relay of a stream. The caller runs it.
+fn relay(
+    config: &UpstreamConfig,
+    setup: &StreamSetup,
+    refusals: Arc<RefusedEvents>,
+    url: Arc<str>,
+    demand: watch::Receiver<RelayQuery>,
+    options: RelayClientOptions,
+    tasks: &Tasks,
+) -> Arc<UpstreamRelay> {
+    UpstreamRelay::new(StartRelay {
+        stream: config.name.as_str().into(),
+        url,
+        topics: config.topics.clone(),
+        demand,
+        up: config.direction.is_up(),
+        refusals,
+        private: setup.private.clone(),
+        options,
+        intake: setup.intake.clone(),
+        reader: setup.reader.clone(),
+        store: setup.store.clone(),
+        tasks: tasks.clone(),
+        metrics: setup.metrics.clone(),
+    })
+}
+
+/// The queries to the relays of a stream.
+fn demand(config: &UpstreamConfig) -> RelayQuery {
+    let part = fingerprint(&config.filter);
+    let wanted = match config.direction.is_down() {
+        true => QueryPart::with_requests(&config.filter, config.history_down(), part),
+        false => Vec::new(),
+    };
+    RelayQuery { wanted, events_per_s: config.rates.down_events_per_s }
+}

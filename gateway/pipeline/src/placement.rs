@@ -238,8 +238,9 @@ impl Placing<'_> {
         });
         let mut topics = common_topics(targets.clone())?;
         let may_use = |topic: &TopicName| {
+            let client = self.client().filter(|_| !way.target.is_decided());
             routing.private.contains(topic)
-                && self.client().is_none_or(|viewer| viewer.may_read_topic(topic))
+                && client.is_none_or(|viewer| viewer.may_read_topic(topic))
         };
         topics.retain(|topic| may_enter && may_use(topic));
         Some(match topics.as_slice() {

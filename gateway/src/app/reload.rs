@@ -20,7 +20,7 @@ use crate::{
     clock::unix_now,
     config::{self, Config, Loaded, Sources, needing_restart},
     gossip::Membership,
-    pipeline::{PrivateTopics, Routing, StoreError},
+    pipeline::{PrivateTopics, Routes, Routing, StoreError},
     protocol::TopicName,
     tasks,
     upstream::{Applied, Streams},
@@ -252,7 +252,9 @@ impl Reloading {
             // Some of these topics become private only after a restart. Until then a public topic may have
             // the same name, and events meant for the private one must not be routed there.
             let is_early = routed_topics(next).any(|topic| later.contains(topic));
-            if !is_early && self.routing.change(routes(next)) {
+            // `topics.from` needs a restart.
+            let routes = Routes { shares_groups: routes(running).shares_groups, ..routes(next) };
+            if !is_early && self.routing.change(routes) {
                 running.topics.default.clone_from(&next.topics.default);
                 running.topics.tagged_also_default = next.topics.tagged_also_default;
                 running.route.clone_from(&next.route);

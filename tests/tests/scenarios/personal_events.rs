@@ -86,7 +86,7 @@ async fn the_ok_says_when_no_topic_applies() {
 async fn messages_count_as_unfetched_until_their_recipient_gets_them() {
     let _place = any().await;
     let owner = Keys::generate();
-    let gateway =
+    let mut gateway =
         builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner))).start().await;
     let mut sender = RawClient::connect(&gateway.url()).await;
     let wraps = [events::wrap_for(&owner), events::wrap_for(&owner)];

@@ -21,7 +21,7 @@ async fn sites(gateway: &Gateway) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_is_allowed_at_once_for_one_topic_until_that_is_undone() {
     let _place = any().await;
-    let gateway = builder("gateway").table("[[private_topic]]\nname = 'diary'").start().await;
+    let mut gateway = builder("gateway").table("[[private_topic]]\nname = 'diary'").start().await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
     let (keys, url) = (Keys::generate(), gateway.topic_url("den"));
     let secret = note(&keys, "secret");
@@ -48,6 +48,7 @@ async fn a_site_is_allowed_at_once_for_one_topic_until_that_is_undone() {
         json!([{"origin": SITE, "topic": "den", "state": "allowed"}])
     );
 
+    gateway.interrupt().await;
     let mut gateway = gateway.restart_in_place().await;
     let url = gateway.topic_url("den");
     assert_not_joined(&gateway, "diary", SITE).await;
@@ -68,7 +69,7 @@ async fn a_site_is_allowed_at_once_for_one_topic_until_that_is_undone() {
     RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&marker).await;
     assert_eq!(root.live("live").await["id"], marker.id.to_hex());
     let (messages, close) = page.read_until_close().await;
-    assert_eq!(messages, [r#"["NOTICE","this site may no longer use this topic"]"#]);
+    assert_eq!(messages, ["this site may no longer use this topic"]);
     assert_eq!(close.unwrap().0, 1_001);
     gateway.interrupt().await;
     assert_eq!(sites(&gateway.restart().await).await, json!([]));

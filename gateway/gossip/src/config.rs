@@ -2,24 +2,32 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
+use nostr_gateway_pipeline::{
+    section,
+    settings::{CENTURY_S, MAX_BYTES, checks},
+};
 use serde::{Deserialize, Serialize};
 
-/// `[endpoint]`: the iroh endpoint.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct EndpointConfig {
-    /// UDP address and port; port 0 picks a free one. Set a port to forward it on a router.
-    pub bind: SocketAddr,
-    /// Additional addresses to announce, such as the public address of a forwarded port.
-    pub external_addresses: Vec<SocketAddr>,
-    /// `"default"`, `"disabled"`, one URL of an iroh relay, or a list of URLs.
-    pub iroh_relays: IrohRelays,
-    /// Base URL of a pkarr relay that resolves endpoint ids to addresses; empty for none.
-    pub pkarr_relay: String,
-    /// PEM file with additional CA certificates for your own iroh and pkarr relays; empty for none.
-    pub ca_file: PathBuf,
-    /// Seconds without a packet after which a connection ends. The lower value of its two sides applies.
-    pub idle_timeout_s: u32,
+section! {
+    /// The iroh endpoint that connects to other gateways (QUIC over UDP).
+    EndpointConfig ["endpoint"] {
+        /// UDP address and port; port 0 chooses any free port. Set a port if your router forwards it.
+        bind: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 0)), Text(checks::address);
+        /// Additional addresses to announce, like the public address of a forwarded port:
+        /// `203.0.113.7:4433`.
+        external_addresses: Vec<SocketAddr> = Vec::new(), Texts(checks::address_with_port);
+        /// iroh relays, which help to connect through firewalls: `"default"` (public ones), `"disabled"`,
+        /// one URL or a list of URLs.
+        iroh_relays: IrohRelays = IrohRelays::Default,
+            WordOrTexts(&["default", "disabled"], checks::http_url);
+        /// Base URL of a pkarr relay, which resolves endpoint ids to addresses; empty for none.
+        pkarr_relay: String = String::new(), Text(checks::http_url_or_empty);
+        /// PEM file with additional CA certificates for your own iroh and pkarr relays; empty for none.
+        ca_file: PathBuf = PathBuf::new(), Text(checks::any);
+        /// Seconds without a packet after which a connection to another gateway ends. The lower value of
+        /// its two sides applies.
+        idle_timeout_s: u32 = 20, Number(5, 300);
+    }
 }
 
 /// `endpoint.iroh_relays`.
@@ -60,64 +68,55 @@ impl From<IrohRelays> for IrohRelaysForm {
     }
 }
 
-impl Default for EndpointConfig {
-    fn default() -> Self {
-        Self {
-            bind: SocketAddr::from(([0, 0, 0, 0], 0)),
-            external_addresses: Vec::new(),
-            iroh_relays: IrohRelays::Default,
-            pkarr_relay: String::new(),
-            ca_file: PathBuf::new(),
-            idle_timeout_s: 20,
-        }
+section! {
+    /// Gateways in a topic exchange missing events: when they connect, after missed messages, and
+    /// periodically.
+    SyncConfig ["sync"] {
+        /// Seconds between two synchronizations with a neighbor.
+        interval_s: u64 = 60, Number(1, 86_400);
+        /// Bytes of events per minute exchanged with one other gateway, for each direction.
+        max_bytes_per_minute: u64 = 268_435_456, Number(1_048_576, MAX_BYTES);
+        /// Seconds for which the admin's signature on a private topic's members is valid; 0 for ever. After
+        /// that, events are sent only while two other members confirm it.
+        max_roster_age_s: u64 = 259_200, Number(0, CENTURY_S);
     }
 }
 
-/// `[sync]`: reconciliation with neighbors.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SyncConfig {
-    /// Seconds between two reconciliations with a neighbor, when nothing triggers an earlier one.
-    pub interval_s: u64,
-    /// Bytes of events per minute exchanged with one peer, for each direction.
-    pub max_bytes_per_minute: u64,
-    /// Seconds after which the roster of a private topic needs confirmation; 0 for never.
-    pub max_roster_age_s: u64,
-}
-
-impl Default for SyncConfig {
-    fn default() -> Self {
-        Self { interval_s: 60, max_bytes_per_minute: 268_435_456, max_roster_age_s: 259_200 }
+section! {
+    /// How gateways in a topic find each other.
+    DiscoveryConfig ["discovery"] {
+        /// Use the Mainline DHT to find topics and addresses.
+        dht: bool = true, Switch;
+        /// DHT nodes to start from, as `host:port`; empty for the public ones.
+        dht_bootstrap: Vec<String> = Vec::new(), Texts(checks::host_and_port);
+        /// Also publish private addresses in the DHT and to `endpoint.pkarr_relay`. Only for a DHT and a
+        /// pkarr relay of your own.
+        dht_private_addresses: bool = false, Switch;
+        /// What the DHT and a pkarr relay learn. `"relay"`: only the URL of this gateway's iroh relay.
+        /// `"all"`: also its IP addresses. `"auto"`: as `"relay"`, unless iroh relays are disabled, or
+        /// `external_addresses` or `dht_private_addresses` is set. Neighbors learn the IP addresses in any
+        /// case.
+        publish_addresses: PublishAddresses = PublishAddresses::Auto,
+            Text(checks::word::<PublishAddresses>);
+        /// Find gateways on the local network.
+        mdns: bool = true, Switch;
+        /// The mDNS service name for that: 1 to 62 of a-z, 0-9 and `-`. Only gateways with the same name
+        /// find each other.
+        mdns_service: String = "nostr-gateway".to_owned(), Text(checks::mdns_service);
+        /// Known gateways to connect to first: an endpoint id (64 hex digits), or `ID@IP:PORT`.
+        peers: Vec<String> = Vec::new(), Texts(checks::peer);
+        /// Maximum peers taken from the DHT records of one slot.
+        records_per_minute: usize = 10, Number(1, 100);
+        /// Retries after a failed DHT operation.
+        retries: u32 = 3, Number(0, 10);
+        /// Maximum random delay before retries and discovery rounds, in milliseconds.
+        jitter_ms: u64 = 500, Number(0, 60_000);
+        /// Timeout of a DHT operation or an attempt to join, in milliseconds.
+        timeout_ms: u64 = 5_000, Number(1, 120_000);
+        /// Maximum seconds between two DHT records of this gateway. With too few neighbors it publishes one
+        /// every minute, and after five minutes without any, one every hour.
+        republish_s: u64 = 300, Number(1, 86_400);
     }
-}
-
-/// `[discovery]`: how members of a topic find each other.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct DiscoveryConfig {
-    /// Use the Mainline DHT, for topics and for addresses.
-    pub dht: bool,
-    /// `host:port` of the bootstrap nodes; empty for the public ones.
-    pub dht_bootstrap: Vec<String>,
-    /// Publish private addresses in the DHT. Only for a DHT of your own.
-    pub dht_private_addresses: bool,
-    pub publish_addresses: PublishAddresses,
-    /// Find gateways on the local network.
-    pub mdns: bool,
-    /// mDNS service name. Only gateways with the same name find each other.
-    pub mdns_service: String,
-    /// Known gateways to join: an endpoint id, or `ID@IP:PORT`.
-    pub peers: Vec<String>,
-    /// Maximum peers taken from the DHT records of one minute.
-    pub records_per_minute: usize,
-    /// Number of retries of a failed DHT operation.
-    pub retries: u32,
-    /// Maximum random delay before retries and discovery rounds, in milliseconds.
-    pub jitter_ms: u64,
-    /// Timeout of one DHT operation or join attempt, in milliseconds.
-    pub timeout_ms: u64,
-    /// Maximum seconds between two published records while there are enough neighbors; with few it is a minute.
-    pub republish_s: u64,
 }
 
 /// `discovery.publish_addresses`: what the DHT and a pkarr relay learn about how to reach this gateway.
@@ -130,23 +129,4 @@ pub enum PublishAddresses {
     Relay,
     /// Its IP addresses, too.
     All,
-}
-
-impl Default for DiscoveryConfig {
-    fn default() -> Self {
-        Self {
-            dht: true,
-            dht_bootstrap: Vec::new(),
-            dht_private_addresses: false,
-            publish_addresses: PublishAddresses::Auto,
-            mdns: true,
-            mdns_service: "nostr-gateway".to_owned(),
-            peers: Vec::new(),
-            records_per_minute: 10,
-            retries: 3,
-            jitter_ms: 500,
-            timeout_ms: 5_000,
-            republish_s: 300,
-        }
-    }
 }

@@ -1,34 +1,30 @@
 //! `[limits]`, `[topics]`, `[[private_topic]]` and `[[route]]`.
 
-use nostr_gateway_protocol::{Filter, PublicKey, TopicName, limits::Limits};
+use nostr_gateway_protocol::{
+    Filter, PublicKey, TopicName,
+    limits::{Limits, MAX_EVENT_BYTES},
+};
 use serde::{Deserialize, Serialize};
 
-/// `[limits]`: limits on single events, whatever their origin.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LimitsConfig {
-    /// Maximum size of an event, in bytes of canonical JSON.
-    pub max_event_bytes: usize,
-    /// Maximum number of tags of an event.
-    pub max_event_tags: usize,
-    /// How far in the future `created_at` may be, in seconds.
-    pub max_future_s: u64,
-    /// How far in the past `created_at` may be, in seconds; 0 for no limit.
-    pub max_past_s: u64,
-    /// Required proof of work (NIP-13) of events from clients, in bits; 0 for none. Events from topics and
-    /// upstream relays are exempt: they were published elsewhere, under other rules.
-    pub min_pow: u32,
-}
+use crate::{
+    section,
+    settings::{CENTURY_S, checks},
+};
 
-impl Default for LimitsConfig {
-    fn default() -> Self {
-        Self {
-            max_event_bytes: 524_288,
-            max_event_tags: 10_000,
-            max_future_s: 900,
-            max_past_s: 0,
-            min_pow: 0,
-        }
+section! {
+    /// Limits for all events, from any source.
+    LimitsConfig ["limits"] {
+        /// Largest event, in bytes of JSON.
+        max_event_bytes: usize = 524_288, Number(256, MAX_EVENT_BYTES as i128);
+        /// Tags per event.
+        max_event_tags: usize = 10_000, Number(1, 100_000);
+        /// How far `created_at` may be in the future, in seconds.
+        max_future_s: u64 = 900, Number(0, CENTURY_S);
+        /// How far `created_at` may be in the past, in seconds; 0 is unlimited.
+        max_past_s: u64 = 0, Number(0, CENTURY_S);
+        /// Proof of work that clients' events must have (NIP-13), in bits; 0 for none. Events from topics
+        /// and upstream relays are exempt.
+        min_pow: u32 = 0, Number(0, 256);
     }
 }
 
@@ -44,23 +40,33 @@ impl From<&LimitsConfig> for Limits {
     }
 }
 
-/// `[topics]`: public topics.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TopicsConfig {
-    /// Public topics to join.
-    pub join: Vec<TopicName>,
-    /// Topics of an event published on `/` when no rule and no tag selects any.
-    pub default: Vec<TopicName>,
-    /// Events with the tag of a joined topic also go to the default topics.
-    pub tagged_also_default: bool,
-    pub from: SharedAuthors,
-    /// Maximum number of topics joined because a client on this machine opens their URL; 0 for none.
-    pub join_on_visit: usize,
-    /// Seconds after which such a topic is left when no client is on its URL.
-    pub visit_idle_s: u64,
-    /// Public topics that other gateways see with `topic discover`, while they are joined.
-    pub listed: Vec<TopicName>,
+section! {
+    /// The public topics of this gateway. Changes to `join`, `default` and `tagged_also_default` take
+    /// effect without a restart.
+    TopicsConfig ["topics"] {
+        /// Topics to join, at most 100, each once. A name has 1 to 128 bytes.
+        join: Vec<TopicName> = vec![name("global"), name("announcements")], Texts(checks::topic);
+        /// Topics for events that no `[[route]]` and no `t` tag assigns; each must be joined or private. If
+        /// this key is not set and `global` is not joined, it is the same as `join`.
+        default: Vec<TopicName> = vec![name("global")], Texts(checks::topic);
+        /// Send an event whose `t` tag names a joined topic to the default topics, too.
+        tagged_also_default: bool = false, Switch;
+        /// Whose events on `/` are shared. `"clients"`: what users write, but not what clients copy here as
+        /// a cache. `"owners"`: only those of owners. `"all"`: also copies, old events and those of groups.
+        from: SharedAuthors = SharedAuthors::Clients, Text(checks::word::<SharedAuthors>);
+        /// How many additional topics may be joined because a local program, or a web page named in
+        /// `relay.trusted_origins`, connects to their URL; 0 for none. Topics left with `topic leave` are
+        /// not joined this way until the next start.
+        join_on_visit: usize = 0, Number(0, 100);
+        /// Seconds after which such a topic is left when no client is connected to its URL.
+        visit_idle_s: u64 = 3_600, Number(1, 2_592_000);
+        /// Joined public topics that other gateways see with `topic discover`.
+        listed: Vec<TopicName> = Vec::new(), Texts(checks::topic);
+    }
+}
+
+fn name(text: &str) -> TopicName {
+    TopicName::new(text).expect("the built-in topic names are valid")
 }
 
 /// `topics.from`: whose events on `/` are shared.
@@ -73,41 +79,42 @@ pub enum SharedAuthors {
     All,
 }
 
-impl Default for TopicsConfig {
-    fn default() -> Self {
-        let name = |text| TopicName::new(text).expect("the built-in topic names are valid");
-        Self {
-            join: vec![name("global"), name("announcements")],
-            default: vec![name("global")],
-            tagged_also_default: false,
-            from: SharedAuthors::Clients,
-            join_on_visit: 0,
-            visit_idle_s: 3_600,
-            listed: Vec::new(),
-        }
+section! {
+    /// Private topics. Only local programs, allowed sites and the readers can use them. Other gateways get
+    /// their events only if the topic is shared with `nostr-gateway topic create NAME --private` or an
+    /// invite. Publish to them on `/topic/NAME` or with a `[[route]]`.
+    PrivateTopicConfig [["private_topic"]] {
+        /// A name that is not in `topics.join`; each once.
+        name: TopicName, Text(checks::topic);
+        /// Public keys, as 64 hex digits or `npub1...`, whose clients may use the topic after
+        /// authenticating (NIP-42).
+        #[serde(default)]
+        readers: Vec<PublicKey>, Texts(checks::public_key);
+        /// Its gateways serve one relay: all their clients can use it, and they exchange direct messages,
+        /// too.
+        #[serde(default)]
+        replicas: bool, Switch;
     }
+    example = r#"
+[[private_topic]]
+name = "family"
+readers = ["npub180cvv07tjdrrgpa0j7j7tmnyl2yr6yr7l8j4s3evf6u64th6gkwsyjh6w6"]
+replicas = false
+"#
 }
 
-/// `[[private_topic]]`: a topic that only its readers can see. It stays on this gateway, unless `topic create
-/// --private` or an invite shares it with others.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PrivateTopicConfig {
-    pub name: TopicName,
-    /// Keys that may read and write it after authenticating (NIP-42), in addition to local connections that
-    /// are not foreign web pages.
-    #[serde(default)]
-    pub readers: Vec<PublicKey>,
-    /// Its members serve one relay: all their clients may use it, and they exchange direct messages, too.
-    #[serde(default)]
-    pub replicas: bool,
-}
-
-/// `[[route]]`: events published on `/` that match `filter` go to `topics`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RouteConfig {
-    /// A NIP-01 filter.
-    pub filter: Filter,
-    pub topics: Vec<TopicName>,
+section! {
+    /// Routes choose the topics of events that clients publish on `/`. All routes with a matching filter
+    /// apply. Changes take effect without a restart.
+    RouteConfig [["route"]] {
+        /// A NIP-01 filter.
+        filter: Filter, Filter;
+        /// At least one topic in `topics.join` or `[[private_topic]]`.
+        topics: Vec<TopicName>, Texts(checks::topic);
+    }
+    example = r##"
+[[route]]
+filter = { kinds = [1], "#t" = ["announcement", "release"] }
+topics = ["announcements"]
+"##
 }

@@ -31,6 +31,7 @@ mod routing;
 pub mod scan;
 mod scopes;
 pub mod secrets;
+pub mod settings;
 pub mod sites;
 mod store_traits;
 mod target;

@@ -2,24 +2,19 @@
 
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
+use nostr_gateway_pipeline::{section, settings::checks};
 
-/// `[plugins]`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PluginsConfig {
-    /// The directory with one folder per plugin; empty for `plugins` in the data directory.
-    pub dir: PathBuf,
-    /// Consecutive failures that put a plugin in quarantine; 0 disables quarantine.
-    pub quarantine_after: u32,
-    /// Seconds between checks by rotation policies.
-    pub rotation_check_s: u64,
-    /// Time limit for all plugins together per event, in milliseconds.
-    pub budget_ms: u64,
-}
-
-impl Default for PluginsConfig {
-    fn default() -> Self {
-        Self { dir: PathBuf::new(), quarantine_after: 10, rotation_check_s: 60, budget_ms: 100 }
+section! {
+    /// Plugins that accept, reject or route events.
+    PluginsConfig ["plugins"] {
+        /// The directory with one folder per plugin; empty for `plugins` in the data directory.
+        dir: PathBuf = PathBuf::new(), Text(checks::any);
+        /// Consecutive failures that put a plugin in quarantine; 0 for never. It is retried after 10
+        /// seconds, then with delays growing to 10 minutes.
+        quarantine_after: u32 = 10, Number(0, 1_000_000);
+        /// Seconds between two calls of the plugins that rotate the secrets of private topics.
+        rotation_check_s: u64 = 60, Number(1, 86_400);
+        /// Time limit for all plugins together per event, in milliseconds.
+        budget_ms: u64 = 100, Number(1, 60_000);
     }
 }

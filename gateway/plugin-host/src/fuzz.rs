@@ -1,7 +1,9 @@
 //! Fuzz target for plugin manifests and the schemas of their settings.
 
+use nostr_gateway_pipeline::settings::checks::is_plugin_id;
+
 use super::package::{
-    manifest::{MAX_BYTES, Manifest, is_id},
+    manifest::{MAX_BYTES, Manifest},
     schema::Schema,
 };
 
@@ -31,7 +33,7 @@ pub fn manifest(input: &[u8]) {
             return;
         }
     };
-    assert!(is_id(&manifest.id) && !manifest.file.contains('/'));
+    assert!(is_plugin_id(&manifest.id) && !manifest.file.contains('/'));
     assert_eq!(manifest.is_program(), manifest.file.is_empty());
     // The plugin gets JSON.
     for value in manifest.config_json().values() {

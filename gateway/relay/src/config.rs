@@ -2,64 +2,86 @@
 
 use std::net::SocketAddr;
 
+use nostr_gateway_pipeline::{section, settings::checks};
 use nostr_gateway_protocol::{Network, PublicKey};
 use serde::{Deserialize, Serialize};
 
-/// `[relay]`. The NIP-11 document announces these limits.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RelayConfig {
-    /// Addresses and ports of the listeners.
-    pub listen: OneOrMany<SocketAddr>,
-    /// The URLs under which clients reach this relay, like `wss://relay.example.org`; empty if they only use
-    /// the listener's own address. NIP-42 and NIP-62 events must name one.
-    pub url: OneOrMany<String>,
-    /// Origins of web pages that may read private topics without authenticating, as in the `Origin` header.
-    pub trusted_origins: Vec<String>,
-    /// Reverse proxies whose `X-Forwarded-For` header is trusted.
-    pub trusted_proxies: Vec<Network>,
-    /// Public keys that may manage this relay over HTTP (NIP-86). Empty disables the API.
-    pub admins: Vec<PublicKey>,
-    /// Public keys of the gateway's own users, in addition to those of `owner add`.
-    pub owners: Vec<PublicKey>,
-    /// Accept protected events (NIP-70) on `/`, although they are not shared like other notes.
-    pub store_protected: bool,
-    /// NIP-11 `name`.
-    pub name: String,
-    /// NIP-11 `description`.
-    pub description: String,
-    /// NIP-11 `contact`; empty to leave out.
-    pub contact: String,
-    /// NIP-11 `pubkey`: the operator's key, in hexadecimal or as npub; empty to leave out.
-    pub pubkey: String,
-    /// NIP-11 `icon`, a URL; empty to leave out.
-    pub icon: String,
-    /// Concurrent connections; also limited by the system's open file limit.
-    pub max_connections: usize,
-    /// Open subscriptions per connection.
-    pub max_subscriptions: usize,
-    /// Filters per REQ.
-    pub max_filters: usize,
-    /// Ids, authors, kinds and tag values in all subscriptions of a connection from this machine.
-    pub max_filter_values: usize,
-    /// The same for other machines.
-    pub max_filter_values_remote: usize,
-    /// Maximum number of stored events per filter; larger limits are reduced to this.
-    pub max_limit: u64,
-    /// Stored events returned for a filter without a limit.
-    pub default_limit: u64,
-    /// Maximum number of events in one reconciliation (NIP-77).
-    pub max_negentropy_events: usize,
-    /// Maximum size of a websocket message from a client, in bytes.
-    pub max_message_bytes: usize,
-    /// A client that does not answer pings is disconnected after twice this many seconds.
-    pub idle_timeout_s: u64,
-    /// Seconds after which a client that does not read is disconnected.
-    pub reader_patience_s: u64,
-    /// Write live events to idle connections directly, without waking their tasks.
-    pub direct_delivery: bool,
-    /// Serve the web page.
-    pub page: bool,
+section! {
+    /// The relay that Nostr clients connect to (WebSocket).
+    RelayConfig ["relay"] {
+        /// Address and port, or a list of them. Desktop clients look for a local relay on port 4869. With
+        /// any address but a loopback one, other machines can connect, and `[access]` must be set.
+        /// 127.0.0.1 and 0.0.0.0 also listen on `[::1]`, for "localhost". A list is used exactly as
+        /// written.
+        listen: OneOrMany<SocketAddr> = OneOrMany::One(SocketAddr::from(([127, 0, 0, 1], 4869))),
+            WordOrTexts(&[], checks::address);
+        /// The URL under which clients on other machines reach this relay, like `wss://relay.example.org`;
+        /// a list if there are several, empty if there is none. Authentication (NIP-42, NIP-98) and
+        /// requests to vanish (NIP-62) must name one of them, or the address that the client connected to.
+        url: OneOrMany<String> = OneOrMany::One(String::new()),
+            WordOrTexts(&[], checks::websocket_url_or_empty);
+        /// Origins of web pages that count as local programs, like `https://client.example.org`: they read
+        /// all private topics and drafts without authenticating. Requests for any host name other than
+        /// localhost or that of `url` are treated like other pages.
+        trusted_origins: Vec<String> = Vec::new(), Texts(checks::origin);
+        /// Reverse proxies, as addresses or networks like `10.0.0.0/8`, whose X-Forwarded-For header
+        /// contains the client's address. The header is ignored from all other addresses. `[access]` must
+        /// be set for clients behind them. Connections from these addresses without the header are
+        /// untrusted, even on this machine.
+        trusted_proxies: Vec<Network> = Vec::new(), Texts(checks::network);
+        /// Public keys, as 64 hex digits or `npub1...`, that may manage this relay over HTTP (NIP-86).
+        /// Empty disables this.
+        admins: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
+        /// Your own public keys, in addition to those of `nostr-gateway owner add`. Their events are shared
+        /// at once, never evicted, and not rejected by plugins; previous versions of their lists are kept.
+        owners: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
+        /// Accept protected events (NIP-70) on `/` that enter no private topic. They are not shared, and
+        /// clients do not show that.
+        store_protected: bool = false, Switch;
+        /// The name that clients show (NIP-11). Changes made over HTTP override this and the next values.
+        name: String = "nostr-gateway".to_owned(), Text(checks::any);
+        /// The description that clients show.
+        description: String = "A local relay that is a window onto peer-to-peer topics".to_owned(),
+            Text(checks::any);
+        /// A URI to contact the operator; empty for none.
+        contact: String = String::new(), Text(checks::any);
+        /// The operator's public key; empty for none.
+        pubkey: String = String::new(), Text(checks::public_key_or_empty);
+        /// The URL of an image; empty for none.
+        icon: String = String::new(), Text(checks::http_url_or_empty);
+        /// Concurrent connections; also limited by the system's open file limit. Further connections wait.
+        max_connections: usize = 20_000, Number(1, 100_000);
+        /// Open subscriptions per connection.
+        max_subscriptions: usize = 100, Number(1, 10_000);
+        /// Filters per REQ.
+        max_filters: usize = 50, Number(1, 1_000);
+        /// Ids, authors, kinds and tag values in all subscriptions of one connection from this machine. A
+        /// tag value counts once more for each 64 bytes.
+        max_filter_values: usize = 100_000, Number(1, 10_000_000);
+        /// The same for other machines.
+        max_filter_values_remote: usize = 20_000, Number(1, 10_000_000);
+        /// Stored events that one filter may return. A larger limit in a filter is lowered to this.
+        max_limit: u64 = 5_000, Number(1, 1_000_000);
+        /// Stored events for a filter without a limit; at most `max_limit`.
+        default_limit: u64 = 500, Number(1, 1_000_000);
+        /// Events that one synchronization may cover (NIP-77). If there are more, the client gets an error.
+        /// Each event takes 40 bytes of memory until then, and there is memory for four synchronizations of
+        /// this size.
+        max_negentropy_events: usize = 500_000, Number(1, 10_000_000);
+        /// Largest message from a client; at least `limits.max_event_bytes`.
+        max_message_bytes: usize = 1_048_576, Number(1_024, 67_108_864);
+        /// A connection that answers no pings is closed after twice this many seconds. All connections are
+        /// pinged within this time, and at least every 50 seconds.
+        idle_timeout_s: u64 = 120, Number(10, 3_600);
+        /// Seconds after which a client that does not read is disconnected.
+        reader_patience_s: u64 = 30, Number(1, 600);
+        /// Write live events directly to idle connections, without waking their tasks. With `false`, they
+        /// arrive a little later.
+        direct_delivery: bool = true, Switch;
+        /// Show a web page to browsers that open the relay's address. Only those that `nostr-gateway open`
+        /// has signed in can change anything.
+        page: bool = true, Switch;
+    }
 }
 
 /// A setting that is a single value or a list.
@@ -93,48 +115,18 @@ impl RelayConfig {
     }
 }
 
-impl Default for RelayConfig {
-    fn default() -> Self {
-        Self {
-            listen: OneOrMany::One(SocketAddr::from(([127, 0, 0, 1], 4869))),
-            url: OneOrMany::One(String::new()),
-            trusted_origins: Vec::new(),
-            trusted_proxies: Vec::new(),
-            admins: Vec::new(),
-            owners: Vec::new(),
-            store_protected: false,
-            name: "nostr-gateway".to_owned(),
-            description: "A local relay that is a window onto peer-to-peer topics".to_owned(),
-            contact: String::new(),
-            pubkey: String::new(),
-            icon: String::new(),
-            max_connections: 20_000,
-            max_subscriptions: 100,
-            max_filters: 50,
-            max_filter_values: 100_000,
-            max_filter_values_remote: 20_000,
-            max_limit: 5_000,
-            default_limit: 500,
-            max_negentropy_events: 500_000,
-            max_message_bytes: 1_048_576,
-            idle_timeout_s: 120,
-            reader_patience_s: 30,
-            direct_delivery: true,
-            page: true,
-        }
+section! {
+    /// Who may use the relay. This must be set if other machines can connect.
+    AccessConfig ["access"] {
+        /// Who may subscribe, count and synchronize. `"open"`: all. `"authenticated"`: those who
+        /// authenticate with any key (NIP-42). `"list"`: with a key in `pubkeys`, or one that an admin has
+        /// allowed. Empty is the same as `"open"`, but only allowed while no other machine can connect.
+        read: AccessRule = AccessRule::Unstated, Text(checks::word::<AccessRule>);
+        /// Who may publish, with the same words. Requests to vanish (NIP-62) are accepted from all.
+        write: AccessRule = AccessRule::Unstated, Text(checks::word::<AccessRule>);
+        /// Public keys, as 64 hex digits or `npub1...`.
+        pubkeys: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
     }
-}
-
-/// `[access]`: read and write access.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AccessConfig {
-    /// REQ, COUNT and NEG-OPEN.
-    pub read: AccessRule,
-    /// EVENT. Requests to vanish (NIP-62) are always accepted.
-    pub write: AccessRule,
-    /// The keys for [`AccessRule::List`], in addition to those allowed over NIP-86.
-    pub pubkeys: Vec<PublicKey>,
 }
 
 /// Which clients may read or write.
@@ -153,42 +145,29 @@ pub enum AccessRule {
     List,
 }
 
-/// `[rates]`: limits for clients on other machines; 0 is unlimited.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RatesConfig {
-    /// Connections per address. For all limits here, an IPv6 /64 counts as one address.
-    pub connections_per_ip: u32,
-    /// Open subscriptions per address.
-    pub subscriptions_per_ip: u32,
-    /// Filters in all open subscriptions of one address.
-    pub filters_per_ip: u32,
-    /// Messages per second and connection.
-    pub messages_per_s: u32,
-    /// Bytes of messages per second and connection.
-    pub bytes_per_s: u32,
-    /// Messages per second and address.
-    pub messages_per_s_per_ip: u32,
-    /// Bytes of messages per second and address.
-    pub bytes_per_s_per_ip: u32,
-    /// Events per minute and address.
-    pub events_per_minute_per_ip: u32,
-    /// Burst size for messages and bytes, in seconds of their rates.
-    pub burst_s: u32,
-}
-
-impl Default for RatesConfig {
-    fn default() -> Self {
-        Self {
-            connections_per_ip: 100,
-            subscriptions_per_ip: 2_000,
-            filters_per_ip: 10_000,
-            messages_per_s: 100,
-            bytes_per_s: 1_048_576,
-            messages_per_s_per_ip: 500,
-            bytes_per_s_per_ip: 4_194_304,
-            events_per_minute_per_ip: 3_000,
-            burst_s: 10,
-        }
+section! {
+    /// Limits for clients on other machines. An IPv6 /64 counts as one address. Beyond a limit the answer
+    /// is `rate-limited: ...`; a client that gets more than 100 of these in a minute is disconnected.
+    RatesConfig ["rates"] {
+        /// Connections per address; 0 is unlimited. Further ones get HTTP status 429.
+        connections_per_ip: u32 = 100, Number(0, 100_000);
+        /// Open subscriptions per address; 0 is unlimited.
+        subscriptions_per_ip: u32 = 2_000, Number(0, 1_000_000);
+        /// Filters in all open subscriptions per address; 0 is unlimited.
+        filters_per_ip: u32 = 10_000, Number(0, 10_000_000);
+        /// Messages per second and connection; 0 is unlimited.
+        messages_per_s: u32 = 100, Number(0, 1_000_000);
+        /// Their bytes; 0 is unlimited.
+        bytes_per_s: u32 = 1_048_576, Number(0, 100_000_000);
+        /// Messages per second and address; 0 is unlimited.
+        messages_per_s_per_ip: u32 = 500, Number(0, 1_000_000);
+        /// Their bytes; 0 is unlimited.
+        bytes_per_s_per_ip: u32 = 4_194_304, Number(0, 100_000_000);
+        /// Events per minute and address; 0 is unlimited.
+        events_per_minute_per_ip: u32 = 3_000, Number(0, 10_000_000);
+        /// Burst size for messages and bytes, in seconds of their rates. In bytes, it must be at least
+        /// `relay.max_message_bytes`.
+        // The largest rate (100 million) times 40 still fits the token buckets.
+        burst_s: u32 = 10, Number(1, 40);
     }
 }

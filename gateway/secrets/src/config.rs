@@ -2,23 +2,25 @@
 
 use std::path::PathBuf;
 
+use nostr_gateway_pipeline::{section, settings::checks};
 use serde::{Deserialize, Serialize};
 
-/// `[secrets]`. It contains no secret itself, because configurations are shown, copied and backed up.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SecretsConfig {
-    pub store: StoreChoice,
-    /// The file with the key or the passphrase of the encrypted file; empty for the systemd
-    /// credential or `secrets.key` in the data directory.
-    pub key_file: PathBuf,
-    /// Time limit for the keyring or the file to answer, in milliseconds.
-    pub timeout_ms: u64,
-}
-
-impl Default for SecretsConfig {
-    fn default() -> Self {
-        Self { store: StoreChoice::default(), key_file: PathBuf::new(), timeout_ms: 10_000 }
+section! {
+    /// Where the gateway keeps its own key and the secrets of private topics. The configuration itself
+    /// contains no secret.
+    SecretsConfig ["secrets"] {
+        /// `"auto"`: where they already are; at the first start in the system keyring if it works,
+        /// otherwise in the file. `"keyring"`: only in the system keyring. `"file"`: in an encrypted file
+        /// in the data directory, `secrets.age`. `"memory"`: nowhere, so each start creates a new endpoint
+        /// id.
+        store: StoreChoice = StoreChoice::default(), Text(checks::word::<StoreChoice>);
+        /// The file with the passphrase or key (as age-keygen creates it) of `secrets.age`. If empty, the
+        /// systemd credential `nostr-gateway` is used if there is one, otherwise `secrets.key` in the data
+        /// directory, which the gateway creates. Anyone who can read both files can read the secrets.
+        key_file: PathBuf = PathBuf::new(), Text(checks::key_file);
+        /// Timeout for the keyring or the file in milliseconds. A locked keyring waits until the user
+        /// unlocks it.
+        timeout_ms: u64 = 10_000, Number(100, 600_000);
     }
 }
 

@@ -2,20 +2,16 @@
 
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
+use crate::pipeline::{section, settings::checks};
 
-/// `[admin]`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AdminConfig {
-    /// Address and port of the listener for `/metrics`, `/status` and `/health`.
-    pub listen: SocketAddr,
-    /// Host names that requests may use, besides IP addresses and `localhost`.
-    pub hosts: Vec<String>,
-}
-
-impl Default for AdminConfig {
-    fn default() -> Self {
-        Self { listen: SocketAddr::from(([127, 0, 0, 1], 4870)), hosts: Vec::new() }
+section! {
+    /// Metrics, status and health checks for the operator.
+    AdminConfig ["admin"] {
+        /// Address and port, not those of `relay.listen`. There is no password: use a loopback address or a
+        /// firewall.
+        listen: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 4870)), Text(checks::address);
+        /// Host names under which it answers, besides IP addresses and "localhost", like `gateway` for a
+        /// container that Prometheus asks by its name.
+        hosts: Vec<String> = Vec::new(), Texts(checks::host_name);
     }
 }

@@ -4,13 +4,8 @@ use std::collections::BTreeSet;
 
 use figment::value::{Dict, Value};
 
-use super::{
-    Config,
-    errors::Problem,
-    keys::{self, Section},
-    suggestion::closest,
-    validate,
-};
+use super::{Config, SECTIONS, errors::Problem, keys, suggestion::closest, validate};
+use crate::pipeline::settings::{Form, Section};
 
 impl Config {
     /// Returns all errors. Only needed for configurations that were built in code; [`load`](super::load) does
@@ -103,10 +98,9 @@ fn read_table(
             problems.push(Problem::new(path, keys::unknown_key(name, section.keys)));
             continue;
         };
-        let decoded =
-            matches!(key.form, keys::Form::Filter).then(|| with_hex_keys(value)).flatten();
+        let decoded = matches!(key.form, Form::Filter).then(|| with_hex_keys(value)).flatten();
         let value = decoded.as_ref().unwrap_or(value);
-        let errors = key.form.problems(value);
+        let errors = keys::problems(&key.form, value);
         if errors.is_empty() {
             target.insert(name.clone(), value.clone());
         }
@@ -153,11 +147,11 @@ fn read_element(
 
 fn unknown_section(name: &str) -> String {
     let holders: Vec<&Section> =
-        keys::SECTIONS.iter().filter(|section| section.key(name).is_some()).collect();
+        SECTIONS.iter().filter(|section| section.key(name).is_some()).collect();
     if let [section, ..] = holders.as_slice() {
         return format!("this key belongs under {}", section.header());
     }
-    let names: Vec<&str> = keys::SECTIONS.iter().map(|section| section.name).collect();
+    let names: Vec<&str> = SECTIONS.iter().map(|section| section.name).collect();
     match closest(name, &names) {
         Some(close) => format!("unknown section; did you mean {close}?"),
         None => format!("unknown section; allowed: {}", names.join(", ")),
@@ -218,6 +212,6 @@ mod tests {
             known.sort_unstable();
             assert_eq!(fields, known, "[{name}]");
         }
-        assert_eq!(tree.len(), keys::SECTIONS.len());
+        assert_eq!(tree.len(), SECTIONS.len());
     }
 }

@@ -2,7 +2,7 @@
 
 use figment::value::Value;
 
-use super::{Config, check, keys};
+use super::{Config, SECTIONS, check};
 
 /// Lists the keys whose changes need a restart, in the order of `config/default.toml`: `relay.listen`, or
 /// `route` for a list of tables. Streams (`[[upstream]]`) change at run time and are never listed. Topics and
@@ -10,7 +10,7 @@ use super::{Config, check, keys};
 pub fn needing_restart(former: &Config, next: &Config) -> Vec<String> {
     let (former, next) = (check::tree_of(former), check::tree_of(next));
     let mut names = Vec::new();
-    for section in keys::SECTIONS.iter().filter(|section| section.name != "upstream") {
+    for section in SECTIONS.iter().filter(|section| section.name != "upstream") {
         let both = [&former, &next].map(|tree| tree.get(section.name));
         match both {
             [Some(Value::Dict(_, former)), Some(Value::Dict(_, next))] => {

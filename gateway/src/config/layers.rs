@@ -10,15 +10,17 @@ use figment::{
 };
 
 use super::{
-    Flags,
+    Flags, SECTIONS,
     errors::ConfigError,
     file::{File, Toml},
-    keys::{self, Form},
     provenance::{ENVIRONMENT, FILE, FLAG, FOLLOWS},
     suggestion::closest,
-    values,
 };
 use crate::upstream::config::SYNC_NAME;
+use crate::{
+    pipeline::settings::{Form, Key, checks},
+    upstream::config::in_upstream_name,
+};
 
 const PREFIX: &str = "NOSTR_GATEWAY_";
 /// Set the same as `--config` and `--data-dir`.
@@ -103,7 +105,7 @@ fn with_default_topics(figment: Figment) -> Figment {
     let mut seen = BTreeSet::new();
     // Invalid names in topics.join are reported there, and only once.
     let join = join.iter().filter_map(Value::as_str);
-    let join: Vec<&str> = join.filter(|t| values::topic(t).is_ok() && seen.insert(*t)).collect();
+    let join: Vec<&str> = join.filter(|t| checks::topic(t).is_ok() && seen.insert(*t)).collect();
     figment.merge(Layer::one(FOLLOWS, "topics.join", "topics", "default", join.into()))
 }
 
@@ -149,7 +151,7 @@ fn with_upstreams(mut figment: Figment, urls: &[String]) -> Figment {
 /// The host of the URL as the name of the stream, with a number if that name is taken.
 fn free_name(url: &str, taken: &BTreeSet<String>) -> String {
     let host = url::Url::parse(url).ok().and_then(|url| url.host_str().map(str::to_owned));
-    let clean = |c: char| if values::in_upstream_name(c as u8) && c.is_ascii() { c } else { '-' };
+    let clean = |c: char| if in_upstream_name(c as u8) && c.is_ascii() { c } else { '-' };
     let host: String = host.unwrap_or_default().chars().map(clean).take(56).collect();
     let host = match host.trim_matches('-') {
         "" => "relay",
@@ -193,13 +195,13 @@ fn is_foreign(rest: &str) -> bool {
 
 /// The setting that a variable changes.
 enum Target {
-    Key(&'static str, &'static keys::Key),
+    Key(&'static str, &'static Key),
     List(&'static str),
 }
 
 impl Target {
     fn of(rest: &str) -> Option<Self> {
-        keys::SECTIONS.iter().find_map(|section| {
+        SECTIONS.iter().find_map(|section| {
             if section.list {
                 return (rest == section.name.to_uppercase()).then_some(Self::List(section.name));
             }
@@ -248,7 +250,7 @@ impl Target {
 }
 
 fn toml(text: &str, wanted: &str) -> Result<Value, String> {
-    let invalid = || format!("{} is not {wanted}, written as in TOML", values::quoted(text));
+    let invalid = || format!("{} is not {wanted}, written as in TOML", checks::quoted(text));
     let mut tree: Dict = Toml::from_str(&format!("v = {text}")).map_err(|_| invalid())?;
     match (tree.remove("v"), tree.is_empty()) {
         (Some(value), true) => Ok(value),
@@ -259,7 +261,7 @@ fn toml(text: &str, wanted: &str) -> Result<Value, String> {
 
 fn unknown_variable(name: &str) -> String {
     let mut names = vec![CONFIG_VARIABLE.to_owned(), DATA_DIR_VARIABLE.to_owned()];
-    for section in keys::SECTIONS {
+    for section in SECTIONS {
         let upper = section.name.to_uppercase();
         if section.list {
             names.push(format!("{PREFIX}{upper}"));

@@ -2,10 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LogConfig {
-    pub format: LogFormat,
+use crate::pipeline::{section, settings::checks};
+
+section! {
+    /// What `run` writes to standard error. The environment variable `RUST_LOG` sets how much.
+    LogConfig ["log"] {
+        /// `"text"`, or `"json"` for one object per line.
+        format: LogFormat = LogFormat::Text, Text(checks::word::<LogFormat>);
+    }
 }
 
 /// How `run` writes to standard error.

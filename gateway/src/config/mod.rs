@@ -9,13 +9,14 @@ mod keys;
 mod layers;
 mod log;
 mod provenance;
+#[cfg(test)]
+mod reference;
 mod show;
 mod suggestion;
 pub mod system;
 #[cfg(test)]
 mod tests;
 mod validate;
-mod values;
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -26,7 +27,10 @@ use crate::{
     admin::config::AdminConfig,
     gossip::config::{DiscoveryConfig, EndpointConfig, SyncConfig},
     owners::config::{InboxConfig, OutboxConfig},
-    pipeline::config::{LimitsConfig, PrivateTopicConfig, RouteConfig, TopicsConfig},
+    pipeline::{
+        config::{LimitsConfig, PrivateTopicConfig, RouteConfig, TopicsConfig},
+        settings::Section,
+    },
     plugins::config::PluginsConfig,
     relay::config::{AccessConfig, RatesConfig, RelayConfig},
     secrets::config::SecretsConfig,
@@ -72,6 +76,30 @@ pub struct Config {
     /// In the order of the file; those of `--upstream` come last.
     pub upstream: Vec<UpstreamConfig>,
 }
+
+/// The sections, in the order of `config/default.toml` and `config show`.
+const SECTIONS: &[Section] = &[
+    RelayConfig::SECTION,
+    AccessConfig::SECTION,
+    RatesConfig::SECTION,
+    AdminConfig::SECTION,
+    EndpointConfig::SECTION,
+    DiscoveryConfig::SECTION,
+    SyncConfig::SECTION,
+    LimitsConfig::SECTION,
+    TopicsConfig::SECTION,
+    InboxConfig::SECTION,
+    OutboxConfig::SECTION,
+    PluginsConfig::SECTION,
+    SecretsConfig::SECTION,
+    StorageConfig::SECTION,
+    LogConfig::SECTION,
+    UpstreamTlsConfig::SECTION,
+    RetentionConfig::SECTION,
+    RouteConfig::SECTION,
+    PrivateTopicConfig::SECTION,
+    UpstreamConfig::SECTION,
+];
 
 /// Flags that override the configuration for one run. They are strings, so that an invalid one is reported
 /// like an error in the file.

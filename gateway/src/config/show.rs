@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use figment::value::{Dict, Value};
 
-use super::{Loaded, check, keys};
+use super::{Loaded, SECTIONS, check, keys};
+use crate::pipeline::settings::Section;
 
 /// Comments are aligned up to this column; after longer lines they follow directly.
 const WIDEST: usize = 56;
@@ -13,7 +14,7 @@ const WIDEST: usize = 56;
 pub fn show(loaded: &Loaded) -> String {
     let mut lines = Vec::new();
     let tree = check::tree_of(&loaded.config);
-    for section in keys::SECTIONS {
+    for section in SECTIONS {
         match tree.get(section.name) {
             Some(Value::Dict(_, table)) => {
                 lines.push((String::new(), None));
@@ -50,7 +51,7 @@ pub fn show(loaded: &Loaded) -> String {
 
 fn table_lines(
     loaded: &Loaded,
-    section: &keys::Section,
+    section: &Section,
     path: &str,
     table: &Dict,
     lines: &mut Vec<(String, Option<String>)>,
@@ -83,7 +84,7 @@ fn on_one_line(text: &str) -> String {
 }
 
 /// A value as TOML, on one line.
-fn toml(value: &Value) -> String {
+pub(super) fn toml(value: &Value) -> String {
     match value {
         Value::Dict(_, table) if table.is_empty() => "{}".to_owned(),
         Value::Dict(_, table) => {

@@ -106,13 +106,6 @@ fn default_toml_equals_the_built_in_defaults() {
     assert_eq!(config.validate(), []);
     assert_eq!(config.warnings(), [""; 0]);
     assert_eq!(User::new().load().config, Config::default());
-    // All keys are listed there.
-    for section in keys::SECTIONS.iter().filter(|section| !section.list) {
-        for key in section.keys {
-            let path = format!("{}.{}", section.name, key.name);
-            assert!(toml_value(DEFAULT_TOML).find(&path).is_some(), "{path}");
-        }
-    }
 }
 
 #[test]
@@ -622,40 +615,4 @@ fn tables_in_the_wrong_place_are_refused() {
         "config.toml:3: topics.sub: unknown key; allowed: join, default, tagged_also_default, from, \
          join_on_visit, visit_idle_s, listed",
     );
-}
-
-/// The keys of a section as docs/configuration.md lists them.
-fn documented(prefix: &str, keys: &[keys::Key], rows: &mut Vec<(String, String)>) {
-    for key in keys {
-        let name = format!("{prefix}.{}", key.name);
-        match &key.form {
-            keys::Form::Table(keys) => documented(&name, keys, rows),
-            keys::Form::Number(min, max) => rows.push((name, format!("{min} to {max}"))),
-            _ => rows.push((name, String::new())),
-        }
-    }
-}
-
-#[test]
-fn the_documentation_lists_all_keys_with_their_defaults() {
-    let mut expected = Vec::new();
-    for section in keys::SECTIONS {
-        documented(section.name, section.keys, &mut expected);
-    }
-    let text = include_str!("../../../docs/configuration.md");
-    let rows: Vec<Vec<&str>> = text
-        .lines()
-        .map(|line| line.trim_matches('|').split(" | ").map(str::trim).collect())
-        .filter(|row: &Vec<&str>| row.len() == 3 && row[0].starts_with('`'))
-        .collect();
-    let names: Vec<&str> = rows.iter().map(|row| row[0].trim_matches('`')).collect();
-    assert_eq!(names, expected.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>());
-    let defaults = toml_value(DEFAULT_TOML);
-    for (row, (name, range)) in rows.iter().zip(&expected) {
-        assert!(row[2].starts_with(range), "{name}: {range}");
-        if let Some(default) = defaults.clone().find(name) {
-            let documented = toml_value(&format!("x = {}", row[1].trim_matches('`')));
-            assert_eq!(documented.find("x").unwrap(), default, "{name}");
-        }
-    }
 }

@@ -1,24 +1,30 @@
 //! `[inbox]` and `[outbox]`.
 
-use serde::{Deserialize, Serialize};
+use crate::pipeline::{section, settings::checks};
 
-/// `[inbox]`: direct messages between gateways.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct InboxConfig {
-    /// Use the IP addresses in cards. The other side then learns ours.
-    pub direct: bool,
-    /// Store a gift wrap and report success, although its recipient is unknown here and has no inbox.
-    pub store_undeliverable: bool,
+section! {
+    /// Direct messages between gateways. `nostr-gateway inbox on` lets you receive them.
+    #[derive(Eq)]
+    InboxConfig ["inbox"] {
+        /// Also connect by IP address, without an iroh relay. The other side then learns this machine's
+        /// address.
+        direct: bool = false, Switch;
+        /// Store a direct message and report success, even if its recipient is unknown here and has no
+        /// inbox.
+        store_undeliverable: bool = false, Switch;
+    }
 }
 
-/// `[outbox]`: sends the owners' events to the relays in relay lists (NIP-65).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct OutboxConfig {
-    pub enabled: bool,
-    /// Relays to search for relay lists, in addition to the owner's write relays.
-    pub discover: Vec<String>,
-    /// Also use listed relays with private and loopback addresses.
-    pub allow_private_relays: bool,
+section! {
+    /// Delivery of the owners' events to other relays.
+    #[derive(Eq)]
+    OutboxConfig ["outbox"] {
+        /// Send what owners publish on `/` to their write relays, and to the read relays of the users they
+        /// mention (NIP-65).
+        enabled: bool = false, Switch;
+        /// Relays to search for relay lists, in addition to the owner's write relays.
+        discover: Vec<String> = Vec::new(), Texts(checks::upstream_url);
+        /// Also use listed relays with private and loopback addresses.
+        allow_private_relays: bool = false, Switch;
+    }
 }

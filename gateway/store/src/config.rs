@@ -1,31 +1,30 @@
 //! `[storage]`: the database, and `[[retention]]`: how long events are kept.
 
+use nostr_gateway_pipeline::{
+    section,
+    settings::{CENTURY_S, MAX_BYTES, checks},
+};
 use nostr_gateway_protocol::TopicName;
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct StorageConfig {
-    pub durability: Durability,
-    /// Maintain a full-text index (NIP-50).
-    pub search: bool,
-    /// Maximum size of the database, including the search index, in bytes; 0 for no limit.
-    pub max_bytes: u64,
-    /// Write all pages of a commit to the write-ahead log together, instead of one at a time as SQLite does.
-    pub batch_log_writes: bool,
-    /// Number of recent refusals that are kept for `refused`; 0 for none.
-    pub max_refusals: u64,
-}
-
-impl Default for StorageConfig {
-    fn default() -> Self {
-        Self {
-            durability: Durability::default(),
-            search: true,
-            max_bytes: 0,
-            batch_log_writes: true,
-            max_refusals: 100_000,
-        }
+section! {
+    /// The database.
+    StorageConfig ["storage"] {
+        /// `"full"`: acknowledged events survive a power failure. `"normal"`: they survive a crash of the
+        /// gateway; writes are faster.
+        durability: Durability = Durability::default(), Text(checks::word::<Durability>);
+        /// Full-text search for clients (NIP-50). The index is a separate file, `search.db`, and is rebuilt
+        /// if missing. `false` deletes it.
+        search: bool = true, Switch;
+        /// Maximum size of the database with the search index; 0 is unlimited. The oldest events are
+        /// removed first; kinds 0, 3, 5, 62, 10002 and 30050 last; events of owners never.
+        max_bytes: u64 = 0, Number(0, MAX_BYTES);
+        /// Write all pages of a commit to SQLite's write-ahead log at once, which is faster. With `false`,
+        /// SQLite writes each page separately.
+        batch_log_writes: bool = true, Switch;
+        /// Recent refusals that are kept for `nostr-gateway refused`. As many again are kept safe from
+        /// floods. 0 records none and deletes `refusals.db`.
+        max_refusals: u64 = 100_000, Number(0, 10_000_000);
     }
 }
 
@@ -40,20 +39,38 @@ pub enum Durability {
     Normal,
 }
 
-/// `[[retention]]`: removes events that match the rule when they are too old or too many, oldest first.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct RetentionConfig {
-    /// The kinds that the rule covers; if empty, all but [`EXEMPT`].
-    pub kinds: Vec<u16>,
-    /// Only events of this topic; empty for all events.
-    pub topic: String,
-    /// Maximum age by `created_at`, in seconds; 0 for no limit.
-    pub max_age_s: u64,
-    /// Maximum number of events; 0 for no limit.
-    pub max_events: u64,
-    /// Maximum size in bytes of JSON; 0 for no limit.
-    pub max_bytes: u64,
+section! {
+    /// Rules that remove events, oldest first. Each needs one of the three limits. Such old events are
+    /// refused from then on. Deletions stay in effect. `nostr-gateway retention --dry-run` shows what would
+    /// be removed.
+    #[derive(Default)]
+    RetentionConfig [["retention"]] {
+        /// The kinds that it covers; empty for all but 0, 3, 5, 62, 10002 and 30050.
+        #[serde(default)]
+        kinds: Vec<u16>, Numbers(0, 65_535);
+        /// The topic that it covers; empty for all events.
+        #[serde(default)]
+        topic: String, Text(checks::topic_or_empty);
+        /// Maximum age by `created_at`, in seconds; 0 is unlimited.
+        #[serde(default)]
+        max_age_s: u64, Number(0, CENTURY_S);
+        /// Maximum number of events; 0 is unlimited.
+        #[serde(default)]
+        max_events: u64, Number(0, MAX_BYTES);
+        /// Maximum size in bytes of JSON; 0 is unlimited.
+        #[serde(default)]
+        max_bytes: u64, Number(0, MAX_BYTES);
+    }
+    example = r#"
+[[retention]]
+kinds = [1, 6, 7]
+max_age_s = 7776000
+
+[[retention]]
+topic = "global"
+max_events = 1000000
+max_bytes = 2000000000
+"#
 }
 
 /// Profiles, follow lists, relay lists and inbox cards, because they are few and others depend on them; and

@@ -2,6 +2,10 @@
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
+use nostr_gateway_pipeline::{
+    section,
+    settings::checks::{self, require},
+};
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName};
 use serde::{Deserialize, Serialize, de};
 
@@ -16,65 +20,117 @@ pub const MAX_OWN_RELAYS: usize = 10;
 /// Public keys in `follow` of one stream.
 pub const MAX_FOLLOWED: usize = 1_000;
 
-/// `[upstream_tls]`: connections to `wss://` relays.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct UpstreamTlsConfig {
-    /// PEM file with additional CA certificates for your own relays, beside those that browsers trust; empty
-    /// for none.
-    pub ca_file: PathBuf,
+section! {
+    /// Connections to `wss://` relays, of all streams and of `sync`.
+    #[derive(Eq)]
+    UpstreamTlsConfig ["upstream_tls"] {
+        /// PEM file with additional CA certificates for your own relays; empty for none.
+        ca_file: PathBuf = PathBuf::new(), Text(checks::any);
+    }
 }
 
-/// One stream from or to other relays.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct UpstreamConfig {
-    /// Unique; used in logs, metrics and status.
-    pub name: String,
-    /// `ws://` or `wss://` URLs of the relays. Either these or `follow`.
-    #[serde(default)]
-    pub urls: Vec<String>,
-    /// Public keys whose contact lists are followed: their authors are read from their own relays (NIP-65).
-    #[serde(default)]
-    pub follow: Vec<PublicKey>,
-    #[serde(default)]
-    pub direction: Direction,
-    /// NIP-01 filter for events in both directions; empty allows everything.
-    #[serde(default)]
-    pub filter: Filter,
-    /// Down: topics that receive the events; each must be joined. Up: only events of these topics are sent;
-    /// if empty, all public events.
-    #[serde(default)]
-    pub topics: Vec<TopicName>,
-    /// How far back events are exchanged; see [`Self::history_down`] and [`Self::history_up`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<History>,
-    /// Only these plugins decide about the events of the stream; if absent, all with a matching scope.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub plugins: Option<Vec<String>>,
-    /// Whether to authenticate to the relays with the gateway's key (NIP-42).
-    #[serde(default)]
-    pub auth: bool,
-    #[serde(default)]
-    pub rates: UpstreamRates,
-    /// With `follow`: maximum number of connected relays.
-    #[serde(default = "default_max_relays")]
-    pub max_relays: usize,
-    /// With `follow`: how many of their own relays authors are read from.
-    #[serde(default = "default_relays_per_author")]
-    pub relays_per_author: usize,
-    /// With `follow`: relays to search for contact and relay lists, in addition to the local store.
-    #[serde(default)]
-    pub discover: Vec<String>,
-    /// With `follow`: relays for authors who have no usable relay of their own.
-    #[serde(default)]
-    pub fallback: Vec<String>,
-    /// With `follow`: also use listed relays with private and loopback addresses.
-    #[serde(default)]
-    pub allow_private_relays: bool,
-    /// With `follow`: also use listed hidden services (`.onion`, `.i2p`).
-    #[serde(default)]
-    pub allow_onion_relays: bool,
+section! {
+    /// Streams from and to other relays, at most 100. Each needs either `urls` or `follow`. Changes take
+    /// effect without a restart, and interrupt only the changed streams.
+    UpstreamConfig [["upstream"]] {
+        /// A unique name: 1 to 64 of a-z, 0-9, `.`, `_` and `-`; not `sync`.
+        name: String, Text(upstream_name);
+        /// Up to 100 `ws://` or `wss://` URLs, without user and password.
+        #[serde(default)]
+        urls: Vec<String>, Texts(checks::upstream_url);
+        /// Instead of `urls`, up to 1000 public keys. The events of everyone they follow are read from the
+        /// relays on those authors' relay lists (NIP-65). Down only.
+        #[serde(default)]
+        follow: Vec<PublicKey>, Texts(checks::public_key);
+        /// `"down"` (from the relays), `"up"` (to them) or `"both"`.
+        #[serde(default)]
+        direction: Direction, Text(checks::word::<Direction>);
+        /// A NIP-01 filter without `limit`; empty for all events. `search` works down only.
+        #[serde(default)]
+        filter: Filter, Filter;
+        /// Down, the topics that get the events. Up, only events in these topics are sent; if empty, all
+        /// public ones. Each must be in `topics.join`, or, down only, in `[[private_topic]]`. Direct
+        /// messages, protected events (NIP-70), authentication events and private events are never sent.
+        #[serde(default)]
+        topics: Vec<TopicName>, Texts(checks::topic);
+        /// How much of the past to transfer: `"all"`, `"none"`, or like `"30d"` (s, m, h, d, w). Down, how
+        /// far back missing events are fetched; `"all"` if not set. Up, which earlier events are sent to a
+        /// relay that is new in the stream; `"none"` if not set.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        history: Option<History>, Text(checks::word::<History>);
+        /// Only these plugins, at least one, check the stream's events. If not set, all whose scope
+        /// includes them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        plugins: Option<Vec<String>>, Texts(checks::plugin_id);
+        /// Authenticate to the relays with the gateway's key (NIP-42).
+        #[serde(default)]
+        auth: bool, Switch;
+        /// Rate limits.
+        #[serde(default)]
+        rates: UpstreamRates, Table(UpstreamRates::SECTION.keys);
+        /// With `follow`: connected relays, plus one for each of `discover`.
+        #[serde(default = "default_max_relays")]
+        max_relays: usize, Number(1, 1_000);
+        /// With `follow`: relays to read from per author.
+        #[serde(default = "default_relays_per_author")]
+        relays_per_author: usize, Number(1, 5);
+        /// With `follow`: up to 10 relays to search for contact and relay lists (kinds 3 and 10002). Best
+        /// are those that store only profiles and lists, like `wss://purplepag.es`.
+        #[serde(default)]
+        discover: Vec<String>, Texts(checks::upstream_url);
+        /// With `follow`: up to 10 relays for authors without a usable relay. If empty, the relays that
+        /// most of the other authors use.
+        #[serde(default)]
+        fallback: Vec<String>, Texts(checks::upstream_url);
+        /// With `follow`: also use listed relays with private and loopback addresses, on any port.
+        #[serde(default)]
+        allow_private_relays: bool, Switch;
+        /// With `follow`: also use listed hidden services (`.onion`, `.i2p`), which the system must
+        /// resolve.
+        #[serde(default)]
+        allow_onion_relays: bool, Switch;
+    }
+    example = r#"
+[[upstream]]
+name = "notes"
+urls = ["wss://relay.example.org", "wss://relay.example.net"]
+direction = "down"
+filter = { kinds = [0, 1, 3] }
+topics = ["global"]
+history = "30d"
+
+[[upstream]]
+name = "town"
+urls = ["wss://town.example.org"]
+direction = "both"
+topics = ["announcements"]
+auth = true
+rates = { up_events_per_s = 20 }
+
+[[upstream]]
+name = "timeline"
+follow = ["npub180cvv07tjdrrgpa0j7j7tmnyl2yr6yr7l8j4s3evf6u64th6gkwsyjh6w6"]
+topics = ["global"]
+history = "7d"
+max_relays = 20
+discover = ["wss://purplepag.es"]
+"#
+}
+
+fn upstream_name(text: &str) -> Result<(), String> {
+    require((1..=64).contains(&text.len()) && text.bytes().all(in_upstream_name), || {
+        format!(
+            "{text:?} is not a stream name: 1 to 64 of the characters a-z, 0-9, \".\", \"_\" and \
+             \"-\""
+        )
+    })?;
+    require(text != SYNC_NAME, || {
+        format!("{text:?} is reserved for `nostr-gateway sync`; choose another name")
+    })
+}
+
+pub fn in_upstream_name(byte: u8) -> bool {
+    byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte)
 }
 
 const fn default_max_relays() -> usize {
@@ -202,19 +258,26 @@ impl<'de> Deserialize<'de> for History {
     }
 }
 
-/// Rate limits for each relay; 0 is unlimited.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct UpstreamRates {
-    /// Events per second that are read from a relay.
-    pub down_events_per_s: u32,
-    /// Events per second that are sent to a relay.
-    pub up_events_per_s: u32,
+section! {
+    /// The rate limits of a stream.
+    #[derive(Eq)]
+    UpstreamRates ["upstream.rates"] {
+        /// Events per second that are read from each relay; 0 is unlimited.
+        down_events_per_s: u32 = 0, Number(0, 1_000_000);
+        /// Events per second that are sent to each relay; 0 is unlimited.
+        up_events_per_s: u32 = 0, Number(0, 1_000_000);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_name_sync_is_reserved() {
+        assert_eq!(upstream_name("sync-2"), Ok(()));
+        assert!(upstream_name("sync").unwrap_err().contains("another name"));
+    }
 
     #[test]
     fn history_is_written_with_its_unit() {

@@ -2,37 +2,35 @@
 
 use std::net::SocketAddr;
 
-use crate::{
-    protocol::{Network, PublicKey, TopicName},
-    upstream::config::SYNC_NAME,
-};
+use nostr_gateway_protocol::{Network, PublicKey, TopicName, normal_url};
+use serde::de::{self, DeserializeOwned, value::StrDeserializer};
 
 /// Checks a string. The error is the text after the key and a colon.
-pub(super) type Check = fn(&str) -> Result<(), String>;
+pub type Check = fn(&str) -> Result<(), String>;
 
 /// The string for an error text. It is left out if it may contain a password.
-pub(super) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     match text.contains('@') {
         true => "this value (not shown, it may contain a password)".to_owned(),
         false => format!("{text:?}"),
     }
 }
 
-fn require(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+pub fn require(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(message()) }
 }
 
-pub(super) fn any(_: &str) -> Result<(), String> {
+pub fn any(_: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) fn address(text: &str) -> Result<(), String> {
+pub fn address(text: &str) -> Result<(), String> {
     require(text.parse::<SocketAddr>().is_ok(), || {
         format!("{text:?} is not an address with a port; write it like 127.0.0.1:4869")
     })
 }
 
-pub(super) fn address_with_port(text: &str) -> Result<(), String> {
+pub fn address_with_port(text: &str) -> Result<(), String> {
     match text.parse::<SocketAddr>() {
         Ok(address) if address.port() != 0 => Ok(()),
         Ok(_) => Err(format!("{text:?} has port 0, which cannot be reached")),
@@ -42,7 +40,7 @@ pub(super) fn address_with_port(text: &str) -> Result<(), String> {
     }
 }
 
-pub(super) fn host_and_port(text: &str) -> Result<(), String> {
+pub fn host_and_port(text: &str) -> Result<(), String> {
     let ok = text.rsplit_once(':').is_some_and(|(host, port)| {
         // `url` knows which host names are valid, and that IPv6 addresses need brackets.
         let host_only = url::Host::parse(host).is_ok();
@@ -53,47 +51,49 @@ pub(super) fn host_and_port(text: &str) -> Result<(), String> {
     })
 }
 
-pub(super) fn http_url(text: &str) -> Result<(), String> {
+pub fn http_url(text: &str) -> Result<(), String> {
     require(is_url(text, &["http", "https"]), || {
         format!("{} is not an http:// or https:// URL", quoted(text))
     })
 }
 
-pub(super) fn http_url_or_empty(text: &str) -> Result<(), String> {
+pub fn http_url_or_empty(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Ok(());
     }
     http_url(text).map_err(|error| format!("{error}; leave it empty (\"\") for none"))
 }
 
-pub(super) fn websocket_url(text: &str) -> Result<(), String> {
+pub fn websocket_url(text: &str) -> Result<(), String> {
     require(is_url(text, &["ws", "wss"]), || {
         format!("{} is not the URL of a relay; write it like wss://relay.example.org", quoted(text))
     })
 }
 
 /// Refuses user names and passwords, because URLs of relays appear in the status and in logs.
-pub(super) fn upstream_url(text: &str) -> Result<(), String> {
+pub fn upstream_url(text: &str) -> Result<(), String> {
     websocket_url(text)?;
     // The text is not repeated, because it may contain a password.
-    require(crate::protocol::normal_url(text).is_some(), || {
+    require(normal_url(text).is_some(), || {
         "a relay URL must not contain a user or password; relays identify the gateway by its key \
          (auth = true, NIP-42)"
             .to_owned()
     })
 }
 
-pub(super) fn history(text: &str) -> Result<(), String> {
-    text.parse::<crate::upstream::config::History>().map(drop).map_err(|error| error.to_string())
-}
-
-pub(super) fn plugin_id(text: &str) -> Result<(), String> {
-    require(crate::plugins::package::manifest::is_id(text), || {
+pub fn plugin_id(text: &str) -> Result<(), String> {
+    require(is_plugin_id(text), || {
         format!("{text:?} is not the id of a plugin; see `nostr-gateway plugin list`")
     })
 }
 
-pub(super) fn websocket_url_or_empty(text: &str) -> Result<(), String> {
+pub fn is_plugin_id(text: &str) -> bool {
+    text.len() <= 64
+        && text.starts_with(|first: char| first.is_ascii_lowercase())
+        && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+}
+
+pub fn websocket_url_or_empty(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Ok(());
     }
@@ -101,7 +101,7 @@ pub(super) fn websocket_url_or_empty(text: &str) -> Result<(), String> {
 }
 
 /// An origin as browsers write it: scheme, host and port only (RFC 6454).
-pub(super) fn origin(text: &str) -> Result<(), String> {
+pub fn origin(text: &str) -> Result<(), String> {
     let ok = url::Url::parse(text)
         .is_ok_and(|url| url.has_host() && url.origin().ascii_serialization() == text);
     require(ok, || {
@@ -109,7 +109,7 @@ pub(super) fn origin(text: &str) -> Result<(), String> {
     })
 }
 
-pub(super) fn host_name(text: &str) -> Result<(), String> {
+pub fn host_name(text: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     require((1..=253).contains(&text.len()) && text.chars().all(is_allowed), || {
         let advice = "write it without scheme and port, like gateway.internal";
@@ -117,27 +117,23 @@ pub(super) fn host_name(text: &str) -> Result<(), String> {
     })
 }
 
-pub(super) fn public_key(text: &str) -> Result<(), String> {
+pub fn public_key(text: &str) -> Result<(), String> {
     require(PublicKey::from_text(text).is_some(), || {
         format!("{text:?} is not a public key; write 64 hexadecimal digits or npub1…")
     })
 }
 
-pub(super) fn public_key_or_empty(text: &str) -> Result<(), String> {
+pub fn public_key_or_empty(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Ok(());
     }
     public_key(text).map_err(|error| format!("{error}; leave it empty (\"\") for none"))
 }
 
-pub(super) fn network(text: &str) -> Result<(), String> {
+pub fn network(text: &str) -> Result<(), String> {
     require(Network::parse(text).is_some(), || {
         format!("{text:?} is neither an IP address nor a network; write it like 10.0.0.0/8")
     })
-}
-
-pub(super) fn access_rule(text: &str) -> Result<(), String> {
-    word::<crate::relay::config::AccessRule>(text)
 }
 
 fn is_url(text: &str, schemes: &[&str]) -> bool {
@@ -145,7 +141,7 @@ fn is_url(text: &str, schemes: &[&str]) -> bool {
     url::Url::parse(text).is_ok_and(|url| schemes.contains(&url.scheme()) && url.has_host())
 }
 
-pub(super) fn mdns_service(text: &str) -> Result<(), String> {
+pub fn mdns_service(text: &str) -> Result<(), String> {
     let clean = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     // The DNS label has at most 63 bytes and begins with an additional "_".
     require((1..=62).contains(&text.len()) && text.bytes().all(clean), || {
@@ -153,31 +149,15 @@ pub(super) fn mdns_service(text: &str) -> Result<(), String> {
     })
 }
 
-pub(super) fn upstream_name(text: &str) -> Result<(), String> {
-    require((1..=64).contains(&text.len()) && text.bytes().all(in_upstream_name), || {
-        format!(
-            "{text:?} is not a stream name: 1 to 64 of the characters a-z, 0-9, \".\", \"_\" and \
-             \"-\""
-        )
-    })?;
-    require(text != SYNC_NAME, || {
-        format!("{text:?} is reserved for `nostr-gateway sync`; choose another name")
-    })
-}
-
-pub(super) fn in_upstream_name(byte: u8) -> bool {
-    byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte)
-}
-
-pub(super) fn topic(text: &str) -> Result<(), String> {
+pub fn topic(text: &str) -> Result<(), String> {
     TopicName::new(text).map(|_| ()).map_err(|error| format!("{text:?}: {error}"))
 }
 
-pub(super) fn topic_or_empty(text: &str) -> Result<(), String> {
+pub fn topic_or_empty(text: &str) -> Result<(), String> {
     if text.is_empty() { Ok(()) } else { topic(text) }
 }
 
-pub(super) fn peer(text: &str) -> Result<(), String> {
+pub fn peer(text: &str) -> Result<(), String> {
     let (id, address) = match text.split_once('@') {
         Some((id, address)) => (id, Some(address)),
         None => (text, None),
@@ -198,33 +178,8 @@ fn is_endpoint_id(text: &str) -> bool {
         .is_ok_and(|bytes| ed25519_dalek::VerifyingKey::from_bytes(&bytes).is_ok())
 }
 
-pub(super) fn direction(text: &str) -> Result<(), String> {
-    // The allowed words come from the type itself.
-    word::<crate::upstream::config::Direction>(text)
-}
-
-pub(super) fn shared_authors(text: &str) -> Result<(), String> {
-    word::<crate::pipeline::config::SharedAuthors>(text)
-}
-
-pub(super) fn publish_addresses(text: &str) -> Result<(), String> {
-    word::<crate::gossip::config::PublishAddresses>(text)
-}
-
-pub(super) fn durability(text: &str) -> Result<(), String> {
-    word::<crate::store::config::Durability>(text)
-}
-
-pub(super) fn log_format(text: &str) -> Result<(), String> {
-    word::<super::log::LogFormat>(text)
-}
-
-pub(super) fn secret_store(text: &str) -> Result<(), String> {
-    word::<crate::secrets::config::StoreChoice>(text)
-}
-
 /// The path of a key file. If the text is the key itself, it is refused and not repeated.
-pub(super) fn key_file(text: &str) -> Result<(), String> {
+pub fn key_file(text: &str) -> Result<(), String> {
     require(!text.contains("AGE-SECRET-KEY-"), || {
         "this is a key, not a path; save the key in a file that only you can read, and give that \
          path"
@@ -232,15 +187,23 @@ pub(super) fn key_file(text: &str) -> Result<(), String> {
     })
 }
 
-fn word<'de, T: serde::Deserialize<'de>>(text: &str) -> Result<(), String> {
-    let value = figment::value::Value::from(text);
-    match value.deserialize::<T>() {
-        Ok(_) => Ok(()),
-        Err(figment::Error { kind: figment::error::Kind::UnknownVariant(_, words), .. }) => {
-            let words: Vec<String> = words.iter().map(|word| format!("\"{word}\"")).collect();
-            Err(format!("{text:?} is not one of: {}", words.join(", ")))
-        }
-        Err(error) => Err(error.to_string()),
+/// One of the words with which an enum is deserialized.
+pub fn word<T: DeserializeOwned>(text: &str) -> Result<(), String> {
+    T::deserialize(StrDeserializer::<WordError>::new(text)).map(drop).map_err(|error| error.0)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct WordError(String);
+
+impl de::Error for WordError {
+    fn custom<T: std::fmt::Display>(message: T) -> Self {
+        Self(message.to_string())
+    }
+
+    fn unknown_variant(text: &str, words: &'static [&'static str]) -> Self {
+        let words: Vec<String> = words.iter().map(|word| format!("\"{word}\"")).collect();
+        Self(format!("{text:?} is not one of: {}", words.join(", ")))
     }
 }
 
@@ -275,12 +238,6 @@ mod tests {
             assert!(!error.contains("secret"), "{error}");
         }
         assert!(websocket_url("relay.example.org").unwrap_err().contains("\"relay.example.org\""));
-    }
-
-    #[test]
-    fn the_name_sync_is_reserved() {
-        assert_eq!(upstream_name("sync-2"), Ok(()));
-        assert!(upstream_name("sync").unwrap_err().contains("another name"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use serde_json::json;
 
 use super::{CommandFailure, CommandOutput, Output, sdk};
-use crate::plugins::package::manifest::is_id;
+use crate::pipeline::settings::checks::is_plugin_id;
 
 #[derive(Debug, Args)]
 pub struct NewArgs {
@@ -115,7 +115,7 @@ impl Template {
 
 pub(super) fn new(args: &NewArgs) -> Result<CommandOutput, CommandFailure> {
     let name = args.name.as_str();
-    if !is_id(name) || name == SDK_PACKAGE || !has_no_empty_part(name) {
+    if !is_plugin_id(name) || name == SDK_PACKAGE || !has_no_empty_part(name) {
         return Err(CommandFailure(format!(
             "{name:?} is not a valid plugin name: use 1 to 64 lowercase letters, digits and single \
              hyphens, and start with a letter"

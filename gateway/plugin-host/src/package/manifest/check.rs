@@ -1,5 +1,7 @@
 //! Validates manifests.
 
+use nostr_gateway_pipeline::settings::checks::is_plugin_id;
+
 use super::{Capability, LimitsOfCall, Manifest, ManifestError, World, limits, scope::Way};
 
 /// Maximum number of arguments of a program, including its name, and maximum length of each.
@@ -14,7 +16,7 @@ fn invalid<T>(key: &'static str, message: impl Into<String>) -> Result<T, Manife
 
 impl Manifest {
     pub(super) fn check(&self) -> Checked {
-        if !is_id(&self.id) {
+        if !is_plugin_id(&self.id) {
             return invalid(
                 "id",
                 "want 1 to 64 lowercase letters, digits and hyphens, and a letter first",
@@ -139,11 +141,4 @@ fn check_range(key: &'static str, value: u64, range: &std::ops::RangeInclusive<u
         return Ok(());
     }
     invalid(key, format!("{value} is not between {} and {}", range.start(), range.end()))
-}
-
-/// Returns whether a text is a valid plugin id.
-pub fn is_id(text: &str) -> bool {
-    text.len() <= 64
-        && text.starts_with(|first: char| first.is_ascii_lowercase())
-        && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
 }

@@ -10,10 +10,10 @@ mod world;
 
 use std::{collections::BTreeMap, ffi::OsStr, fs::File, io::Read, path::Path};
 
+use nostr_gateway_pipeline::settings::checks::is_plugin_id;
 use nostr_gateway_sys::permissions::Insecure;
 use serde::Deserialize;
 
-pub use check::is_id;
 pub use keep_config::with_config_of;
 pub use limits::LimitsOfCall;
 pub use scope::{AppliesTo, OnFailure, OriginKind, Way};
@@ -141,7 +141,7 @@ impl Manifest {
         // Each line is parsed alone, because another one may not be TOML.
         let mut lines = text.lines().take_while(|line| !line.trim_start().starts_with('['));
         let line: Line = lines.find_map(|line| toml_edit::de::from_str(line).ok())?;
-        is_id(&line.id).then_some(line.id)
+        is_plugin_id(&line.id).then_some(line.id)
     }
 
     /// Returns whether the plugin is a program, which runs outside the sandbox.

@@ -1,0 +1,106 @@
+//! Generates `config/default.toml`, and the table of keys in `docs/configuration.md`, from the declarations of
+//! the sections. `UPDATE_SNAPSHOTS=1` makes the test write them.
+
+use std::{env, fs, path::Path};
+
+use figment::value::{Dict, Value};
+
+use super::{SECTIONS, check, show::toml};
+use crate::pipeline::settings::{Form, Key, Section};
+
+const INTRODUCTION: &str = "\
+# nostr-gateway configuration: all keys with their default values.
+#
+# Keep only what you change. Precedence, lowest first: these defaults, the file, environment
+# variables such as NOSTR_GATEWAY_RELAY__LISTEN, flags. `nostr-gateway config show` prints the
+# source of each value.
+";
+const TABLE_HEAD: &str = "| Key | Default | Meaning |\n|---|---|---|\n";
+const WIDTH: usize = 100;
+
+struct Row {
+    name: String,
+    default: String,
+    meaning: String,
+}
+
+/// A row for each key of a section, also for those in nested tables.
+fn rows(section: &Section) -> Vec<Row> {
+    let given = if section.list { vec![Dict::new()].into() } else { Value::from(Dict::new()) };
+    let (config, _) = check::read(&Dict::from([(section.name.to_owned(), given)]));
+    let defaults = &check::tree_of(&config)[section.name];
+    rows_of("", section.keys, defaults.as_array().map_or(defaults, |tables| &tables[0]))
+}
+
+fn rows_of(prefix: &str, keys: &[Key], defaults: &Value) -> Vec<Row> {
+    let of_key = |key: &Key| {
+        let name = format!("{prefix}{}", key.name);
+        let range = match key.form {
+            Form::Table(keys) => return rows_of(&format!("{name}."), keys, defaults),
+            Form::Number(min, max) | Form::Numbers(min, max) => format!(" From {min} to {max}."),
+            _ => String::new(),
+        };
+        let default = match defaults.find_ref(&name) {
+            _ if key.required => "required".to_owned(),
+            Some(value) => format!("`{}`", toml(value)),
+            None => "not set".to_owned(),
+        };
+        vec![Row { name, default, meaning: key.doc.concat().trim().to_owned() + &range }]
+    };
+    keys.iter().flat_map(of_key).collect()
+}
+
+/// The text as a comment whose further lines begin with `indent`.
+fn comment(text: &str, indent: &str) -> String {
+    let mut lines = vec!["#".to_owned()];
+    for word in text.replace("`\"", "\"").replace("\"`", "\"").split_whitespace() {
+        match lines.last_mut().filter(|line| line.len() + word.len() < WIDTH) {
+            Some(line) => *line += &format!(" {word}"),
+            None => lines.push(format!("# {indent}{word}")),
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+fn default_toml() -> String {
+    let mut text = INTRODUCTION.to_owned();
+    for section in SECTIONS {
+        text += &format!("\n{}", comment(&section.doc.concat(), ""));
+        text += &if section.list { "#\n".to_owned() } else { section.header() + "\n" };
+        for Row { name, default, meaning } in rows(section) {
+            text += &if section.list {
+                comment(&format!("{name} ({default}): {meaning}"), "  ")
+            } else {
+                format!("{}{name} = {}\n", comment(&meaning, ""), default.trim_matches('`'))
+            };
+        }
+        for line in section.example.lines() {
+            text += &if line.is_empty() { "#\n".to_owned() } else { format!("#: {line}\n") };
+        }
+    }
+    text
+}
+
+fn table() -> String {
+    let of_section = |section: &'static Section| {
+        rows(section).into_iter().map(|Row { name, default, meaning }| {
+            format!("| `{}.{name}` | {default} | {meaning} |\n", section.name)
+        })
+    };
+    SECTIONS.iter().flat_map(of_section).collect()
+}
+
+#[test]
+fn the_generated_files_are_current() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let docs = fs::read_to_string(root.join("docs/configuration.md")).unwrap();
+    let (before, rest) = docs.split_once(TABLE_HEAD).unwrap();
+    let docs = format!("{before}{TABLE_HEAD}{}\n{}", table(), rest.split_once("\n\n").unwrap().1);
+    for (file, text) in [("config/default.toml", default_toml()), ("docs/configuration.md", docs)] {
+        if env::var_os("UPDATE_SNAPSHOTS").is_some() {
+            fs::write(root.join(file), &text).unwrap();
+        }
+        let is_current = fs::read_to_string(root.join(file)).unwrap() == text;
+        assert!(is_current, "{file} is stale: run this test with UPDATE_SNAPSHOTS=1");
+    }
+}

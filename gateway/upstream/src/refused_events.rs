@@ -1,12 +1,12 @@
 //! Remembers events that the current rules refused, so that they are not fetched again.
 
 use std::{
-    collections::HashSet,
     hash::{DefaultHasher, Hash, Hasher},
     time::Duration,
 };
 
 use nostr_gateway_protocol::EventId;
+use nostr_gateway_sys::recent_set::RecentSet;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -17,17 +17,13 @@ const TTL: Duration = Duration::from_secs(86_400);
 
 /// Bounded set of the events that a stream refused, for each relay separately: a plugin may decide by origin,
 /// and an event forged by one relay must not block the genuine one from another.
-pub struct RefusedEvents {
-    least: usize,
-    state: Mutex<State>,
-}
+pub struct RefusedEvents(Mutex<State>);
 
 struct State {
     /// Version of the rules that refused these events.
     rules: u64,
     since: Instant,
-    young: HashSet<u64>,
-    old: HashSet<u64>,
+    keys: RecentSet<u64>,
 }
 
 impl RefusedEvents {
@@ -35,38 +31,29 @@ impl RefusedEvents {
         Self::with_room(MIN_CAPACITY)
     }
 
-    fn with_room(least: usize) -> Self {
-        let (young, old) = Default::default();
-        let state = Mutex::new(State { rules: 0, since: Instant::now(), young, old });
-        Self { least, state }
+    fn with_room(min_len: usize) -> Self {
+        Self(Mutex::new(State { rules: 0, since: Instant::now(), keys: RecentSet::new(min_len) }))
     }
 
     /// Records a refused event. `rules` is the version from before the decision.
     pub fn insert(&self, rules: u64, url: &str, id: &EventId) {
-        self.at(rules, |state| {
-            if state.young.len() >= self.least {
-                state.old = std::mem::take(&mut state.young);
-            }
-            state.young.insert(key(url, id));
-        });
+        self.at(rules, |state| state.keys.insert(key(url, id)));
     }
 
     /// Whether this version of the rules refused the event.
     pub fn contains(&self, rules: u64, url: &str, id: &EventId) -> bool {
-        let key = key(url, id);
-        let known = self.at(rules, |state| state.young.contains(&key) || state.old.contains(&key));
-        known.unwrap_or(false)
+        self.at(rules, |state| state.keys.contains(&key(url, id))).unwrap_or(false)
     }
 
     /// `None` if there are newer rules.
     fn at<T>(&self, rules: u64, callback: impl FnOnce(&mut State) -> T) -> Option<T> {
-        let mut state = self.state.lock();
+        let mut state = self.0.lock();
         if state.rules > rules {
             return None;
         }
         if state.rules < rules || state.since.elapsed() > TTL {
-            let (young, old) = Default::default();
-            *state = State { rules, since: Instant::now(), young, old };
+            (state.rules, state.since) = (rules, Instant::now());
+            state.keys.clear();
         }
         Some(callback(&mut state))
     }

@@ -1,38 +1,24 @@
 //! Remembers which events a relay sent us, so that they are not sent back to it.
 
-use std::collections::HashSet;
-
 use nostr_gateway_protocol::EventId;
+use nostr_gateway_sys::recent_set::RecentSet;
 use parking_lot::Mutex;
 
 /// Bounded set of ids. An event whose id was dropped may be sent back; the relay answers `duplicate:`.
-pub struct SeenEvents {
-    /// Size at which the newer generation replaces the older one; 0 disables the set.
-    generation: usize,
-    generations: Mutex<[HashSet<u64>; 2]>,
-}
+pub struct SeenEvents(Mutex<RecentSet<u64>>);
 
 impl SeenEvents {
-    /// Holds at least the last `least` ids, and at most twice as many.
-    pub fn new(least: usize) -> Self {
-        Self { generation: least, generations: Mutex::default() }
+    /// See [`RecentSet::new`].
+    pub fn new(min_len: usize) -> Self {
+        Self(Mutex::new(RecentSet::new(min_len)))
     }
 
     pub(super) fn insert(&self, id: &EventId) {
-        if self.generation == 0 {
-            return;
-        }
-        let mut generations = self.generations.lock();
-        let [young, old] = &mut *generations;
-        if young.len() >= self.generation {
-            *old = std::mem::take(young);
-        }
-        young.insert(beginning(id));
+        self.0.lock().insert(beginning(id));
     }
 
     pub fn contains(&self, id: &EventId) -> bool {
-        let generations = self.generations.lock();
-        generations.iter().any(|ids| ids.contains(&beginning(id)))
+        self.0.lock().contains(&beginning(id))
     }
 }
 

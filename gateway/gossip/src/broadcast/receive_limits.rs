@@ -7,6 +7,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use iroh::EndpointId;
+use nostr_gateway_sys::leaky_bucket::LeakyBucket;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -23,11 +24,9 @@ const NEIGHBORS: usize = 256;
 #[derive(Default)]
 pub struct ReceiveLimiter(Mutex<HashMap<EndpointId, Spent>>);
 
-/// Levels of a neighbor's leaky buckets, in seconds of the rates.
 struct Spent {
-    frames: f64,
-    bytes: f64,
-    at: Instant,
+    frames: LeakyBucket,
+    bytes: LeakyBucket,
 }
 
 impl ReceiveLimiter {
@@ -35,20 +34,20 @@ impl ReceiveLimiter {
     pub fn allow(&self, peer: EndpointId, length: usize, now: Instant) -> bool {
         let mut neighbors = self.0.lock();
         if neighbors.len() >= NEIGHBORS && !neighbors.contains_key(&peer) {
-            let quiet = neighbors.iter().min_by_key(|(_, spent)| spent.at).map(|(peer, _)| *peer);
+            let quiet = neighbors
+                .iter()
+                .min_by_key(|(_, spent)| spent.frames.drained_at())
+                .map(|(peer, _)| *peer);
             quiet.and_then(|quiet| neighbors.remove(&quiet));
         }
-        let spent = neighbors.entry(peer).or_insert(Spent { frames: 0.0, bytes: 0.0, at: now });
-        let passed = now.saturating_duration_since(spent.at).as_secs_f64();
-        spent.at = now;
-        spent.frames = (spent.frames - passed).max(0.0);
-        spent.bytes = (spent.bytes - passed).max(0.0);
-        let frames = spent.frames + 1.0 / FRAMES_PER_S;
-        let bytes = spent.bytes + length as f64 / BYTES_PER_S;
-        if frames > BURST_S || bytes > BURST_S {
+        let new = || Spent { frames: LeakyBucket::new(now), bytes: LeakyBucket::new(now) };
+        let spent = neighbors.entry(peer).or_insert_with(new);
+        let frames = spent.frames.drain(FRAMES_PER_S, now) + 1.0;
+        let bytes = spent.bytes.drain(BYTES_PER_S, now) + length as f64;
+        if frames > BURST_S * FRAMES_PER_S || bytes > BURST_S * BYTES_PER_S {
             return false;
         }
-        (spent.frames, spent.bytes) = (frames, bytes);
+        (spent.frames.level, spent.bytes.level) = (frames, bytes);
         true
     }
 }

@@ -8,6 +8,7 @@ use nostr_gateway_protocol::{
     Event,
     frame::{self, MAX_ANNOUNCED},
 };
+use nostr_gateway_sys::leaky_bucket::LeakyBucket;
 use tokio::time::Instant;
 
 /// Queue length of a topic. When it is full, the publisher continues from the log later.
@@ -241,56 +242,42 @@ fn plan(batch: Vec<Outgoing>, longest: usize, gossip_only: bool, under_load: boo
     plan
 }
 
-/// The frame rate, as a leaky bucket: each frame adds one, and time drains it.
-struct FrameRate {
-    level: f64,
-    at: Instant,
-}
+/// Limits the frame rate.
+struct FrameRate(LeakyBucket);
 
 impl FrameRate {
     fn new(now: Instant) -> Self {
-        Self { level: 0.0, at: now }
+        Self(LeakyBucket::new(now))
     }
 
     /// When the next frame may be sent.
     fn next(&mut self, now: Instant) -> Instant {
-        self.drain(now);
-        let over = (self.level + 1.0 - BURST).max(0.0);
+        let over = (self.0.drain(FRAMES_PER_S, now) + 1.0 - BURST).max(0.0);
         now + Duration::from_secs_f64(over / FRAMES_PER_S)
     }
 
     fn record_sent(&mut self, now: Instant, frames: f64) {
-        self.drain(now);
-        self.level += frames;
-    }
-
-    fn drain(&mut self, now: Instant) {
-        let passed = now.saturating_duration_since(self.at).as_secs_f64();
-        self.level = (self.level - passed * FRAMES_PER_S).max(0.0);
-        self.at = now;
+        self.0.level = self.0.drain(FRAMES_PER_S, now) + frames;
     }
 }
 
-/// Detects a high rate of events with a leaky bucket.
+/// Detects a high rate of events.
 struct LoadMeter {
-    level: f64,
-    at: Instant,
+    events: LeakyBucket,
     /// The bucket has reached [`LOADED`], and has not been empty since.
     is_high: bool,
 }
 
 impl LoadMeter {
     fn new(now: Instant) -> Self {
-        Self { level: 0.0, at: now, is_high: false }
+        Self { events: LeakyBucket::new(now), is_high: false }
     }
 
     fn add(&mut self, events: usize, now: Instant) {
-        let passed = now.saturating_duration_since(self.at).as_secs_f64();
-        self.at = now;
-        let left = self.level - passed * LOAD_EVENTS_PER_S;
+        let left = self.events.drain(LOAD_EVENTS_PER_S, now);
         // Capped, so that the load ends soon after a large burst.
-        self.level = (left.max(0.0) + events as f64).min(LOAD_EVENTS_PER_S);
-        self.is_high = self.level >= LOADED || (self.is_high && left > 0.0);
+        self.events.level = (left + events as f64).min(LOAD_EVENTS_PER_S);
+        self.is_high = self.events.level >= LOADED || (self.is_high && left > 0.0);
     }
 }
 

@@ -6,6 +6,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use iroh::EndpointId;
 use nostr_gateway_pipeline::metrics::{CauseLabels, Metrics};
+use nostr_gateway_sys::leaky_bucket::LeakyBucket;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -35,23 +36,9 @@ struct PeerRecord {
     violations: u32,
     first_lie: Instant,
     banned_until: Option<Instant>,
-    out: Bucket,
-    into: Bucket,
+    out: LeakyBucket,
+    into: LeakyBucket,
     seen: Instant,
-}
-
-/// A leaky bucket of bytes.
-struct Bucket {
-    level: f64,
-    at: Instant,
-}
-
-impl Bucket {
-    fn drain(&mut self, per_minute: f64, now: Instant) {
-        let passed = now.saturating_duration_since(self.at).as_secs_f64();
-        self.level = (self.level - passed * per_minute / MINUTE).max(0.0);
-        self.at = now;
-    }
 }
 
 impl PeerReputation {
@@ -95,7 +82,7 @@ impl PeerReputation {
         let max = self.bytes_per_minute;
         let mut peers = self.lock();
         let bucket = record(&mut peers, peer, now).bucket(way);
-        bucket.drain(max, now);
+        bucket.drain(max / MINUTE, now);
         bucket.level += bytes as f64;
         bucket.level > max
     }
@@ -106,7 +93,7 @@ impl PeerReputation {
         let max = self.bytes_per_minute;
         let mut peers = self.lock();
         let bucket = record(&mut peers, peer, now).bucket(way);
-        bucket.drain(max, now);
+        bucket.drain(max / MINUTE, now);
         Duration::from_secs_f64((bucket.level - max).max(0.0) / max * MINUTE)
     }
 
@@ -116,7 +103,7 @@ impl PeerReputation {
 }
 
 impl PeerRecord {
-    fn bucket(&mut self, way: TransferDirection) -> &mut Bucket {
+    fn bucket(&mut self, way: TransferDirection) -> &mut LeakyBucket {
         match way {
             TransferDirection::Out => &mut self.out,
             TransferDirection::In => &mut self.into,
@@ -141,8 +128,8 @@ fn record(
         violations: 0,
         first_lie: now,
         banned_until: None,
-        out: Bucket { level: 0.0, at: now },
-        into: Bucket { level: 0.0, at: now },
+        out: LeakyBucket::new(now),
+        into: LeakyBucket::new(now),
         seen: now,
     });
     record.seen = now;

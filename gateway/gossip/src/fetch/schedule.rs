@@ -15,6 +15,7 @@ use nostr_gateway_pipeline::{
     metrics::{CauseLabels, Metrics},
 };
 use nostr_gateway_protocol::{EventId, Prefix};
+use nostr_gateway_sys::recent_set::RecentSet;
 use tokio::time::Instant;
 
 use super::wire::MAX_IDS;
@@ -166,7 +167,7 @@ pub struct Schedule {
     /// Pending retries, each with its earliest start.
     retries: VecDeque<(Instant, PendingFetch)>,
     in_flight: HashSet<EventId>,
-    refused: RefusedIds,
+    refused: RecentSet<EventId>,
     /// Requests in flight: first attempts, retries, and all by peer.
     first: usize,
     later: usize,
@@ -180,7 +181,7 @@ impl Schedule {
             fresh: VecDeque::new(),
             retries: VecDeque::new(),
             in_flight: HashSet::new(),
-            refused: RefusedIds::default(),
+            refused: RecentSet::new(REFUSED / 2),
             first: 0,
             later: 0,
             busy: HashMap::new(),
@@ -329,23 +330,6 @@ impl Schedule {
 
 fn has_room(busy: &HashMap<EndpointId, usize>, peer: &EndpointId) -> bool {
     busy.get(peer).is_none_or(|requests| *requests < PEER_REQUESTS)
-}
-
-/// A bounded set. It is cleared when full; then a few events are fetched in vain again.
-#[derive(Default)]
-struct RefusedIds(HashSet<EventId>);
-
-impl RefusedIds {
-    fn contains(&self, id: &EventId) -> bool {
-        self.0.contains(id)
-    }
-
-    fn insert(&mut self, id: EventId) {
-        if self.0.len() >= REFUSED {
-            self.0.clear();
-        }
-        self.0.insert(id);
-    }
 }
 
 #[cfg(test)]

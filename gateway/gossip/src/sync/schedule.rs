@@ -7,6 +7,7 @@ use std::{
 };
 
 use iroh::EndpointId;
+use nostr_gateway_sys::backoff::doubled;
 use rand::Rng;
 use tokio::time::Instant;
 
@@ -280,8 +281,7 @@ impl SyncSchedule {
                 }
                 if lost {
                     // Otherwise the same events would be fetched again and again.
-                    let pause =
-                        RETRY_DELAY.saturating_mul(1 << plan.failures.min(16)).min(MAX_BACKOFF);
+                    let pause = doubled(RETRY_DELAY, plan.failures, MAX_BACKOFF);
                     plan.failures += 1;
                     plan.deep = true;
                     plan.due = now + pause;
@@ -295,12 +295,11 @@ impl SyncSchedule {
             }
             SessionOutcome::GossipOnly => plan.due = now + UNSUPPORTED_RETRY_INTERVAL,
             SessionOutcome::Failed => {
-                let pause = RETRY_DELAY.saturating_mul(1 << plan.failures.min(16));
+                let pause = doubled(RETRY_DELAY, plan.failures, interval);
                 plan.failures += 1;
                 plan.deep = true;
                 // Keep a trigger that arrived meanwhile.
-                plan.due =
-                    (now + pause.min(interval)).min(plan.due.max(now + MIN_SESSION_INTERVAL));
+                plan.due = (now + pause).min(plan.due.max(now + MIN_SESSION_INTERVAL));
             }
         }
     }

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nostr_gateway_sys::backoff::doubled;
 use parking_lot::Mutex;
 
 /// Pause after the second consecutive failure; it doubles with each further one. A single failure causes no
@@ -171,10 +172,6 @@ impl CircuitBreaker {
 
 fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn doubled(first: Duration, times: u32, max: Duration) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(times)).min(max)
 }
 
 #[cfg(test)]

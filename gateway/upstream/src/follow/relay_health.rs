@@ -4,6 +4,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use nostr_gateway_sys::backoff::doubled;
+
 use super::{plan::RelayHealth, relay_address::RelayAddress};
 
 /// A relay that was never reached is given up after this long.
@@ -92,8 +94,7 @@ impl Healths {
                 State::Away { since, before } => {
                     let max_wait = if before { GIVE_UP_AFTER } else { NEVER_REACHED };
                     if now.saturating_sub(since.max(online_since)) >= max_wait {
-                        let times = 1_u32 << record.given_up.min(5);
-                        let pause = MIN_BACKOFF.saturating_mul(times).min(MAX_BACKOFF);
+                        let pause = doubled(MIN_BACKOFF, record.given_up, MAX_BACKOFF);
                         record.given_up += 1;
                         record.state = State::Dead { until: now + pause };
                     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use nostr_gateway_sys::backoff::doubled;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -39,7 +40,7 @@ impl RateLimitBackoff {
         if state.until.is_some_and(|until| sent < until) {
             return state.in_row <= MAX_BACKOFFS;
         }
-        let pause = MIN_BACKOFF.saturating_mul(2_u32.saturating_pow(state.in_row)).min(MAX_BACKOFF);
+        let pause = doubled(MIN_BACKOFF, state.in_row, MAX_BACKOFF);
         state.in_row = state.in_row.saturating_add(1);
         state.until = Some(Instant::now() + pause);
         state.in_row <= MAX_BACKOFFS

@@ -9,6 +9,7 @@ use std::{
 
 use nostr_gateway_pipeline::{DroppedEvent, EphemeralEvent, LogEntry, Seq, origin::is_from_swarm};
 use nostr_gateway_protocol::{Event, EventId, TopicName};
+use nostr_gateway_sys::backoff::doubled;
 use tokio::time::Instant;
 
 use super::{
@@ -489,7 +490,7 @@ impl PublishQueue {
 
 /// Doubles each time, from the first delay to the longest.
 fn backoff([first, longest]: [Duration; 2], times: u32) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(times)).min(longest)
+    doubled(first, times, longest)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use nostr_gateway_pipeline::upstream_store::QueryPartId;
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{backoff::doubled, clock::unix_now};
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -119,9 +119,7 @@ impl UpstreamRelay {
                     if later.is_empty() {
                         failures += 1;
                     }
-                    let pause = MIN_BACKOFF
-                        .saturating_mul(2_u32.saturating_pow(failures - 1))
-                        .min(MAX_BACKOFF);
+                    let pause = doubled(MIN_BACKOFF, failures - 1, MAX_BACKOFF);
                     again = Instant::now() + pause;
                     later.insert(next.part);
                     self.report_failure(&error, pause);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use nostr_gateway_sys::backoff::doubled;
+
 /// The first delay after a failure; each further one is twice as long.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
@@ -53,30 +55,25 @@ impl ReconnectBackoff {
         let pause = match ending {
             AttemptOutcome::Failed { retry_after } => {
                 self.failures = self.failures.saturating_add(1);
-                doubled(MIN_BACKOFF, self.failures - 1).max(retry_after.unwrap_or_default())
+                doubled(MIN_BACKOFF, self.failures - 1, MAX_BACKOFF)
+                    .max(retry_after.unwrap_or_default())
             }
             AttemptOutcome::Worked(held) => {
                 self.failures = 0;
                 self.restarts =
                     if held >= STABLE_AFTER { 0 } else { self.restarts.saturating_add(1) };
                 match self.restarts.checked_sub(RESTARTS) {
-                    None => {
-                        doubled(MIN_BACKOFF, self.restarts.saturating_sub(1)).min(LONGEST_RESTART)
-                    }
-                    Some(beyond) => doubled(LONGEST_RESTART, beyond),
+                    None => doubled(MIN_BACKOFF, self.restarts.saturating_sub(1), LONGEST_RESTART),
+                    Some(beyond) => doubled(LONGEST_RESTART, beyond, MAX_BACKOFF),
                 }
             }
             AttemptOutcome::Misbehaved => {
                 self.failures = self.failures.saturating_add(1);
-                doubled(MISBEHAVED, self.failures - 1)
+                doubled(MISBEHAVED, self.failures - 1, MAX_BACKOFF)
             }
         };
         pause.mul_f64(0.75 + 0.5 * jitter.clamp(0.0, 1.0))
     }
-}
-
-fn doubled(first: Duration, times: u32) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(times)).min(MAX_BACKOFF)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::{
 
 use nostr_gateway_pipeline::{Span, upstream_store::QueryPartId};
 use nostr_gateway_protocol::Filter;
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{backoff::doubled, clock::unix_now};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -267,7 +267,7 @@ impl LiveSubscriptions<'_> {
 
     /// Schedules another attempt to subscribe.
     fn refused(&mut self, why: String) {
-        let pause = MIN_BACKOFF.saturating_mul(2_u32.saturating_pow(self.ends)).min(MAX_BACKOFF);
+        let pause = doubled(MIN_BACKOFF, self.ends, MAX_BACKOFF);
         self.ends = self.ends.saturating_add(1);
         let again = Instant::now() + pause;
         self.again = Some(self.again.map_or(again, |at| at.max(again)));

@@ -52,7 +52,7 @@ use restore::{Prepared, RestoreReceiver, RestoreService};
 use sites::Sites;
 
 /// Time limit for each step of the shutdown.
-const STEP: Duration = Duration::from_secs(5);
+const STOP_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn warn_stop_timeout(what: &str) {
     tracing::warn!("{what} did not stop in time");
@@ -104,7 +104,7 @@ impl App {
         let own_urls = relay::own_urls(&config.relay, &sockets.addresses);
         let local =
             GatewayCore::start(&config, &data_dir, own_urls.clone(), metrics.clone()).await?;
-        let GatewayCore { store, moderation, plugins, ingest, gate, joined, private, .. } =
+        let GatewayCore { store, moderation, plugins, ingest, egress, joined, private, .. } =
             local.clone();
         let reader: Arc<dyn EventReader> = store.clone();
         let writer: Arc<dyn EventWriter> = store.clone();
@@ -153,19 +153,19 @@ impl App {
             setup: Arc::new(StreamSetup {
                 ingest: ingest.clone(),
                 intake: Intake::new(ingest.clone(), metrics.clone()),
-                options: local.links.clone(),
+                options: local.client_options.clone(),
                 reader: reader.clone(),
                 store: upstream_store.clone(),
                 follows: Arc::new(FollowTable::new(data_dir.path())),
                 own_urls: own_urls.clone(),
-                gate: gate.clone(),
+                egress: egress.clone(),
                 secrets: secrets.clone(),
                 key_turn: tokio::sync::Mutex::default(),
                 private: private.clone(),
                 metrics: metrics.clone(),
             }),
             store: upstream_store,
-            gate,
+            egress,
             scopes: local.scopes.clone(),
             joined: joined.clone(),
             private: private.clone(),
@@ -193,8 +193,8 @@ impl App {
                 ingest: ingest.clone(),
                 reader: reader.clone(),
                 private: private.clone(),
-                options: local.links.clone(),
-                gate: local.gate.clone(),
+                options: local.client_options.clone(),
+                egress: local.egress.clone(),
             },
             tasks: upstreams.clone(),
         })
@@ -394,16 +394,17 @@ impl App {
     pub async fn stop(self) -> DataDir {
         // Must come first: clients must not wait for slow plugin programs until their time limit ends.
         self.local.plugins.close();
-        if !self.clients.stop(STEP).await {
+        if !self.clients.stop(STOP_STEP_TIMEOUT).await {
             warn_stop_timeout("client connections");
         }
-        let (tended, ended) = tokio::join!(self.upstreams.stop(STEP), self.streams.stop());
+        let (tended, ended) =
+            tokio::join!(self.upstreams.stop(STOP_STEP_TIMEOUT), self.streams.stop());
         if !tended || !ended {
             warn_stop_timeout("upstream streams");
         }
         self.gossip.shutdown().await;
         self.local.stop_pipeline().await;
-        if !self.background.stop(STEP).await {
+        if !self.background.stop(STOP_STEP_TIMEOUT).await {
             warn_stop_timeout("background tasks");
         }
         self.local.stop_store().await;

@@ -27,7 +27,7 @@ use super::{
 use crate::progress::Progress;
 
 /// If nothing arrives for this long, the missing deliveries are counted as lost.
-const GRACE: Duration = Duration::from_secs(3);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Serialize)]
 pub struct FanoutReport {
@@ -213,7 +213,7 @@ async fn watch(
     let publishing = async {
         publishing.await?;
         let mut before = (0, Instant::now());
-        while deliveries.count.get() < expected && before.1.elapsed() < GRACE {
+        while deliveries.count.get() < expected && before.1.elapsed() < DELIVERY_TIMEOUT {
             if before.0 != deliveries.count.get() {
                 before = (deliveries.count.get(), Instant::now());
             }

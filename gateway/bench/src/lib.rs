@@ -150,10 +150,8 @@ impl Bench {
         // All arguments are checked first, before minutes of work.
         let process = self.args.pid.map(Process::watch).transpose()?;
         self.check_paths()?;
-        let target = match self.args.needs_relay() {
-            true => Some(self.find_relay(&mut report).await?),
-            false => None,
-        };
+        let target =
+            if self.args.needs_relay() { Some(self.find_relay(&mut report).await?) } else { None };
         let facts = self.events().await?;
         report.load = Load {
             seed: self.spec.seed,

@@ -20,7 +20,7 @@ const MAX_TIME: Duration = Duration::from_millis(50);
 /// The same for unoptimized builds, which ordinary tests use.
 const MAX_TIME_UNOPTIMISED: Duration = Duration::from_millis(1_000);
 /// Time limit for shortening a failing input.
-const SHRINKING: Duration = Duration::from_secs(20);
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the corpus, then a fixed sequence of mutations, then random ones for `FUZZ_SECONDS`.
 pub fn run(package_dir: &str, name: &'static str, check: Check) {
@@ -110,7 +110,7 @@ impl Campaign {
         let hook = panic::take_hook();
         panic::set_hook(Box::new(|_| {}));
         let fails = |input: &[u8]| panic::catch_unwind(|| in_time(check, input)).is_err();
-        let end = Instant::now() + SHRINKING;
+        let end = Instant::now() + SHRINK_TIMEOUT;
         let mut input = input.to_vec();
         let mut size = input.len();
         while size > 0 {
@@ -118,10 +118,7 @@ impl Campaign {
             while at < input.len() && Instant::now() < end {
                 let mut shorter = input.clone();
                 shorter.drain(at..input.len().min(at + size));
-                match fails(&shorter) {
-                    true => input = shorter,
-                    false => at += size,
-                }
+                if fails(&shorter) { input = shorter } else { at += size }
             }
             size /= 2;
         }

@@ -12,9 +12,10 @@ pub fn encode(input: &[u8]) -> String {
     let mut line = String::new();
     for (at, &byte) in input.iter().enumerate() {
         let is_plain = matches!(byte, b' '..=b'~') && byte != b'\\' && (at, byte) != (0, b'#');
-        match is_plain {
-            true => line.push(char::from(byte)),
-            false => line.push_str(&format!("\\x{byte:02x}")),
+        if is_plain {
+            line.push(char::from(byte))
+        } else {
+            line.push_str(&format!("\\x{byte:02x}"))
         }
     }
     line

@@ -70,10 +70,10 @@ const MAPPING: &str = "port mapping";
 pub const KEYRING: &str = "keyring";
 
 /// Timeouts for answers of DNS, the DHT, an iroh relay and the router.
-const DNS_ANSWERS: Duration = Duration::from_secs(10);
-const DHT_ANSWERS: Duration = Duration::from_secs(10);
-const RELAY_ANSWERS: Duration = Duration::from_secs(10);
-const ROUTER_ANSWERS: Duration = Duration::from_secs(6);
+const DNS_TIMEOUT: Duration = Duration::from_secs(10);
+const DHT_TIMEOUT: Duration = Duration::from_secs(10);
+const RELAY_TIMEOUT: Duration = Duration::from_secs(10);
+const ROUTER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout for our own multicast message to arrive.
 const MULTICAST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -92,7 +92,7 @@ pub async fn network(config: &EndpointConfig, discovery: &DiscoveryConfig) -> Ve
         if !discovery.dht {
             return None;
         }
-        match timeout(DNS_ANSWERS, dht_client::attempt(dht_client::names(discovery))).await {
+        match timeout(DNS_TIMEOUT, dht_client::attempt(dht_client::names(discovery))).await {
             Ok(attempt) => Some(attempt),
             Err(_) => {
                 Some(Err("the names of the bootstrap nodes were not resolved in time".to_owned()))
@@ -127,7 +127,8 @@ impl Gossip {
         let local = self.membership.launcher.local.as_ref();
         let mdns =
             local.map(|local| local.borrow().as_ref().map(BTreeSet::len).map_err(String::clone));
-        run_checks(&self.net.endpoint(), config, discovery, std::future::ready(client), mdns).await
+        run_checks(&self.stack.endpoint(), config, discovery, std::future::ready(client), mdns)
+            .await
     }
 }
 
@@ -162,7 +163,7 @@ async fn check_dht(client: impl Future<Output = Option<Result<SharedDht, String>
         Ok(client) => client,
         Err(why) => return CheckResult::new(DHT, CheckStatus::Failed, why).advise(ADVICE),
     };
-    if timeout(DHT_ANSWERS, client.bootstrapped()).await != Ok(true) {
+    if timeout(DHT_TIMEOUT, client.bootstrapped()).await != Ok(true) {
         return CheckResult::new(DHT, CheckStatus::Failed, "no DHT node responds").advise(ADVICE);
     }
     let known = client.to_bootstrap().await.len();
@@ -229,7 +230,7 @@ async fn check_from_outside(endpoint: &Endpoint, config: &EndpointConfig) -> [Ch
         return [relay, nat];
     }
     let mut watching = endpoint.net_report();
-    let report = timeout(RELAY_ANSWERS, watching.initialized()).await.ok();
+    let report = timeout(RELAY_TIMEOUT, watching.initialized()).await.ok();
     let mut homes = endpoint.home_relay_status();
     let connected = async {
         loop {
@@ -238,7 +239,7 @@ async fn check_from_outside(endpoint: &Endpoint, config: &EndpointConfig) -> [Ch
             }
         }
     };
-    let _ = timeout(RELAY_ANSWERS / 2, connected).await;
+    let _ = timeout(RELAY_TIMEOUT / 2, connected).await;
     let bound = endpoint.bound_sockets();
     [check_relay(&homes.get(), report.as_ref()), check_nat(&bound, report.as_ref())]
 }
@@ -275,9 +276,10 @@ fn check_nat(bound: &[SocketAddr], report: Option<&NetReport>) -> CheckResult {
         return CheckResult::new(NAT, CheckStatus::Warning, found).advise(advice);
     }
     let keeps_port = seen.iter().any(|seen| bound.iter().any(|own| own.port() == seen.port()));
-    let found = match keeps_port {
-        true => format!("seen from outside as {names}"),
-        false => format!("seen from outside as {names}; hole punching works"),
+    let found = if keeps_port {
+        format!("seen from outside as {names}")
+    } else {
+        format!("seen from outside as {names}; hole punching works")
     };
     CheckResult::new(NAT, CheckStatus::Ok, found)
 }
@@ -288,7 +290,7 @@ async fn check_mapping(config: &EndpointConfig) -> CheckResult {
         return CheckResult::new(MAPPING, CheckStatus::NotChecked, found);
     }
     let client = portmapper::Client::default();
-    match timeout(ROUTER_ANSWERS, client.probe()).await {
+    match timeout(ROUTER_TIMEOUT, client.probe()).await {
         Ok(Ok(Ok(found))) if found.upnp || found.pcp || found.nat_pmp => {
             let ways = [(found.upnp, "UPnP"), (found.pcp, "PCP"), (found.nat_pmp, "NAT-PMP")];
             let ways: Vec<_> = ways.iter().filter(|way| way.0).map(|way| way.1).collect();

@@ -85,9 +85,9 @@ const GOSSIP_MESSAGE: usize = 4_096;
 const MAX_EXTRA_BYTES: usize = 1_024;
 
 /// Shutdown deadlines: for our tasks, for leaving the topics, for closing the endpoint.
-const STOP_TASKS: Duration = Duration::from_secs(2);
-const LEAVE: Duration = Duration::from_secs(2);
-const CLOSE: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configuration and services for [`Gossip::start`].
 pub struct StartGossip<'a> {
@@ -124,7 +124,7 @@ pub struct StartGossip<'a> {
 /// The running peer-to-peer network.
 pub struct Gossip {
     id: EndpointId,
-    net: Arc<StackHandle>,
+    stack: Arc<StackHandle>,
     supervisor: Arc<StackSupervisor>,
     membership: Arc<Membership>,
     links: ConnectionTracker,
@@ -169,12 +169,12 @@ impl Gossip {
             remembered: hints.clone(),
             links: links.clone(),
         };
-        let net = StackHandle::new(plan.build().await?, links.clone());
-        let id = net.endpoint().id();
+        let stack = StackHandle::new(plan.build().await?, links.clone());
+        let id = stack.endpoint().id();
         let tasks = start.tasks.child();
         let trust =
             Arc::new(PeerReputation::new(start.sync.max_bytes_per_minute, start.metrics.clone()));
-        let (connections, opened) = ConnectionPool::new(net.clone());
+        let (connections, opened) = ConnectionPool::new(stack.clone());
         let connections = Arc::new(connections);
         let max_event_bytes = start.limits.max_event_bytes + MAX_EXTRA_BYTES;
         let sync_context = SyncContext::new(SyncContextConfig {
@@ -199,46 +199,46 @@ impl Gossip {
             trust.clone(),
             start.metrics.clone(),
         );
-        let swarms: Arc<TopicRegistry> = Arc::default();
+        let registry: Arc<TopicRegistry> = Arc::default();
         let health: Arc<StackHealth> = Arc::default();
         let metrics = start.metrics.clone();
         tasks.spawn("connections", server.clone().listen(opened, tasks.clone()));
         let supervisor = StackSupervisor::new(
             plan,
-            net.clone(),
-            (server, DirectoryServer::new(start.listed, swarms.clone(), start.reader.clone())),
-            swarms.clone(),
+            stack.clone(),
+            (server, DirectoryServer::new(start.listed, registry.clone(), start.reader.clone())),
+            registry.clone(),
             health.clone(),
             metrics,
         );
-        tracing::info!(%id, addresses = ?net.endpoint().bound_sockets(), "endpoint open");
+        tracing::info!(%id, addresses = ?stack.endpoint().bound_sockets(), "endpoint open");
 
         let token = || tasks.token().clone();
-        tasks.spawn("join requests", net.join_requests().clone().listen(links.clone(), token()));
-        let monitor = NetworkMonitor::new(net.clone(), swarms.clone());
+        tasks.spawn("join requests", stack.join_requests().clone().listen(links.clone(), token()));
+        let monitor = NetworkMonitor::new(stack.clone(), registry.clone());
         tasks
             .spawn("network monitor", monitor.run(start.endpoint.bind.ip().is_loopback(), token()));
         let watchdog = GossipWatchdog {
-            net: net.clone(),
-            topics: swarms.clone(),
+            stack: stack.clone(),
+            topics: registry.clone(),
             health: health.clone(),
             metrics: start.metrics.clone(),
         };
         tasks.spawn("gossip watchdog", watchdog.run(token()));
         let published = Published::of(start.endpoint, start.discovery);
         let dht = (start.discovery.dht)
-            .then(|| DhtHandle::start(start.discovery, net.clone(), published, &tasks));
+            .then(|| DhtHandle::start(start.discovery, stack.clone(), published, &tasks));
         // Other machines cannot reach a loopback address, so it needs no port mapping.
         if !start.endpoint.bind.ip().is_loopback() {
             let configured = start.endpoint.external_addresses.clone();
-            let mapping = PortMapping { net: net.clone(), configured, dht: dht.clone() };
+            let mapping = PortMapping { stack: stack.clone(), configured, dht: dht.clone() };
             tasks.spawn("port mapping", mapping.run(tasks.token().clone()));
         }
         let local = (start.discovery.mdns)
-            .then(|| discovery::mdns::start(net.clone(), &start.discovery.mdns_service, &tasks));
+            .then(|| discovery::mdns::start(stack.clone(), &start.discovery.mdns_service, &tasks));
         let (join_retries, retry_requests) = mpsc::channel(discovery::join_retry::QUEUE);
         let launcher = TopicLauncher {
-            net: net.clone(),
+            stack: stack.clone(),
             connections,
             trust,
             sync_context: sync_context.clone(),
@@ -270,11 +270,11 @@ impl Gossip {
             start.metrics.clone(),
         );
         tasks.spawn("publisher", publisher.run(tasks.token().clone()));
-        let join_retrier = JoinRetrier { net: net.clone(), swarms: swarms.clone() };
+        let join_retrier = JoinRetrier { stack: stack.clone(), registry: registry.clone() };
         tasks.spawn("join retries", join_retrier.run(retry_requests, tasks.token().clone()));
         let reconnector = Reconnector {
-            net: net.clone(),
-            swarms: swarms.clone(),
+            stack: stack.clone(),
+            registry: registry.clone(),
             links: links.clone(),
             join_retries: launcher.join_retries.clone(),
         };
@@ -283,10 +283,10 @@ impl Gossip {
             launcher,
             private_registry,
             known,
-            net: net.clone(),
+            stack: stack.clone(),
             links: links.clone(),
             secrets: start.secrets,
-            swarms,
+            registry,
             joined: start.joined,
             private: start.private,
             store: start.kept,
@@ -303,12 +303,12 @@ impl Gossip {
         tasks.spawn("private topics", restoring);
         tasks.spawn("idle topics", membership.clone().leave_idle(tasks.token().clone()));
         if let Some((policy, pause)) = start.rotation {
-            let swarms = membership.swarms.clone();
-            let asking = private::run(swarms, policy, pause, tasks.token().clone());
+            let registry = membership.registry.clone();
+            let asking = private::run(registry, policy, pause, tasks.token().clone());
             tasks.spawn("rotation policy", asking);
         }
         let metrics = start.metrics;
-        Ok(Self { id, net, supervisor, membership, links, dht, health, metrics, tasks })
+        Ok(Self { id, stack, supervisor, membership, links, dht, health, metrics, tasks })
     }
 
     /// Joins and leaves topics.
@@ -323,12 +323,12 @@ impl Gossip {
 
     /// The known addresses of this gateway: of local interfaces, as seen from outside, and configured ones.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.net.endpoint().addr().ip_addrs().copied().collect()
+        self.stack.endpoint().addr().ip_addrs().copied().collect()
     }
 
     /// The iroh relays that we are connected to.
     pub fn iroh_relays(&self) -> Vec<String> {
-        let mut relays = self.net.endpoint().home_relay_status();
+        let mut relays = self.stack.endpoint().home_relay_status();
         let relays = relays.get();
         let connected = relays.iter().filter(|relay| relay.is_connected());
         connected.map(|relay| relay.url().to_string()).collect()
@@ -337,7 +337,7 @@ impl Gossip {
     /// The status of all topics, in alphabetical order, including those that could not be rejoined.
     pub fn status(&self) -> Vec<TopicStatus> {
         let mut topics: Vec<_> =
-            self.membership.swarms.all().iter().map(TopicEntry::status).collect();
+            self.membership.registry.all().iter().map(TopicEntry::status).collect();
         topics.extend(self.membership.failed.all());
         topics.sort_by(|a, b| a.name.cmp(&b.name));
         topics
@@ -345,7 +345,7 @@ impl Gossip {
 
     /// The status of a joined topic.
     pub fn topic(&self, name: &TopicName) -> Option<TopicStatus> {
-        self.membership.swarms.get(name).map(|swarm| swarm.status())
+        self.membership.registry.get(name).map(|swarm| swarm.status())
     }
 
     /// The status of a topic that could not be rejoined.
@@ -356,7 +356,7 @@ impl Gossip {
     /// The neighbors in all topics, ordered by id.
     pub fn peers(&self) -> Vec<PeerStatus> {
         let mut peers: BTreeMap<EndpointId, BTreeMap<TopicName, FoundBy>> = BTreeMap::new();
-        for swarm in self.membership.swarms.all() {
+        for swarm in self.membership.registry.all() {
             for (id, found_by) in swarm.state.sources() {
                 peers.entry(id).or_default().insert(swarm.state.name().clone(), found_by);
             }
@@ -371,13 +371,13 @@ impl Gossip {
 
     /// Asks the neighbors which topics they list.
     pub async fn discover(&self) -> Directory {
-        directory::discover(&self.net.endpoint(), &self.membership.swarms).await
+        directory::discover(&self.stack.endpoint(), &self.membership.registry).await
     }
 
     /// Updates the metrics that are not updated with each change.
     pub fn measure(&self) {
         // Under the lock of the list, because a topic that is left removes its metrics afterwards.
-        self.membership.swarms.each(|swarm| {
+        self.membership.registry.each(|swarm| {
             self.metrics.add_topic(swarm.state.name().as_str(), &[]);
             let now = swarm.state.phase();
             for phase in TopicPhase::ALL {
@@ -398,20 +398,20 @@ impl Gossip {
     /// Leaves the topics, notifies the neighbors, and closes the endpoint. Takes at most seven seconds.
     pub async fn shutdown(&self) {
         // First cancel the parent token, so that all topics stop at the same time.
-        let ended = self.tasks.stop(STOP_TASKS).await;
-        let topics = self.membership.swarms.all();
-        let topics = join_all(topics.iter().map(|swarm| swarm.tasks.stop(STOP_TASKS))).await;
+        let ended = self.tasks.stop(STOP_TIMEOUT).await;
+        let topics = self.membership.registry.all();
+        let topics = join_all(topics.iter().map(|swarm| swarm.tasks.stop(STOP_TIMEOUT))).await;
         if !ended || topics.contains(&false) {
             tracing::warn!("some tasks of the topics did not stop in time");
         }
         // Before the endpoint closes, so that the neighbors do not have to wait for a timeout.
-        match timeout(LEAVE, self.net.gossip().shutdown()).await {
+        match timeout(LEAVE_TIMEOUT, self.stack.gossip().shutdown()).await {
             Ok(Ok(())) => tracing::info!("left all topics"),
             _ => tracing::warn!("could not notify neighbors before leaving"),
         }
         // Also directly, because the router first waits for gossip, which may be blocked.
-        let (router, endpoint) = (self.supervisor.router(), self.net.endpoint());
-        if timeout(CLOSE, join(router.shutdown(), endpoint.close())).await.is_err() {
+        let (router, endpoint) = (self.supervisor.router(), self.stack.endpoint());
+        if timeout(CLOSE_TIMEOUT, join(router.shutdown(), endpoint.close())).await.is_err() {
             tracing::debug!("some peers did not confirm that their connections are closed");
         }
     }

@@ -22,7 +22,7 @@ impl Gossip {
     /// For each neighbor in the topic, whether it has the event; `None` if it does not answer. Call it only
     /// for events in this topic, because it reveals the id.
     pub async fn neighbors_with(&self, topic: &TopicName, id: EventId) -> Vec<Option<bool>> {
-        let Some(topic) = self.membership.swarms.get(topic) else { return Vec::new() };
+        let Some(topic) = self.membership.registry.get(topic) else { return Vec::new() };
         let probes = topic
             .state
             .neighbors()

@@ -444,7 +444,7 @@ impl Gateway {
 
     /// Its entry in `discovery.peers` of other gateways.
     fn address(&self) -> String {
-        let address = self.gossip.net.endpoint().bound_sockets()[0];
+        let address = self.gossip.stack.endpoint().bound_sockets()[0];
         format!("{}@{address}", self.gossip.id)
     }
 
@@ -562,7 +562,7 @@ async fn events_of_every_size_and_in_any_number_arrive() {
 
     let mut ephemerals = b.ingest.subscribe_ephemeral();
     let ephemeral = event(20_001, "now");
-    assert_eq!(a.publish(&ephemeral).await, Outcome::Passed);
+    assert_eq!(a.publish(&ephemeral).await, Outcome::Ephemeral);
     let passed = timeout(Duration::from_secs(30), ephemerals.recv()).await.unwrap().unwrap();
     assert_eq!(passed.event.id, ephemeral.id);
 
@@ -578,7 +578,7 @@ async fn events_of_every_size_and_in_any_number_arrive() {
     // the first.
     let id = RecordKeys::public(&topic).gossip_id();
     let (_, mut receiver) =
-        super::topics::actor::subscribe(&b.gossip.net.gossip(), id).await.unwrap();
+        super::topics::actor::subscribe(&b.gossip.stack.gossip(), id).await.unwrap();
     let told = async {
         while receiver.neighbors().next().is_none() {
             receiver.next().await.unwrap().unwrap();
@@ -870,18 +870,18 @@ async fn gateways_with_ended_connections_to_each_other_become_neighbors() {
     let a = Gateway::start(alone(), std::slice::from_ref(&topic)).await;
     let b = Gateway::start(alone(), std::slice::from_ref(&topic)).await;
     for (from, to) in [(&a, &b), (&b, &a)] {
-        let address = EndpointAddr::new(to.gossip.net.endpoint().id())
-            .with_ip_addr(to.gossip.net.endpoint().bound_sockets()[0]);
+        let address = EndpointAddr::new(to.gossip.stack.endpoint().id())
+            .with_ip_addr(to.gossip.stack.endpoint().bound_sockets()[0]);
         let lookup = MemoryLookup::from_endpoint_info([address.clone()]);
-        from.gossip.net.endpoint().address_lookup().unwrap().add(lookup);
+        from.gossip.stack.endpoint().address_lookup().unwrap().add(lookup);
         let connection =
-            from.gossip.net.endpoint().connect(address, iroh_gossip::ALPN).await.unwrap();
+            from.gossip.stack.endpoint().connect(address, iroh_gossip::ALPN).await.unwrap();
         connection.close(0u32.into(), b"gone");
     }
     tokio::time::sleep(Duration::from_millis(500)).await;
     for (from, to) in [(&a, &b), (&b, &a)] {
-        let swarm = from.gossip.membership().swarms.get(&topic).unwrap();
-        swarm.join.send(vec![to.gossip.net.endpoint().id()]).await.unwrap();
+        let swarm = from.gossip.membership().registry.get(&topic).unwrap();
+        swarm.join.send(vec![to.gossip.stack.endpoint().id()]).await.unwrap();
     }
     a.waits_for_neighbors().await;
     b.waits_for_neighbors().await;

@@ -137,9 +137,10 @@ impl AuditEntry {
         if let Err(error) = audit.append(&line) {
             let message = format!("cannot write {FILE_NAME}: {error}; the missing line is {line}");
             // Some commands have no log.
-            match tracing::enabled!(tracing::Level::ERROR) {
-                true => tracing::error!("{message}"),
-                false => drop(writeln!(io::stderr(), "{message}")),
+            if tracing::enabled!(tracing::Level::ERROR) {
+                tracing::error!("{message}")
+            } else {
+                drop(writeln!(io::stderr(), "{message}"))
             }
         }
     }

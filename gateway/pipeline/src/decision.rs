@@ -28,11 +28,11 @@ pub enum Outcome {
     /// New, and committed under this sequence number.
     Stored(Seq),
     /// Already stored, now also in further topics.
-    Joined(Seq),
+    AddedToTopic(Seq),
     /// Already stored; nothing changed.
     Duplicate,
     /// Ephemeral: delivered, not stored.
-    Passed,
+    Ephemeral,
     /// Shadow-rejected.
     Shadowed,
     /// Refused by limits, bans, the policy or the store. Other relays may accept the same event.
@@ -45,8 +45,8 @@ impl Outcome {
     /// The last two elements of an OK message (NIP-01).
     pub fn ok(&self) -> (bool, Cow<'static, str>) {
         match self {
-            Self::Stored(_) | Self::Passed | Self::Shadowed => (true, "".into()),
-            Self::Joined(_) | Self::Duplicate => {
+            Self::Stored(_) | Self::Ephemeral | Self::Shadowed => (true, "".into()),
+            Self::AddedToTopic(_) | Self::Duplicate => {
                 (true, Reason::new(Prefix::Duplicate, "already have this event").to_string().into())
             }
             Self::Refused(reason) | Self::Forged(reason) => (false, reason.to_string().into()),
@@ -79,9 +79,9 @@ impl Outcome {
     pub const fn label(&self) -> &'static str {
         match self {
             Self::Stored(_) => "stored",
-            Self::Joined(_) => "joined",
+            Self::AddedToTopic(_) => "joined",
             Self::Duplicate => "duplicate",
-            Self::Passed => "passed",
+            Self::Ephemeral => "passed",
             Self::Shadowed => "shadowed",
             Self::Refused(_) | Self::Forged(_) => "refused",
         }

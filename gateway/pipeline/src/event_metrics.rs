@@ -27,7 +27,7 @@ impl Arrival {
     pub fn record(&self, outcome: &Outcome, metrics: &Metrics) {
         metrics.events.get_or_create(&labels(self.origin, outcome)).inc();
         if let Some((topic, path)) = &self.topic
-            && matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_) | Outcome::Passed)
+            && matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_) | Outcome::Ephemeral)
         {
             metrics.topic_delays.record(topic.as_str(), *path, self.created_at, SystemTime::now());
         }
@@ -40,9 +40,11 @@ fn labels(origin: &'static str, outcome: &Outcome) -> EventLabels {
 
 /// Creates the counters of all origins and outcomes.
 pub(super) fn add_series(metrics: &Metrics) {
-    use Outcome::{Duplicate, Joined, Passed, Refused, Shadowed, Stored};
+    use Outcome::{AddedToTopic, Duplicate, Ephemeral, Refused, Shadowed, Stored};
     let refusals = Prefix::ALL.map(|prefix| Refused(Reason::new(prefix, "")));
-    for outcome in [Stored(0), Joined(0), Duplicate, Passed, Shadowed].iter().chain(&refusals) {
+    for outcome in
+        [Stored(0), AddedToTopic(0), Duplicate, Ephemeral, Shadowed].iter().chain(&refusals)
+    {
         for origin in Origin::KINDS {
             drop(metrics.events.get_or_create(&labels(origin, outcome)));
         }

@@ -321,10 +321,8 @@ impl Ingest {
 
     /// Acquires all permits for an event if they are available now.
     fn try_acquire(&self, event: &Event, is_imported: bool) -> Option<IngestPermits> {
-        let imported = match is_imported {
-            true => Some(self.imports.clone().try_acquire_owned().ok()?),
-            false => None,
-        };
+        let imported =
+            if is_imported { Some(self.imports.clone().try_acquire_owned().ok()?) } else { None };
         let turn = self.inflight.try_acquire(event)?;
         let memory = self.memory.clone().try_acquire_many_owned(kib(event)).ok()?;
         let permit = self.permits.clone().try_acquire_owned().ok()?;
@@ -335,10 +333,8 @@ impl Ingest {
     /// assigned to a future that is not polled stays unavailable to the others.
     async fn acquire(&self, event: &Event, is_imported: bool) -> Option<IngestPermits> {
         // First, because a submission that waits for this permit must not hold any that others need.
-        let imported = match is_imported {
-            true => Some(self.imports.clone().acquire_owned().await.ok()?),
-            false => None,
-        };
+        let imported =
+            if is_imported { Some(self.imports.clone().acquire_owned().await.ok()?) } else { None };
         let turn = self.inflight.acquire(event).await;
         let memory = self.memory.clone().acquire_many_owned(kib(event)).await.ok()?;
         let permit = self.permits.clone().acquire_owned().await.ok()?;

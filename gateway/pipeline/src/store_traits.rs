@@ -99,7 +99,7 @@ impl Write {
 pub enum WriteOutcome {
     New(Seq),
     /// Already stored; now also in further topics.
-    Joined(Seq),
+    AddedToTopic(Seq),
     Duplicate,
     /// A newer version of this replaceable or addressable event is stored.
     Superseded,

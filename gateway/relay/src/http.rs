@@ -261,10 +261,7 @@ fn upgrade(
                     let end = token.clone();
                     let mut session = pin!(session::run(stream, visitor, relay, end, permit));
                     let ended = async {
-                        match ends.is_empty() {
-                            true => std::future::pending().await,
-                            false => drop(select_all(ends).await),
-                        }
+                        if ends.is_empty() { std::future::pending().await } else { drop(select_all(ends).await) }
                     };
                     tokio::select! {
                         () = &mut session => {}
@@ -323,9 +320,12 @@ fn route(path: &str, viewer: impl Fn() -> Viewer, relay: &Relay) -> Option<Relay
                 return None;
             }
             let name = percent_decode_str(name).decode_utf8().ok()?;
-            let is_here = |name: &TopicName| match relay.private.contains(name) {
-                true => relay.private.has_readers(name) || viewer().may_read_topic(name),
-                false => relay.topics.contains(name.as_str()),
+            let is_here = |name: &TopicName| {
+                if relay.private.contains(name) {
+                    relay.private.has_readers(name) || viewer().may_read_topic(name)
+                } else {
+                    relay.topics.contains(name.as_str())
+                }
             };
             match TopicName::new(&name) {
                 Ok(name) if is_here(&name) => Some(RelayRoute::Relay(Scope::Topic(name))),

@@ -37,10 +37,13 @@ pub(super) fn plan(choice: StoreChoice, found: Found) -> Plan {
         StoreChoice::Memory => Plan::Memory,
         StoreChoice::Keyring if found.file => Plan::FromFileToKeyring,
         StoreChoice::Keyring => Plan::Keyring,
-        StoreChoice::File | StoreChoice::Auto if file_counts => match found.keyring {
-            true => Plan::FileAfterBrokenMove,
-            false => Plan::File,
-        },
+        StoreChoice::File | StoreChoice::Auto if file_counts => {
+            if found.keyring {
+                Plan::FileAfterBrokenMove
+            } else {
+                Plan::File
+            }
+        }
         StoreChoice::File if found.keyring => Plan::FromKeyringToFile,
         StoreChoice::File => Plan::File,
         // Both are complete only between the last two steps of a move, and then they are equal.

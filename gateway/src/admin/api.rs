@@ -356,7 +356,8 @@ impl fmt::Debug for AdminKeyText {
 #[serde(rename_all = "snake_case")]
 pub enum CommandErrorKind {
     /// The command is invalid.
-    Wrong,
+    #[serde(rename = "wrong")]
+    InvalidArgument,
     /// Something that the command names does not exist.
     Unknown,
     /// The gateway's state or configuration does not allow it.

@@ -20,7 +20,7 @@ use super::api::{CommandError, CommandErrorKind, IMPORT_LINE, IMPORT_PART, Reply
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 /// Time limit for receiving a request.
-const REQUEST: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// 64 KiB of cookies, which browsers send to every port of `localhost`, and the other headers.
 const MAX_HEAD_BYTES: usize = 72 << 10;
 /// Maximum size of a request's body, in bytes. Imports need this much, other commands far less.
@@ -42,7 +42,7 @@ where
         async move { Ok::<_, Infallible>(answer.await) }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(REQUEST).max_buf_size(MAX_HEAD_BYTES);
+    http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     http.serve_connection(TokioIo::new(stream), service).await
 }
 
@@ -52,7 +52,7 @@ where
 /// With a message, when it is too large or not received in time.
 pub(super) async fn body(request: Request<Incoming>) -> Result<Bytes, String> {
     let read = Limited::new(request.into_body(), MAX_BODY).collect();
-    match tokio::time::timeout(REQUEST, read).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, read).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) => Err(format!("the request cannot be read: {error}")),
         Err(_) => Err("the request was not received in time".to_owned()),
@@ -91,7 +91,7 @@ pub(super) fn refused(refusal: &CommandError) -> Answer {
 /// The HTTP status for a command that failed.
 pub fn status_of(cause: CommandErrorKind) -> StatusCode {
     match cause {
-        CommandErrorKind::Wrong => StatusCode::BAD_REQUEST,
+        CommandErrorKind::InvalidArgument => StatusCode::BAD_REQUEST,
         CommandErrorKind::Unknown => StatusCode::NOT_FOUND,
         CommandErrorKind::Refused => StatusCode::CONFLICT,
         CommandErrorKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,

@@ -29,7 +29,7 @@ pub const FILE: &str = "control.sock";
 /// Maximum number of concurrent commands.
 const MAX_CONNECTIONS: usize = 16;
 /// Time limit for commands with a single reply. Those that report progress have none.
-const DEADLINE: Duration = Duration::from_secs(3_600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// How long a client may not read. Users may read the output page by page.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
@@ -151,14 +151,13 @@ impl Admin {
         }
         let kind = request.headers().get(CONTENT_TYPE);
         let is_lines = kind.is_some_and(|kind| kind == http::LINES);
-        let command = http::body(request).await.and_then(|body| match is_lines {
-            true => with_lines(&body),
-            false => read(&body),
-        });
+        let command = http::body(request)
+            .await
+            .and_then(|body| if is_lines { with_lines(&body) } else { read(&body) });
         match command {
             Ok(command) => {
                 tracing::debug!(?command, "a command");
-                let answer = tokio::time::timeout(DEADLINE, self.execute(command)).await;
+                let answer = tokio::time::timeout(COMMAND_TIMEOUT, self.execute(command)).await;
                 answer.unwrap_or_else(|_| {
                     http::refused(&CommandError::new(
                         CommandErrorKind::Failed,
@@ -166,7 +165,9 @@ impl Admin {
                     ))
                 })
             }
-            Err(error) => http::refused(&CommandError::new(CommandErrorKind::Wrong, error)),
+            Err(error) => {
+                http::refused(&CommandError::new(CommandErrorKind::InvalidArgument, error))
+            }
         }
     }
 }

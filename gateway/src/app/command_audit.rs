@@ -244,7 +244,7 @@ mod tests {
     #[tokio::test]
     async fn commands_without_effect_are_not_recorded() {
         let join = json!({ "command": "topic_join", "topic": "cats" });
-        let wrong = Reply::Refused(CommandError::new(CommandErrorKind::Wrong, "no"));
+        let wrong = Reply::Refused(CommandError::new(CommandErrorKind::InvalidArgument, "no"));
         assert_eq!(recorded(join.clone(), wrong, 0).await, "");
         assert_eq!(recorded(join, Reply::Done(json!({ "already": true })), 0).await, "");
         assert_eq!(recorded(json!({ "command": "status" }), Reply::Done(json!({})), 0).await, "");

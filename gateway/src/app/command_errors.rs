@@ -18,7 +18,7 @@ pub(super) fn refusal(error: TopicError) -> CommandError {
     let cause = match &error {
         TopicError::NotJoined(_) => CommandErrorKind::Unknown,
         TopicError::Invite | TopicError::BadLink | TopicError::Endpoint(_) => {
-            CommandErrorKind::Wrong
+            CommandErrorKind::InvalidArgument
         }
         TopicError::Store(_) | TopicError::Secrets(_) | TopicError::SecretStays(_) => {
             CommandErrorKind::Failed

@@ -139,7 +139,9 @@ impl Commands {
                     let joining = membership.join_by_invite(invite).await.map_err(refusal)?;
                     self.joined(&name, joining)
                 }
-                Err(error) => return Err(CommandError::new(CommandErrorKind::Wrong, error)),
+                Err(error) => {
+                    return Err(CommandError::new(CommandErrorKind::InvalidArgument, error));
+                }
             },
             Command::TopicLeave { name, forget_admin_key } => {
                 membership.leave(&name, forget_admin_key).await.map_err(refusal)?;
@@ -165,7 +167,8 @@ impl Commands {
             }
             Command::TopicImportAdmin { key: AdminKeyText(text) } => {
                 let key = AdminKey::parse(&text);
-                let key = key.map_err(|error| CommandError::new(CommandErrorKind::Wrong, error))?;
+                let key = key
+                    .map_err(|error| CommandError::new(CommandErrorKind::InvalidArgument, error))?;
                 let name = key.name.clone();
                 let already = membership.import_admin(key).await.map_err(refusal)?;
                 json!({ "name": name, "already": already == Joining::Already })
@@ -450,9 +453,10 @@ where
             let (mut progress, is_first) = state?;
             let goes_on = is_first || progress.changed().await.is_ok();
             let now = progress.borrow_and_update().clone();
-            match goes_on {
-                true => Some((Line::Progress(json!(now)), Some((progress, false)))),
-                false => Some((Line::Done(json!({ "name": name, "result": now })), None)),
+            if goes_on {
+                Some((Line::Progress(json!(now)), Some((progress, false))))
+            } else {
+                Some((Line::Done(json!({ "name": name, "result": now })), None))
             }
         }
     });

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::{STEP, warn_stop_timeout};
+use super::{STOP_STEP_TIMEOUT, warn_stop_timeout};
 use crate::{
     audit::Audit,
     ca_certs,
@@ -47,8 +47,8 @@ pub(super) struct GatewayCore {
     /// The plugins that each stream uses.
     pub scopes: StreamScopes,
     /// Options for connections to relays, and the check of what may be sent to them.
-    pub links: RelayClientOptions,
-    pub gate: Arc<EgressPolicy>,
+    pub client_options: RelayClientOptions,
+    pub egress: Arc<EgressPolicy>,
 }
 
 impl GatewayCore {
@@ -62,7 +62,7 @@ impl GatewayCore {
         own_urls: OwnUrls,
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
-        let links = links(config).await?;
+        let client_options = client_options(config).await?;
         let store = Store::open(data_dir.path(), &config.storage, metrics.clone()).await?;
         store.load_owners(&config.relay.owners).await.context("cannot load the owners")?;
         store.start_maintenance(&config.retention)?;
@@ -121,7 +121,7 @@ impl GatewayCore {
                  gateway after changes to plugins"
             );
         }
-        let gate = Arc::new(EgressPolicy::new(plugins.clone()));
+        let egress = Arc::new(EgressPolicy::new(plugins.clone()));
         Ok(Self {
             store,
             moderation,
@@ -134,8 +134,8 @@ impl GatewayCore {
             routing,
             ingest,
             scopes,
-            links,
-            gate,
+            client_options,
+            egress,
         })
     }
 
@@ -161,12 +161,12 @@ impl GatewayCore {
 
     /// Stops the pipeline, which answers the events in flight, and then the plugins.
     pub async fn stop_pipeline(&self) {
-        if tokio::time::timeout(STEP, self.ingest.stop()).await.is_err() {
+        if tokio::time::timeout(STOP_STEP_TIMEOUT, self.ingest.stop()).await.is_err() {
             warn_stop_timeout("the pipeline");
         }
         let plugins = self.plugins.clone();
         let ended = tasks::blocking(move || plugins.end());
-        if !matches!(tokio::time::timeout(STEP, ended).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(STOP_STEP_TIMEOUT, ended).await, Ok(Ok(()))) {
             warn_stop_timeout("a plugin's program");
         }
     }
@@ -176,16 +176,19 @@ impl GatewayCore {
         // Plugins have stopped changing their data, and the store still accepts writes.
         let kv = self.kv.clone();
         if !matches!(
-            tokio::time::timeout(STEP, tasks::blocking(move || kv.stop())).await,
+            tokio::time::timeout(STOP_STEP_TIMEOUT, tasks::blocking(move || kv.stop())).await,
             Ok(Ok(()))
         ) {
             warn_stop_timeout("the plugins' storage");
         }
-        if tokio::time::timeout(STEP, self.store.close()).await.is_err() {
+        if tokio::time::timeout(STOP_STEP_TIMEOUT, self.store.close()).await.is_err() {
             warn_stop_timeout("a query");
         }
         let refusals = self.refusals.clone();
-        if tokio::time::timeout(STEP, tasks::blocking(move || refusals.close())).await.is_err() {
+        if tokio::time::timeout(STOP_STEP_TIMEOUT, tasks::blocking(move || refusals.close()))
+            .await
+            .is_err()
+        {
             warn_stop_timeout("the refusal log");
         }
     }
@@ -203,12 +206,13 @@ pub(super) fn routes(config: &Config) -> Routes {
 }
 
 /// Options for connections to other relays.
-async fn links(config: &Config) -> anyhow::Result<RelayClientOptions> {
+async fn client_options(config: &Config) -> anyhow::Result<RelayClientOptions> {
     let file = &config.upstream_tls.ca_file;
     let invalid = |why: String| anyhow::anyhow!("upstream_tls.ca_file: {why}");
     let authorities = ca_certs::read(file).await.map_err(invalid)?;
-    let links = RelayClientOptions::new(config.limits.max_event_bytes).trusting(authorities);
-    links.map_err(|error| invalid(format!("{}: {error}", file.display())))
+    let client_options =
+        RelayClientOptions::new(config.limits.max_event_bytes).trusting(authorities);
+    client_options.map_err(|error| invalid(format!("{}: {error}", file.display())))
 }
 
 /// Fingerprint of everything that decides whether events are accepted: limits, retention, plugins and their

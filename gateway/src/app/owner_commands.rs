@@ -29,7 +29,7 @@ pub(super) async fn execute(
         OwnerRequest::Status => owners.status().await?,
         OwnerRequest::Where { id } => {
             let why = "not an event id; write 64 hex digits, note1… or nevent1…";
-            let invalid = || CommandError::new(CommandErrorKind::Wrong, why);
+            let invalid = || CommandError::new(CommandErrorKind::InvalidArgument, why);
             owners.locate(EventId::from_text(&id).ok_or_else(invalid)?).await?
         }
         OwnerRequest::List => json!({ "owners": owners.owners().await? }),

@@ -65,8 +65,8 @@ impl Sites {
         is_allowed: bool,
     ) -> Result<Value, CommandError> {
         let why = "not the address of a web site; write it like https://client.example";
-        let site =
-            site_of(origin).ok_or_else(|| CommandError::new(CommandErrorKind::Wrong, why))?;
+        let site = site_of(origin)
+            .ok_or_else(|| CommandError::new(CommandErrorKind::InvalidArgument, why))?;
         let was_requested = self.requests.remove(&site, &name);
         if !self.private.contains(&name) && (is_allowed || !was_requested) {
             let why = if self.joined.contains(name.as_str()) {

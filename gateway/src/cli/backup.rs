@@ -34,13 +34,13 @@ pub struct BackupArgs {
     pub output: Output,
 }
 
-pub fn backup(args: BackupArgs, places: &GlobalArgs) -> ExitCode {
+pub fn backup(args: BackupArgs, global_args: &GlobalArgs) -> ExitCode {
     let BackupArgs { file, with_key, output } = args;
     let file = match absolute(&file) {
         Ok(file) => file,
         Err(code) => return code,
     };
-    let reached = match CommandTarget::open(places, RequiredParts::Store, Missing::Refuse) {
+    let reached = match CommandTarget::open(global_args, RequiredParts::Store, Missing::Refuse) {
         Ok(reached) => reached,
         Err(code) => return code,
     };

@@ -60,62 +60,66 @@ impl TargetArgs {
     }
 }
 
-pub(super) fn ban(args: RuleArgs, places: &GlobalArgs) -> ExitCode {
-    change(Command::Ban, &args.target, args.reason, places, |name, reply| {
+pub(super) fn ban(args: RuleArgs, global_args: &GlobalArgs) -> ExitCode {
+    change(Command::Ban, &args.target, args.reason, global_args, |name, reply| {
         let state = if reply["already"] == true { "was banned already" } else { "is banned" };
-        let effect = match reply["address"].is_null() {
-            true => {
-                pluralize(number(&reply["deleted"]), "stored event", "stored events") + " deleted"
-            }
-            false => {
-                pluralize(number(&reply["disconnected"]), "connection", "connections") + " closed"
-            }
+        let effect = if reply["address"].is_null() {
+            pluralize(number(&reply["deleted"]), "stored event", "stored events") + " deleted"
+        } else {
+            pluralize(number(&reply["disconnected"]), "connection", "connections") + " closed"
         };
         format!("{name} {state}; {effect}\n")
     })
 }
 
-pub(super) fn unban(args: &TargetArgs, places: &GlobalArgs) -> ExitCode {
-    change(Command::Unban, args, None, places, |name, reply| match reply["already"] == true {
-        true => format!("{name} was not banned\n"),
-        false => format!("{name} is no longer banned\n"),
+pub(super) fn unban(args: &TargetArgs, global_args: &GlobalArgs) -> ExitCode {
+    change(Command::Unban, args, None, global_args, |name, reply| {
+        if reply["already"] == true {
+            format!("{name} was not banned\n")
+        } else {
+            format!("{name} is no longer banned\n")
+        }
     })
 }
 
-pub(super) fn allow(args: RuleArgs, places: &GlobalArgs) -> ExitCode {
-    change(Command::Allow, &args.target, args.reason, places, |name, reply| {
+pub(super) fn allow(args: RuleArgs, global_args: &GlobalArgs) -> ExitCode {
+    change(Command::Allow, &args.target, args.reason, global_args, |name, reply| {
         let unbanned = if reply["was_banned"] == true { "no longer banned, and " } else { "" };
-        let effect = match reply["key"].is_null() {
-            true => "exempt from bans of authors and kinds",
-            false => "allowed where access.read or access.write is \"list\"",
+        let effect = if reply["key"].is_null() {
+            "exempt from bans of authors and kinds"
+        } else {
+            "allowed where access.read or access.write is \"list\""
         };
         format!("{name} is {unbanned}{effect}\n")
     })
 }
 
-pub(super) fn unallow(args: &TargetArgs, places: &GlobalArgs) -> ExitCode {
-    change(Command::Unallow, args, None, places, |name, reply| match reply["already"] == true {
-        true => format!("{name} was not on the list that `allow` changes\n"),
-        false => format!("{name} is no longer allowed\n"),
+pub(super) fn unallow(args: &TargetArgs, global_args: &GlobalArgs) -> ExitCode {
+    change(Command::Unallow, args, None, global_args, |name, reply| {
+        if reply["already"] == true {
+            format!("{name} was not on the list that `allow` changes\n")
+        } else {
+            format!("{name} is no longer allowed\n")
+        }
     })
 }
 
-pub(super) fn banned(output: Output, places: &GlobalArgs) -> ExitCode {
-    ask(Command::Banned, RequiredParts::Store, output, places, describe)
+pub(super) fn banned(output: Output, global_args: &GlobalArgs) -> ExitCode {
+    ask(Command::Banned, RequiredParts::Store, output, global_args, describe)
 }
 
 fn change(
     command: fn(RuleRequest) -> Command,
     args: &TargetArgs,
     reason: Option<String>,
-    places: &GlobalArgs,
+    global_args: &GlobalArgs,
     describe: fn(String, &Value) -> String,
 ) -> ExitCode {
     match args.request() {
         Ok(request) => {
             let command = command(RuleRequest { reason, ..request });
             let describe = |reply: &Value| describe(name(reply), reply);
-            ask(command, RequiredParts::Pipeline, args.output, places, describe)
+            ask(command, RequiredParts::Pipeline, args.output, global_args, describe)
         }
         Err(why) => {
             eprintln!("{why}");
@@ -128,10 +132,10 @@ fn ask(
     command: Command,
     needs: RequiredParts,
     output: Output,
-    places: &GlobalArgs,
+    global_args: &GlobalArgs,
     describe: impl Fn(&Value) -> String,
 ) -> ExitCode {
-    let target = match CommandTarget::open(places, needs, Missing::Refuse) {
+    let target = match CommandTarget::open(global_args, needs, Missing::Refuse) {
         Ok(target) => target,
         Err(code) => return code,
     };
@@ -165,8 +169,9 @@ fn describe(rules: &Value) -> String {
             rows.push(vec![rule.to_owned(), name(entry), reason]);
         }
     }
-    match rows.is_empty() {
-        true => "nothing is banned or allowed\n".to_owned(),
-        false => table(&["RULE", "TARGET", "REASON"], &rows),
+    if rows.is_empty() {
+        "nothing is banned or allowed\n".to_owned()
+    } else {
+        table(&["RULE", "TARGET", "REASON"], &rows)
     }
 }

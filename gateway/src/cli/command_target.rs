@@ -47,11 +47,11 @@ enum TargetKind {
 impl CommandTarget {
     /// Finds out whether a gateway is running, and prints this or an error to standard error.
     pub fn open(
-        places: &GlobalArgs,
+        global_args: &GlobalArgs,
         needs: RequiredParts,
         missing: Missing,
     ) -> Result<Self, ExitCode> {
-        let data_dir = control::data_dir(places.clone())?;
+        let data_dir = control::data_dir(global_args.clone())?;
         let fails = |why: String| {
             eprintln!("{why}");
             ExitCode::FAILURE
@@ -69,7 +69,7 @@ impl CommandTarget {
                 data_dir.display()
             )));
         }
-        let config = read(&sources(places.clone(), Overrides::default()))?.config;
+        let config = read(&sources(global_args.clone(), Overrides::default()))?.config;
         let locked = lock(&data_dir)?;
         eprintln!("no gateway is running; using the files in {}", data_dir.display());
         // An invalid RUST_LOG is ignored here; `run` reports it.

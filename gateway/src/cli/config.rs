@@ -20,8 +20,8 @@ pub(super) fn path(sources: &Sources) -> String {
     }
 }
 
-pub(super) fn reload(output: Output, places: GlobalArgs) -> ExitCode {
-    let data_dir = match control::data_dir(places) {
+pub(super) fn reload(output: Output, global_args: GlobalArgs) -> ExitCode {
+    let data_dir = match control::data_dir(global_args) {
         Ok(data_dir) => data_dir,
         Err(code) => return code,
     };

@@ -61,7 +61,7 @@ impl ControlError {
     pub fn report(&self) -> ExitCode {
         eprintln!("{self}");
         match self {
-            Self::Refused(CommandError { cause: CommandErrorKind::Wrong, .. }) => {
+            Self::Refused(CommandError { cause: CommandErrorKind::InvalidArgument, .. }) => {
                 ExitCode::from(USAGE)
             }
             Self::Interrupted => ExitCode::from(super::run::INTERRUPTED),
@@ -72,8 +72,8 @@ impl ControlError {
 
 /// The data directory from the flags or the environment. It is refused if other users can change it, because
 /// they could answer in place of the running gateway.
-pub(super) fn data_dir(places: GlobalArgs) -> Result<PathBuf, ExitCode> {
-    let found = config::data_dir(&sources(places, Overrides::default()));
+pub(super) fn data_dir(global_args: GlobalArgs) -> Result<PathBuf, ExitCode> {
+    let found = config::data_dir(&sources(global_args, Overrides::default()));
     let (path, _) = found.map_err(|error| {
         eprintln!("{error}");
         ExitCode::from(USAGE)
@@ -249,10 +249,8 @@ mod exchange {
                 let is_lines =
                     answer.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == LINES);
                 let body = Body { body: answer.into_body(), max_wait };
-                let answer = match is_lines {
-                    true => body.lines(&mut progress).await,
-                    false => body.whole(code).await,
-                };
+                let answer =
+                    if is_lines { body.lines(&mut progress).await } else { body.whole(code).await };
                 Ok(answer.map_err(|stopped| match stopped {
                     Stopped::Refused(refusal) => ControlError::Refused(refusal),
                     Stopped::GivenUp => ControlError::GivenUp,
@@ -310,10 +308,7 @@ mod exchange {
                     return Err("the answer is too long".to_owned().into());
                 }
             }
-            match code.is_success() {
-                true => Ok(parse(&text)?),
-                false => Err(Stopped::Refused(parse(&text)?)),
-            }
+            if code.is_success() { Ok(parse(&text)?) } else { Err(Stopped::Refused(parse(&text)?)) }
         }
 
         async fn lines(

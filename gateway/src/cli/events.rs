@@ -83,25 +83,25 @@ pub struct DeleteArgs {
     pub output: Output,
 }
 
-pub fn export(args: ExportArgs, places: &GlobalArgs) -> ExitCode {
+pub fn export(args: ExportArgs, global_args: &GlobalArgs) -> ExitCode {
     let command = Command::Export { filter: args.filter, topic: args.topic };
     let file = args.file.as_deref().filter(|file| *file != Path::new("-"));
     if let Some(file) = file
-        && control::data_dir(places.clone()).is_ok_and(|dir| sqlite::is_live(&dir, file))
+        && control::data_dir(global_args.clone()).is_ok_and(|dir| sqlite::is_live(&dir, file))
     {
         eprintln!("{} is the database of this gateway; choose another file", file.display());
         return ExitCode::from(USAGE);
     }
-    listed(command, "exporting", "exported", file, args.output, places)
+    listed(command, "exporting", "exported", file, args.output, global_args)
 }
 
-pub fn scan(args: ScanArgs, places: &GlobalArgs) -> ExitCode {
+pub fn scan(args: ScanArgs, global_args: &GlobalArgs) -> ExitCode {
     let ScanArgs { filter, topic, count, output } = args;
     let command = Command::Scan { filter, topic, count };
     if !count {
-        return listed(command, "reading", "found", None, output, places);
+        return listed(command, "reading", "found", None, output, global_args);
     }
-    let reached = match CommandTarget::open(places, RequiredParts::Store, Missing::Refuse) {
+    let reached = match CommandTarget::open(global_args, RequiredParts::Store, Missing::Refuse) {
         Ok(reached) => reached,
         Err(code) => return code,
     };
@@ -121,7 +121,7 @@ fn listed(
     done: &str,
     file: Option<&Path>,
     output: Output,
-    places: &GlobalArgs,
+    global_args: &GlobalArgs,
 ) -> ExitCode {
     let unwritable = |error: io::Error| {
         eprintln!(
@@ -135,7 +135,7 @@ fn listed(
         Some(Ok(out)) => out,
         Some(Err(error)) => return unwritable(error),
     };
-    let reached = match CommandTarget::open(places, RequiredParts::Store, Missing::Refuse) {
+    let reached = match CommandTarget::open(global_args, RequiredParts::Store, Missing::Refuse) {
         Ok(reached) => reached,
         Err(code) => return code,
     };
@@ -173,9 +173,10 @@ fn listed(
         (Err(failure), Ok(())) => failure.report(),
         (_, Err(error)) => unwritable(error),
         (Ok(answer), Ok(())) => {
-            match output.json {
-                true => eprintln!("{answer}"),
-                false => eprintln!("{done} {}", pluralize(count, "event", "events")),
+            if output.json {
+                eprintln!("{answer}")
+            } else {
+                eprintln!("{done} {}", pluralize(count, "event", "events"))
             }
             ExitCode::SUCCESS
         }
@@ -184,7 +185,7 @@ fn listed(
     code
 }
 
-pub fn delete(args: DeleteArgs, places: &GlobalArgs) -> ExitCode {
+pub fn delete(args: DeleteArgs, global_args: &GlobalArgs) -> ExitCode {
     let filter = match build_filter(args.filter.as_deref(), args.older_than) {
         Ok(filter) => filter,
         Err(why) => {
@@ -192,7 +193,7 @@ pub fn delete(args: DeleteArgs, places: &GlobalArgs) -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
-    let reached = match CommandTarget::open(places, RequiredParts::Store, Missing::Refuse) {
+    let reached = match CommandTarget::open(global_args, RequiredParts::Store, Missing::Refuse) {
         Ok(reached) => reached,
         Err(code) => return code,
     };

@@ -96,10 +96,10 @@ enum ImportStop {
     Reading(io::Error),
 }
 
-pub fn import(args: ImportArgs, places: &GlobalArgs) -> ExitCode {
+pub fn import(args: ImportArgs, global_args: &GlobalArgs) -> ExitCode {
     let ImportArgs { file, topics, no_topics, resume, skip_undecided, output } = args;
     let topics = (no_topics || !topics.is_empty()).then_some(topics);
-    let data_dir = match control::data_dir(places.clone()) {
+    let data_dir = match control::data_dir(global_args.clone()) {
         Ok(data_dir) => data_dir,
         Err(code) => return code,
     };
@@ -121,7 +121,7 @@ pub fn import(args: ImportArgs, places: &GlobalArgs) -> ExitCode {
         eprintln!("--resume needs a file, not standard input or a pipe");
         return ExitCode::from(USAGE);
     }
-    let reached = match CommandTarget::open(places, RequiredParts::Pipeline, Missing::Make) {
+    let reached = match CommandTarget::open(global_args, RequiredParts::Pipeline, Missing::Make) {
         Ok(reached) => reached,
         Err(code) => return code,
     };
@@ -137,9 +137,10 @@ pub fn import(args: ImportArgs, places: &GlobalArgs) -> ExitCode {
             }
         };
     }
-    let progress = match output.json || !io::stderr().is_terminal() {
-        true => Progress::silent(),
-        false => Progress::bytes("importing", bytes),
+    let progress = if output.json || !io::stderr().is_terminal() {
+        Progress::silent()
+    } else {
+        Progress::bytes("importing", bytes)
     };
     progress.add(begin.offset);
     let (parts, read) = mpsc::channel(1);
@@ -396,9 +397,10 @@ impl ImportTotals {
         self.has_events |= other.has_events;
         self.refused += refused;
         for (reason, count) in reasons {
-            let reason = match self.reasons.len() < REASONS || self.reasons.contains_key(&reason) {
-                true => reason,
-                false => "other reasons".to_owned(),
+            let reason = if self.reasons.len() < REASONS || self.reasons.contains_key(&reason) {
+                reason
+            } else {
+                "other reasons".to_owned()
             };
             *self.reasons.entry(reason).or_default() += count;
         }

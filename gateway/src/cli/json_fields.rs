@@ -17,9 +17,10 @@ pub(super) fn text(value: &Value) -> String {
 pub(super) fn escaped(value: &Value) -> String {
     let mut escaped = String::new();
     for c in text(value).chars() {
-        match c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            true => escaped.extend(c.escape_default()),
-            false => escaped.push(c),
+        if c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            escaped.extend(c.escape_default())
+        } else {
+            escaped.push(c)
         }
     }
     escaped

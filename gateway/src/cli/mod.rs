@@ -58,7 +58,7 @@ const USAGE: u8 = 2;
 )]
 pub struct Cli {
     #[command(flatten)]
-    pub places: GlobalArgs,
+    pub global_args: GlobalArgs,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -320,7 +320,7 @@ pub fn main() -> ExitCode {
         eprintln!("{}", crate::plugins::program::become_program(words));
         return ExitCode::from(CANNOT_RUN);
     }
-    let Cli { places, command } = match Cli::try_parse() {
+    let Cli { global_args, command } = match Cli::try_parse() {
         Ok(cli) => cli,
         // This includes --help and --version, which clap prints to standard output.
         Err(error) => {
@@ -337,7 +337,7 @@ pub fn main() -> ExitCode {
     crate::store::sqlite::configure();
     match command {
         Command::Run(RunArgs { overrides, after_restore }) => {
-            let sources = sources(places, overrides);
+            let sources = sources(global_args, overrides);
             let loaded = match load(&sources) {
                 Ok(loaded) => loaded,
                 Err(errors) => {
@@ -355,37 +355,37 @@ pub fn main() -> ExitCode {
             }
             run::run(loaded, sources, after_restore)
         }
-        Command::Status(output) => status::run(output, places),
-        Command::Open(args) => open::run(args, places),
-        Command::Peers(output) => peers::run(output, places),
-        Command::Topic(args) => topic::run(args, places),
-        Command::Where(args) => owner::sharing::run(args, places),
-        Command::Share(args) => share::run(args, &places),
-        Command::Owner(command) => owner::run(command, places),
-        Command::Inbox(command) => owner::inbox::run(command, places),
-        Command::Lists(args) => owner::lists::run(args, places),
-        Command::Upstream(args) => upstream::run(args, places),
-        Command::Plugin(args) => plugin::run(args, places),
-        Command::Review(command) => review::run(command, &places),
-        Command::Refused(args) => refused::run(args, &places),
-        Command::Ban(args) => bans::ban(args, &places),
-        Command::Unban(args) => bans::unban(&args, &places),
-        Command::Banned(output) => bans::banned(output, &places),
-        Command::Allow(args) => bans::allow(args, &places),
-        Command::Unallow(args) => bans::unallow(&args, &places),
-        Command::Import(args) => import::import(args, &places),
-        Command::Export(args) => events::export(args, &places),
-        Command::Scan(args) => events::scan(args, &places),
-        Command::Delete(args) => events::delete(args, &places),
-        Command::Retention(args) => retention::run(&args, places),
-        Command::Sync(args) => sync::sync(args, &places),
-        Command::Backup(args) => backup::backup(args, &places),
-        Command::Restore(args) => restore::restore(args, &places),
-        Command::Doctor(args) => match read(&sources(places, args.overrides)) {
+        Command::Status(output) => status::run(output, global_args),
+        Command::Open(args) => open::run(args, global_args),
+        Command::Peers(output) => peers::run(output, global_args),
+        Command::Topic(args) => topic::run(args, global_args),
+        Command::Where(args) => owner::sharing::run(args, global_args),
+        Command::Share(args) => share::run(args, &global_args),
+        Command::Owner(command) => owner::run(command, global_args),
+        Command::Inbox(command) => owner::inbox::run(command, global_args),
+        Command::Lists(args) => owner::lists::run(args, global_args),
+        Command::Upstream(args) => upstream::run(args, global_args),
+        Command::Plugin(args) => plugin::run(args, global_args),
+        Command::Review(command) => review::run(command, &global_args),
+        Command::Refused(args) => refused::run(args, &global_args),
+        Command::Ban(args) => bans::ban(args, &global_args),
+        Command::Unban(args) => bans::unban(&args, &global_args),
+        Command::Banned(output) => bans::banned(output, &global_args),
+        Command::Allow(args) => bans::allow(args, &global_args),
+        Command::Unallow(args) => bans::unallow(&args, &global_args),
+        Command::Import(args) => import::import(args, &global_args),
+        Command::Export(args) => events::export(args, &global_args),
+        Command::Scan(args) => events::scan(args, &global_args),
+        Command::Delete(args) => events::delete(args, &global_args),
+        Command::Retention(args) => retention::run(&args, global_args),
+        Command::Sync(args) => sync::sync(args, &global_args),
+        Command::Backup(args) => backup::backup(args, &global_args),
+        Command::Restore(args) => restore::restore(args, &global_args),
+        Command::Doctor(args) => match read(&sources(global_args, args.overrides)) {
             Ok(loaded) => doctor::run(&loaded, args.output),
             Err(code) => code,
         },
-        Command::Bench(args) => match bench::run(args, places.data_dir) {
+        Command::Bench(args) => match bench::run(args, global_args.data_dir) {
             Ok(report) => print(&report),
             Err(error) => {
                 eprintln!("{error}");
@@ -395,19 +395,21 @@ pub fn main() -> ExitCode {
         Command::Completions { shell } => manuals::completions(shell),
         Command::ManPages { folder } => manuals::man_pages(&folder),
         Command::Config(args) => match args.command {
-            ConfigCommand::Show(args) => match read(&sources(places, args.overrides)) {
+            ConfigCommand::Show(args) => match read(&sources(global_args, args.overrides)) {
                 Ok(loaded) => print(&crate::config::show(&loaded)),
                 Err(code) => code,
             },
             ConfigCommand::Default => print(crate::config::DEFAULT_TOML),
-            ConfigCommand::Reload(output) => config::reload(output, places),
-            ConfigCommand::Path => print(&config::path(&sources(places, Overrides::default()))),
+            ConfigCommand::Reload(output) => config::reload(output, global_args),
+            ConfigCommand::Path => {
+                print(&config::path(&sources(global_args, Overrides::default())))
+            }
         },
     }
 }
 
-fn sources(places: GlobalArgs, overrides: Overrides) -> Sources {
-    Sources::of_process(places.config, places.data_dir, overrides.into())
+fn sources(global_args: GlobalArgs, overrides: Overrides) -> Sources {
+    Sources::of_process(global_args.config, global_args.data_dir, overrides.into())
 }
 
 /// Reads the configuration and prints its errors to standard error.

@@ -36,9 +36,10 @@ fn page_url(given: &str) -> Result<Url, &'static str> {
     url.ok_or("write a URL that starts with http:// or https://")
 }
 
-pub(super) fn run(args: OpenArgs, places: GlobalArgs) -> ExitCode {
+pub(super) fn run(args: OpenArgs, global_args: GlobalArgs) -> ExitCode {
     let command = if args.sign_out_all { Command::PageSignOut } else { Command::PageToken };
-    let reply = match control::data_dir(places).map(|path| control::ask(&path, &command, drop)) {
+    let reply = match control::data_dir(global_args).map(|path| control::ask(&path, &command, drop))
+    {
         Ok(Ok(reply)) => reply,
         Ok(Err(failure)) => return failure.report(),
         Err(code) => return code,

@@ -140,7 +140,7 @@ fn capability(name: &str) -> Result<Capability, String> {
     })
 }
 
-pub(super) fn run(args: PluginArgs, places: GlobalArgs) -> ExitCode {
+pub(super) fn run(args: PluginArgs, global_args: GlobalArgs) -> ExitCode {
     // These commands need no data directory.
     match &args.command {
         PluginCommand::Check { path, output } => return print_result(check(path), *output),
@@ -149,7 +149,7 @@ pub(super) fn run(args: PluginArgs, places: GlobalArgs) -> ExitCode {
         PluginCommand::Test(args) => return test::test(args),
         _ => {}
     }
-    let place = match PluginDirs::find(places) {
+    let place = match PluginDirs::find(global_args) {
         Ok(place) => place,
         Err(code) => return code,
     };
@@ -208,8 +208,8 @@ struct PluginDirs {
 }
 
 impl PluginDirs {
-    fn find(places: GlobalArgs) -> Result<Self, ExitCode> {
-        let place = Self::look_up(places)?;
+    fn find(global_args: GlobalArgs) -> Result<Self, ExitCode> {
+        let place = Self::look_up(global_args)?;
         // It can be outside the data directory (plugins.dir).
         Trust::in_directory(&place.data_dir).check(&place.dir).map_err(|insecure| {
             eprintln!("the plugins folder {} is not safe to use: {insecure}", place.dir.display());
@@ -218,8 +218,8 @@ impl PluginDirs {
         Ok(place)
     }
 
-    fn look_up(places: GlobalArgs) -> Result<Self, ExitCode> {
-        let data_dir = control::data_dir(places.clone())?;
+    fn look_up(global_args: GlobalArgs) -> Result<Self, ExitCode> {
+        let data_dir = control::data_dir(global_args.clone())?;
         match control::ask(&data_dir, &Command::PluginList, drop) {
             Ok(answer) => {
                 let dir = PathBuf::from(text(&answer["dir"]));
@@ -228,10 +228,11 @@ impl PluginDirs {
             Err(ControlError::NotRunning(_)) => {}
             Err(failure) => return Err(failure.report()),
         }
-        let loaded = config::load(&sources(places, Overrides::default())).map_err(|errors| {
-            eprintln!("{errors}");
-            ExitCode::from(USAGE)
-        })?;
+        let loaded =
+            config::load(&sources(global_args, Overrides::default())).map_err(|errors| {
+                eprintln!("{errors}");
+                ExitCode::from(USAGE)
+            })?;
         let (dir, _) = plugins::dir(&loaded.config.plugins, &data_dir);
         Ok(Self { dir, data_dir, running: None })
     }
@@ -298,9 +299,10 @@ impl PluginDirs {
         let missing = granted.missing(&id, &package.manifest.capabilities);
         if !missing.is_empty() {
             let missing = listed(&missing);
-            let why = match package.manifest.is_program() {
-                true => "it is a program and would not be sandboxed. If you trust it",
-                false => "it needs extra capabilities. To allow them",
+            let why = if package.manifest.is_program() {
+                "it is a program and would not be sandboxed. If you trust it"
+            } else {
+                "it needs extra capabilities. To allow them"
             };
             return Err(CommandFailure(format!(
                 "{requirements}\nnot installed: {why}, add it with --grant {missing}"
@@ -347,9 +349,10 @@ impl PluginDirs {
                 None => store::forget_plugin(&self.data_dir, id)?,
             }
         }
-        let text = match keep_data {
-            true => format!("removed {id}; its stored data is kept\n"),
-            false => format!("removed {id}\n"),
+        let text = if keep_data {
+            format!("removed {id}; its stored data is kept\n")
+        } else {
+            format!("removed {id}\n")
         };
         Ok(CommandOutput {
             json: json!({ "id": id, "folder": folder, "kept_data": keep_data }),

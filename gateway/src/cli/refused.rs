@@ -62,8 +62,8 @@ fn cause() -> impl TypedValueParser<Value = Cause> {
         .try_map(|name| Cause::named(&name).ok_or("unknown cause"))
 }
 
-pub(super) fn run(args: RefusedArgs, places: &GlobalArgs) -> ExitCode {
-    let target = match CommandTarget::open(places, RequiredParts::Store, Missing::Refuse) {
+pub(super) fn run(args: RefusedArgs, global_args: &GlobalArgs) -> ExitCode {
+    let target = match CommandTarget::open(global_args, RequiredParts::Store, Missing::Refuse) {
         Ok(target) => target,
         Err(code) => return code,
     };

@@ -47,9 +47,9 @@ pub struct RestoreArgs {
     pub output: Output,
 }
 
-pub fn restore(args: RestoreArgs, places: &GlobalArgs) -> ExitCode {
+pub fn restore(args: RestoreArgs, global_args: &GlobalArgs) -> ExitCode {
     let RestoreArgs { file, force, output } = args;
-    let data_dir = match control::data_dir(places.clone()) {
+    let data_dir = match control::data_dir(global_args.clone()) {
         Ok(data_dir) => data_dir,
         Err(code) => return code,
     };

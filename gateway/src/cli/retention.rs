@@ -31,8 +31,8 @@ pub struct RetentionArgs {
     pub output: Output,
 }
 
-pub(super) fn run(args: &RetentionArgs, places: GlobalArgs) -> ExitCode {
-    let loaded = match read(&sources(places, Overrides::default())) {
+pub(super) fn run(args: &RetentionArgs, global_args: GlobalArgs) -> ExitCode {
+    let loaded = match read(&sources(global_args, Overrides::default())) {
         Ok(loaded) => loaded,
         Err(code) => return code,
     };
@@ -47,9 +47,10 @@ pub(super) fn run(args: &RetentionArgs, places: GlobalArgs) -> ExitCode {
     let file = loaded.file.map_or("the defaults".to_owned(), |file| file.display().to_string());
     eprintln!("using the limits of {file} and the environment, on {}", loaded.data_dir.display());
     let causes = causes(&loaded.config, &forecast);
-    match args.output.json {
-        true => print(&format!("{:#}\n", to_json(&forecast, &causes, now))),
-        false => print(&to_text(&forecast, &causes, now)),
+    if args.output.json {
+        print(&format!("{:#}\n", to_json(&forecast, &causes, now)))
+    } else {
+        print(&to_text(&forecast, &causes, now))
     }
 }
 

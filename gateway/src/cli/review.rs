@@ -35,12 +35,12 @@ pub struct Ids {
     output: Output,
 }
 
-pub(super) fn run(command: ReviewCommand, places: &GlobalArgs) -> ExitCode {
+pub(super) fn run(command: ReviewCommand, global_args: &GlobalArgs) -> ExitCode {
     let needs = match command {
         ReviewCommand::List(_) => RequiredParts::Store,
         _ => RequiredParts::Pipeline,
     };
-    let target = match CommandTarget::open(places, needs, Missing::Refuse) {
+    let target = match CommandTarget::open(global_args, needs, Missing::Refuse) {
         Ok(target) => target,
         Err(code) => return code,
     };

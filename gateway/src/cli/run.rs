@@ -22,7 +22,7 @@ pub(super) const INTERRUPTED: u8 = 130;
 /// The hidden flag of a gateway that restarts itself after a restore. Its value is the port of the relay.
 const AFTER_RESTORE: &str = "--after-restore";
 /// How long the restarted gateway waits if another command has locked the data directory first.
-const OTHERS: Duration = Duration::from_secs(600);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub fn run(loaded: Loaded, sources: Sources, after_restore: Option<u16>) -> ExitCode {
     let handover = match Handover::inherit() {
@@ -65,7 +65,7 @@ async fn serve(
     if let Some(file) = loaded.file {
         sources.require_file(file);
     }
-    let data_dir = DataDir::open_to_run(&loaded.data_dir, after_restore.map(|_| OTHERS))?;
+    let data_dir = DataDir::open_to_run(&loaded.data_dir, after_restore.map(|_| LOCK_TIMEOUT))?;
     if let Some(insecure) = Trust::of_process().foreign_parent(data_dir.path()) {
         tracing::warn!("{insecure}");
     }

@@ -16,8 +16,8 @@ use crate::{
     plural::pluralize,
 };
 
-pub(super) fn run(output: Output, places: GlobalArgs) -> ExitCode {
-    let data_dir = match control::data_dir(places) {
+pub(super) fn run(output: Output, global_args: GlobalArgs) -> ExitCode {
+    let data_dir = match control::data_dir(global_args) {
         Ok(data_dir) => data_dir,
         Err(code) => return code,
     };

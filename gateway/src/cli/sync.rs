@@ -66,7 +66,7 @@ pub struct SyncArgs {
     pub output: Output,
 }
 
-pub fn sync(args: SyncArgs, places: &GlobalArgs) -> ExitCode {
+pub fn sync(args: SyncArgs, global_args: &GlobalArgs) -> ExitCode {
     let SyncArgs { url, direction, filter, topic, since, dry_run, auth, output } = args;
     let filter = match chosen(filter.as_deref(), since) {
         Ok(filter) => filter,
@@ -76,7 +76,7 @@ pub fn sync(args: SyncArgs, places: &GlobalArgs) -> ExitCode {
         }
     };
     let needs = if auth { RequiredParts::Key } else { RequiredParts::Pipeline };
-    let reached = match CommandTarget::open(places, needs, Missing::Make) {
+    let reached = match CommandTarget::open(global_args, needs, Missing::Make) {
         Ok(reached) => reached,
         Err(code) => return code,
     };
@@ -101,9 +101,12 @@ pub fn sync(args: SyncArgs, places: &GlobalArgs) -> ExitCode {
         ControlFlow::Continue(())
     });
     drop(bar);
-    let print_figures = |stats: &Value| match output.json {
-        true => print(&format!("{stats}\n")),
-        false => print(&format_stats(stats, dry_run, direction)),
+    let print_figures = |stats: &Value| {
+        if output.json {
+            print(&format!("{stats}\n"))
+        } else {
+            print(&format_stats(stats, dry_run, direction))
+        }
     };
     let code = match answer {
         Ok(stats) => print_figures(&stats),

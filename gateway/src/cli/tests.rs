@@ -46,8 +46,8 @@ fn global_flags_may_come_before_or_after_the_subcommand() {
         &["nostr-gateway", "run", "--config", "a.toml", "--data-dir", "d"],
     ] {
         let cli = Cli::try_parse_from(line).unwrap();
-        assert_eq!(cli.places.config, Some(PathBuf::from("a.toml")), "{line:?}");
-        assert_eq!(cli.places.data_dir, Some(PathBuf::from("d")), "{line:?}");
+        assert_eq!(cli.global_args.config, Some(PathBuf::from("a.toml")), "{line:?}");
+        assert_eq!(cli.global_args.data_dir, Some(PathBuf::from("d")), "{line:?}");
     }
 }
 

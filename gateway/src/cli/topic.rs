@@ -156,7 +156,7 @@ pub(super) fn name(text: &str) -> Result<TopicName, String> {
     TopicName::new(text).map_err(|error| error.to_string())
 }
 
-pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
+pub(super) fn run(args: TopicArgs, global_args: GlobalArgs) -> ExitCode {
     let with_qr =
         matches!(args.command, TopicCommand::Link { qr, .. } if qr || io::stdout().is_terminal());
     let (command, output) = match args.command {
@@ -207,13 +207,16 @@ pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
         },
         TopicCommand::Sync(Topic { name, output }) => (Command::TopicSync { name }, output),
     };
-    let data_dir = match control::data_dir(places) {
+    let data_dir = match control::data_dir(global_args) {
         Ok(data_dir) => data_dir,
         Err(code) => return code,
     };
-    let progress = |step: Value| match output.json {
-        true => drop(print(&format!("{}\n", serde_json::json!({ "progress": step })))),
-        false => eprintln!("{}", described(&step)),
+    let progress = |step: Value| {
+        if output.json {
+            let _ = print(&format!("{}\n", serde_json::json!({ "progress": step })));
+        } else {
+            eprintln!("{}", described(&step))
+        }
     };
     match control::ask(&data_dir, &command, progress) {
         Ok(answer) => {
@@ -230,9 +233,10 @@ pub(super) fn run(args: TopicArgs, places: GlobalArgs) -> ExitCode {
             };
             let printed = print(&rendered);
             let is_sync = matches!(command, Command::TopicSync { .. });
-            match is_sync && incomplete_reason(&answer["result"]).is_some() {
-                true => ExitCode::FAILURE,
-                false => printed,
+            if is_sync && incomplete_reason(&answer["result"]).is_some() {
+                ExitCode::FAILURE
+            } else {
+                printed
             }
         }
         Err(failure) => failure.report(),

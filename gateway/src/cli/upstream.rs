@@ -46,7 +46,7 @@ pub struct Stream {
     pub output: Output,
 }
 
-pub(super) fn run(args: UpstreamArgs, places: GlobalArgs) -> ExitCode {
+pub(super) fn run(args: UpstreamArgs, global_args: GlobalArgs) -> ExitCode {
     let (command, output) = match args.command {
         UpstreamCommand::List(output) => (Command::UpstreamList, output),
         UpstreamCommand::Show(Stream { name, output }) => (Command::UpstreamShow { name }, output),
@@ -57,7 +57,7 @@ pub(super) fn run(args: UpstreamArgs, places: GlobalArgs) -> ExitCode {
             (Command::UpstreamResume { name }, output)
         }
     };
-    let data_dir = match control::data_dir(places) {
+    let data_dir = match control::data_dir(global_args) {
         Ok(data_dir) => data_dir,
         Err(code) => return code,
     };

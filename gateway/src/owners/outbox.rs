@@ -101,9 +101,10 @@ impl OwnerService {
                 urls.extend(sent.into_iter().map(|sent| sent.to.target));
             }
             self.queue_for(event.id, urls).await?;
-            match is_complete {
-                true => self.finish(event.id, outbox, None).await?,
-                false => result = Err("cannot look up the relays of mentioned users".into()),
+            if is_complete {
+                self.finish(event.id, outbox, None).await?
+            } else {
+                result = Err("cannot look up the relays of mentioned users".into())
             }
         }
         result
@@ -125,7 +126,7 @@ impl OwnerService {
         to: &Destination,
         events: &[LocatedEvent],
     ) -> Result<(), Retry> {
-        let SyncServices { options, gate, .. } = self.services(false);
+        let SyncServices { options, egress, .. } = self.services(false);
         let relay = RelayClient::open(&to.target.parse()?, &options, &self.setup.tasks).await?;
         let mut result = Ok(());
         for LocatedEvent { event, origin, placement } in events {
@@ -134,7 +135,7 @@ impl OwnerService {
                 continue;
             }
             let topics = placement.topics.clone();
-            let failure = match gate.check(event, &STREAM.into(), topics, origin).await {
+            let failure = match egress.check(event, &STREAM.into(), topics, origin).await {
                 Err(Withheld::Because(why)) if why.prefix == Prefix::Error => {
                     return Err(why.into());
                 }
@@ -148,10 +149,10 @@ impl OwnerService {
                         ack => ack?,
                     };
                     match ok_message::read(ack.accepted, &ack.message) {
-                        OkAction::Taken | OkAction::Known => None,
+                        OkAction::Accepted | OkAction::Duplicate => None,
                         OkAction::Refused(_) => Some(ack.message),
-                        OkAction::Slower => return Err(ack.message.into()),
-                        OkAction::Again => {
+                        OkAction::RateLimited => return Err(ack.message.into()),
+                        OkAction::Retry => {
                             result = Err(ack.message.into());
                             continue;
                         }

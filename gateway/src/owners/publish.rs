@@ -103,7 +103,7 @@ impl OwnerService {
         if is_shareable {
             self.observe(app, author, evidence, local, waits);
         }
-        if matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_)) {
+        if matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_)) {
             let reported =
                 if let Some(Remark::Local(reason)) = remark { Some(reason) } else { None };
             self.stats.lock().record(id, author, app, evidence, reported);

@@ -87,7 +87,7 @@ const WRITE_QUEUE: usize = MAX_IN_FLIGHT;
 /// The event store. [`Store::close`] stops its threads.
 pub struct Store {
     readers: Readers,
-    tail: Arc<RecentLog>,
+    recent_log: Arc<RecentLog>,
     memory: Arc<MemoryIndex>,
     writes: Arc<WriteQueue>,
     failing: Arc<Failing>,
@@ -106,20 +106,20 @@ pub struct Store {
 /// The threads other than the writer and the readers.
 #[derive(Default)]
 struct Background {
-    following: Option<IndexerHandle>,
+    indexer: Option<IndexerHandle>,
     checkpointing: Option<Checkpointing>,
-    keeping: Option<MaintenanceHandle>,
+    maintenance: Option<MaintenanceHandle>,
     loading: Option<Loading>,
 }
 
 impl Background {
     /// Asks all threads to stop.
     fn stop(&mut self) -> Vec<JoinHandle<()>> {
-        let following = self.following.as_mut().and_then(IndexerHandle::stop);
+        let indexer = self.indexer.as_mut().and_then(IndexerHandle::stop);
         let checkpointing = self.checkpointing.as_mut().and_then(Checkpointing::stop);
-        let keeping = self.keeping.as_mut().and_then(MaintenanceHandle::stop);
+        let maintenance = self.maintenance.as_mut().and_then(MaintenanceHandle::stop);
         let loading = self.loading.as_mut().and_then(Loading::stop);
-        [following, checkpointing, keeping, loading].into_iter().flatten().collect()
+        [indexer, checkpointing, maintenance, loading].into_iter().flatten().collect()
     }
 }
 
@@ -162,7 +162,7 @@ impl Store {
         let head = open::head(&read[0]).map_err(|e| OpenError::sqlite(&path, &e))?;
         LastEvents::load(&read[0], &metrics).map_err(|e| OpenError::sqlite(&path, &e))?;
         metrics.events_held.set(i64::try_from(stored_at_start).unwrap_or(i64::MAX));
-        let tail = Arc::new(RecentLog::new(head));
+        let recent_log = Arc::new(RecentLog::new(head));
         let memory = Arc::new(MemoryIndex::default());
         let has_private = read[0].prepare(audience::ANY_PRIVATE).and_then(|mut any| any.exists([]));
         if has_private.map_err(|e| OpenError::sqlite(&path, &e))? {
@@ -175,7 +175,7 @@ impl Store {
         let (queue, waiting) = crossbeam_channel::bounded(WRITE_QUEUE);
         let thread = {
             let shared = write::writer::Shared {
-                tail: tail.clone(),
+                recent_log: recent_log.clone(),
                 memory: memory.clone(),
                 failing: failing.clone(),
                 metrics: metrics.clone(),
@@ -197,7 +197,7 @@ impl Store {
             &path,
             durability,
             on_disk.clone(),
-            tail.clone(),
+            recent_log.clone(),
             query_throttle,
             metrics.clone(),
         );
@@ -207,17 +207,17 @@ impl Store {
                 database: path.clone(),
                 data_dir: data_dir.to_owned(),
                 instance,
-                tail: tail.clone(),
+                recent_log: recent_log.clone(),
                 writes: writes.clone(),
                 metrics: metrics.clone(),
             };
-            let following = follow.start().map_err(|e| OpenError::system(&path, &e))?;
-            let _ = memory.search.set(following.search.clone());
-            background.following = Some(following);
+            let indexer = follow.start().map_err(|e| OpenError::system(&path, &e))?;
+            let _ = memory.search.set(indexer.search.clone());
+            background.indexer = Some(indexer);
         }
         Ok(Self {
             readers,
-            tail,
+            recent_log,
             memory,
             writes,
             failing,
@@ -258,9 +258,9 @@ impl Store {
             &self.retention_filter,
         );
         let (maintenance, stop) = maintenance.map_err(|e| OpenError::sqlite(&path, &e))?;
-        let keeping = maintenance.start(stop).map_err(|e| OpenError::system(&path, &e))?;
+        let maintenance = maintenance.start(stop).map_err(|e| OpenError::system(&path, &e))?;
         let mut background = self.background.lock();
-        background.keeping = Some(keeping);
+        background.maintenance = Some(maintenance);
         Ok(())
     }
 
@@ -407,11 +407,11 @@ impl EventWriter for Store {
 
 impl EventReader for Store {
     fn head(&self) -> watch::Receiver<Seq> {
-        self.tail.head()
+        self.recent_log.head()
     }
 
     fn head_first(&self) -> watch::Receiver<Seq> {
-        self.tail.head_first()
+        self.recent_log.head_first()
     }
 
     fn log_after(&self, seq: Seq, max: usize) -> BoxFuture<'_, Result<Vec<LogEntry>, StoreError>> {
@@ -419,7 +419,7 @@ impl EventReader for Store {
     }
 
     fn recent_log_after(&self, seq: Seq) -> Option<Vec<LogEntry>> {
-        self.tail.after(seq)
+        self.recent_log.after(seq)
     }
 
     fn scan(&self, filters: Vec<Filter>, scope: Scope, viewer: Arc<Viewer>) -> Scan {
@@ -470,7 +470,7 @@ impl EventReader for Store {
         topic: TopicName,
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<Vec<Arc<Event>>, StoreError>> {
-        self.held_of(topic, ids)
+        self.fetch_by_id(topic, ids)
     }
 
     fn missing(
@@ -485,7 +485,7 @@ impl EventReader for Store {
         &self,
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
-        self.removed_of(ids)
+        self.find_removed(ids)
     }
 
     fn origins(
@@ -499,7 +499,7 @@ impl EventReader for Store {
         &self,
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<HashMap<EventId, Placement>, StoreError>> {
-        self.restricted_of(ids)
+        self.find_restricted(ids)
     }
 
     fn hides_personal(
@@ -507,7 +507,7 @@ impl EventReader for Store {
         filters: Vec<Filter>,
         viewer: Arc<Viewer>,
     ) -> BoxFuture<'_, Result<bool, StoreError>> {
-        self.hides_personal_of(filters, viewer)
+        self.has_hidden_personal(filters, viewer)
     }
 
     fn topic_ids(
@@ -528,7 +528,7 @@ impl EventReader for Store {
         topic: TopicName,
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<Vec<(u64, EventId)>, StoreError>> {
-        self.gone_of(topic, ids)
+        self.find_discarded(topic, ids)
     }
 
     fn kept_since(&self, topic: &TopicName) -> u64 {

@@ -158,7 +158,7 @@ async fn each_further_topic_has_its_own_log_entry() {
     let event = Author::new(1).verified(1, 1, &[], "");
     let WriteOutcome::New(first) = write(&store, &event, &["a", "b"]).await else { panic!() };
     assert_eq!(write(&store, &event, &["b"]).await, WriteOutcome::Duplicate);
-    let WriteOutcome::Joined(third) = write(&store, &event, &["c"]).await else { panic!() };
+    let WriteOutcome::AddedToTopic(third) = write(&store, &event, &["c"]).await else { panic!() };
     assert_eq!(third, first + 2);
     for entries in [store.recent_log_after(0).unwrap(), store.log_after(0, 10).await.unwrap()] {
         let seen: Vec<_> = entries
@@ -425,7 +425,7 @@ async fn log_entries_have_the_right_audience() {
     write_as(&store, &known, &["b"], true).await;
     write_as(&store, &secret, &["c"], true).await;
     // Published on `/`, without a topic, and then in a public one.
-    assert!(matches!(write_as(&store, &secret, &[], false).await, WriteOutcome::Joined(_)));
+    assert!(matches!(write_as(&store, &secret, &[], false).await, WriteOutcome::AddedToTopic(_)));
     assert_eq!(write_as(&store, &secret, &[], false).await, WriteOutcome::Duplicate);
     write_as(&store, &secret, &["town"], false).await;
     write_as(&store, &known, &["c", "town"], false).await;

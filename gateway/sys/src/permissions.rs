@@ -72,7 +72,7 @@ impl Trust {
     pub fn check(&self, path: &Path) -> Result<(), Insecure> {
         let resolved = resolve(path);
         resolved.steps.iter().try_for_each(|(path, found)| {
-            self.begin_evaluation(path, found, resolved.target.as_ref() == Some(path))
+            self.check_path(path, found, resolved.target.as_ref() == Some(path))
         })
     }
 
@@ -91,7 +91,7 @@ impl Trust {
                     self.check(&path)?;
                     continue;
                 }
-                self.begin_evaluation(&path, &found, true)?;
+                self.check_path(&path, &found, true)?;
                 if found.is_dir() {
                     folders.push(path);
                 }
@@ -112,12 +112,7 @@ impl Trust {
     }
 
     /// `path` has no links in it. `is_target` means that its content matters, not only its location.
-    fn begin_evaluation(
-        &self,
-        path: &Path,
-        found: &Metadata,
-        is_target: bool,
-    ) -> Result<(), Insecure> {
+    fn check_path(&self, path: &Path, found: &Metadata, is_target: bool) -> Result<(), Insecure> {
         let is_open = self.is_open(path, found);
         if !self.accounts.trusts(found.uid()) {
             let is_deliberate = found.is_dir() && !is_target && !is_open;

@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 /// Checks pending or running, over all streams.
 const MAX_ASKED: usize = 64;
 /// How often the idle thread checks whether the policy has changed.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Access to the policy, shared by all streams. The thread starts with the first check and ends with this.
 pub struct EgressPolicy {
@@ -97,7 +97,7 @@ impl EgressPolicy {
 fn answer(questions: &Receiver<EgressCheck>, policy: &dyn Policy) {
     let mut worker = policy.worker();
     loop {
-        let question = match questions.recv_timeout(IDLE) {
+        let question = match questions.recv_timeout(IDLE_CHECK_INTERVAL) {
             Ok(question) => question,
             Err(RecvTimeoutError::Timeout) => {
                 worker.refresh();
@@ -187,11 +187,11 @@ mod tests {
         let (let_go, go_on) = mpsc::sync_channel(2);
         let asked = Arc::new(AtomicUsize::new(0));
         let policy = Slow { go_on: Arc::new(Mutex::new(go_on)), asked: asked.clone() };
-        let gate = Arc::new(EgressPolicy::new(Arc::new(policy)));
+        let egress = Arc::new(EgressPolicy::new(Arc::new(policy)));
         let event = Author::new(1).verified(1, 1, &[], "").shared().clone();
         let ask = || {
-            let (gate, event) = (gate.clone(), event.clone());
-            async move { gate.check(&event, &"s".into(), Vec::new(), &"client".into()).await }
+            let (egress, event) = (egress.clone(), event.clone());
+            async move { egress.check(&event, &"s".into(), Vec::new(), &"client".into()).await }
         };
         // Abandoned while it is running; later checks wait for it.
         let mut first = Box::pin(ask());

@@ -86,11 +86,11 @@ impl IntakeStats {
 
     fn count(&self, outcome: &Outcome) {
         let reason = match outcome {
-            Outcome::Stored(_) | Outcome::Passed => {
+            Outcome::Stored(_) | Outcome::Ephemeral => {
                 self.new.fetch_add(1, Ordering::Relaxed);
                 None
             }
-            Outcome::Joined(_) | Outcome::Duplicate => {
+            Outcome::AddedToTopic(_) | Outcome::Duplicate => {
                 self.known.fetch_add(1, Ordering::Relaxed);
                 None
             }
@@ -146,7 +146,7 @@ pub(super) struct IntakeSource {
     /// Private topics: relays must not learn what they contain.
     pub private: PrivateTopics,
     /// Limits live and backfilled events together.
-    pub pace: EventRateLimit,
+    pub rate_limit: EventRateLimit,
 }
 
 /// Result of a submitted event, for updating cursors.
@@ -192,7 +192,7 @@ impl<'s> IntakeBatch<'s> {
         source.taken.received.fetch_add(1, Ordering::Relaxed);
         source.intake.metrics.upstream_events.inc();
         source.seen.insert(&event.id);
-        let due = source.pace.next();
+        let due = source.rate_limit.next();
         if let Some(due) = due {
             self.drain_while(sleep_until(due)).await;
         }
@@ -295,8 +295,8 @@ fn can_skip_repeat(outcome: &Outcome, is_private: bool, is_early: bool) -> bool 
         Outcome::Refused(_) if is_early => false,
         Outcome::Refused(_) | Outcome::Shadowed => outcome.is_settled(),
         // What is not public is left out of reconciliations, so the relay would offer them again.
-        Outcome::Stored(_) | Outcome::Joined(_) | Outcome::Duplicate => is_private,
-        Outcome::Passed => false,
+        Outcome::Stored(_) | Outcome::AddedToTopic(_) | Outcome::Duplicate => is_private,
+        Outcome::Ephemeral => false,
     }
 }
 
@@ -341,14 +341,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_rate_limit_covers_all_events_of_a_relay() {
-        let pace = EventRateLimit::new(10);
+        let rate_limit = EventRateLimit::new(10);
         tokio::time::advance(Duration::from_secs(5)).await;
         let now = Instant::now();
-        let turns: Vec<_> = (0..30).map(|_| pace.next()).collect();
+        let turns: Vec<_> = (0..30).map(|_| rate_limit.next()).collect();
         assert_eq!(turns.iter().filter(|due| due.is_none()).count(), 10, "a second's worth");
         assert_eq!(turns.last(), Some(&Some(now + Duration::from_secs(2))));
-        pace.set(0);
-        assert_eq!(pace.next(), None);
+        rate_limit.set(0);
+        assert_eq!(rate_limit.next(), None);
     }
 
     /// A plugin that fails or is rate-limiting has not decided.

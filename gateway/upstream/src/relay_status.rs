@@ -109,7 +109,7 @@ struct RelayStatusInner {
 pub(super) struct RelayStatusTracker {
     now: Mutex<RelayStatusInner>,
     state: watch::Sender<RelayState>,
-    link: watch::Sender<Option<RelayClient>>,
+    client: watch::Sender<Option<RelayClient>>,
 }
 
 impl RelayStatusTracker {
@@ -131,7 +131,7 @@ impl RelayStatusTracker {
         Self {
             now: Mutex::new(now),
             state: watch::Sender::new(RelayState::Connecting),
-            link: watch::Sender::new(None),
+            client: watch::Sender::new(None),
         }
     }
 
@@ -148,8 +148,8 @@ impl RelayStatusTracker {
         self.state.subscribe()
     }
 
-    pub fn link(&self) -> watch::Receiver<Option<RelayClient>> {
-        self.link.subscribe()
+    pub fn client(&self) -> watch::Receiver<Option<RelayClient>> {
+        self.client.subscribe()
     }
 
     pub fn state(&self) -> RelayState {
@@ -166,17 +166,17 @@ impl RelayStatusTracker {
     }
 
     /// Records a new connection. Whether the relay answers is not known yet.
-    pub fn connected(&self, link: &RelayClient) {
+    pub fn connected(&self, client: &RelayClient) {
         // First, so that ephemeral events are sent as soon as the status shows the connection.
-        self.link.send_replace(Some(link.clone()));
+        self.client.send_replace(Some(client.clone()));
         self.with(|now| {
             now.state = RelayState::Connecting;
             now.connected_since = Some(unix_now());
             now.away_since = None;
             now.attempts = 0;
             now.error = None;
-            now.software = link.limits().software.clone();
-            now.negentropy = link.limits().negentropy;
+            now.software = client.limits().software.clone();
+            now.negentropy = client.limits().negentropy;
             now.catch_up = CatchUpStatus {
                 completed_at: now.catch_up.completed_at,
                 crowded_at: now.catch_up.crowded_at,
@@ -186,11 +186,11 @@ impl RelayStatusTracker {
     }
 
     /// Records the end of the connection.
-    pub fn lost(&self, link: &RelayClient) {
-        self.link.send_replace(None);
-        let stats = link.stats();
+    pub fn lost(&self, client: &RelayClient) {
+        self.client.send_replace(None);
+        let stats = client.stats();
         self.with(|now| {
-            now.notice = link.last_notice().map(|text| text.to_string()).or(now.notice.take());
+            now.notice = client.last_notice().map(|text| text.to_string()).or(now.notice.take());
             now.ended = now.ended + stats;
         });
     }
@@ -267,9 +267,9 @@ impl RelayStatusTracker {
     }
 
     pub fn status(&self, url: &str, taken: &IntakeStats) -> RelayStatus {
-        let link = self.link.borrow().clone();
-        let (stats, notice) = match &link {
-            Some(link) => (link.stats(), link.last_notice().map(|text| text.to_string())),
+        let client = self.client.borrow().clone();
+        let (stats, notice) = match &client {
+            Some(client) => (client.stats(), client.last_notice().map(|text| text.to_string())),
             None => (RelayClientStats::default(), None),
         };
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);

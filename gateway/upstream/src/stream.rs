@@ -39,7 +39,7 @@ pub struct StreamSetup {
     pub store: Arc<dyn UpstreamStore>,
     pub follows: Arc<dyn FollowStore>,
     pub own_urls: OwnUrls,
-    pub gate: Arc<EgressPolicy>,
+    pub egress: Arc<EgressPolicy>,
     pub secrets: Arc<dyn SecretStore>,
     /// Held while the gateway's key is loaded, so that only one stream creates it.
     pub key_turn: tokio::sync::Mutex<()>,
@@ -293,11 +293,11 @@ impl Stream {
                 history: config.history_up(),
                 started_at: self.started_at,
                 per_second: config.rates.up_events_per_s,
-                links: relay.link(),
+                links: relay.client(),
                 seen: Box::new(move |id| seen.seen().contains(id)),
                 reader: setup.reader.clone(),
                 store: setup.store.clone(),
-                gate: setup.gate.clone(),
+                egress: setup.egress.clone(),
                 ephemerals: setup.ingest.subscribe_ephemeral(),
                 metrics: setup.metrics.clone(),
             };
@@ -351,9 +351,10 @@ fn relay(
 /// The queries to the relays of a stream.
 fn demand(config: &UpstreamConfig) -> RelayQuery {
     let part = fingerprint(&config.filter);
-    let wanted = match config.direction.is_down() {
-        true => QueryPart::with_requests(&config.filter, config.history_down(), part),
-        false => Vec::new(),
+    let wanted = if config.direction.is_down() {
+        QueryPart::with_requests(&config.filter, config.history_down(), part)
+    } else {
+        Vec::new()
     };
     RelayQuery { wanted, events_per_s: config.rates.down_events_per_s }
 }

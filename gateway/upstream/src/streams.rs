@@ -34,7 +34,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct StartStreams {
     pub setup: Arc<StreamSetup>,
     pub store: Arc<dyn UpstreamStore>,
-    pub gate: Arc<EgressPolicy>,
+    pub egress: Arc<EgressPolicy>,
     pub scopes: StreamScopes,
     pub joined: JoinedTopics,
     pub private: PrivateTopics,
@@ -380,7 +380,7 @@ impl Streams {
                 || self.start.joined.contains(topic.as_str()) && !later.contains(topic)
         };
         if let Some(plugins) = &config.plugins
-            && let Some(missing) = self.start.gate.missing_plugin(plugins)
+            && let Some(missing) = self.start.egress.missing_plugin(plugins)
         {
             return Some(format!("the required plugin {missing:?} is missing or disabled"));
         }

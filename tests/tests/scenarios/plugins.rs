@@ -95,14 +95,13 @@ pub async fn each_event_is_checked_once_while_plugins_change() {
                 let (began, at) = (Instant::now(), usize::from(swapping.load(Ordering::Relaxed)));
                 let (is_accepted, text) = client.publish(&event).await;
                 times[at + 2 * usize::from(is_accepted)].push(began.elapsed());
-                match is_accepted {
-                    true => accepted.push(event.id.to_hex()),
-                    false => {
-                        let version = text.strip_prefix("blocked: version ").expect(&text);
-                        let version: u64 = version.parse().unwrap();
-                        newest.store(version, Ordering::Relaxed);
-                        said.push(version);
-                    }
+                if is_accepted {
+                    accepted.push(event.id.to_hex())
+                } else {
+                    let version = text.strip_prefix("blocked: version ").expect(&text);
+                    let version: u64 = version.parse().unwrap();
+                    newest.store(version, Ordering::Relaxed);
+                    said.push(version);
                 }
             }
             (accepted, said, times)

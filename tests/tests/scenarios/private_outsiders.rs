@@ -238,10 +238,7 @@ async fn outsiders_and_former_members_do_not_find_the_topic_in_the_dht() {
     let later = Duration::from_secs(60) + SOON;
     let (now, values) = poll_until("members write in a later minute", later, async || {
         let now = minute();
-        let values = match now > rotated {
-            true => slot(&dht, &new_place, now).await,
-            false => Vec::new(),
-        };
+        let values = if now > rotated { slot(&dht, &new_place, now).await } else { Vec::new() };
         (!values.is_empty()).then_some((now, values))
     })
     .await;

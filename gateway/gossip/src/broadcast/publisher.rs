@@ -27,7 +27,7 @@ const COMMAND_QUEUE_LEN: usize = 8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A topic counts as alone after this time without neighbors. Replacing gossip causes shorter gaps.
-const ALONE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
+const ALONE_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 
 /// Follows the log for all topics. A topic that is stuck does not hold up the others: it falls behind, and
 /// catches up from the log later.
@@ -265,7 +265,7 @@ impl TopicQueue {
             self.lonely = None;
             return false;
         }
-        self.lonely.get_or_insert_with(Instant::now).elapsed() >= ALONE
+        self.lonely.get_or_insert_with(Instant::now).elapsed() >= ALONE_AFTER
     }
 
     fn withholds(&self, event: &Event, audience: Audience, now: u64) -> bool {

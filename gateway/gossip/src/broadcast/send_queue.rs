@@ -39,7 +39,7 @@ const GOSSIP_ONLY_COST: f64 = 2.5;
 pub(super) const MAX_GOSSIP_ONLY_QUEUE: usize = 4_096;
 
 /// Ephemeral events that could not be sent for this long are dropped.
-pub(super) const EPHEMERAL: Duration = Duration::from_secs(5);
+pub(super) const EPHEMERAL_TTL: Duration = Duration::from_secs(5);
 
 /// An event to send to a topic.
 #[derive(Debug, Clone)]
@@ -55,7 +55,7 @@ pub struct Outgoing {
 impl Outgoing {
     /// Why the event must not be sent, if there is a reason. It may have been queued for hours.
     fn too_late(&self, now: Instant, unix: u64) -> Option<&'static str> {
-        if self.is_ephemeral && now.saturating_duration_since(self.since) > EPHEMERAL {
+        if self.is_ephemeral && now.saturating_duration_since(self.since) > EPHEMERAL_TTL {
             Some("ephemeral too old")
         } else if self.way_out.bars(&self.event, unix).is_some() {
             Some("expired")
@@ -88,15 +88,15 @@ pub struct SendQueue {
     gossip_only: bool,
     /// The queue of the frame that [`Self::next`] returned last.
     pub(super) line: QueueKind,
-    pace: FrameRate,
+    rate_limit: FrameRate,
     load: LoadMeter,
 }
 
 impl SendQueue {
     pub fn new(now: Instant) -> Self {
         let (frames, whole_too) = (VecDeque::new(), VecDeque::new());
-        let (pace, load) = (FrameRate::new(now), LoadMeter::new(now));
-        Self { frames, whole_too, gossip_only: false, line: QueueKind::Frames, pace, load }
+        let (rate_limit, load) = (FrameRate::new(now), LoadMeter::new(now));
+        Self { frames, whole_too, gossip_only: false, line: QueueKind::Frames, rate_limit, load }
     }
 
     /// Whether no frame is pending.
@@ -159,10 +159,10 @@ impl SendQueue {
         while let Some(frame) = self.frames.front() {
             self.line = QueueKind::Frames;
             match frame {
-                Frame::Ids(bytes) => return Some((bytes.clone(), self.pace.next(now))),
+                Frame::Ids(bytes) => return Some((bytes.clone(), self.rate_limit.next(now))),
                 // Planned frames become outdated, too, while they wait for the rate limit or a neighbor.
                 Frame::Whole(event) if event.is_due(now, unix, &mut dropped) => {
-                    return Some((full_event(event), self.pace.next(now)));
+                    return Some((full_event(event), self.rate_limit.next(now)));
                 }
                 Frame::Whole(_) => {}
             }
@@ -171,7 +171,7 @@ impl SendQueue {
         while let Some(event) = self.whole_too.front() {
             self.line = QueueKind::WholeToo;
             if event.is_due(now, unix, &mut dropped) {
-                return Some((full_event(event), self.pace.next(now)));
+                return Some((full_event(event), self.rate_limit.next(now)));
             }
             self.whole_too.pop_front();
         }
@@ -181,7 +181,7 @@ impl SendQueue {
     /// Removes the frame that [`Self::next`] returned, because it was sent.
     pub fn sent(&mut self, now: Instant) {
         self.pop();
-        self.pace.record_sent(
+        self.rate_limit.record_sent(
             now,
             if self.line == QueueKind::WholeToo { GOSSIP_ONLY_COST } else { 1.0 },
         );
@@ -347,11 +347,11 @@ pub mod tests {
     #[test]
     fn the_rate_applies_after_a_burst() {
         let start = Instant::now();
-        let mut pace = FrameRate::new(start);
+        let mut rate_limit = FrameRate::new(start);
         let mut now = start;
         for _ in 0..(BURST as usize + 500) {
-            now = pace.next(now);
-            pace.record_sent(now, 1.0);
+            now = rate_limit.next(now);
+            rate_limit.record_sent(now, 1.0);
         }
         let took = now - start;
         assert!(

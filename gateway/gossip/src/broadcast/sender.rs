@@ -19,7 +19,7 @@ use super::send_queue::{ANNOUNCE_INTERVAL, Outgoing, SendQueue};
 use crate::topics::state::TopicState;
 
 /// Timeout of one broadcast. After it, gossip counts as stuck.
-const BROADCAST: Duration = Duration::from_secs(5);
+const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why sending ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl TopicSender {
             if at > Instant::now() {
                 tokio::time::sleep_until(at).await;
             }
-            match timeout(BROADCAST, frame_sink.send(bytes)).await {
+            match timeout(BROADCAST_TIMEOUT, frame_sink.send(bytes)).await {
                 Ok(Ok(())) => {
                     self.send_queue.sent(Instant::now());
                     sent.inc();
@@ -109,7 +109,9 @@ impl TopicSender {
                 }
                 Err(_) => {
                     self.dropped("broadcast timed out");
-                    tracing::warn!("gossip accepted no message for {BROADCAST:?}; rejoining");
+                    tracing::warn!(
+                        "gossip accepted no message for {BROADCAST_TIMEOUT:?}; rejoining"
+                    );
                     return SendError::Wedged;
                 }
             }
@@ -189,7 +191,7 @@ fn dropped(metrics: &Metrics, cause: &'static str) {
 mod tests {
     use super::{
         super::send_queue::{
-            EPHEMERAL, Frame, MAX_GOSSIP_ONLY_QUEUE, QUEUE, QueueKind, full_event,
+            EPHEMERAL_TTL, Frame, MAX_GOSSIP_ONLY_QUEUE, QUEUE, QueueKind, full_event,
             tests::{announced, event, tagged},
         },
         *,
@@ -225,7 +227,7 @@ mod tests {
             TopicSender::new(receiver, mpsc::channel(1).1, state.clone(), metrics.clone());
         queue.try_send(event(1, 500, false)).unwrap();
         let saying = LeftMeanwhile(state);
-        let _ = timeout(BROADCAST / 2, outbound.run(&saying)).await;
+        let _ = timeout(BROADCAST_TIMEOUT / 2, outbound.run(&saying)).await;
         assert!(outbound.send_queue.is_empty(), "it was sent");
         assert!(!metrics.render().contains("left"), "{}", metrics.render());
     }
@@ -238,7 +240,7 @@ mod tests {
         let before = Instant::now();
         let (old, stored) = (event(1, 500, true), event(2, 500, false));
         assert_eq!((old.since, stored.since), (before, before));
-        tokio::time::advance(EPHEMERAL * 2).await;
+        tokio::time::advance(EPHEMERAL_TTL * 2).await;
         let expired = tagged(3, 1, r#"["expiration","2"]"#, 500);
         for event in [old, stored.clone(), expired, event(4, 500, true)] {
             queue.try_send(event).unwrap();
@@ -274,7 +276,7 @@ mod tests {
         queue.try_send(event(1, 500, false)).unwrap();
         let started_at = Instant::now();
         assert_eq!(outbound.run(&Stuck).await, SendError::Wedged);
-        assert_eq!(started_at.elapsed().as_secs(), BROADCAST.as_secs());
+        assert_eq!(started_at.elapsed().as_secs(), BROADCAST_TIMEOUT.as_secs());
         assert_eq!(outbound.send_queue.frames.len(), 1, "the next subscription sends it");
     }
 

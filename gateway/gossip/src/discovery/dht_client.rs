@@ -28,7 +28,7 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Time between the starts of two operations. The answers to about 20 at once overflow the socket's buffer.
-const TURN: Duration = Duration::from_millis(10);
+const OPERATION_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reason that is given until the first attempt has ended.
 const NOT_TRIED_YET: &str = "the names of its bootstrap nodes (discovery.dht_bootstrap) are not resolved yet; \
@@ -50,7 +50,7 @@ impl DhtHandle {
     /// replaces this one.
     pub fn start(
         config: &DiscoveryConfig,
-        net: Arc<StackHandle>,
+        stack: Arc<StackHandle>,
         published: Published,
         tasks: &Tasks,
     ) -> Self {
@@ -58,7 +58,7 @@ impl DhtHandle {
         let names = names(config);
         let token = tasks.token().clone();
         tasks.spawn("dht", async move {
-            let building = build(names, &net, published, &ready);
+            let building = build(names, &stack, published, &ready);
             token.run_until_cancelled(building).await;
         });
         Self::new(client)
@@ -73,7 +73,7 @@ impl DhtHandle {
         let turn = {
             let mut next = self.next_turn.lock();
             let turn = Instant::now().max(*next);
-            *next = turn + TURN;
+            *next = turn + OPERATION_INTERVAL;
             turn
         };
         sleep_until(turn).await;
@@ -107,7 +107,7 @@ pub fn names(config: &DiscoveryConfig) -> Vec<String> {
 
 async fn build(
     names: Vec<String>,
-    net: &StackHandle,
+    stack: &StackHandle,
     published: Published,
     ready: &watch::Sender<Result<SharedDht, String>>,
 ) {
@@ -119,16 +119,15 @@ async fn build(
                 tracing::info!("the Mainline DHT client is ready");
                 drop(ready.send_replace(Ok(client.clone())));
                 return tokio::select! {
-                    () = add_to_endpoints(&client, net, published) => {}
+                    () = add_to_endpoints(&client, stack, published) => {}
                     never = client.stop_when_unused() => match never {},
                 };
             }
             Err(reason) => {
-                match std::mem::replace(&mut has_warned, true) {
-                    false => {
-                        tracing::warn!(reason, "Mainline DHT not available yet; retrying");
-                    }
-                    true => tracing::debug!(reason, "Mainline DHT not available yet"),
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(reason, "Mainline DHT not available yet; retrying");
+                } else {
+                    tracing::debug!(reason, "Mainline DHT not available yet")
                 }
                 drop(ready.send_replace(Err(reason)));
             }
@@ -139,13 +138,13 @@ async fn build(
 }
 
 /// Adds the address lookup to the endpoint, and to each one that replaces it.
-async fn add_to_endpoints(client: &SharedDht, net: &StackHandle, published: Published) {
-    let mut stacks = net.subscribe();
+async fn add_to_endpoints(client: &SharedDht, stack: &StackHandle, published: Published) {
+    let mut stacks = stack.subscribe();
     loop {
         {
             // Dropped before waiting, so that the old endpoint can close.
             let endpoint = stacks.borrow_and_update().endpoint.clone();
-            endpoint::add_dht(&endpoint, net.links(), client.clone(), published);
+            endpoint::add_dht(&endpoint, stack.links(), client.clone(), published);
         }
         if stacks.changed().await.is_err() {
             return;

@@ -54,7 +54,7 @@ const JOIN_TIMEOUT_HIGHER_ID: Duration = Duration::from_secs(7);
 const MAX_PENDING_JOINS: usize = 64;
 
 /// Timeout for dialing a peer that may be gone.
-pub const DIAL: Duration = Duration::from_secs(5);
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the peer to notice that the connection has closed, before we join again.
 pub const CLOSE_DELAY: Duration = Duration::from_millis(200);
 /// Minimum time between two retries with one peer. A random part of up to the same length is added, because
@@ -69,7 +69,7 @@ const MAX_TRACKED_PEERS: usize = 1_024;
 pub const QUEUE: usize = 32;
 
 /// Interval between checks for overdue joins.
-pub const CHECK: Duration = Duration::from_millis(500);
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Unanswered joins of one topic. Only decides; the caller provides the time and the neighbors.
 pub struct PendingJoins {
@@ -153,7 +153,7 @@ pub struct Joiner<'a> {
     /// Our own endpoint id.
     pub me: EndpointId,
     pub topic: TopicId,
-    pub net: &'a StackHandle,
+    pub stack: &'a StackHandle,
     pub sender: &'a GossipSender,
     pub state: &'a TopicState,
     pub retries: &'a mpsc::Sender<Unanswered>,
@@ -163,8 +163,8 @@ impl Joiner<'_> {
     /// Joins the peers that discovery finds, and neighbors that ask for it. Never returns.
     pub async fn run(&self, found: &mut mpsc::Receiver<Vec<EndpointId>>) -> Infallible {
         let mut asked = PendingJoins::new(self.me);
-        let mut requests = self.net.join_requests().subscribe();
-        let mut check = interval(CHECK);
+        let mut requests = self.stack.join_requests().subscribe();
+        let mut check = interval(CHECK_INTERVAL);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut connected = Vec::new();
         loop {
@@ -199,7 +199,7 @@ impl Joiner<'_> {
     fn request_joins(&self, asked: &PendingJoins, connected: &[EndpointId]) -> Vec<EndpointId> {
         let mut now = Vec::new();
         for peer in asked.since.keys() {
-            if let Some(connection) = self.net.links().gossip_connection(peer) {
+            if let Some(connection) = self.stack.links().gossip_connection(peer) {
                 if connected.contains(peer) {
                     join_requests::send(&connection, self.topic);
                 }
@@ -220,8 +220,8 @@ impl Joiner<'_> {
 
 /// Retries unanswered joins, in one task for all topics.
 pub struct JoinRetrier {
-    pub net: Arc<StackHandle>,
-    pub swarms: Arc<TopicRegistry>,
+    pub stack: Arc<StackHandle>,
+    pub registry: Arc<TopicRegistry>,
 }
 
 impl JoinRetrier {
@@ -265,7 +265,7 @@ impl JoinRetrier {
         before: Option<WeakConnectionHandle>,
     ) -> Option<WeakConnectionHandle> {
         let Unanswered { topic, peer, needed } = unanswered;
-        let entrances = self.swarms.handles();
+        let entrances = self.registry.handles();
         let is_neighbor = entrances.iter().any(|(state, _)| state.neighbors().contains(&peer));
         let mut open = before.and_then(|handle| handle.upgrade());
         open = open.filter(|connection| connection.close_reason().is_none());
@@ -273,12 +273,12 @@ impl JoinRetrier {
         if must_reconnect(needed, is_neighbor) {
             // The peer would answer over its newest connection, which it sees close. So this one goes, too.
             open.take().iter().for_each(|connection| connection.close(0u32.into(), AGAIN_REASON));
-            dial(&self.net, peer, DIAL).await?.close(0u32.into(), AGAIN_REASON);
+            dial(&self.stack, peer, DIAL_TIMEOUT).await?.close(0u32.into(), AGAIN_REASON);
             sleep(CLOSE_DELAY).await;
         }
         let connection = match open {
             Some(connection) => connection,
-            None => connect(&self.net, peer, DIAL).await?,
+            None => connect(&self.stack, peer, DIAL_TIMEOUT).await?,
         };
         if let Some((_, join)) = entrances.iter().find(|(state, _)| *state.name() == topic) {
             let _ = join.try_send(vec![peer]);
@@ -289,14 +289,14 @@ impl JoinRetrier {
 
 /// Opens a connection and hands it to gossip, so that both sides send over it. `None` when the peer is not
 /// reached in time.
-pub async fn connect(net: &StackHandle, peer: EndpointId, limit: Duration) -> Option<Connection> {
-    let new = dial(net, peer, limit).await?;
-    timeout(GOSSIP_CALL_TIMEOUT, net.gossip().handle_connection(new.clone())).await.ok()?.ok()?;
+pub async fn connect(stack: &StackHandle, peer: EndpointId, limit: Duration) -> Option<Connection> {
+    let new = dial(stack, peer, limit).await?;
+    timeout(GOSSIP_CALL_TIMEOUT, stack.gossip().handle_connection(new.clone())).await.ok()?.ok()?;
     Some(new)
 }
 
-async fn dial(net: &StackHandle, peer: EndpointId, limit: Duration) -> Option<Connection> {
-    timeout(limit, net.endpoint().connect(peer, iroh_gossip::ALPN)).await.ok()?.ok()
+async fn dial(stack: &StackHandle, peer: EndpointId, limit: Duration) -> Option<Connection> {
+    timeout(limit, stack.endpoint().connect(peer, iroh_gossip::ALPN)).await.ok()?.ok()
 }
 
 #[cfg(test)]

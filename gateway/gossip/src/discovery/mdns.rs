@@ -25,7 +25,7 @@ const MAX_SEEN: usize = 256;
 const QUERY_INTERVAL: Duration = Duration::from_secs(20);
 /// The same after a start or a change, so that there are neighbors within a second, and for how long.
 const FIRST_QUERY_INTERVAL: Duration = Duration::from_millis(500);
-const FIRST_QUERIES: Duration = Duration::from_secs(20);
+const FIRST_QUERIES_PERIOD: Duration = Duration::from_secs(20);
 /// Delay before another attempt to open the sockets.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -61,15 +61,15 @@ impl AddressLookup for Restartable {
 }
 
 /// Follows the mDNS announcements until shutdown.
-pub fn start(net: Arc<StackHandle>, service: &str, tasks: &Tasks) -> LocalPeers {
+pub fn start(stack: Arc<StackHandle>, service: &str, tasks: &Tasks) -> LocalPeers {
     let (seen, peers) = watch::channel(Ok(BTreeSet::new()));
     let (service, token) = (service.to_owned(), tasks.token().clone());
     tasks.spawn("mdns", async move {
-        let (id, lookup) = (net.endpoint().id(), Restartable::default());
-        let (mut stacks, mut changes) = (net.subscribe(), net.network_changes());
+        let (id, lookup) = (stack.endpoint().id(), Restartable::default());
+        let (mut stacks, mut changes) = (stack.subscribe(), stack.network_changes());
         let mut is_new_endpoint = true;
         loop {
-            if is_new_endpoint && let Ok(lookups) = net.endpoint().address_lookup() {
+            if is_new_endpoint && let Ok(lookups) = stack.endpoint().address_lookup() {
                 lookups.add(lookup.clone());
             }
             is_new_endpoint = tokio::select! {
@@ -96,7 +96,7 @@ async fn listen(id: EndpointId, service: &str, lookup: &Restartable, seen: &Seen
             lookup.replace(Some(mdns));
             let first_queries = async {
                 let _querying = builder(FIRST_QUERY_INTERVAL).advertise(false).build(id);
-                sleep(FIRST_QUERIES).await;
+                sleep(FIRST_QUERIES_PERIOD).await;
             };
             let listening = async {
                 while let Some(event) = events.next().await {

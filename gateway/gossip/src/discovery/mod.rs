@@ -87,9 +87,10 @@ impl Discovery {
                 asking.record_join(&self.state, "", &asked);
             }
             // The gateway of a link may be gone for good.
-            let delay = match self.configured.is_empty() {
-                true => rounds::backed_off_delay,
-                false => rounds::next_round_delay,
+            let delay = if self.configured.is_empty() {
+                rounds::backed_off_delay
+            } else {
+                rounds::next_round_delay
             };
             let next = wait_for_next_round(&self.state, delay, self.config.jitter_ms);
             asking.wait_recording(&self.state, next).await;
@@ -107,10 +108,8 @@ impl Discovery {
             {
                 asking.record_join(&self.state, &format!("found {}, ", peers.len()), &asked);
             }
-            let delay = match peers.is_empty() {
-                true => rounds::backed_off_delay,
-                false => rounds::next_round_delay,
-            };
+            let delay =
+                if peers.is_empty() { rounds::backed_off_delay } else { rounds::next_round_delay };
             let next = wait_for_next_round(&self.state, delay, self.config.jitter_ms);
             tokio::select! {
                 changed = local.changed() => if changed.is_err() { return },

@@ -30,14 +30,14 @@ use crate::{
 #[cfg(test)]
 pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// Dial timeout. A peer is dialed in every second round.
-const DIAL: Duration = Duration::from_millis(1_800);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// Concurrent dials, over all topics.
 const MAX_CONCURRENT_DIALS: usize = 32;
 
 /// Reconnects to lost neighbors, in one task for all topics.
 pub struct Reconnector {
-    pub net: Arc<StackHandle>,
-    pub swarms: Arc<TopicRegistry>,
+    pub stack: Arc<StackHandle>,
+    pub registry: Arc<TopicRegistry>,
     pub links: ConnectionTracker,
     /// Unanswered joins to retry.
     pub join_retries: mpsc::Sender<Unanswered>,
@@ -51,14 +51,14 @@ impl Reconnector {
 
     async fn run_loop(&self) {
         let (mut sought, mut attempts) = (BTreeSet::new(), FuturesUnordered::new());
-        let mut tick = pin!(self.net.next_tick());
+        let mut tick = pin!(self.stack.next_tick());
         loop {
             tokio::select! {
                 Some(peer) = attempts.next(), if !attempts.is_empty() => {
                     sought.remove(&peer);
                 }
                 () = &mut tick => {
-                    tick.set(self.net.next_tick());
+                    tick.set(self.stack.next_tick());
                     let mut lost = self.lost();
                     let chosen = choose(lost.keys().copied(), &sought, &mut rand::rng());
                     for peer in chosen {
@@ -77,7 +77,7 @@ impl Reconnector {
     /// The peers to dial now, each with the topics that have lost it.
     fn lost(&self) -> BTreeMap<EndpointId, Vec<TopicHandle>> {
         let mut lost: BTreeMap<_, Vec<TopicHandle>> = BTreeMap::new();
-        for (state, join) in self.swarms.handles() {
+        for (state, join) in self.registry.handles() {
             for peer in state.lost(|peer| self.links.is_lost(peer)) {
                 lost.entry(peer).or_default().push((state.clone(), join.clone()));
             }
@@ -89,7 +89,7 @@ impl Reconnector {
     async fn reconnect(&self, peer: EndpointId, topics: Vec<TopicHandle>) {
         // Another topic may have reconnected already.
         let is_reached = self.links.path(&peer).is_some()
-            || join_retry::connect(&self.net, peer, DIAL).await.is_some();
+            || join_retry::connect(&self.stack, peer, DIAL_TIMEOUT).await.is_some();
         if !is_reached {
             return;
         }

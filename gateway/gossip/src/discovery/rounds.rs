@@ -13,17 +13,17 @@ use super::advertisement::PeerAdvertisement;
 pub const LOW_NEIGHBORS: usize = 4;
 
 /// Delays between two rounds: without neighbors (at first, then, after a long time), with few, with enough.
-const JUST_ALONE: Duration = Duration::from_millis(250);
-const ALONE: Duration = Duration::from_millis(1_500);
-const LONG_ALONE: Duration = Duration::from_secs(5);
+const FIRST_ALONE_DELAY: Duration = Duration::from_millis(250);
+const ALONE_DELAY: Duration = Duration::from_millis(1_500);
+const LONG_ALONE_DELAY: Duration = Duration::from_secs(5);
 const DELAY_LOW: Duration = Duration::from_secs(15);
 const DELAY_ENOUGH: Duration = Duration::from_secs(30);
 
 /// Rounds are frequent up to this time, because two gateways that start together search before either has
 /// published a record.
-const JUST: Duration = Duration::from_secs(4);
+const FREQUENT_ROUNDS_PERIOD: Duration = Duration::from_secs(4);
 /// Rounds become rarer after this time without neighbors, because most empty topics stay empty.
-const LONG: Duration = Duration::from_secs(300);
+const RARE_ROUNDS_AFTER: Duration = Duration::from_secs(300);
 /// Methods that use the DHT back off after this time without neighbors, up to [`MAX_DELAY`]. Newcomers still
 /// find the record in the slot of the hour.
 const BACKOFF_AFTER: Duration = Duration::from_secs(120);
@@ -41,9 +41,9 @@ const EXPLORE_ONE_IN: u32 = 8;
 /// The delay until the next round, without jitter; shorter with fewer neighbors.
 pub fn next_round_delay(neighbors: usize, alone_for: Duration) -> Duration {
     match neighbors {
-        0 if alone_for < JUST => JUST_ALONE,
-        0 if alone_for > LONG => LONG_ALONE,
-        0 => ALONE,
+        0 if alone_for < FREQUENT_ROUNDS_PERIOD => FIRST_ALONE_DELAY,
+        0 if alone_for > RARE_ROUNDS_AFTER => LONG_ALONE_DELAY,
+        0 => ALONE_DELAY,
         _ if neighbors < LOW_NEIGHBORS => DELAY_LOW,
         _ => DELAY_ENOUGH,
     }
@@ -52,7 +52,7 @@ pub fn next_round_delay(neighbors: usize, alone_for: Duration) -> Duration {
 /// Like [`next_round_delay`], but grows with the time in which nothing has changed.
 pub fn backed_off_delay(neighbors: usize, unchanged_for: Duration) -> Duration {
     match unchanged_for.checked_sub(BACKOFF_AFTER) {
-        Some(beyond) if neighbors == 0 => (ALONE + beyond / 4).min(MAX_DELAY),
+        Some(beyond) if neighbors == 0 => (ALONE_DELAY + beyond / 4).min(MAX_DELAY),
         _ => next_round_delay(neighbors, unchanged_for),
     }
 }
@@ -87,14 +87,16 @@ impl RoundStatus {
 
     /// Whether rounds are too rare for the slots of single minutes.
     pub fn is_idle(self) -> bool {
-        self.neighbors == 0 && self.unchanged_for > LONG
+        self.neighbors == 0 && self.unchanged_for > RARE_ROUNDS_AFTER
     }
 
     /// Whether this round reads the DHT.
     pub fn should_look_up(self, random: &mut impl Rng) -> bool {
         match self.neighbors {
             0 => true,
-            1..LOW_NEIGHBORS => self.unchanged_for < LONG || random.random_ratio(1, EXPLORE_ONE_IN),
+            1..LOW_NEIGHBORS => {
+                self.unchanged_for < RARE_ROUNDS_AFTER || random.random_ratio(1, EXPLORE_ONE_IN)
+            }
             _ => self.is_elected,
         }
     }
@@ -194,7 +196,8 @@ mod tests {
         let just = Duration::ZERO;
         let pauses = [0, 1, LOW_NEIGHBORS].map(|neighbors| next_round_delay(neighbors, just));
         assert!(pauses.is_sorted() && pauses[0] < Duration::from_secs(1), "{pauses:?}");
-        let alone = [just, JUST, LONG * 2].map(|alone_for| next_round_delay(0, alone_for));
+        let alone = [just, FREQUENT_ROUNDS_PERIOD, RARE_ROUNDS_AFTER * 2]
+            .map(|alone_for| next_round_delay(0, alone_for));
         assert!(alone.is_sorted() && alone[0] < alone[2], "{alone:?}");
     }
 

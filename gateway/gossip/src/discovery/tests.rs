@@ -119,9 +119,9 @@ async fn dht_operations_use_the_configured_timeout_and_retries() {
 async fn records_per_minute_limits_the_peers_of_one_slot() {
     let nets = [(); 2].map(|()| Testnet::builder(5).build().unwrap());
     let mut writers = Vec::new();
-    for (seed, net) in (2..).zip(&nets) {
+    for (seed, testnet) in (2..).zip(&nets) {
         let writer = discovery(seed, DiscoveryConfig::default());
-        let dht = client(&net.bootstrap);
+        let dht = client(&testnet.bootstrap);
         assert!(dht.client().await.unwrap().bootstrapped().await);
         assert!(DhtSearch::new(&writer, &dht).publish(SLOT).await);
         writers.push(writer.id);
@@ -140,10 +140,10 @@ async fn records_per_minute_limits_the_peers_of_one_slot() {
 /// Gateways that start together overwrite each other's records, and the last one has read none of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_without_neighbors_republishes_an_overwritten_record() {
-    let net = Testnet::builder(5).build().unwrap();
+    let testnet = Testnet::builder(5).build().unwrap();
     let (first, last) =
         (discovery(1, DiscoveryConfig::default()), discovery(2, DiscoveryConfig::default()));
-    let clients = [(); 2].map(|()| client(&net.bootstrap));
+    let clients = [(); 2].map(|()| client(&testnet.bootstrap));
     for client in &clients {
         assert!(client.client().await.unwrap().bootstrapped().await);
     }

@@ -28,13 +28,13 @@ const MAX_TRACKED_INBOUND: usize = 512;
 const SERVE_QUEUE_LEN: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// While dialing, the time between two checks for a connection from the peer.
-const INBOUND_CHECK: Duration = Duration::from_millis(500);
+const INBOUND_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A peer that connects this long after we did has lost our connection, and did not just dial at the same time.
 const REPLACED_AFTER: Duration = Duration::from_secs(3);
 
 /// Connections to peers, shared by all topics.
 pub struct ConnectionPool {
-    net: Arc<StackHandle>,
+    stack: Arc<StackHandle>,
     kept: Mutex<HashMap<EndpointId, PoolState>>,
     /// The newest connection that each peer opened, and when.
     inbound: Mutex<HashMap<EndpointId, (WeakConnectionHandle, Instant)>>,
@@ -77,9 +77,9 @@ struct PoolState {
 
 impl ConnectionPool {
     /// The receiver gets every connection that we open, so that the server can serve the peer's requests.
-    pub fn new(net: Arc<StackHandle>) -> (Self, mpsc::Receiver<OutboundConnection>) {
+    pub fn new(stack: Arc<StackHandle>) -> (Self, mpsc::Receiver<OutboundConnection>) {
         let (opened, queue) = mpsc::channel(SERVE_QUEUE_LEN);
-        (Self { net, kept: Mutex::default(), inbound: Mutex::default(), opened }, queue)
+        (Self { stack, kept: Mutex::default(), inbound: Mutex::default(), opened }, queue)
     }
 
     /// Records a connection that a peer opened.
@@ -98,7 +98,7 @@ impl ConnectionPool {
     pub async fn connect(&self, peer: EndpointId) -> Result<Connection, String> {
         let line = self.line(peer);
         let dial = async {
-            let endpoint = self.net.endpoint();
+            let endpoint = self.stack.endpoint();
             let connect = timeout(CONNECT_TIMEOUT, endpoint.connect(peer, SYNC_ALPN));
             tokio::select! {
                 biased;
@@ -123,7 +123,7 @@ impl ConnectionPool {
             if let Some((connection, since)) = self.find_inbound(peer) {
                 return Held { connection, since, _over: None };
             }
-            tokio::time::sleep(INBOUND_CHECK).await;
+            tokio::time::sleep(INBOUND_CHECK_INTERVAL).await;
         }
     }
 

@@ -35,7 +35,7 @@ const MAX_UNSTORED: usize = 320;
 const SMALL: usize = 256 << 10;
 
 /// How long reconciliations leave the events of a fetch to it.
-const CLAIM: Duration = Duration::from_secs(1);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a fetch leaves announced events to reconciliations that are fetching them.
 const CLAIM_WAIT: Duration = Duration::from_secs(2);
 
@@ -108,10 +108,7 @@ impl AnnouncementFetcher {
                     let waits = answer.bytes > SMALL
                         || early + count > MAX_UNSTORED
                         || self.state.has_gossip_only_neighbor();
-                    match waits {
-                        true => count = 0,
-                        false => schedule.answered(&mut job),
-                    }
+                    if waits { count = 0 } else { schedule.answered(&mut job) }
                     early += count;
                     storing.push(answer.stored(job).map(move |job| (job, count)));
                 }
@@ -147,7 +144,8 @@ impl AnnouncementFetcher {
         }
         // Events that a reconciliation is fetching are checked again later.
         let (mut wanted, mut others) = (job.wanted().into_iter(), Vec::new());
-        let claim = self.state.claims.take(&mut wanted, &mut others, MAX_IDS, CLAIM, CLAIM_WAIT);
+        let claim =
+            self.state.claims.take(&mut wanted, &mut others, MAX_IDS, CLAIM_TIMEOUT, CLAIM_WAIT);
         let wanted = claim.ids.clone();
         answer = Answer { _claim: Some(claim), ..Answer::default() };
         if wanted.is_empty() {
@@ -221,7 +219,7 @@ impl AnnouncementFetcher {
         let copy = self.rebroadcaster.should_rebroadcast(&event).then(|| event.clone());
         let outcome = self.ingest.submit(Candidate { event, origin, target }).await;
         if let Some(event) = copy
-            && matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_))
+            && matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_))
         {
             self.rebroadcaster.send(event.into()).await;
         }

@@ -34,7 +34,7 @@ pub enum TransferDirection {
 
 struct PeerRecord {
     violations: u32,
-    first_lie: Instant,
+    first_violation: Instant,
     banned_until: Option<Instant>,
     out: LeakyBucket,
     into: LeakyBucket,
@@ -59,11 +59,11 @@ impl PeerReputation {
         let now = Instant::now();
         let mut peers = self.lock();
         let record = record(&mut peers, peer, now);
-        if now.saturating_duration_since(record.first_lie) > BAN_WINDOW {
+        if now.saturating_duration_since(record.first_violation) > BAN_WINDOW {
             record.violations = 0;
         }
         if record.violations == 0 {
-            record.first_lie = now;
+            record.first_violation = now;
         }
         record.violations += 1;
         if record.violations >= MAX_VIOLATIONS {
@@ -126,7 +126,7 @@ fn record(
     }
     let record = peers.entry(peer).or_insert_with(|| PeerRecord {
         violations: 0,
-        first_lie: now,
+        first_violation: now,
         banned_until: None,
         out: LeakyBucket::new(now),
         into: LeakyBucket::new(now),

@@ -16,7 +16,7 @@ use crate::topics::state::TopicState;
 /// Size of the read buffer. Each read locks the connection.
 const READ: usize = 32 * 1024;
 /// How long a request or response may go without progress.
-pub const STALLED: Duration = Duration::from_secs(10);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One item of a response.
 pub enum ResponseItem {
@@ -28,7 +28,7 @@ pub enum ResponseItem {
 }
 
 /// How long to wait for a new stream. The peer limits their number, so another may have to end first.
-const OPENING: Duration = Duration::from_secs(60);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens a stream for a request about a topic.
 ///
@@ -39,7 +39,7 @@ pub async fn open(
     topic: &TopicState,
     connection: &Connection,
 ) -> Result<(SendStream, RecvStream), String> {
-    let opened = timeout(OPENING, topic.open(connection)).await;
+    let opened = timeout(OPEN_TIMEOUT, topic.open(connection)).await;
     opened.unwrap_or_else(|_| Err("timed out while opening a stream".to_owned()))
 }
 
@@ -58,7 +58,7 @@ pub async fn send_request(
         send.finish().map_err(|e| e.to_string())?;
         Ok(receive)
     };
-    timeout(STALLED, sending).await.unwrap_or_else(|_| Err("stalled".to_owned()))
+    timeout(STALL_TIMEOUT, sending).await.unwrap_or_else(|_| Err("stalled".to_owned()))
 }
 
 /// Reads the items of a response until its end or the first error. Larger events than `max` are skipped, but
@@ -71,7 +71,7 @@ pub fn pieces(
     let answer = BufReader::with_capacity(READ, answer);
     stream::unfold(Some((answer, wanted, 0)), move |state| async move {
         let (mut answer, mut wanted, received) = state?;
-        let piece = match timeout(STALLED, next(&mut answer, &mut wanted, max)).await {
+        let piece = match timeout(STALL_TIMEOUT, next(&mut answer, &mut wanted, max)).await {
             Ok(piece) => piece,
             Err(_) => Err(WireError::Io(io::ErrorKind::TimedOut.into())),
         };

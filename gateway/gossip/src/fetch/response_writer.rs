@@ -15,7 +15,7 @@ use super::{
 };
 
 /// How long a peer may read nothing of a response.
-const STALLED: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Buffers this much of a response before writing it, because each write locks the connection.
 const WRITE_CHUNK: usize = 32 * 1024;
 /// After this time a response is cut short, so that a peer on a slow link can keep what it received.
@@ -84,7 +84,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<'_, W> {
         let mut rest = self.gathered.as_slice();
         while !rest.is_empty() {
             let written =
-                timeout(STALLED, self.send.write(rest)).await.map_err(io::Error::from)??;
+                timeout(STALL_TIMEOUT, self.send.write(rest)).await.map_err(io::Error::from)??;
             rest = match rest.get(written..) {
                 Some(rest) if written > 0 => rest,
                 _ => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),

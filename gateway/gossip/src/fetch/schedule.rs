@@ -33,7 +33,7 @@ const MAX_NEW_PER_PEER: usize = 64;
 const RETRIES: usize = 256;
 /// Ids of one topic that are being fetched. Beyond that, the oldest retries are dropped.
 const MAX_IDS_IN_FLIGHT: usize = 20_000;
-/// Recently refused ids, which are not fetched again.
+/// Recently refused ids are not fetched again: at most this many, and at least half as many.
 const REFUSED: usize = 8_192;
 /// Delays before the second, third, … attempt. The peer that announced an event may still be fetching it, and
 /// so may the peer before it.
@@ -154,7 +154,10 @@ impl FetchRequest {
             }
             Outcome::Forged(_) => return self.exclude_peer_for(id),
             Outcome::Refused(_) | Outcome::Shadowed => self.refused.push(id),
-            Outcome::Stored(_) | Outcome::Joined(_) | Outcome::Duplicate | Outcome::Passed => {}
+            Outcome::Stored(_)
+            | Outcome::AddedToTopic(_)
+            | Outcome::Duplicate
+            | Outcome::Ephemeral => {}
         }
         self.settled.insert(id);
     }

@@ -44,9 +44,9 @@ const REQUESTS_PER_CONNECTION: usize = 4;
 /// Bytes of the peer's quota that each requested id uses up.
 const ID_COST: usize = 64;
 /// A connection without traffic for this long is closed.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a request and its response together.
-const REQUEST: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Events read from the store at a time, for a fetch and for a take.
 const CHUNK: usize = 32;
 const CHUNK_TAKEN: usize = 64;
@@ -187,7 +187,7 @@ impl Shared {
         loop {
             tokio::select! {
                 Some(()) = answers.next(), if !answers.is_empty() => {}
-                stream = timeout(IDLE, connection.accept_bi()),
+                stream = timeout(IDLE_TIMEOUT, connection.accept_bi()),
                     if answers.len() < STREAMS_PER_CONNECTION =>
                 {
                     match stream {
@@ -218,7 +218,7 @@ impl Shared {
     ) {
         let peer = connection.remote_id();
         let from = (peer, turns);
-        let result = match timeout(REQUEST, wire::read_type(&mut receive)).await {
+        let result = match timeout(REQUEST_TIMEOUT, wire::read_type(&mut receive)).await {
             Ok(Ok(wire::PRIVATE)) => self.private(connection, turns, &mut send, &mut receive).await,
             Ok(Ok(kind)) => self.public(from, kind, &mut send, &mut receive).await,
             Ok(Err(error)) => Err(error),
@@ -256,8 +256,9 @@ impl Shared {
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<Served, WireError> {
-        let topic =
-            timeout(REQUEST, wire::read_topic(receive)).await.map_err(|_| timeout_error())??;
+        let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
+            .await
+            .map_err(|_| timeout_error())??;
         let is_ours = self.joined.contains(topic.as_str());
         self.request(from, kind, &topic, is_ours, send, receive).await?;
         Ok(Served::Yes)
@@ -285,15 +286,19 @@ impl Shared {
             };
         let name = &private_topic.topic().name;
         let mut kind = [0];
-        match timeout(REQUEST, receive.read(&mut kind)).await.map_err(|_| timeout_error())? {
+        match timeout(REQUEST_TIMEOUT, receive.read(&mut kind))
+            .await
+            .map_err(|_| timeout_error())?
+        {
             Ok(Some(1)) => {}
             // The peer wanted only the handshake.
             Ok(_) => return Ok(Served::Yes),
             Err(error) => return Err(WireError::Io(io::Error::other(error))),
         }
         let kind = wire::read_type(&mut &kind[..]).await?;
-        let topic =
-            timeout(REQUEST, wire::read_topic(receive)).await.map_err(|_| timeout_error())??;
+        let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
+            .await
+            .map_err(|_| timeout_error())??;
         if kind == wire::PRIVATE || topic != *name {
             return Err(WireError::Malformed("the topic is not that of the stream"));
         }
@@ -326,7 +331,7 @@ impl Shared {
             kind => {
                 let turns = if kind == wire::TAKE { &turns.takes } else { &turns.fetches };
                 let answer = self.answer((peer, turns), kind, topic, is_ours, send, receive);
-                timeout(REQUEST, answer).await.unwrap_or_else(|_| Err(timeout_error()))
+                timeout(REQUEST_TIMEOUT, answer).await.unwrap_or_else(|_| Err(timeout_error()))
             }
         }
     }

@@ -38,7 +38,7 @@ const MIN_RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
 /// Includes the time for the sender's proofs of work.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after a gift wrap that brought nothing new, or an offer that lacks the demanded work.
-const PENALTY: Duration = Duration::from_secs(1);
+const PENALTY_DELAY: Duration = Duration::from_secs(1);
 /// Closes the connection at this count, because one proof of work admits the same gift wrap repeatedly.
 const MAX_USELESS_WRAPS: u8 = 3;
 /// Gift wraps are backdated by up to two days (NIP-59), and retried for seven.
@@ -131,10 +131,10 @@ impl Receiver {
                 receive.read_exact(&mut json).await.ok()?;
                 if let Err(answer) = self.store(offer, json).await {
                     (reply, useless) = (answer, useless + 1);
-                    sleep(PENALTY).await;
+                    sleep(PENALTY_DELAY).await;
                 }
             } else if was_denied {
-                sleep(PENALTY).await;
+                sleep(PENALTY_DELAY).await;
             }
             was_denied = reply != InboxReply::Accepted;
             send.write_all(&reply.encode()).await.ok()?;

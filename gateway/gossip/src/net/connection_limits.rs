@@ -30,7 +30,7 @@ const MAX_INBOUND: usize = 100 * ACTIVE_VIEW_CAPACITY;
 /// Per peer: the one in use, and its predecessor, which may still hold unread messages.
 const MAX_INBOUND_PER_PEER: usize = 2;
 /// After this time, a connection with a peer that is not a neighbor counts as unused.
-const UNUSED: Duration = Duration::from_secs(60);
+const UNUSED_AFTER: Duration = Duration::from_secs(60);
 
 /// Permits for connections. Cheap to clone.
 #[derive(Clone)]
@@ -112,7 +112,7 @@ impl InboundConnections {
         let of_peer = |guest: &&u64| self.open[*guest].peer == peer;
         let before = self.open.keys().rev().filter(of_peer).skip(MAX_INBOUND_PER_PEER - 1);
         let unused = self.open.iter().filter(|(_, guest)| {
-            now.saturating_duration_since(guest.since) >= UNUSED && !is_neighbor(&guest.peer)
+            now.saturating_duration_since(guest.since) >= UNUSED_AFTER && !is_neighbor(&guest.peer)
         });
         let mut close: BTreeSet<u64> =
             before.chain(unused.map(|(number, _)| number)).copied().collect();
@@ -135,19 +135,19 @@ impl InboundConnections {
 /// Limits the connections that iroh-gossip's own handler gets, which accepts all of them.
 pub struct GossipAcceptor {
     gossip: Gossip,
-    swarms: Arc<TopicRegistry>,
+    registry: Arc<TopicRegistry>,
     inbound: Mutex<(InboundConnections, HashMap<u64, WeakConnectionHandle>)>,
 }
 
 impl GossipAcceptor {
-    pub fn new(gossip: Gossip, swarms: Arc<TopicRegistry>) -> Self {
-        Self { gossip, swarms, inbound: Mutex::default() }
+    pub fn new(gossip: Gossip, registry: Arc<TopicRegistry>) -> Self {
+        Self { gossip, registry, inbound: Mutex::default() }
     }
 
     /// Returns the number of the connection, and the connections that it replaces.
     fn add(&self, connection: &Connection) -> Option<(u64, Vec<Connection>)> {
         let neighbors: HashSet<_> =
-            self.swarms.handles().iter().flat_map(|(state, _)| state.neighbors()).collect();
+            self.registry.handles().iter().flat_map(|(state, _)| state.neighbors()).collect();
         let mut inbound = self.inbound.lock();
         let (inbound, handles) = &mut *inbound;
         let is_neighbor = |peer: &EndpointId| neighbors.contains(peer);
@@ -238,13 +238,13 @@ mod tests {
         assert_eq!(enter(1, Duration::ZERO), Some(vec![]));
         assert_eq!(enter(0, Duration::ZERO), Some(vec![]));
         assert_eq!(enter(0, Duration::ZERO), Some(vec![1]), "two per peer");
-        assert_eq!(enter(3, UNUSED), Some(vec![2]), "unused");
+        assert_eq!(enter(3, UNUSED_AFTER), Some(vec![2]), "unused");
         // Now the neighbor's two connections and the last one are left.
         for n in 4..MAX_INBOUND as u64 + 1 {
-            assert_eq!(enter(n, UNUSED), Some(vec![]), "{n}");
+            assert_eq!(enter(n, UNUSED_AFTER), Some(vec![]), "{n}");
         }
         assert_eq!(
-            enter(1_000, UNUSED),
+            enter(1_000, UNUSED_AFTER),
             Some(vec![5]),
             "the oldest one whose peer is not a neighbor"
         );

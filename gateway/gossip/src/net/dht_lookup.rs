@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     fn client(nets: &[&Testnet]) -> SharedDht {
-        let nodes = nets.iter().flat_map(|net| &net.bootstrap);
+        let nodes = nets.iter().flat_map(|testnet| &testnet.bootstrap);
         SharedDht::new(nodes.map(|node| node.parse().unwrap()).collect())
     }
 
@@ -161,8 +161,8 @@ mod tests {
         let lookup = DhtLookup::new(reader, SecretKey::generate(), AddrFilter::unfiltered());
         for stale in [0, 1] {
             let key = SecretKey::generate();
-            for (net, port) in [(stale, 1), (1 - stale, 2)] {
-                put(&client(&[&nets[net]]), encode(&key, at(port)).unwrap()).await.unwrap();
+            for (index, port) in [(stale, 1), (1 - stale, 2)] {
+                put(&client(&[&nets[index]]), encode(&key, at(port)).unwrap()).await.unwrap();
             }
             let found = ports(&lookup, key.public()).await;
             assert!(found == [2] || found == [1, 2], "{found:?}");
@@ -171,8 +171,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_unchanged_record_is_published_again_after_an_hour() {
-        let net = Testnet::builder(3).build().unwrap();
-        let (dht, start) = (client(&[&net]), Instant::now());
+        let testnet = Testnet::builder(3).build().unwrap();
+        let (dht, start) = (client(&[&testnet]), Instant::now());
         let (_record, changes) = watch::channel(encode(&SecretKey::generate(), at(1)));
         let checks = Cell::new(0);
         let clock = || {

@@ -23,7 +23,7 @@ use crate::{
     config::{DiscoveryConfig, EndpointConfig, IrohRelays},
 };
 
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Limits on unread data, in bytes: per connection, and per stream. The library's default is unlimited.
 const RECEIVE_WINDOW: u32 = 4 << 20;
@@ -48,7 +48,7 @@ pub async fn bind(
 ) -> Result<Endpoint, GossipError> {
     let transport = QuicTransportConfig::builder()
         .max_idle_timeout(Some(VarInt::from_u32(config.idle_timeout_s * 1_000).into()))
-        .keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .receive_window(VarInt::from_u32(RECEIVE_WINDOW))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .max_concurrent_bidi_streams(VarInt::from_u32(BIDI_STREAMS))

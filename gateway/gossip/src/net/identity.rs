@@ -133,10 +133,7 @@ mod tests {
             self.secrets.get(name)
         }
         fn set<'a>(&'a self, name: &'a str, secret: Secret) -> Answer<'a, ()> {
-            match self.forgetful {
-                true => Box::pin(async { Ok(()) }),
-                false => self.secrets.set(name, secret),
-            }
+            if self.forgetful { Box::pin(async { Ok(()) }) } else { self.secrets.set(name, secret) }
         }
         fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
             self.secrets.delete(name)

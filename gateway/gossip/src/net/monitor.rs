@@ -42,7 +42,7 @@ const SLEEP_S: u64 = 15;
 
 /// Watches the interfaces, the clock and all connections.
 pub struct NetworkMonitor {
-    net: Arc<StackHandle>,
+    stack: Arc<StackHandle>,
     topics: Arc<TopicRegistry>,
     /// By the stable id of each open connection.
     activity: HashMap<usize, Activity>,
@@ -67,19 +67,20 @@ struct Activity {
 }
 
 impl NetworkMonitor {
-    pub fn new(net: Arc<StackHandle>, topics: Arc<TopicRegistry>) -> Self {
+    pub fn new(stack: Arc<StackHandle>, topics: Arc<TopicRegistry>) -> Self {
         let (activity, unconnected) = Default::default();
-        Self { net, topics, activity, changed_at: None, probed_at: None, unconnected }
+        Self { stack, topics, activity, changed_at: None, probed_at: None, unconnected }
     }
 
     /// Runs until shutdown. An endpoint on loopback does not depend on the interfaces.
     pub async fn run(mut self, is_on_loopback: bool, token: CancellationToken) {
-        let monitor = match is_on_loopback {
-            true => None,
-            false => netmon::Monitor::new()
+        let monitor = if is_on_loopback {
+            None
+        } else {
+            netmon::Monitor::new()
                 .await
                 .inspect_err(|error| tracing::warn!(%error, "cannot watch the network interfaces"))
-                .ok(),
+                .ok()
         };
         let states = monitor.as_ref().map(|monitor| monitor.interface_state().stream());
         let mut states = stream::iter(states).flatten().map(routing).fuse();
@@ -103,7 +104,7 @@ impl NetworkMonitor {
                     if self.check() {
                         sleep(NEIGHBOR_DOWN_DELAY).await;
                     }
-                    self.net.tick();
+                    self.stack.tick();
                 }
             }
         }
@@ -112,8 +113,8 @@ impl NetworkMonitor {
     fn changed(&mut self, what: &str) {
         tracing::info!("{what}; searching for peers");
         (self.changed_at, self.probed_at) = (Some(Instant::now()), None);
-        probe(&self.net.links().connections());
-        self.net.network_changed();
+        probe(&self.stack.links().connections());
+        self.stack.network_changed();
         self.topics.each(|topic| topic.state.search.restart());
     }
 
@@ -144,13 +145,13 @@ impl NetworkMonitor {
 
     /// Bytes that gossip has sent to all peers.
     fn gossiped(&self) -> u64 {
-        let gossip = self.net.gossip();
+        let gossip = self.stack.gossip();
         gossip.metrics().msgs_data_sent_size.get() + gossip.metrics().msgs_ctrl_sent_size.get()
     }
 
     /// Returns whether it has closed a connection as lost.
     fn check(&mut self) -> bool {
-        let links = self.net.links().clone();
+        let links = self.stack.links().clone();
         let connections = links.connections();
         let now = self.sample(&connections);
         let topics = self.topics.handles();
@@ -212,7 +213,7 @@ impl NetworkMonitor {
         // iroh-gossip does not report the end of a connection after the peer has left one of several topics.
         // A join makes it dial, and then it either has this neighbor again or drops it.
         for (peer, _) in self.unconnected.iter().filter(|(_, checks)| **checks == 2) {
-            self.net.join_requests().deliver(JoinRequest { peer: *peer, topic: None });
+            self.stack.join_requests().deliver(JoinRequest { peer: *peer, topic: None });
         }
         has_closed
     }

@@ -26,7 +26,7 @@ const OUTSIDE: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
 
 /// Keeps the port mapping up to date.
 pub struct PortMapping {
-    pub net: Arc<StackHandle>,
+    pub stack: Arc<StackHandle>,
     /// `endpoint.external_addresses`: published regardless of the router.
     pub configured: Vec<SocketAddr>,
     /// Its nodes report our public address.
@@ -42,7 +42,7 @@ impl PortMapping {
     }
 
     async fn renew_loop(&self, client: &mut Client) {
-        let (mut outside, mut stacks) = (client.watch_external_address(), self.net.subscribe());
+        let (mut outside, mut stacks) = (client.watch_external_address(), self.stack.subscribe());
         let (mut published, mut here) = (None, local_address());
         // The DHT is asked only once per interval. Sooner, it would repeat its last answer.
         let (mut seen, mut is_due) = (ExternalAddress::default(), true);
@@ -81,7 +81,7 @@ impl PortMapping {
 
     /// Replaces the published external address `before` by `now`.
     async fn update_addresses(&self, before: Option<SocketAddr>, now: Option<SocketAddr>) {
-        let endpoint = self.net.endpoint();
+        let endpoint = self.stack.endpoint();
         match now {
             Some(address) if before != now => {
                 tracing::info!(%address, "port mapping active");

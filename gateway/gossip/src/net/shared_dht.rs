@@ -155,8 +155,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_unused_client_stops_and_starts_again_without_the_bootstrap_node() {
-        let net = Testnet::builder(5).build().unwrap();
-        let entry = Dht::builder().server_mode().bootstrap(&net.bootstrap).port(0).build();
+        let testnet = Testnet::builder(5).build().unwrap();
+        let entry = Dht::builder().server_mode().bootstrap(&testnet.bootstrap).port(0).build();
         let entry = entry.unwrap().as_async();
         assert!(entry.bootstrapped().await);
         let entry_port = entry.info().await.local_addr().port();

@@ -167,10 +167,10 @@ impl StackBuilder {
 /// Monitors the stack, and replaces it after a failure.
 pub struct StackSupervisor {
     pub plan: StackBuilder,
-    pub net: Arc<StackHandle>,
+    pub handle: Arc<StackHandle>,
     pub servers: (SyncServer, DirectoryServer),
     /// Tells which peers are neighbors, because their connections are kept.
-    pub swarms: Arc<TopicRegistry>,
+    pub registry: Arc<TopicRegistry>,
     pub health: Arc<StackHealth>,
     pub metrics: Arc<Metrics>,
     router: Mutex<Router>,
@@ -180,15 +180,15 @@ impl StackSupervisor {
     /// Starts the router, so that peers can connect.
     pub fn new(
         plan: StackBuilder,
-        net: Arc<StackHandle>,
+        handle: Arc<StackHandle>,
         servers: (SyncServer, DirectoryServer),
-        swarms: Arc<TopicRegistry>,
+        registry: Arc<TopicRegistry>,
         health: Arc<StackHealth>,
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
-        let stack = net.stack.borrow().clone();
-        let router = Mutex::new(route(&stack, &servers, &swarms));
-        Arc::new(Self { plan, net, servers, swarms, health, metrics, router })
+        let stack = handle.stack.borrow().clone();
+        let router = Mutex::new(route(&stack, &servers, &registry));
+        Arc::new(Self { plan, handle, servers, registry, health, metrics, router })
     }
 
     /// The current router.
@@ -205,8 +205,8 @@ impl StackSupervisor {
         let mut pause = MIN_BACKOFF;
         let mut tried: Option<Instant> = None;
         loop {
-            self.net.next_tick().await;
-            if self.router().is_shutdown() || self.net.endpoint().is_closed() {
+            self.handle.next_tick().await;
+            if self.router().is_shutdown() || self.handle.endpoint().is_closed() {
                 self.health.router_ended();
             }
             let Some(problem) = self.health.problem().or_else(|| self.displaced()) else {
@@ -235,12 +235,12 @@ impl StackSupervisor {
     /// the port may still have been in use when the stack was replaced.
     fn displaced(&self) -> Option<&'static str> {
         let wanted = self.plan.endpoint.bind.port();
-        let at = self.net.stack.borrow().at.map(|at| at.port());
+        let at = self.handle.stack.borrow().at.map(|at| at.port());
         (wanted != 0 && at.is_some_and(|at| at != wanted)).then_some(WRONG_PORT)
     }
 
     async fn rebuild(&self) -> Result<(), GossipError> {
-        let old = self.net.stack.borrow().clone();
+        let old = self.handle.stack.borrow().clone();
         // Closes the endpoint directly, because the router would first ask gossip to stop, which may not
         // respond. Without the endpoint, the router stops by itself.
         let _ = timeout(STOP_TIMEOUT, old.endpoint.close()).await;
@@ -248,9 +248,9 @@ impl StackSupervisor {
         let at = fixed.or(old.at);
         drop(old);
         let stack = self.plan.build_again(at).await?;
-        *self.lock() = route(&stack, &self.servers, &self.swarms);
+        *self.lock() = route(&stack, &self.servers, &self.registry);
         self.health.rebuilt();
-        self.net.stack.send_replace(stack);
+        self.handle.stack.send_replace(stack);
         Ok(())
     }
 
@@ -262,10 +262,10 @@ impl StackSupervisor {
 fn route(
     stack: &IrohStack,
     (sync, directory): &(SyncServer, DirectoryServer),
-    swarms: &Arc<TopicRegistry>,
+    registry: &Arc<TopicRegistry>,
 ) -> Router {
     Router::builder(stack.endpoint.clone())
-        .accept(iroh_gossip::ALPN, GossipAcceptor::new(stack.gossip.clone(), swarms.clone()))
+        .accept(iroh_gossip::ALPN, GossipAcceptor::new(stack.gossip.clone(), registry.clone()))
         .accept(SYNC_ALPN, sync.clone())
         .accept(DIRECTORY_ALPN, directory.clone())
         .spawn()

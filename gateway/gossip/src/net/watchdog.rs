@@ -28,12 +28,12 @@ const STUCK_AFTER: u32 = 7;
 /// A peer that reads extends its flow control window long before it has received this many bytes.
 const UNREAD_BYTES: u64 = 512 << 10;
 /// A peer that blocks gossip twice within this time is banned for as long.
-const BAN: Duration = Duration::from_secs(600);
+const BAN_TIME: Duration = Duration::from_secs(600);
 /// Subscribing to this topic makes an idle actor run its loop. It has no peers.
 const PROBE: TopicId = TopicId::from_bytes([0; 32]);
 
 pub struct GossipWatchdog {
-    pub net: Arc<StackHandle>,
+    pub stack: Arc<StackHandle>,
     pub topics: Arc<TopicRegistry>,
     pub health: Arc<StackHealth>,
     pub metrics: Arc<Metrics>,
@@ -80,20 +80,20 @@ impl GossipWatchdog {
     pub async fn run(self, token: CancellationToken) {
         let (mut flows, mut suspects) = (HashMap::<usize, Flow>::new(), Suspects::default());
         let (mut ticks, mut stalled, mut closed) = (0, 0, Vec::new());
-        while token.run_until_cancelled(self.net.next_tick()).await.is_some() {
-            let mut connections = self.net.links().connections();
+        while token.run_until_cancelled(self.stack.next_tick()).await.is_some() {
+            let mut connections = self.stack.links().connections();
             connections.retain(|connection| connection.alpn() == iroh_gossip::ALPN);
             flows = (connections.iter().map(|connection| {
                 let id = connection.stable_id();
                 (id, Flow::after(flows.get(&id), connection))
             }))
             .collect();
-            let gossip = self.net.gossip();
+            let gossip = self.stack.gossip();
             let now = gossip.metrics().actor_tick_main.get();
             let has_run = std::mem::replace(&mut ticks, now) != now;
             if let Some(peer) = suspects.record(&std::mem::take(&mut closed), has_run) {
                 tracing::warn!(peer = %peer.fmt_short(), "peer blocked gossip again; banned for 10 minutes");
-                self.net.links().ban_from_gossip(peer, BAN);
+                self.stack.links().ban_from_gossip(peer, BAN_TIME);
             }
             stalled = if has_run || (flows.is_empty() && stalled == 0) { 0 } else { stalled + 1 };
             if stalled == 1 {
@@ -122,7 +122,7 @@ impl GossipWatchdog {
         let peer = connection.remote_id();
         tracing::warn!(peer = %peer.fmt_short(), "gossip is blocked; disconnecting the likely cause");
         self.metrics.blocking_peers.inc();
-        self.net.links().close_as_lost(connection);
+        self.stack.links().close_as_lost(connection);
         peer
     }
 }
@@ -138,7 +138,7 @@ impl Suspects {
 
     /// Records the effect of disconnecting these peers together. Returns the one to ban.
     fn record(&mut self, closed: &[EndpointId], has_helped: bool) -> Option<EndpointId> {
-        self.0.retain(|_, (_, at)| at.elapsed() < BAN);
+        self.0.retain(|_, (_, at)| at.elapsed() < BAN_TIME);
         for peer in closed {
             let score = self.score(peer) + if has_helped { 1 } else { -1 };
             self.0.insert(*peer, (score, Instant::now()));

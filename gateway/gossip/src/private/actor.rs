@@ -40,9 +40,9 @@ use crate::{
 const LOW_NEIGHBORS: usize = 4;
 /// Delays between search rounds: at first, alone, with few neighbors, with enough.
 const INITIAL_ROUND_DELAY: Duration = Duration::from_millis(250);
-const ALONE: Duration = Duration::from_secs(2);
-const WITH_FEW: Duration = Duration::from_secs(10);
-const WITH_ENOUGH: Duration = Duration::from_secs(60);
+const ALONE_INTERVAL: Duration = Duration::from_secs(2);
+const FEW_NEIGHBORS_INTERVAL: Duration = Duration::from_secs(10);
+const ENOUGH_NEIGHBORS_INTERVAL: Duration = Duration::from_secs(60);
 /// The first rounds come in quick succession.
 const INITIAL_ROUNDS: u32 = 8;
 /// Members tried in one round.
@@ -50,7 +50,7 @@ const MEMBERS_PER_ROUND: usize = 6;
 /// Concurrent handshakes. A member that is offline occupies one until dialing times out.
 const MAX_CONCURRENT_HANDSHAKES: usize = 16;
 /// The topic is shown as rotating for at most this long.
-const ROTATING: Duration = Duration::from_secs(15);
+const MAX_ROTATING_TIME: Duration = Duration::from_secs(15);
 /// The delay after the end of an epoch could not be saved.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -127,7 +127,7 @@ impl PrivateTopicActor {
             let handshakes_done = rounds_done > 0 && meetings.is_empty() && inbound.is_empty();
             if rotating
                 .as_ref()
-                .is_some_and(|(_, since)| handshakes_done || since.elapsed() > ROTATING)
+                .is_some_and(|(_, since)| handshakes_done || since.elapsed() > MAX_ROTATING_TIME)
             {
                 rotating = None;
             }
@@ -135,7 +135,9 @@ impl PrivateTopicActor {
             let renews = private_topic.renew_at().map(|at| until(at).max(no_renewal_before));
             let ends = [private_topic.next_tick().map(until), expires.map(until), renews];
             let ends = ends.into_iter().flatten().min();
-            let ends = ends.unwrap_or_else(|| Instant::now() + WITH_ENOUGH).max(no_tick_before);
+            let ends = ends
+                .unwrap_or_else(|| Instant::now() + ENOUGH_NEIGHBORS_INTERVAL)
+                .max(no_tick_before);
             tokio::select! {
                 () = token.cancelled() => break,
                 () = private_topic.changed.notified() => {
@@ -182,9 +184,9 @@ impl PrivateTopicActor {
                     let neighbors = newest_neighbors(&swarms);
                     let pause = match neighbors.len() {
                         _ if rounds_done < INITIAL_ROUNDS => INITIAL_ROUND_DELAY * (rounds_done + 1),
-                        0 => rounds::backed_off_delay(0, parts.state.search.unchanged_for()).max(ALONE),
-                        few if few < LOW_NEIGHBORS => WITH_FEW,
-                        _ => WITH_ENOUGH,
+                        0 => rounds::backed_off_delay(0, parts.state.search.unchanged_for()).max(ALONE_INTERVAL),
+                        few if few < LOW_NEIGHBORS => FEW_NEIGHBORS_INTERVAL,
+                        _ => ENOUGH_NEIGHBORS_INTERVAL,
                     };
                     rounds_done += 1;
                     next_round_at = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());

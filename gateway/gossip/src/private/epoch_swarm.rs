@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// How long the tasks of an epoch may take to stop.
-const LEAVE: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks of a swarm's state, in addition to notifications.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub struct SwarmContext {
     pub me: SigningKey,
     pub id: EndpointId,
-    pub net: Arc<StackHandle>,
+    pub stack: Arc<StackHandle>,
     pub config: Arc<DiscoveryConfig>,
     pub dht: Option<DhtHandle>,
     pub ingest: Ingest,
@@ -77,7 +77,7 @@ impl SwarmContext {
         let swarm = TopicActor {
             me: self.id,
             id: records.gossip_id(),
-            net: self.net.clone(),
+            stack: self.stack.clone(),
             state: state.clone(),
             ingest: self.ingest.clone(),
             topic_output: TopicOutput::shared(line.clone()),
@@ -128,7 +128,7 @@ impl EpochSwarm {
 
     /// Leaves the swarm and notifies its neighbors.
     pub async fn leave(self) {
-        if !self.tasks.stop(LEAVE).await {
+        if !self.tasks.stop(STOP_TIMEOUT).await {
             tracing::warn!(epoch = self.epoch.number, "tasks of an epoch did not stop in time");
         }
     }

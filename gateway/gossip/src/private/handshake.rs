@@ -173,12 +173,11 @@ impl Handshake<'_> {
         }
         self.prove(newest).await?;
         // The peer may have been excluded meanwhile.
-        match self.private_topic.is_member(self.peer) {
-            true => {
-                self.private_topic.mark_seen([self.peer]);
-                Ok(())
-            }
-            false => Err(HandshakeError::Unknown),
+        if self.private_topic.is_member(self.peer) {
+            self.private_topic.mark_seen([self.peer]);
+            Ok(())
+        } else {
+            Err(HandshakeError::Unknown)
         }
     }
 

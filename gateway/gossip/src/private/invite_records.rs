@@ -87,9 +87,10 @@ impl InviteRecords {
                     self.items(dht, &keys).write(Slot::hour(minute), &neighbors).await
                 });
                 let results = join_all(writes.collect::<Vec<_>>()).await;
-                match results.iter().any(|result| matches!(result, Err(WriteError::Failed(_)))) {
-                    true => sleep(RETRY_DELAY).await,
-                    false => published = now,
+                if results.iter().any(|result| matches!(result, Err(WriteError::Failed(_)))) {
+                    sleep(RETRY_DELAY).await
+                } else {
+                    published = now
                 }
             }
             sleep(CHECK_INTERVAL).await;

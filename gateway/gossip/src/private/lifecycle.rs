@@ -35,8 +35,8 @@ const GRACE: u64 = 600;
 
 /// Delays between attempts to read the secret of a topic after a restart. Each is twice as long as the one
 /// before.
-const FIRST_TRY: Duration = Duration::from_secs(2);
-const LONGEST_TRY: Duration = Duration::from_secs(300);
+const MIN_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// Peers that an invite lists in addition to this gateway, and addresses of each.
 const INVITE_PEERS: usize = 3;
@@ -92,7 +92,7 @@ impl Membership {
     /// Retries the private topics whose secret could not be read for a temporary reason. Ends at shutdown, or
     /// when none of them is left.
     pub(crate) async fn restore_later(self: Arc<Self>, token: CancellationToken) {
-        let mut pause = FIRST_TRY;
+        let mut pause = MIN_BACKOFF;
         while !self.failed.retryable().is_empty()
             && token.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
         {
@@ -101,7 +101,7 @@ impl Membership {
                 // Run this to completion, even if the gateway stops meanwhile.
                 let _ = self.run_to_completion(async move { own.retry_restore(&name).await }).await;
             }
-            pause = (pause * 2).min(LONGEST_TRY);
+            pause = (pause * 2).min(MAX_BACKOFF);
         }
     }
 
@@ -271,7 +271,7 @@ impl Membership {
 
     /// Returns a private topic that this gateway is in.
     pub(crate) fn private_topic(&self, name: &TopicName) -> Result<Arc<PrivateTopic>, TopicError> {
-        let swarm = self.swarms.get(name).ok_or_else(|| TopicError::NotJoined(name.clone()))?;
+        let swarm = self.registry.get(name).ok_or_else(|| TopicError::NotJoined(name.clone()))?;
         swarm.state.private_topic().cloned().ok_or_else(|| TopicError::NotPrivate(name.clone()))
     }
 
@@ -288,7 +288,7 @@ impl Membership {
         let forgotten = private_topic.keep().forget_secrets().await;
         self.private_registry.remove(name);
         self.private.set_joined(name, false);
-        if let Some(swarm) = self.swarms.get(name) {
+        if let Some(swarm) = self.registry.get(name) {
             self.end(&swarm).await;
         }
         forgotten.map_err(TopicError::SecretStays)
@@ -342,7 +342,7 @@ impl Membership {
         if self.launcher.tasks.token().is_cancelled() {
             return Err(TopicError::Stopping);
         }
-        if self.swarms.get(name).is_some() || self.joined.contains(name.as_str()) {
+        if self.registry.get(name).is_some() || self.joined.contains(name.as_str()) {
             return Err(TopicError::NameTaken(name.clone()));
         }
         // The events of one private topic must not reach the members of another.
@@ -353,7 +353,7 @@ impl Membership {
         if self.store.private().await?.iter().any(is_other) {
             return Err(TopicError::NameUsed(name.clone()));
         }
-        if self.swarms.len() >= MAX_TOPICS {
+        if self.registry.len() >= MAX_TOPICS {
             return Err(TopicError::TooMany);
         }
         Ok(())
@@ -377,14 +377,14 @@ impl Membership {
         self.lanes.open(name, queue, swarm.state.count()).await;
         self.private_registry.insert(&private_topic);
         self.failed.joined(swarm.state.name());
-        self.swarms.insert(swarm);
+        self.registry.insert(swarm);
     }
 
     /// Returns the endpoints for an invite: this one, and neighbors with a direct connection.
     fn invite_peers(&self, name: &TopicName) -> Vec<Peer> {
-        let addresses = self.net.endpoint().addr().ip_addrs().copied().take(ADDRESSES).collect();
+        let addresses = self.stack.endpoint().addr().ip_addrs().copied().take(ADDRESSES).collect();
         let mut peers = vec![Peer { id: self.me(), addresses }];
-        let neighbors = self.swarms.get(name).map(|swarm| swarm.state.neighbors());
+        let neighbors = self.registry.get(name).map(|swarm| swarm.state.neighbors());
         for id in neighbors.unwrap_or_default().into_iter().take(INVITE_PEERS) {
             let path = self.links.path(&id).filter(|path| path.path == "direct");
             let addresses = path.and_then(|path| path.address.parse().ok()).into_iter().collect();

@@ -19,7 +19,7 @@ use crate::topics::registry::TopicRegistry;
 
 /// Asks about every topic whose admin key this gateway has, until shutdown.
 pub async fn run(
-    swarms: Arc<TopicRegistry>,
+    registry: Arc<TopicRegistry>,
     policy: Arc<dyn RotationPolicy>,
     pause: Duration,
     token: CancellationToken,
@@ -29,7 +29,7 @@ pub async fn run(
         if policy.is_empty() {
             continue;
         }
-        for swarm in swarms.all() {
+        for swarm in registry.all() {
             let Some(private_topic) =
                 swarm.state.private_topic().filter(|private_topic| private_topic.is_admin())
             else {

@@ -278,17 +278,17 @@ impl PrivateTopic {
 
     /// Notifies the topic's own task of the outputs that it handles. Returns the others.
     fn wake(&self, mut outputs: Vec<Output>, far: bool) -> Vec<Output> {
-        let (mut swarms, mut spread) = (false, false);
+        let (mut registry, mut spread) = (false, false);
         outputs.retain(|output| {
             match output {
-                Output::Join(_) | Output::Publish(_) | Output::Leave(_) => swarms = true,
+                Output::Join(_) | Output::Publish(_) | Output::Leave(_) => registry = true,
                 Output::Spread => spread = true,
                 Output::Persist => {}
                 _ => return true,
             }
             false
         });
-        if swarms {
+        if registry {
             self.changed.notify_one();
         }
         if spread {

@@ -25,7 +25,7 @@ use crate::{
 /// Duration of a DHT operation, in milliseconds.
 const DHT_MS: std::ops::Range<u64> = 80..400;
 /// Timeout of a peer that does not answer, as in `fetch/request.rs`.
-const STALLED: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     pub fn neighbor_up(&mut self, node: usize, peer: EndpointId) {
@@ -58,7 +58,7 @@ impl World {
     // Discovery.
 
     pub fn tick(&mut self, node: usize) {
-        self.plan(node, join_retry::CHECK, SimEvent::Tick);
+        self.plan(node, join_retry::CHECK_INTERVAL, SimEvent::Tick);
         let now = self.instant();
         let here = &mut self.nodes[node];
         let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
@@ -218,8 +218,12 @@ impl World {
     pub fn join_retries(&mut self, node: usize, peer: usize, forget: bool, since: Duration) {
         let latency = self.links.latency(node, peer);
         if !self.answers(node, peer) {
-            if self.now + join_retry::CHECK < since + join_retry::DIAL {
-                self.plan(node, join_retry::CHECK, SimEvent::RetryJoin { peer, forget, since });
+            if self.now + join_retry::CHECK_INTERVAL < since + join_retry::DIAL_TIMEOUT {
+                self.plan(
+                    node,
+                    join_retry::CHECK_INTERVAL,
+                    SimEvent::RetryJoin { peer, forget, since },
+                );
             } else {
                 let id = self.nodes[peer].id;
                 self.nodes[node].retry_backoff.reset(&id);
@@ -332,9 +336,10 @@ impl World {
                 continue;
             }
             let peer = self.index[&job.peer()];
-            let after = match self.answers(node, peer) {
-                true => self.links.latency(node, peer) * 4,
-                false => STALLED,
+            let after = if self.answers(node, peer) {
+                self.links.latency(node, peer) * 4
+            } else {
+                STALL_TIMEOUT
             };
             self.plan(node, after, SimEvent::Answered { job: Box::new(job), wanted });
         }

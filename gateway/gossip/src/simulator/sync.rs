@@ -50,10 +50,8 @@ impl World {
             self.nodes[node].plans.ended(&peer, SessionOutcome::Failed, now, &mut self.random);
             return;
         }
-        let after = match self.answers(node, there) {
-            true => self.links.latency(node, there) * 3,
-            false => GIVEN_UP,
-        };
+        let after =
+            if self.answers(node, there) { self.links.latency(node, there) * 3 } else { GIVEN_UP };
         self.plan(node, after, SimEvent::Greets { peer: there });
     }
 

@@ -25,7 +25,7 @@ use crate::{
     fetch::{
         ConnectionPool,
         reputation::PeerReputation,
-        request::STALLED,
+        request::STALL_TIMEOUT,
         wire::{self, WireError},
     },
     topics::state::TopicState,
@@ -252,7 +252,7 @@ impl SyncContext {
             // Dropping the stream earlier would reset it.
             send.stopped().await.ok()
         };
-        if timeout(STALLED, sending).await.ok().flatten().is_none() {
+        if timeout(STALL_TIMEOUT, sending).await.ok().flatten().is_none() {
             tracing::debug!(peer = %peer.fmt_short(), "could not deliver a hint");
         }
     }

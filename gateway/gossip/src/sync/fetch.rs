@@ -37,7 +37,7 @@ pub const MAX_UNSTORABLE: usize = 256;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a cancelled request may wait for received events in the pipeline: they are stored anyway, and
 /// count.
-const CANCEL_GRACE: Duration = Duration::from_secs(5);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before checking whether others have fetched the remaining events, and after an empty response.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// We give up after more empty responses in a row than this.
@@ -65,7 +65,7 @@ type Refused = (Arc<str>, Prefix);
 /// Counts the result of one event. Returns the event if the store must record it as refused.
 fn count_outcome((json, outcome): Submitted, pulled: &mut FetchTotals) -> Option<Refused> {
     match outcome {
-        Outcome::Stored(_) | Outcome::Joined(_) => pulled.gained += 1,
+        Outcome::Stored(_) | Outcome::AddedToTopic(_) => pulled.gained += 1,
         Outcome::Refused(reason) | Outcome::Forged(reason) => match reason.prefix {
             Prefix::Error | Prefix::RateLimited => pulled.lost += 1,
             // The store records these itself.
@@ -73,7 +73,7 @@ fn count_outcome((json, outcome): Submitted, pulled: &mut FetchTotals) -> Option
             prefix => return Some((json, prefix)),
         },
         Outcome::Shadowed => return Some((json, Prefix::Mute)),
-        Outcome::Duplicate | Outcome::Passed => {}
+        Outcome::Duplicate | Outcome::Ephemeral => {}
     }
     None
 }
@@ -181,7 +181,7 @@ impl SyncContext {
             }
         };
         pull.stop.cancel();
-        let _ = timeout(CANCEL_GRACE, async { while running.next().await.is_some() {} }).await;
+        let _ = timeout(CANCEL_TIMEOUT, async { while running.next().await.is_some() {} }).await;
         Err(failure)
     }
 
@@ -260,7 +260,7 @@ impl SyncContext {
                 refused.extend(count_outcome(done, &mut guard.pulled));
             }
         };
-        if timeout_at(until.max(Instant::now() + CANCEL_GRACE), leaving).await.is_err() {
+        if timeout_at(until.max(Instant::now() + CANCEL_TIMEOUT), leaving).await.is_err() {
             ended = Err(timeout_error());
         }
         self.bytes("events in", bytes);
@@ -308,7 +308,7 @@ impl SyncContext {
             topic_sync.rebroadcaster.should_rebroadcast_synced(&event).then(|| event.clone());
         let outcome = self.start.ingest.submit(Candidate { event, origin, target }).await;
         if let Some(event) = to_rebroadcast
-            && matches!(outcome, Outcome::Stored(_) | Outcome::Joined(_))
+            && matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_))
         {
             topic_sync.rebroadcaster.try_send(event.into());
         }

@@ -31,7 +31,7 @@ use crate::fetch::{
 /// Timeout for the responder's next frame.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a whole reconciliation. The next one finds what is still missing.
-const SESSION: Duration = Duration::from_secs(900);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(900);
 /// The most messages about one range.
 const ROUNDS: usize = 200;
 
@@ -67,7 +67,7 @@ impl SyncContext {
             let connection = self.reach(peer).await?;
             let _turn = topic_sync.lead(peer).ok_or(SyncError::NotNow)?;
             let session = self.session(topic_sync, &connection, deep, &gained);
-            timeout(SESSION, session).await.unwrap_or(Err(SyncError::Slow))
+            timeout(SESSION_TIMEOUT, session).await.unwrap_or(Err(SyncError::Slow))
         };
         let initiated = initiated.await;
         if initiated.is_ok() {

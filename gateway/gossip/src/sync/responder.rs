@@ -31,7 +31,7 @@ use crate::{fetch::wire::WireError, topics::state::Activity};
 /// Timeout for the initiator's next frame.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a whole reconciliation.
-const SESSION: Duration = Duration::from_secs(900);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(900);
 /// The shortest time between two reconciliations that a peer initiates.
 const MIN_SESSION_INTERVAL: Duration = Duration::from_millis(500);
 /// The most messages about one range, including restarts after a split.
@@ -112,7 +112,7 @@ impl SyncContext {
         let _busy = is_neighbor.then(|| topic_sync.state.busy(Activity::Sync));
         let gained = ReceivedCounter::new(&topic_sync, peer);
         let followed = tokio::select! {
-            followed = timeout(SESSION, talk.session(&topic_sync, peer, (state, spans), &gained)) => {
+            followed = timeout(SESSION_TIMEOUT, talk.session(&topic_sync, peer, (state, spans), &gained)) => {
                 followed.unwrap_or(Err(SyncError::Slow))
             }
             () = topic_sync.closed.cancelled() => Err(SyncError::Broken("the topic was left".to_owned())),

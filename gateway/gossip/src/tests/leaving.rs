@@ -261,10 +261,7 @@ impl SecretStore for Locked {
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Secret>, SecretError>> {
         let is_locked = self.is_locked.load(Ordering::Relaxed) && name.starts_with("topic/");
         let locked = || SecretError { reason: "it is locked".to_owned(), may_pass: true };
-        match is_locked {
-            true => async move { Err(locked()) }.boxed(),
-            false => self.secrets.get(name),
-        }
+        if is_locked { async move { Err(locked()) }.boxed() } else { self.secrets.get(name) }
     }
 
     fn set<'a>(&'a self, name: &'a str, secret: Secret) -> BoxFuture<'a, Result<(), SecretError>> {

@@ -161,10 +161,10 @@ async fn a_failed_or_stuck_gossip_instance_or_endpoint_is_replaced() {
         .into_iter()
         .enumerate()
     {
-        let mut stacks = b.gossip.net.subscribe();
+        let mut stacks = b.gossip.stack.subscribe();
         match n {
-            0 => b.gossip.net.gossip().shutdown().await.unwrap(),
-            1 => b.gossip.net.endpoint().close().await,
+            0 => b.gossip.stack.gossip().shutdown().await.unwrap(),
+            1 => b.gossip.stack.endpoint().close().await,
             _ => (0..3).for_each(|_| b.gossip.supervisor.health.send_timed_out()),
         }
         timeout(Duration::from_secs(30), stacks.changed()).await.expect("it is replaced").unwrap();
@@ -218,7 +218,7 @@ async fn a_forged_copy_does_not_prevent_fetching_the_real_event() {
         state,
         reader: a.log.clone(),
         ingest: a.ingest.clone(),
-        connections: Arc::new(ConnectionPool::new(a.gossip.net.clone()).0),
+        connections: Arc::new(ConnectionPool::new(a.gossip.stack.clone()).0),
         trust: Arc::new(PeerReputation::new(1 << 30, a.metrics.clone())),
         max_event_bytes: 100_000,
         metrics: a.metrics.clone(),

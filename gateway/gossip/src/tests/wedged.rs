@@ -23,7 +23,7 @@ impl FrameSink for Stuck {
 async fn a_gossip_instance_that_accepts_no_messages_is_replaced() {
     let a = Gateway::start(alone(), &[]).await;
     let tasks = Tasks::new();
-    let mut stacks = a.gossip.net.subscribe();
+    let mut stacks = a.gossip.stack.subscribe();
     // Three topics whose messages are not accepted.
     for number in 0..3 {
         let state = Arc::new(TopicState::new(name(&format!("stuck{number}")), a.metrics.clone()));
@@ -33,7 +33,7 @@ async fn a_gossip_instance_that_accepts_no_messages_is_replaced() {
         let topic = TopicActor {
             me: a.gossip.id,
             id: RecordKeys::public(state.name()).gossip_id(),
-            net: a.gossip.net.clone(),
+            stack: a.gossip.stack.clone(),
             state: state.clone(),
             ingest: a.ingest.clone(),
             topic_output: TopicOutput::shared(line.clone()),

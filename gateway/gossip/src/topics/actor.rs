@@ -57,7 +57,7 @@ pub struct TopicActor {
     /// Our own endpoint id.
     pub me: EndpointId,
     pub id: TopicId,
-    pub net: Arc<StackHandle>,
+    pub stack: Arc<StackHandle>,
     pub state: Arc<TopicState>,
     pub ingest: Ingest,
     pub topic_output: TopicOutput,
@@ -78,8 +78,8 @@ pub struct TopicActor {
 impl TopicActor {
     /// Stays in the topic until shutdown, and leaves it then.
     pub async fn run(mut self, token: CancellationToken) {
-        let net = self.net.clone();
-        let mut stacks = net.subscribe();
+        let stack = self.stack.clone();
+        let mut stacks = stack.subscribe();
         while !token.is_cancelled() {
             let gossip = stacks.borrow_and_update().gossip.clone();
             match subscribe(&gossip, self.id).await {
@@ -100,7 +100,7 @@ impl TopicActor {
                     let joiner = Joiner {
                         me: self.me,
                         topic: self.id,
-                        net: &net,
+                        stack: &stack,
                         sender: &sender,
                         state: &self.state,
                         retries: &self.join_retries,

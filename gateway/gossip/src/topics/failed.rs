@@ -19,13 +19,13 @@ use super::{phase::TopicPhase, state::TopicStatus};
 pub struct FailedTopics {
     topics: Mutex<BTreeMap<TopicName, TopicStatus>>,
     /// Topics whose failure may be temporary.
-    ephemerals: Mutex<BTreeSet<TopicName>>,
+    retryable: Mutex<BTreeSet<TopicName>>,
     metrics: Arc<Metrics>,
 }
 
 impl FailedTopics {
     pub fn new(metrics: Arc<Metrics>) -> Self {
-        Self { topics: Mutex::default(), ephemerals: Mutex::default(), metrics }
+        Self { topics: Mutex::default(), retryable: Mutex::default(), metrics }
     }
 
     /// `joined_at` is in Unix seconds. The reason is shown, so it must contain no secret.
@@ -52,18 +52,19 @@ impl FailedTopics {
     }
 
     /// Records whether the failure may be temporary.
-    pub fn set_retryable(&self, name: &TopicName, yes: bool) {
-        let mut ephemerals = self.ephemerals.lock();
-        match yes {
-            true => drop(ephemerals.insert(name.clone())),
-            false => drop(ephemerals.remove(name)),
+    pub fn set_retryable(&self, name: &TopicName, is_retryable: bool) {
+        let mut retryable = self.retryable.lock();
+        if is_retryable {
+            retryable.insert(name.clone());
+        } else {
+            retryable.remove(name);
         }
     }
 
     /// The topics whose failure may be temporary.
     pub fn retryable(&self) -> Vec<TopicName> {
-        let ephemerals = self.ephemerals.lock();
-        ephemerals.iter().cloned().collect()
+        let retryable = self.retryable.lock();
+        retryable.iter().cloned().collect()
     }
 
     /// Removes a topic that is joined now. Its metrics stay, because its tasks already hold them.

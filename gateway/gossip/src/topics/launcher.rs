@@ -38,7 +38,7 @@ const ANNOUNCED_QUEUE: usize = 256;
 
 /// The services that all topics use.
 pub struct TopicLauncher {
-    pub net: Arc<StackHandle>,
+    pub stack: Arc<StackHandle>,
     pub connections: Arc<ConnectionPool>,
     pub trust: Arc<PeerReputation>,
     pub sync_context: Arc<SyncContext>,
@@ -80,7 +80,7 @@ impl TopicLauncher {
         let topic = TopicActor {
             me: self.id,
             id: keys.gossip_id(),
-            net: self.net.clone(),
+            stack: self.stack.clone(),
             state: state.clone(),
             ingest: self.ingest.clone(),
             topic_output: TopicOutput::Own(Box::new(TopicSender::new(
@@ -174,7 +174,7 @@ impl TopicLauncher {
         let parts = SwarmContext {
             me: self.me.clone(),
             id: self.id,
-            net: self.net.clone(),
+            stack: self.stack.clone(),
             config: self.config.clone(),
             dht: self.dht.clone(),
             ingest: self.ingest.clone(),

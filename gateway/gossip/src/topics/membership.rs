@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// Time for the tasks of a topic to stop when it is left.
-const LEAVE: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shortest and longest interval between checks for topics without visitors.
 const IDLE_CHECK_INTERVAL: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(30)];
@@ -165,10 +165,10 @@ pub struct Membership {
     pub(crate) private_registry: PrivateTopicRegistry,
     /// Known addresses of peers, in addition to the address lookups.
     pub(crate) known: MemoryLookup,
-    pub(crate) net: Arc<StackHandle>,
+    pub(crate) stack: Arc<StackHandle>,
     pub(crate) links: ConnectionTracker,
     pub(crate) secrets: Arc<dyn SecretStore>,
-    pub(crate) swarms: Arc<TopicRegistry>,
+    pub(crate) registry: Arc<TopicRegistry>,
     pub(crate) joined: JoinedTopics,
     pub(crate) private: PrivateTopics,
     pub(crate) store: Arc<dyn TopicStore>,
@@ -210,7 +210,7 @@ impl Membership {
                     "topic not rejoined: the name now belongs to a private topic"
                 );
                 self.fail(topic, TopicError::Private(topic.name.clone()));
-            } else if self.swarms.len() >= MAX_TOPICS {
+            } else if self.registry.len() >= MAX_TOPICS {
                 tracing::warn!(topic = %topic.name, "topic not rejoined: {}", TopicError::TooMany);
                 self.fail(topic, TopicError::TooMany);
             } else {
@@ -222,7 +222,7 @@ impl Membership {
 
     /// Shows a public topic of the last run as failed, unless another topic has its name now.
     fn fail(&self, topic: &SavedTopic, why: TopicError) {
-        if self.swarms.get(&topic.name).is_none() && self.failed.get(&topic.name).is_none() {
+        if self.registry.get(&topic.name).is_none() && self.failed.get(&topic.name).is_none() {
             let (name, reason) = (topic.name.clone(), why.to_string());
             self.failed.insert(name, topic.private, topic.how, topic.joined_at, reason);
         }
@@ -256,7 +256,7 @@ impl Membership {
     ) -> Result<(), TopicError> {
         let (own, name) = (self.clone(), name.clone());
         self.run_to_completion(async move {
-            match own.swarms.get(&name) {
+            match own.registry.get(&name) {
                 Some(swarm) => match swarm.state.private_topic() {
                     Some(private_topic) => {
                         return own.leave_private(private_topic, forget_admin_key).await;
@@ -281,9 +281,10 @@ impl Membership {
         let private = self.leave_absent_private(name, forget_admin_key).await?;
         let public = self.store.forget(name.clone()).await?;
         if !private && !public {
-            return Err(match self.private.contains(name) {
-                true => TopicError::Private(name.clone()),
-                false => TopicError::NotJoined(name.clone()),
+            return Err(if self.private.contains(name) {
+                TopicError::Private(name.clone())
+            } else {
+                TopicError::NotJoined(name.clone())
             });
         }
         self.failed.remove(name);
@@ -316,12 +317,12 @@ impl Membership {
         if how == JoinSource::Visit && self.left.contains(&name) {
             return Err(TopicError::LeftByCommand(name));
         }
-        if let Some(swarm) = self.swarms.get(&name) {
+        if let Some(swarm) = self.registry.get(&name) {
             if how == JoinSource::Command && swarm.how != how {
                 self.keep(&name, how, swarm.joined_at).await?;
                 // A configured topic counts as configured until it is removed from the configuration.
                 if swarm.how == JoinSource::Visit {
-                    self.swarms.rejoined(&name, how);
+                    self.registry.rejoined(&name, how);
                 }
             }
             return Ok(Joining::Already);
@@ -332,7 +333,7 @@ impl Membership {
         if how == JoinSource::Visit && self.visited() >= self.visits.max {
             return Err(TopicError::TooManyVisits);
         }
-        if self.swarms.len() >= MAX_TOPICS {
+        if self.registry.len() >= MAX_TOPICS {
             return Err(TopicError::TooMany);
         }
         let now = unix_now();
@@ -348,7 +349,7 @@ impl Membership {
     /// # Errors
     /// When the topic is not joined, is being left, or too many clients watch it.
     pub fn sync(&self, name: &TopicName) -> Result<watch::Receiver<SyncProgress>, TopicError> {
-        if self.swarms.get(name).is_none() {
+        if self.registry.get(name).is_none() {
             return Err(TopicError::NotJoined(name.clone()));
         }
         Ok(self.launcher.sync_context.sync_now(name)?)
@@ -360,7 +361,7 @@ impl Membership {
         name: &TopicName,
         holds: impl Fn(&TopicEntry) -> bool,
     ) -> Result<bool, TopicError> {
-        let swarm = self.swarms.get(name).ok_or_else(|| TopicError::NotJoined(name.clone()))?;
+        let swarm = self.registry.get(name).ok_or_else(|| TopicError::NotJoined(name.clone()))?;
         if swarm.how == JoinSource::Config {
             return Err(TopicError::Configured(name.clone()));
         }
@@ -377,8 +378,8 @@ impl Membership {
 
     pub(crate) async fn end(&self, swarm: &TopicEntry) {
         let name = swarm.state.name();
-        self.swarms.remove(name);
-        if !swarm.tasks.stop(LEAVE).await {
+        self.registry.remove(name);
+        if !swarm.tasks.stop(STOP_TIMEOUT).await {
             tracing::warn!(topic = %name, "some tasks of the topic did not stop in time");
         }
         self.lanes.close(name.clone()).await;
@@ -407,7 +408,7 @@ impl Membership {
         self.lanes.open(name.clone(), queue, swarm.state.count()).await;
         swarm.state.measure_delays();
         self.failed.joined(swarm.state.name());
-        self.swarms.insert(swarm);
+        self.registry.insert(swarm);
         self.joined.insert(name);
     }
 
@@ -420,7 +421,7 @@ impl Membership {
                 swarm.how == JoinSource::Visit
                     && self.joined.idle_for(swarm.state.name()) >= self.visits.idle
             };
-            for swarm in self.swarms.all().iter().filter(|swarm| is_idle(swarm)) {
+            for swarm in self.registry.all().iter().filter(|swarm| is_idle(swarm)) {
                 let _changing = self.changing.lock().await;
                 if let Err(error) = self.leave_now(swarm.state.name(), is_idle).await {
                     tracing::warn!(topic = %swarm.state.name(), %error, "cannot leave an idle topic");
@@ -435,7 +436,7 @@ impl Membership {
         if self.left.contains(name) {
             return Err(TopicError::LeftByCommand(name.clone()));
         }
-        if self.swarms.get(name).is_some() {
+        if self.registry.get(name).is_some() {
             return Ok(());
         }
         let _asking = self.asking.lock().await;
@@ -450,7 +451,7 @@ impl Membership {
     }
 
     fn visited(&self) -> usize {
-        self.swarms.all().iter().filter(|swarm| swarm.how == JoinSource::Visit).count()
+        self.registry.all().iter().filter(|swarm| swarm.how == JoinSource::Visit).count()
     }
 }
 

@@ -57,8 +57,8 @@ impl TopicRegistry {
     }
 
     pub fn handles(&self) -> Vec<TopicHandle> {
-        let swarms = self.lock();
-        swarms.values().map(|swarm| (swarm.state.clone(), swarm.join.clone())).collect()
+        let registry = self.lock();
+        registry.values().map(|swarm| (swarm.state.clone(), swarm.join.clone())).collect()
     }
 
     pub fn insert(&self, swarm: TopicEntry) {

@@ -33,11 +33,11 @@ const MAX_SOURCES: usize = 1_024;
 const MAX_ARRIVED: usize = 64;
 
 /// Maximum time in the discovering phase, however long the first lookup takes.
-const DISCOVERING: Duration = Duration::from_secs(5);
+const MAX_DISCOVERING_TIME: Duration = Duration::from_secs(5);
 
 /// How long a topic that lost its last neighbor counts as disconnected. After that it counts as alone,
 /// because no other gateway may be left in it.
-const CUT_OFF: Duration = Duration::from_secs(300);
+const MAX_DISCONNECTED_TIME: Duration = Duration::from_secs(300);
 
 /// A temporary activity of a topic, shown in `status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -493,7 +493,7 @@ impl TopicState {
 
 impl TopicStateInner {
     fn phase(&self, joining_since: Instant) -> TopicPhase {
-        let cut_off = self.left_alone.is_some_and(|at| at.elapsed() < CUT_OFF);
+        let cut_off = self.left_alone.is_some_and(|at| at.elapsed() < MAX_DISCONNECTED_TIME);
         let has_searched =
             !self.steps.is_empty() && self.begun.iter().all(|step| self.steps.contains_key(step));
         match () {
@@ -503,7 +503,9 @@ impl TopicStateInner {
             () if !self.neighbors.is_empty() && self.syncs > 0 => TopicPhase::Syncing,
             () if !self.neighbors.is_empty() => TopicPhase::Joined,
             () if cut_off => TopicPhase::Disconnected,
-            () if !has_searched && joining_since.elapsed() < DISCOVERING => TopicPhase::Discovering,
+            () if !has_searched && joining_since.elapsed() < MAX_DISCOVERING_TIME => {
+                TopicPhase::Discovering
+            }
             () => TopicPhase::Alone,
         }
     }

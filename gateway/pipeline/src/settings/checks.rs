@@ -10,9 +10,10 @@ pub type Check = fn(&str) -> Result<(), String>;
 
 /// The string for an error text. It is left out if it may contain a password.
 pub fn quoted(text: &str) -> String {
-    match text.contains('@') {
-        true => "this value (not shown, it may contain a password)".to_owned(),
-        false => format!("{text:?}"),
+    if text.contains('@') {
+        "this value (not shown, it may contain a password)".to_owned()
+    } else {
+        format!("{text:?}")
     }
 }
 

@@ -98,7 +98,7 @@ pub(super) fn conclude(
         // Sending fails only when there are no subscribers.
         let _ =
             shared.ephemerals.send(EphemeralEvent { event, topics: topics.into(), reach, origin });
-        return answer(Answer::accepted(Outcome::Passed));
+        return answer(Answer::accepted(Outcome::Ephemeral));
     }
 
     if event.kind == kinds::DELETION
@@ -114,11 +114,11 @@ pub(super) fn conclude(
             || Reason::new(Prefix::Replaced, "a newer version of this event is stored");
         let outcome = match result {
             Ok(WriteOutcome::New(seq)) => accepted(Outcome::Stored(seq)),
-            Ok(WriteOutcome::Joined(seq)) if is_hidden => accepted(Outcome::Stored(seq)),
+            Ok(WriteOutcome::AddedToTopic(seq)) if is_hidden => accepted(Outcome::Stored(seq)),
             Ok(WriteOutcome::Duplicate) if is_hidden => accepted(Outcome::Shadowed),
             Ok(WriteOutcome::Deleted) if is_hidden => shadowed(Cause::Deleted, deleted()),
             Ok(WriteOutcome::Superseded) if hides_newer => shadowed(Cause::Replaced, superseded()),
-            Ok(WriteOutcome::Joined(seq)) => accepted(Outcome::Joined(seq)),
+            Ok(WriteOutcome::AddedToTopic(seq)) => accepted(Outcome::AddedToTopic(seq)),
             Ok(WriteOutcome::Duplicate) => accepted(Outcome::Duplicate),
             Ok(WriteOutcome::Superseded) if is_client => {
                 Answer::verified(Cause::Replaced, superseded())

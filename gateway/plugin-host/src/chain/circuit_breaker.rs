@@ -17,11 +17,11 @@ const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The same pauses in quarantine.
-const FIRST_QUARANTINE: Duration = Duration::from_secs(10);
-const LONGEST_QUARANTINE: Duration = Duration::from_secs(600);
+const MIN_QUARANTINE: Duration = Duration::from_secs(10);
+const MAX_QUARANTINE: Duration = Duration::from_secs(600);
 
 /// How long the other threads wait for a trial call. It normally ends earlier; otherwise its thread is gone.
-const TRIAL: Duration = Duration::from_secs(10);
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Circuit breaker of one plugin.
 pub struct CircuitBreaker {
@@ -81,7 +81,7 @@ impl CircuitBreaker {
             return Some(Permit { trial: 0 });
         }
         let now = self.at(now);
-        let trial = now.saturating_add(ms(TRIAL));
+        let trial = now.saturating_add(ms(TRIAL_TIMEOUT));
         let is_first = now >= until && self.replace(until, trial);
         is_first.then_some(Permit { trial })
     }
@@ -109,7 +109,7 @@ impl CircuitBreaker {
         let over = (self.limit > 0).then(|| in_row.checked_sub(self.limit)).flatten();
         let (pause, step) = match over {
             Some(over) => {
-                let pause = doubled(FIRST_QUARANTINE, over, LONGEST_QUARANTINE);
+                let pause = doubled(MIN_QUARANTINE, over, MAX_QUARANTINE);
                 (
                     pause,
                     if over == 0 {
@@ -208,7 +208,7 @@ mod tests {
         assert!(may_run(&rest, later));
         assert!(!may_run(&rest, later));
         // A caller that never reports does not block the others for ever.
-        let trial = rest.may_run(later + TRIAL).unwrap();
+        let trial = rest.may_run(later + TRIAL_TIMEOUT).unwrap();
         rest.release_trial(trial);
         assert!(may_run(&rest, later) && !may_run(&rest, later));
         rest.succeeded();
@@ -226,7 +226,7 @@ mod tests {
         rest.failed("x", now);
         rest.release_trial(late);
         assert!(!may_run(&rest, soon));
-        let late = rest.may_run(now + 2 * FIRST_QUARANTINE).unwrap();
+        let late = rest.may_run(now + 2 * MIN_QUARANTINE).unwrap();
         rest.failed("x", now);
         rest.release_trial(late);
         assert!(!may_run(&rest, soon));
@@ -238,17 +238,17 @@ mod tests {
         assert_eq!(rest.failed("a", now), FailureAction::Paused);
         assert_eq!(rest.failed("b", now), FailureAction::Paused);
         assert!(rest.quarantine(now).is_none());
-        assert_eq!(rest.failed("c", now), FailureAction::Quarantined(FIRST_QUARANTINE));
+        assert_eq!(rest.failed("c", now), FailureAction::Quarantined(MIN_QUARANTINE));
         let quarantine = rest.quarantine(now).unwrap();
         assert_eq!(quarantine.cause, "c");
-        assert!(quarantine.retry_in > FIRST_QUARANTINE / 2, "{quarantine:?}");
-        assert!(!may_run(&rest, now + FIRST_QUARANTINE / 2));
-        assert!(may_run(&rest, now + 2 * FIRST_QUARANTINE));
-        assert_eq!(rest.failed("d", now), FailureAction::Stays(2 * FIRST_QUARANTINE));
+        assert!(quarantine.retry_in > MIN_QUARANTINE / 2, "{quarantine:?}");
+        assert!(!may_run(&rest, now + MIN_QUARANTINE / 2));
+        assert!(may_run(&rest, now + 2 * MIN_QUARANTINE));
+        assert_eq!(rest.failed("d", now), FailureAction::Stays(2 * MIN_QUARANTINE));
         for _ in 0..100 {
             rest.failed("d", now);
         }
-        assert!(may_run(&rest, now + 2 * LONGEST_QUARANTINE));
+        assert!(may_run(&rest, now + 2 * MAX_QUARANTINE));
         assert!(rest.succeeded(), "that ends it");
         assert!(may_run(&rest, now) && rest.quarantine(now).is_none());
         assert!(!rest.succeeded());

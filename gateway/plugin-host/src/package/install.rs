@@ -389,11 +389,10 @@ fn describe_installed(
     let (id, version, state, rest) = match &manifest {
         Ok(manifest) => {
             let missing = granted.missing(&manifest.id, &manifest.capabilities);
-            let state = match missing.is_empty() {
-                true => json!({ "installed": {} }),
-                false => {
-                    broken(PluginError::NotGranted { id: manifest.id.clone(), missing }.to_string())
-                }
+            let state = if missing.is_empty() {
+                json!({ "installed": {} })
+            } else {
+                broken(PluginError::NotGranted { id: manifest.id.clone(), missing }.to_string())
             };
             let rest = entry::described(manifest, granted);
             (manifest.id.clone(), manifest.version.clone(), state, rest)

@@ -142,10 +142,7 @@ impl Schema {
         let mut mistakes = Vec::new();
         self.0.check(config, &Place::Root("config"), &mut mistakes);
         mistakes.truncate(MAX_TOLD);
-        match mistakes.is_empty() {
-            true => Ok(()),
-            false => Err(SchemaError(mistakes.join("; "))),
-        }
+        if mistakes.is_empty() { Ok(()) } else { Err(SchemaError(mistakes.join("; "))) }
     }
 }
 

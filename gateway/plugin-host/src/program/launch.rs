@@ -117,9 +117,12 @@ fn check_interpreter(script: &Path, folder: &Path) -> Result<(), String> {
         }
         _ => Ok(()),
     };
-    found.map_err(|why| match line.ends_with('\r') {
-        true => format!("its interpreter {why}; save it with Unix line ends (LF) instead of CRLF"),
-        false => format!("its interpreter {why}; install it, or change the #! line"),
+    found.map_err(|why| {
+        if line.ends_with('\r') {
+            format!("its interpreter {why}; save it with Unix line ends (LF) instead of CRLF")
+        } else {
+            format!("its interpreter {why}; install it, or change the #! line")
+        }
     })
 }
 

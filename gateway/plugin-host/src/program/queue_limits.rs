@@ -26,7 +26,7 @@ const _: () = assert!(ALL_EVENTS < MAX_OTHERS_IN_FLIGHT / 2);
 const ALL_KIB: usize = 32 * 1024;
 
 /// A program is slow if it has not answered for this long.
-const SLOW: Duration = Duration::from_millis(250);
+const SLOW_AFTER: Duration = Duration::from_millis(250);
 
 /// Maximum number of events of one connection, topic or upstream relay that may wait for a slow program, so
 /// that they do not take up all that the source may have in flight. Events rejected from a topic come again
@@ -141,7 +141,7 @@ impl QueueLimits {
     fn is_slow(&self) -> bool {
         let asked_at = self.asked_at.load(Ordering::Relaxed);
         let since = self.started_at.elapsed().saturating_sub(Duration::from_millis(asked_at));
-        asked_at != 0 && since > SLOW
+        asked_at != 0 && since > SLOW_AFTER
     }
 }
 
@@ -202,7 +202,7 @@ mod tests {
         let fast: Vec<_> =
             (0..OF_A_TOPIC * 2).map(|_| room.try_acquire(topic(), 1).unwrap()).collect();
         room.set_in_flight(true);
-        std::thread::sleep(SLOW + Duration::from_millis(20));
+        std::thread::sleep(SLOW_AFTER + Duration::from_millis(20));
         assert!(room.try_acquire(topic(), 1).is_none());
         let clients: Vec<_> =
             std::iter::from_fn(|| room.try_acquire(SenderKey::Connection(1), 1)).collect();

@@ -26,15 +26,15 @@ use crate::{
 };
 
 /// How long a new program must keep running to count as started.
-const STARTUP_CHECK: Duration = Duration::from_millis(300);
+const MIN_RUNNING_TIME: Duration = Duration::from_millis(300);
 
 /// Maximum time that an event may wait for its turn, unless it is imported.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 
 /// How long queued events are still evaluated after the shutdown was announced.
-const GRACE: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Shutdown signals: `closing` stops after [`GRACE`], `ending` at once.
+/// Shutdown signals: `closing` stops after [`DRAIN_TIMEOUT`], `ending` at once.
 #[derive(Clone, Default)]
 pub struct ShutdownTokens {
     pub closing: CancellationToken,
@@ -45,7 +45,7 @@ impl ShutdownTokens {
     async fn over(&self) {
         let soon = async {
             self.closing.cancelled().await;
-            sleep(GRACE).await;
+            sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
             () = self.ending.cancelled() => {}
@@ -94,7 +94,7 @@ impl Runner {
             Err(failure) => return drop(started.send(Err(failure))),
         };
         if let Some(new) = &mut live_process
-            && let Err(failure) = process::check_startup(new, STARTUP_CHECK).await
+            && let Err(failure) = process::check_startup(new, MIN_RUNNING_TIME).await
         {
             self.end(live_process.take()).await;
             return drop(started.send(Err(failure)));

@@ -6,7 +6,7 @@ use nostr_gateway_sys::tasks;
 use wasmtime::{Config, Engine};
 
 /// Length of an epoch. A call's time limit is exact to about two epochs.
-const TICK: Duration = Duration::from_millis(5);
+const EPOCH_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum stack of a guest. It is part of the worker thread's own stack of 2 MiB.
 const STACK_BYTES: usize = 512 * 1024;
@@ -33,7 +33,7 @@ pub fn start() -> Result<Engine, EngineError> {
             engine.increment_epoch();
             // Dropped before sleeping, or this thread would keep the engine alive.
             drop(engine);
-            thread::sleep(TICK);
+            thread::sleep(EPOCH_INTERVAL);
         }
     })?;
     Ok(engine)
@@ -59,7 +59,7 @@ fn config() -> Config {
 
 /// Returns the number of epochs after which `time_ms` milliseconds have certainly passed.
 pub fn epochs(time_ms: u64) -> u64 {
-    let tick = u64::try_from(TICK.as_millis()).unwrap_or(1);
+    let tick = u64::try_from(EPOCH_INTERVAL.as_millis()).unwrap_or(1);
     // The first epoch may end at once.
     time_ms.div_ceil(tick) + 1
 }
@@ -85,7 +85,7 @@ mod tests {
         let started = Instant::now();
         while weak.upgrade().is_some() {
             assert!(started.elapsed() < Duration::from_secs(30), "the engine lives on");
-            thread::sleep(TICK);
+            thread::sleep(EPOCH_INTERVAL);
         }
     }
 }

@@ -157,9 +157,10 @@ impl AdminRequest<'_> {
 
     /// Overrides a value of the configuration. An empty text restores it.
     async fn rename(&self, field: &str, value: String) -> Result<(), ChangeError> {
-        let change = match value.is_empty() {
-            true => Change::taking(field, &[RuleList::Relay]),
-            false => Change::moving(field, None, RuleList::Relay, &value),
+        let change = if value.is_empty() {
+            Change::taking(field, &[RuleList::Relay])
+        } else {
+            Change::moving(field, None, RuleList::Relay, &value)
         };
         self.moderator.change(self.actor, "relay_change", json!({ field: value }), change).await
     }

@@ -14,7 +14,7 @@ use super::Session;
 use crate::frame_writer::ClientGone;
 
 /// How long to wait for events in flight when a session ends.
-const PARTING: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 const TOPIC_LEFT: &str = "the gateway has left this topic";
 const DISALLOWED: &str = "this site may no longer use this topic";
@@ -59,7 +59,7 @@ impl Session {
             }
         };
         // With a timeout, because the store may be stuck.
-        let _ = tokio::time::timeout(PARTING, ended).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, ended).await;
         let farewell = match end {
             // Writing has already failed or timed out.
             SessionEnd::Gone => None,

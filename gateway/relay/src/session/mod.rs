@@ -115,10 +115,8 @@ async fn open(
     // Only for pongs and close frames; all other frames bypass this buffer.
     config.write_buffer_size = 0;
     config.max_write_buffer_size = 64 * 1024;
-    let direct: Option<Box<dyn DirectWriter>> = match relay.config.direct_delivery {
-        true => Some(Box::new(stream.inner().clone())),
-        false => None,
-    };
+    let direct: Option<Box<dyn DirectWriter>> =
+        if relay.config.direct_delivery { Some(Box::new(stream.inner().clone())) } else { None };
     let feed = relay.subscriptions.connect(connection, direct);
     let socket = WebSocketStream::from_raw_socket(*stream, Role::Server, Some(config)).await;
     tracing::debug!(%address, role = ?viewer.load().role(), ?scope, "connected");

@@ -31,7 +31,7 @@ pub(super) fn delete(
     matches: MatchPager,
 ) -> Result<stream::BoxStream<'static, Line>, CommandError> {
     if matches.is_search() {
-        return Err(CommandError::new(CommandErrorKind::Wrong, NO_WORDS));
+        return Err(CommandError::new(CommandErrorKind::InvalidArgument, NO_WORDS));
     }
     let deleting = Deleting { store, matches, waiting: Vec::new(), deleted: 0, over: false };
     Ok(stream::unfold(deleting, |mut deleting| async move {

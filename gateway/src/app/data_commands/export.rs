@@ -19,7 +19,7 @@ const PAGE: usize = 500;
 /// Bytes of events per line of the reply; a single event may be longer.
 const LINE: usize = 256 * 1024;
 /// Longest time without a progress line, also when no events match.
-const SILENCE: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Streams the stored events in the order in which they arrived or, with `topic`, in which they were added to
 /// that topic. It reads the event log in pages, so it never blocks writers. Later events are not included.
@@ -34,7 +34,7 @@ pub(super) fn export(
 ) -> Result<stream::BoxStream<'static, Line>, CommandError> {
     if filter.as_ref().is_some_and(|filter| filter.words().is_some() || filter.limit.is_some()) {
         let why = "`search` and `limit` cannot be used in an export filter";
-        return Err(CommandError::new(CommandErrorKind::Wrong, why));
+        return Err(CommandError::new(CommandErrorKind::InvalidArgument, why));
     }
     let until = *reader.head().borrow();
     Ok(Exporting { marks, ..Exporting::new(reader, filter, topic, until) }.lines())
@@ -59,7 +59,7 @@ impl Exporting {
         topic: Option<TopicName>,
         until: Seq,
     ) -> Self {
-        let silence = SILENCE;
+        let silence = PROGRESS_INTERVAL;
         Self {
             marks: Marks::default(),
             reader,
@@ -158,7 +158,7 @@ mod tests {
             Line::Progress(json!({ "events": [], "position": PAGE, "of": 3 * PAGE }))
         );
         assert_eq!(told[3], Line::Done(json!({ "exported": 0 })));
-        assert_eq!(lines(r#"{"kinds":[7]}"#, SILENCE).await.len(), 1);
+        assert_eq!(lines(r#"{"kinds":[7]}"#, PROGRESS_INTERVAL).await.len(), 1);
         let all = lines(r#"{"kinds":[1]}"#, Duration::ZERO).await;
         assert_eq!(all.last(), Some(&Line::Done(json!({ "exported": 3 * PAGE }))));
         store.close().await;

@@ -63,8 +63,8 @@ pub(super) async fn import(
         };
         imported.isolated += u64::from(is_isolated && matches!(outcome, Outcome::Stored(_)));
         match outcome {
-            Outcome::Stored(_) | Outcome::Passed => imported.added += 1,
-            Outcome::Joined(_) | Outcome::Duplicate => imported.known += 1,
+            Outcome::Stored(_) | Outcome::Ephemeral => imported.added += 1,
+            Outcome::AddedToTopic(_) | Outcome::Duplicate => imported.known += 1,
             Outcome::Refused(reason) if reason.prefix == Prefix::Replaced => imported.known += 1,
             Outcome::Shadowed => {
                 imported.refuse(number, "blocked: rejected by a plugin".to_owned(), MAX_REPORTED);
@@ -88,9 +88,10 @@ impl Imported {
             self.lines.push((line, reason.clone()));
         }
         // The number of different reasons is limited, because plugins can return any text.
-        let reason = match self.reasons.len() < 100 || self.reasons.contains_key(&reason) {
-            true => reason,
-            false => "other reasons".to_owned(),
+        let reason = if self.reasons.len() < 100 || self.reasons.contains_key(&reason) {
+            reason
+        } else {
+            "other reasons".to_owned()
         };
         *self.reasons.entry(reason).or_default() += 1;
     }

@@ -138,9 +138,10 @@ impl MatchPager {
             let filters = vec![self.filter.clone()];
             let (scope, viewer) = (self.scope.clone(), self.viewer.clone());
             let counted = self.reader.count(filters, scope, viewer).await?;
-            return Ok(match counted.approximate {
-                false => (counted.count.min(self.left), true),
-                true => (0, false),
+            return Ok(if !counted.approximate {
+                (counted.count.min(self.left), true)
+            } else {
+                (0, false)
             });
         };
         let page = self.next().await?;

@@ -49,8 +49,8 @@ pub(super) struct IngestAccess {
     pub moderator: Arc<Moderator>,
     pub joined: JoinedTopics,
     pub private: PrivateTopics,
-    pub links: RelayClientOptions,
-    pub gate: Arc<EgressPolicy>,
+    pub client_options: RelayClientOptions,
+    pub egress: Arc<EgressPolicy>,
     /// Contain the gateway's key. Opened only when it is needed.
     pub secrets: Option<Arc<dyn SecretStore>>,
 }
@@ -62,10 +62,19 @@ impl DataCommands {
         secrets: Option<Arc<dyn SecretStore>>,
         moderator: Arc<Moderator>,
     ) -> Self {
-        let GatewayCore { ingest, joined, private, links, gate, store, refusals, audit, .. } =
-            local.clone();
+        let GatewayCore {
+            ingest,
+            joined,
+            private,
+            client_options,
+            egress,
+            store,
+            refusals,
+            audit,
+            ..
+        } = local.clone();
         let ingest_access =
-            IngestAccess { ingest, moderator, joined, private, links, gate, secrets };
+            IngestAccess { ingest, moderator, joined, private, client_options, egress, secrets };
         Self { store, refusals, audit, data_dir, ingest_access: Some(ingest_access) }
     }
 
@@ -225,13 +234,15 @@ impl IngestAccess {
 }
 
 fn read(filter: &str) -> Result<Filter, CommandError> {
-    Filter::from_text(filter)
-        .map_err(|error| CommandError::new(CommandErrorKind::Wrong, format!("the filter: {error}")))
+    Filter::from_text(filter).map_err(|error| {
+        CommandError::new(CommandErrorKind::InvalidArgument, format!("the filter: {error}"))
+    })
 }
 
 fn event_id(text: &str) -> Result<EventId, CommandError> {
     let why = "not an event id; write 64 hex digits, note1… or nevent1…";
-    EventId::from_text(text).ok_or_else(|| CommandError::new(CommandErrorKind::Wrong, why))
+    EventId::from_text(text)
+        .ok_or_else(|| CommandError::new(CommandErrorKind::InvalidArgument, why))
 }
 
 fn only_running() -> CommandError {

@@ -17,7 +17,7 @@ impl From<ModeratorError> for CommandError {
     fn from(error: ModeratorError) -> Self {
         let cause = match &error {
             ModeratorError::NoAllowList | ModeratorError::Change(ChangeError::Malformed(..)) => {
-                CommandErrorKind::Wrong
+                CommandErrorKind::InvalidArgument
             }
             ModeratorError::Admin
             | ModeratorError::NotApproved(_)
@@ -115,7 +115,7 @@ fn reply(target: RuleTarget, already: bool) -> Value {
 }
 
 fn read(request: RuleRequest) -> Result<(RuleTarget, String), CommandError> {
-    let invalid = |why: &str| CommandError::new(CommandErrorKind::Wrong, why);
+    let invalid = |why: &str| CommandError::new(CommandErrorKind::InvalidArgument, why);
     let target = match (request.key, request.event, request.address) {
         (Some(key), None, None) => RuleTarget::Key(key),
         (None, Some(id), None) => RuleTarget::Event(super::event_id(&id)?),

@@ -27,7 +27,7 @@ pub(super) fn address(url: &str) -> Result<Url, CommandError> {
         // The text is not repeated: it may contain a password.
         let why =
             "not a relay URL; write it like wss://relay.example.org, without user and password";
-        CommandError::new(CommandErrorKind::Wrong, why)
+        CommandError::new(CommandErrorKind::InvalidArgument, why)
     };
     normal_url(url).and_then(|url| Url::parse(&url).ok()).ok_or_else(invalid)
 }
@@ -45,9 +45,9 @@ pub(super) fn sync(
 ) -> Result<stream::BoxStream<'static, Line>, CommandError> {
     if wanted.filter.words().is_some() || wanted.filter.limit.is_some() {
         let why = "`search` and `limit` cannot be used in a sync filter";
-        return Err(CommandError::new(CommandErrorKind::Wrong, why));
+        return Err(CommandError::new(CommandErrorKind::InvalidArgument, why));
     }
-    let mut options = ingest_access.links.clone();
+    let mut options = ingest_access.client_options.clone();
     options.auth = key;
     let counts = SharedSyncCounts::default();
     let parts = SyncServices {
@@ -55,7 +55,7 @@ pub(super) fn sync(
         reader: store,
         private: ingest_access.private.clone(),
         options,
-        gate: ingest_access.gate.clone(),
+        egress: ingest_access.egress.clone(),
     };
     // A separate task, so that the transfer continues while a line is written. It ends when this stream is
     // dropped.

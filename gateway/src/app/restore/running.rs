@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Prepared, RestoreError, prepare};
 use crate::{
     admin::api::{CommandError, CommandErrorKind, Line, Reply},
-    app::{STEP, copy_progress::run_copy},
+    app::{STOP_STEP_TIMEOUT, copy_progress::run_copy},
     secrets::{self, config::SecretsConfig},
 };
 
@@ -101,7 +101,7 @@ impl RestoreReceiver {
             return std::future::pending().await;
         };
         // The timeout is for clients that do not read the reply.
-        let _ = tokio::time::timeout(STEP, replied.cancelled()).await;
+        let _ = tokio::time::timeout(STOP_STEP_TIMEOUT, replied.cancelled()).await;
         backup
     }
 }

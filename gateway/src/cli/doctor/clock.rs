@@ -33,13 +33,13 @@ pub(super) async fn check(servers: &[String]) -> CheckResult {
     }
     for server in servers.iter().take(SERVERS) {
         if let Ok(Some(theirs)) = timeout(SERVER_TIMEOUT, date_of(server)).await {
-            return begin_evaluation(unix_now(), theirs, server);
+            return to_check_result(unix_now(), theirs, server);
         }
     }
     CheckResult::new(WHAT, CheckStatus::NotChecked, "no iroh relay or pkarr relay answers")
 }
 
-fn begin_evaluation(ours: u64, theirs: u64, server: &str) -> CheckResult {
+fn to_check_result(ours: u64, theirs: u64, server: &str) -> CheckResult {
     let off = ours.abs_diff(theirs);
     let direction = if ours > theirs { "ahead of" } else { "behind" };
     let found = match off {
@@ -92,12 +92,12 @@ mod tests {
 
     #[test]
     fn the_verdict_depends_on_the_offset() {
-        let verdict = |ours, theirs| begin_evaluation(ours, theirs, "x").verdict;
+        let verdict = |ours, theirs| to_check_result(ours, theirs, "x").verdict;
         assert_eq!(verdict(100, 104), CheckStatus::Ok);
         assert_eq!(verdict(130, 100), CheckStatus::Warning);
         assert_eq!(verdict(100, 160), CheckStatus::Failed);
-        assert!(begin_evaluation(100, 200, "x").found.contains("100 s behind"));
-        assert!(begin_evaluation(200, 100, "x").found.contains("100 s ahead of"));
+        assert!(to_check_result(100, 200, "x").found.contains("100 s behind"));
+        assert!(to_check_result(200, 100, "x").found.contains("100 s ahead of"));
         assert_eq!(read("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
         assert_eq!(read("yesterday"), None);
     }

@@ -24,7 +24,7 @@ const WARN_FREE_BYTES: u64 = 1_000_000_000;
 const FAIL_FREE_BYTES: u64 = 100_000_000;
 
 /// Every commit waits for such a write, so a slower disk slows down publishing.
-const SLOW: Duration = Duration::from_millis(100);
+const SLOW_SYNC_TIME: Duration = Duration::from_millis(100);
 
 pub(super) fn check(data_dir: &Path) -> Vec<CheckResult> {
     // A data directory that does not exist yet is created in the nearest existing folder above it.
@@ -90,16 +90,18 @@ fn write(data_dir: &Path) -> CheckResult {
         return CheckResult::new(WRITE, CheckStatus::NotChecked, found);
     }
     match try_write(data_dir) {
-        Ok(elapsed) if elapsed < SLOW => match Trust::of_process().foreign_parent(data_dir) {
-            Some(Insecure { found, advice }) => {
-                CheckResult::new(WRITE, CheckStatus::Warning, found).advise(advice)
+        Ok(elapsed) if elapsed < SLOW_SYNC_TIME => {
+            match Trust::of_process().foreign_parent(data_dir) {
+                Some(Insecure { found, advice }) => {
+                    CheckResult::new(WRITE, CheckStatus::Warning, found).advise(advice)
+                }
+                None => {
+                    let found =
+                        format!("written and synced in {:.1} ms", elapsed.as_secs_f64() * 1_000.0);
+                    CheckResult::new(WRITE, CheckStatus::Ok, found)
+                }
             }
-            None => {
-                let found =
-                    format!("written and synced in {:.1} ms", elapsed.as_secs_f64() * 1_000.0);
-                CheckResult::new(WRITE, CheckStatus::Ok, found)
-            }
-        },
+        }
         Ok(elapsed) => {
             let advice = "publishing waits for the disk: use a faster one for the data directory, or \
                           storage.durability = \"normal\"";

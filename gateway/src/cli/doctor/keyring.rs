@@ -8,10 +8,10 @@ use crate::{
 
 /// Checks the place that the next start will use. No gateway may be running.
 pub(super) async fn check(loaded: &Loaded) -> CheckResult {
-    begin_evaluation(secrets::probe(&loaded.config.secrets, &loaded.data_dir).await)
+    to_check_result(secrets::probe(&loaded.config.secrets, &loaded.data_dir).await)
 }
 
-fn begin_evaluation(probed: Result<Probed, SecretsError>) -> CheckResult {
+fn to_check_result(probed: Result<Probed, SecretsError>) -> CheckResult {
     let check = |verdict, found: &str| CheckResult::new(KEYRING, verdict, found);
     match probed {
         Ok(Probed::Keyring) => check(CheckStatus::Ok, "the keyring works (write, read, delete)"),
@@ -78,7 +78,7 @@ mod tests {
                 "secrets.key_file",
             ),
         ] {
-            let check = begin_evaluation(probed);
+            let check = to_check_result(probed);
             assert_eq!(check.verdict, verdict, "{check:?}");
             assert!(check.advice.clone().unwrap_or_default().contains(words), "{check:?}");
         }

@@ -63,9 +63,10 @@ pub fn decode(mut input: Reader, path: &Path, sink: &str) -> io::Result<Decoded>
 
 /// Quotes the path for a shell. Standard input gets a placeholder.
 fn shell_word(path: &Path) -> String {
-    match path == Path::new("-") {
-        true => "FILE".to_owned(),
-        false => format!("'{}'", path.to_string_lossy().replace('\'', r"'\''")),
+    if path == Path::new("-") {
+        "FILE".to_owned()
+    } else {
+        format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
     }
 }
 

@@ -42,14 +42,14 @@ pub struct BringArgs {
     topic: Option<TopicName>,
 }
 
-pub(super) fn run(args: BringArgs, places: GlobalArgs) -> Result<ExitCode, ExitCode> {
+pub(super) fn run(args: BringArgs, global_args: GlobalArgs) -> Result<ExitCode, ExitCode> {
     let BringArgs { owner: KeyArgs { key, output }, relays, topic } = args;
     let Some(relays) = relays.iter().map(|url| normal_url(url)).collect::<Option<Vec<_>>>() else {
         eprintln!("not a relay URL; write it like wss://relay.example.org");
         return Err(USAGE.into());
     };
-    ask(OwnerRequest::Add { key }, places.clone())?;
-    let gateway = CommandTarget::open(&places, RequiredParts::Pipeline, Missing::Refuse)?;
+    ask(OwnerRequest::Add { key }, global_args.clone())?;
+    let gateway = CommandTarget::open(&global_args, RequiredParts::Pipeline, Missing::Refuse)?;
     let mut parts = vec![
         ("own", json!({ "authors": [key] }), None),
         ("mentions", json!({ "#p": [key], "kinds": MENTION_KINDS }), None),

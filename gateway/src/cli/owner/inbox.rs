@@ -28,7 +28,7 @@ pub enum InboxCommand {
     Off(KeyArgs),
 }
 
-pub(in crate::cli) fn run(command: InboxCommand, places: GlobalArgs) -> ExitCode {
+pub(in crate::cli) fn run(command: InboxCommand, global_args: GlobalArgs) -> ExitCode {
     let (request, output, explanation) = match command {
         InboxCommand::On { owner: KeyArgs { key, output }, address } => (
             OwnerRequest::InboxOn { key, address },
@@ -42,7 +42,7 @@ pub(in crate::cli) fn run(command: InboxCommand, places: GlobalArgs) -> ExitCode
             "The inbox is closed. Senders keep trying it until its card is withdrawn.",
         ),
     };
-    show(request, output, places, |reply| for_signing(reply, explanation))
+    show(request, output, global_args, |reply| for_signing(reply, explanation))
 }
 
 pub(super) fn state(inbox: &Value) -> String {

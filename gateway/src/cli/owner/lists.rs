@@ -49,14 +49,14 @@ enum ListsCommand {
     },
 }
 
-pub(in crate::cli) fn run(args: ListsArgs, places: GlobalArgs) -> ExitCode {
+pub(in crate::cli) fn run(args: ListsArgs, global_args: GlobalArgs) -> ExitCode {
     let (owner, output) = (args.owner, Output { json: args.json });
     match args.command {
-        None => show(OwnerRequest::Lists { owner }, output, places, versions),
+        None => show(OwnerRequest::Lists { owner }, output, global_args, versions),
         Some(ListsCommand::Restore { name, version, exact }) => show(
             OwnerRequest::RestoreList { owner, name, version, exact },
             output,
-            places,
+            global_args,
             restored,
         ),
     }

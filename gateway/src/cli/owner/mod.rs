@@ -64,37 +64,37 @@ impl TypedValueParser for KeyParser {
     }
 }
 
-pub(super) fn run(command: OwnerCommand, places: GlobalArgs) -> ExitCode {
+pub(super) fn run(command: OwnerCommand, global_args: GlobalArgs) -> ExitCode {
     match command {
         OwnerCommand::Add(KeyArgs { key, output }) => {
-            show(OwnerRequest::Add { key }, output, places, |reply| {
+            show(OwnerRequest::Add { key }, output, global_args, |reply| {
                 let when = if reply["already"] == true { "already" } else { "now" };
                 format!("{} is {when} an owner\n", key.npub())
             })
         }
         OwnerCommand::Remove(KeyArgs { key, output }) => {
-            show(OwnerRequest::Remove { key }, output, places, |_| {
+            show(OwnerRequest::Remove { key }, output, global_args, |_| {
                 format!("{} is no longer an owner\n", key.npub())
             })
         }
-        OwnerCommand::List(output) => show(OwnerRequest::List, output, places, owners),
-        OwnerCommand::Bring(args) => bring::run(args, places).unwrap_or_else(|code| code),
+        OwnerCommand::List(output) => show(OwnerRequest::List, output, global_args, owners),
+        OwnerCommand::Bring(args) => bring::run(args, global_args).unwrap_or_else(|code| code),
     }
 }
 
 /// Sends a request to the running gateway, and prints a failure.
-fn ask(request: OwnerRequest, places: GlobalArgs) -> Result<Value, ExitCode> {
-    control::ask(&control::data_dir(places)?, &Command::Owner { request }, drop)
+fn ask(request: OwnerRequest, global_args: GlobalArgs) -> Result<Value, ExitCode> {
+    control::ask(&control::data_dir(global_args)?, &Command::Owner { request }, drop)
         .map_err(|error| error.report())
 }
 
 fn show(
     request: OwnerRequest,
     output: Output,
-    places: GlobalArgs,
+    global_args: GlobalArgs,
     render: impl Fn(&Value) -> String,
 ) -> ExitCode {
-    match ask(request, places) {
+    match ask(request, global_args) {
         Ok(reply) if output.json => print(&format!("{reply}\n")),
         Ok(reply) => print(&render(&reply)),
         Err(code) => code,

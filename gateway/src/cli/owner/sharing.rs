@@ -23,8 +23,8 @@ pub struct WhereArgs {
     output: Output,
 }
 
-pub(in crate::cli) fn run(args: WhereArgs, places: GlobalArgs) -> ExitCode {
-    show(OwnerRequest::Where { id: args.id }, args.output, places, |event| {
+pub(in crate::cli) fn run(args: WhereArgs, global_args: GlobalArgs) -> ExitCode {
+    show(OwnerRequest::Where { id: args.id }, args.output, global_args, |event| {
         let from = event["from"].as_str().map(|from| format!(", from {from}")).unwrap_or_default();
         let places = destinations(event).join("\n");
         format!("kind {} by {}{from}\n{places}\n", event["kind"], text(&event["author"]))

@@ -201,9 +201,10 @@ fn npm(dir: &Path, out: &Path) -> Result<(), CommandFailure> {
 /// Builds a Python plugin with componentize-py in a virtual environment. The module has the name of the
 /// component, with underscores, unless there is an `_entry.py`.
 fn python(dir: &Path, file: &str) -> Result<(), CommandFailure> {
-    let module = match dir.join("_entry.py").is_file() {
-        true => "_entry".to_owned(),
-        false => file.strip_suffix(".wasm").unwrap_or(file).replace('-', "_"),
+    let module = if dir.join("_entry.py").is_file() {
+        "_entry".to_owned()
+    } else {
+        file.strip_suffix(".wasm").unwrap_or(file).replace('-', "_")
     };
     let tool = PathBuf::from(if cfg!(windows) { "venv/Scripts" } else { "venv/bin" });
     if !dir.join(&tool).join("componentize-py").is_file() {

@@ -86,9 +86,10 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
     // Shows the log messages of the plugin.
     logging::init_for_plugins()?;
     let package = Package::read(&args.path)?;
-    let folder = match args.path.is_dir() {
-        true => args.path.clone(),
-        false => args.path.parent().map(Path::to_owned).unwrap_or_default(),
+    let folder = if args.path.is_dir() {
+        args.path.clone()
+    } else {
+        args.path.parent().map(Path::to_owned).unwrap_or_default()
     };
     let world = package.manifest.world;
     let read = |file: &Path| read_cases(file, world);

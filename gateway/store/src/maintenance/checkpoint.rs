@@ -31,21 +31,21 @@ const RESTART_BYTES: u64 = 16 << 20;
 const TRIES_IN_A_ROW: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Interval between checks while events arrive.
-const BUSY: Duration = Duration::from_millis(50);
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// After this time without commits, the whole log is copied and truncated.
-const IDLE: Duration = Duration::from_secs(2);
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// Delay after a failure.
 const FAILURE_DELAY: Duration = Duration::from_secs(10);
-/// Number of attempts to get a lock, [`NAP`] apart: about ten milliseconds in total.
+/// Number of attempts to get a lock, [`POLL_INTERVAL`] apart: about ten milliseconds in total.
 const TRIES: i32 = 50;
-const NAP: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// SQLite's default page size, which all databases of the gateway have.
 const PAGE: u64 = 4_096;
 
 /// A handle to the running thread.
 pub(crate) struct Checkpointing {
     stop: StopFlag,
-    tail: Arc<RecentLog>,
+    recent_log: Arc<RecentLog>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -53,7 +53,7 @@ impl Checkpointing {
     /// Asks the thread to stop after the current checkpoint.
     pub fn stop(&mut self) -> Option<JoinHandle<()>> {
         self.stop.set();
-        self.tail.notifier.notify();
+        self.recent_log.notifier.notify();
         self.thread.take().inspect(|thread| thread.thread().unpark())
     }
 }
@@ -69,7 +69,7 @@ pub(crate) fn start(
     database: &Path,
     durability: Durability,
     on_disk: DurableSeq,
-    tail: Arc<RecentLog>,
+    recent_log: Arc<RecentLog>,
     query_throttle: LongQueryThrottle,
     metrics: Arc<Metrics>,
 ) -> io::Result<Checkpointing> {
@@ -78,20 +78,20 @@ pub(crate) fn start(
         database: database.to_owned(),
         durability,
         on_disk,
-        tail: tail.clone(),
+        recent_log: recent_log.clone(),
         query_throttle,
         metrics,
         stop: stop.clone(),
     };
     let thread = tasks::thread("store-checkpoint", move || checkpoints.run())?;
-    Ok(Checkpointing { stop, tail, thread: Some(thread) })
+    Ok(Checkpointing { stop, recent_log, thread: Some(thread) })
 }
 
 struct Checkpointer {
     database: PathBuf,
     durability: Durability,
     on_disk: DurableSeq,
-    tail: Arc<RecentLog>,
+    recent_log: Arc<RecentLog>,
     /// Pauses long queries, whose snapshots could otherwise prevent a restart of the log forever.
     query_throttle: LongQueryThrottle,
     metrics: Arc<Metrics>,
@@ -122,22 +122,22 @@ impl Checkpointer {
         let mut last_commit = Instant::now();
         while !self.stop.is_set() {
             let committed =
-                self.committed(seen, if wal_restart.wanted { RETRY_DELAY } else { IDLE });
+                self.committed(seen, if wal_restart.wanted { RETRY_DELAY } else { IDLE_AFTER });
             if committed {
-                seen = self.tail.newest();
+                seen = self.recent_log.newest();
                 last_commit = Instant::now();
             }
             let log = checkpoint(&connection, "NOOP")?;
             let length = i64::try_from(log.length).unwrap_or(i64::MAX);
             self.metrics.wal_bytes.set(length);
-            if !committed && last_commit.elapsed() >= IDLE {
+            if !committed && last_commit.elapsed() >= IDLE_AFTER {
                 if log.length > 0 {
                     self.copy(&connection, "PASSIVE")?;
                     if self.restart_wal(&connection, "TRUNCATE", &mut wal_restart)? {
                         self.metrics.wal_bytes.set(0);
                     }
                 }
-                self.tail.shrink();
+                self.recent_log.shrink();
                 continue;
             }
             if log.length.saturating_sub(log.copied) >= CHECKPOINT_BYTES {
@@ -155,7 +155,7 @@ impl Checkpointer {
                 self.query_throttle.set_paused(false);
             }
             if committed {
-                self.stop.sleep(if wal_restart.wanted { RETRY_DELAY } else { BUSY });
+                self.stop.sleep(if wal_restart.wanted { RETRY_DELAY } else { BUSY_CHECK_INTERVAL });
             }
         }
         Ok(())
@@ -194,7 +194,9 @@ impl Checkpointer {
 
     /// Waits for a commit. Returns false after the timeout.
     fn committed(&self, seen: Seq, time: Duration) -> bool {
-        self.tail.notifier.wait(time, || self.stop.is_set() || self.tail.newest() > seen)
+        self.recent_log
+            .notifier
+            .wait(time, || self.stop.is_set() || self.recent_log.newest() > seen)
     }
 }
 
@@ -214,7 +216,7 @@ fn connect(path: &Path, durability: Durability) -> rusqlite::Result<Connection> 
     // The writer runs the last checkpoint.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     connection.busy_handler(Some(|tries| {
-        thread::sleep(NAP);
+        thread::sleep(POLL_INTERVAL);
         tries < TRIES
     }))?;
     let synchronous = match durability {

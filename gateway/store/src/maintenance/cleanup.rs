@@ -29,13 +29,13 @@ pub(crate) const AUTHORS_SQL: &str = "SELECT author, EXISTS (SELECT 1 FROM event
      WHERE author > ?1 AND author < (SELECT max(author) FROM authors) ORDER BY author LIMIT ?2";
 
 /// Interval between checks of the number of tombstones.
-const TOMBSTONES_EVERY: Duration = Duration::from_secs(3_600);
+const TOMBSTONE_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
 impl Maintenance {
     pub(super) fn clean_up(&mut self) -> Result<(), StoreError> {
         let held = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
         let mut removed = self.memory.removed();
-        if self.tombstones_checked.is_none_or(|at| at.elapsed() >= TOMBSTONES_EVERY) {
+        if self.tombstones_checked.is_none_or(|at| at.elapsed() >= TOMBSTONE_CHECK_INTERVAL) {
             self.writes.backpressure.release();
             tombstones::trim(&self.database, &self.writes)?;
             self.tombstones_checked = Some(Instant::now());

@@ -71,7 +71,7 @@ const SEARCH_BACKLOG: &str = "SELECT 1 FROM removed_rows LIMIT 1 OFFSET 32768";
 /// Limit on the wait for that after each step, because the index may be failing or rebuilding.
 const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
 /// Interval between updates of the event counts in the metrics.
-const MEASURE_EVERY: Duration = Duration::from_secs(60);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state of the maintenance thread.
 pub(super) struct Maintenance {
@@ -239,7 +239,7 @@ impl Maintenance {
 
     fn measure(&mut self) -> Result<(), StoreError> {
         self.measure_files()?;
-        if self.measured.is_none_or(|measured| measured.elapsed() > MEASURE_EVERY) {
+        if self.measured.is_none_or(|measured| measured.elapsed() > MEASURE_INTERVAL) {
             let held = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
             set(&self.metrics.events_held, held);
             let max = discarded::MAX_PER_TOPIC;

@@ -255,8 +255,8 @@ mod tests {
     }
 
     /// The topics in which the event is found; `None` if it is not found.
-    fn topics(tail: &RecentLog, event: &Event) -> Option<Vec<&'static str>> {
-        let guard = tail.read_guard();
+    fn topics(recent_log: &RecentLog, event: &Event) -> Option<Vec<&'static str>> {
+        let guard = recent_log.read_guard();
         let held = guard.find(&event.id)?;
         let is_in = |name: &&str| held.is_in(&TopicName::new(name).unwrap());
         Some(["x", "y", "z"].into_iter().filter(is_in).collect())
@@ -264,36 +264,36 @@ mod tests {
 
     #[test]
     fn an_event_is_found_in_all_its_topics_until_removed() {
-        let tail = RecentLog::new(0);
+        let recent_log = RecentLog::new(0);
         let events = events(2);
         let [one, two] = &*events else { panic!("two") };
-        tail.append(vec![entry(1, one, "x", true), entry(2, two, "y", true)], &[]);
-        tail.append(vec![entry(3, one, "z", false)], &[]);
-        assert_eq!(topics(&tail, one), Some(vec!["x", "z"]));
-        assert_eq!(topics(&tail, two), Some(vec!["y"]));
-        tail.forget(&[1]);
-        assert_eq!(topics(&tail, one), None);
+        recent_log.append(vec![entry(1, one, "x", true), entry(2, two, "y", true)], &[]);
+        recent_log.append(vec![entry(3, one, "z", false)], &[]);
+        assert_eq!(topics(&recent_log, one), Some(vec!["x", "z"]));
+        assert_eq!(topics(&recent_log, two), Some(vec!["y"]));
+        recent_log.forget(&[1]);
+        assert_eq!(topics(&recent_log, one), None);
         // The removal was not committed, and the event is added to another topic. Its earlier topics are
         // unknown here.
-        tail.append(vec![entry(4, one, "y", false)], &[]);
-        assert_eq!(topics(&tail, one), None);
+        recent_log.append(vec![entry(4, one, "y", false)], &[]);
+        assert_eq!(topics(&recent_log, one), None);
         // Removed by the commit that stored it.
-        tail.append(vec![entry(5, one, "x", true), entry(6, one, "y", false)], &[5]);
-        assert_eq!(topics(&tail, one), None);
-        tail.append(vec![entry(7, one, "z", true)], &[]);
-        assert_eq!(topics(&tail, one), Some(vec!["z"]));
-        assert_eq!(topics(&tail, two), Some(vec!["y"]));
+        recent_log.append(vec![entry(5, one, "x", true), entry(6, one, "y", false)], &[5]);
+        assert_eq!(topics(&recent_log, one), None);
+        recent_log.append(vec![entry(7, one, "z", true)], &[]);
+        assert_eq!(topics(&recent_log, one), Some(vec!["z"]));
+        assert_eq!(topics(&recent_log, two), Some(vec!["y"]));
     }
 
     #[test]
     fn priority_consumers_are_notified_first() {
-        let tail = RecentLog::new(0);
+        let recent_log = RecentLog::new(0);
         let events = events(1_000);
-        let (mut first, mut others) = (tail.head_first(), tail.head());
+        let (mut first, mut others) = (recent_log.head_first(), recent_log.head());
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 for (seq, event) in (1..).zip(&events) {
-                    tail.append(vec![entry(seq, event, "x", true)], &[]);
+                    recent_log.append(vec![entry(seq, event, "x", true)], &[]);
                 }
             });
             loop {
@@ -308,41 +308,41 @@ mod tests {
 
     #[test]
     fn trimming_keeps_the_newest_entries_and_those_not_indexed() {
-        let tail = RecentLog::new(0);
+        let recent_log = RecentLog::new(0);
         let events = events(MAX_INDEXED_ENTRIES as u64 + 100);
-        tail.append(
+        recent_log.append(
             (1..).zip(&events).map(|(seq, event)| entry(seq, event, "x", true)).collect(),
             &[],
         );
-        let oldest_cursor = || (0..).find(|seq| tail.after(*seq).is_some());
-        tail.trim(40);
+        let oldest_cursor = || (0..).find(|seq| recent_log.after(*seq).is_some());
+        recent_log.trim(40);
         assert_eq!(oldest_cursor(), Some(40));
-        tail.trim(Seq::MAX);
+        recent_log.trim(Seq::MAX);
         assert_eq!(oldest_cursor(), Some(100));
-        assert_eq!(tail.read().events.len(), MAX_INDEXED_ENTRIES);
+        assert_eq!(recent_log.read().events.len(), MAX_INDEXED_ENTRIES);
     }
 
     #[test]
     fn dropped_entries_free_their_memory() {
-        let tail = RecentLog::new(0);
+        let recent_log = RecentLog::new(0);
         let events = events(MAX_ENTRIES as u64 + 10);
         for (seq, event) in (1..).zip(&events) {
-            tail.append(vec![entry(seq, event, "x", true)], &[]);
+            recent_log.append(vec![entry(seq, event, "x", true)], &[]);
         }
         let sizes = || {
-            let entries = tail.read();
+            let entries = recent_log.read();
             (entries.list.len(), entries.events.len())
         };
         assert_eq!(sizes(), (MAX_ENTRIES, MAX_ENTRIES));
         assert_eq!(
-            (topics(&tail, &events[9]), topics(&tail, &events[10])),
+            (topics(&recent_log, &events[9]), topics(&recent_log, &events[10])),
             (None, Some(vec!["x"]))
         );
         // The first entry is no longer in memory.
-        tail.append(vec![entry(events.len() as Seq + 1, &events[0], "y", false)], &[]);
-        assert_eq!(topics(&tail, &events[0]), None);
-        tail.shrink();
+        recent_log.append(vec![entry(events.len() as Seq + 1, &events[0], "y", false)], &[]);
+        assert_eq!(topics(&recent_log, &events[0]), None);
+        recent_log.shrink();
         assert_eq!(sizes(), (MAX_IDLE_ENTRIES, MAX_IDLE_ENTRIES - 1));
-        assert!(tail.read().events.capacity() < 4 * MAX_IDLE_ENTRIES);
+        assert!(recent_log.read().events.capacity() < 4 * MAX_IDLE_ENTRIES);
     }
 }

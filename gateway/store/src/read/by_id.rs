@@ -20,7 +20,7 @@ const LOOKUP_BATCH: usize = 1_000;
 
 impl Store {
     /// See [`nostr_gateway_pipeline::EventReader::fetch`].
-    pub(crate) fn held_of(
+    pub(crate) fn fetch_by_id(
         &self,
         topic: TopicName,
         ids: Vec<EventId>,
@@ -28,7 +28,7 @@ impl Store {
         let is_private = self.is_private(&topic);
         let (mut found, mut unclear) = (Vec::new(), Vec::new());
         for ids in ids.chunks(LOOKUP_BATCH) {
-            let guard = self.tail.read_guard();
+            let guard = self.recent_log.read_guard();
             for id in ids {
                 match guard.find(id).filter(|held| held.is_in(&topic)) {
                     Some(held) if is_private || held.is_public() => {
@@ -57,7 +57,7 @@ impl Store {
     ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
         let (mut missing, mut unclear) = (Vec::new(), Vec::new());
         for ids in ids.chunks(LOOKUP_BATCH) {
-            let guard = self.tail.read_guard();
+            let guard = self.recent_log.read_guard();
             for id in ids {
                 if guard.find(id).is_some_and(|held| held.is_in(&topic)) {
                     continue;
@@ -74,8 +74,8 @@ impl Store {
         })
     }
 
-    /// See [`nostr_gateway_pipeline::EventReader::removed`].
-    pub(crate) fn removed_of(
+    /// See [`nostr_gateway_pipeline::EventReader::operator_deleted_ids`].
+    pub(crate) fn find_removed(
         &self,
         mut ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
@@ -115,8 +115,8 @@ impl Store {
         })
     }
 
-    /// See [`nostr_gateway_pipeline::EventReader::gone`]. Only the database has this information.
-    pub(crate) fn gone_of(
+    /// See [`nostr_gateway_pipeline::EventReader::discarded_ids`]. Only the database has this information.
+    pub(crate) fn find_discarded(
         &self,
         topic: TopicName,
         ids: Vec<EventId>,
@@ -134,7 +134,7 @@ impl Store {
         id: &EventId,
         topics: &[TopicName],
     ) -> Option<(Presence, Seq)> {
-        let guard = self.tail.read_guard();
+        let guard = self.recent_log.read_guard();
         let held = guard.find(id)?;
         let is_known = topics.iter().all(|topic| held.is_in(topic));
         let presence = if is_known { Presence::Known } else { Presence::KnownElsewhere };

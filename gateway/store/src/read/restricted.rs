@@ -9,13 +9,13 @@ use rusqlite::params;
 
 use crate::{Store, audience, event_rows};
 
-/// Limits of [`Store::hides_personal_of`]: rows for each kind and author, and such pairs.
+/// Limits of [`Store::has_hidden_personal`]: rows for each kind and author, and such pairs.
 const MAX_ROWS: i64 = 200;
 const MAX_PAIRS: usize = 50;
 
 impl Store {
     /// See [`nostr_gateway_pipeline::EventReader::restricted`].
-    pub(crate) fn restricted_of(
+    pub(crate) fn find_restricted(
         &self,
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<HashMap<EventId, Placement>, StoreError>> {
@@ -34,7 +34,7 @@ impl Store {
     }
 
     /// See [`nostr_gateway_pipeline::EventReader::hides_personal`].
-    pub(crate) fn hides_personal_of(
+    pub(crate) fn has_hidden_personal(
         &self,
         filters: Vec<Filter>,
         viewer: Arc<Viewer>,

@@ -33,7 +33,7 @@ const BATCH: usize = 4_096;
 /// events.
 const BATCH_DELAY: Duration = Duration::from_millis(150);
 /// How often the thread checks for removed rows when nothing is committed.
-const IDLE: Duration = Duration::from_secs(2);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// From this lag on, progress is logged, and the writer does not wait for an index that is being built.
 pub(super) const FAR: Seq = 20_000;
 /// Delay after a failure.
@@ -45,7 +45,7 @@ pub(crate) struct IndexerConfig {
     pub data_dir: PathBuf,
     /// See [`super::switch_on`].
     pub instance: i64,
-    pub tail: Arc<RecentLog>,
+    pub recent_log: Arc<RecentLog>,
     pub writes: Arc<WriteQueue>,
     pub metrics: Arc<Metrics>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct IndexerConfig {
 pub(crate) struct IndexerHandle {
     pub search: Search,
     stop: StopFlag,
-    tail: Arc<RecentLog>,
+    recent_log: Arc<RecentLog>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -62,7 +62,7 @@ impl IndexerHandle {
     /// Asks the thread to stop after the current transaction.
     pub fn stop(&mut self) -> Option<JoinHandle<()>> {
         self.stop.set();
-        self.tail.notifier.notify();
+        self.recent_log.notifier.notify();
         self.thread.take().inspect(|thread| thread.thread().unpark())
     }
 }
@@ -76,7 +76,7 @@ impl Drop for IndexerHandle {
 impl IndexerConfig {
     pub fn start(self) -> io::Result<IndexerHandle> {
         let search = Search::new(super::path(&self.data_dir));
-        let (stop, tail) = (StopFlag::default(), self.tail.clone());
+        let (stop, recent_log) = (StopFlag::default(), self.recent_log.clone());
         let mut follower = Indexer {
             follow: self,
             search: search.clone(),
@@ -85,7 +85,7 @@ impl IndexerConfig {
             clearing: None,
         };
         let thread = tasks::thread("store-search", move || follower.run())?;
-        Ok(IndexerHandle { search, stop, tail, thread: Some(thread) })
+        Ok(IndexerHandle { search, stop, recent_log, thread: Some(thread) })
     }
 }
 
@@ -136,7 +136,7 @@ impl Indexer {
 
     /// Indexes until it is stopped or fails.
     fn follow(&mut self, path: &Path) -> Result<(), Failure> {
-        let head = self.follow.tail.newest();
+        let head = self.follow.recent_log.newest();
         let mut index = Index::open(path, self.follow.instance, head)?;
         self.search.0.generation.fetch_add(1, Ordering::AcqRel);
         let database = open::reader(&self.follow.database)?;
@@ -155,7 +155,7 @@ impl Indexer {
             } else if !self.tidied && !is_flood {
                 // One step at a time, so that new events become searchable soon.
                 self.tidied = !index.merge_step()?;
-                if self.follow.tail.newest() > cursor {
+                if self.follow.recent_log.newest() > cursor {
                     self.stop.sleep(BATCH_DELAY);
                 }
             } else if self.clearing.is_some() {
@@ -177,7 +177,7 @@ impl Indexer {
         cursor: &mut Seq,
     ) -> Result<bool, Failure> {
         let started = Instant::now();
-        let mut head = self.follow.tail.newest();
+        let mut head = self.follow.recent_log.newest();
         let first = *cursor;
         let far = head.saturating_sub(first) >= FAR;
         if far {
@@ -185,7 +185,7 @@ impl Indexer {
         }
         let (mut logged_at, mut is_flood) = (Instant::now(), false);
         while *cursor < head && !self.stop.is_set() {
-            let entries = match self.follow.tail.after(*cursor) {
+            let entries = match self.follow.recent_log.after(*cursor) {
                 Some(entries) => entries,
                 None => query::log_after(database, *cursor, BATCH)?,
             };
@@ -205,7 +205,7 @@ impl Indexer {
             if is_flood && self.remove(index, database, *cursor)? {
                 index.drop_empty()?;
             }
-            head = self.follow.tail.newest();
+            head = self.follow.recent_log.newest();
             if far && logged_at.elapsed() > Duration::from_secs(5) {
                 logged_at = Instant::now();
                 let share = (*cursor - first) * 100 / (head - first).max(1);
@@ -261,7 +261,9 @@ impl Indexer {
 
     /// Waits for a commit; returns false if there is none for a while.
     fn changed(&self, cursor: Seq) -> bool {
-        let tail = &self.follow.tail;
-        tail.notifier.wait(IDLE, || self.stop.is_set() || tail.newest() > cursor)
+        let recent_log = &self.follow.recent_log;
+        recent_log
+            .notifier
+            .wait(IDLE_CHECK_INTERVAL, || self.stop.is_set() || recent_log.newest() > cursor)
     }
 }

@@ -34,7 +34,7 @@ pub(super) use rank::Candidates;
 pub(super) use rank::{PARTS, matches_sql};
 
 /// How long a search waits until the index is open.
-const OPENING: Duration = Duration::from_secs(2);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limit on idle connections that are reused.
 const MAX_IDLE_CONNECTIONS: usize = 4;
 
@@ -95,7 +95,7 @@ impl Search {
     fn lend(&self) -> rusqlite::Result<PooledConnection> {
         // Right after the start, the index may not be open yet. Callers are on reader threads and may block.
         let begun = Instant::now();
-        while self.0.generation.load(Ordering::Acquire) == 0 && begun.elapsed() < OPENING {
+        while self.0.generation.load(Ordering::Acquire) == 0 && begun.elapsed() < OPEN_TIMEOUT {
             std::thread::sleep(Duration::from_millis(2));
         }
         let generation = self.0.generation.load(Ordering::Acquire);

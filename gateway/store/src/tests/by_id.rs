@@ -152,14 +152,14 @@ async fn memory_and_database_give_the_same_results() {
     for round in 0..200 {
         world.live_on();
         if round % 10 == 9 {
-            world.store.tail.shrink();
+            world.store.recent_log.shrink();
         }
         let mut asked: Vec<_> = (0..10).map(|_| world.any().1).collect();
         // Never stored.
         asked.push(Author::new(9).verified(round, 1, &[], ""));
         world.compare(&asked).await;
         for event in &asked {
-            if world.store.tail.read_guard().find(&event.id).is_some() {
+            if world.store.recent_log.read_guard().find(&event.id).is_some() {
                 in_memory += 1;
             } else if crate::event_rows::row_of(&world.file, &event.id).unwrap().is_some() {
                 elsewhere += 1;
@@ -199,7 +199,7 @@ async fn recent_events_are_found_without_a_reader_thread() {
     }
     // The database may know of a topic slightly earlier than memory.
     store.missing(topic("b"), vec![secret.id]).await.expect_err("this needs a reader thread");
-    store.tail.forget(&[row]);
+    store.recent_log.forget(&[row]);
     store.fetch(topic("a"), vec![note.id]).await.expect_err("this needs a reader thread");
     store.close().await;
 }
@@ -213,12 +213,12 @@ async fn memory_drops_events_before_the_database_does() {
     for at in 0..50 {
         let event = Author::new(1).verified(at, 1, &[], "");
         write(&store, &event, &["a"]).await;
-        assert!(store.tail.read_guard().find(&event.id).is_some());
+        assert!(store.recent_log.read_guard().find(&event.id).is_some());
         let (done, removed) = crossbeam_channel::bounded(1);
         store.writes.send(WriteCommand::Remove(Removal::Event(event.id), tells(&done))).unwrap();
         let is_held = || crate::event_rows::row_of(&file, &event.id).unwrap().is_some();
         while removed.is_empty() && is_held() {}
-        assert!(store.tail.read_guard().find(&event.id).is_none());
+        assert!(store.recent_log.read_guard().find(&event.id).is_none());
         removed.recv().unwrap().unwrap();
     }
     store.close().await;

@@ -13,10 +13,7 @@ async fn a_failing_disk_is_retried_without_new_events() {
     let is_broken = Arc::new(AtomicBool::new(true));
     let flush = {
         let is_broken = is_broken.clone();
-        move || match is_broken.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("no")),
-            false => Ok(()),
-        }
+        move || if is_broken.load(Ordering::Relaxed) { Err(io::Error::other("no")) } else { Ok(()) }
     };
     let disk = |_: &Path, _, on_disk| Ok(WalSync::with(flush, on_disk));
     let (config, metrics) = (StorageConfig::default(), Arc::new(Metrics::default()));

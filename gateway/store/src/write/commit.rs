@@ -35,7 +35,7 @@ pub(super) enum WriteResult {
 /// State of the writer that spans transactions.
 pub(super) struct Writer<'m> {
     pub memory: &'m MemoryIndex,
-    pub tail: &'m RecentLog,
+    pub recent_log: &'m RecentLog,
     pub topics: NameIds,
     pub origins: NameIds,
     /// The newest sequence number, including uncommitted entries.
@@ -123,7 +123,7 @@ impl Writer<'_> {
         let news = self.changed.take(&transaction)?;
         commit.removed = self.changed.take_removed();
         // Before the commit, so that no lookup finds a removed event afterwards.
-        self.tail.forget(&commit.removed);
+        self.recent_log.forget(&commit.removed);
         self.frames.commit(transaction)?;
         if self.changed.authors_removed.take() {
             self.memory.authors.clear();

@@ -21,7 +21,7 @@ use rusqlite::{Connection, config::DbConfig};
 
 /// What the writer shares with the rest of the store.
 pub(crate) struct Shared {
-    pub tail: Arc<RecentLog>,
+    pub recent_log: Arc<RecentLog>,
     pub memory: Arc<MemoryIndex>,
     /// Why events currently cannot be stored.
     pub failing: Arc<Failing>,
@@ -40,10 +40,10 @@ pub(crate) fn run(
 ) {
     let mut writer = Writer {
         memory: &shared.memory,
-        tail: &shared.tail,
+        recent_log: &shared.recent_log,
         topics: NameIds::topics(),
         origins: NameIds::origins(),
-        head: *shared.tail.head().borrow(),
+        head: *shared.recent_log.head().borrow(),
         changed: ChangeTracker::default(),
         new_tags: TagBatch::default(),
         frames: if shared.batch_log_writes {
@@ -64,9 +64,10 @@ pub(crate) fn run(
             // First, because `recover` copies no log that is in doubt. `store` reports a failure.
             let _ = disk.recover_after_failure(&mut connection);
             let has_space = !outage.is_disk_full() || space.recover(&connection);
-            let attempt = match has_space {
-                true => writer.store(&mut connection, disk, shared, &mut vec![trial()], |_| None),
-                false => Err(Failure { cause: Cause::DiskFull, why: LITTLE_SPACE.to_owned() }),
+            let attempt = if has_space {
+                writer.store(&mut connection, disk, shared, &mut vec![trial()], |_| None)
+            } else {
+                Err(Failure { cause: Cause::DiskFull, why: LITTLE_SPACE.to_owned() })
             };
             match attempt {
                 Ok(_) => outage.end(),
@@ -215,19 +216,21 @@ impl Writer<'_> {
         more: impl Fn(&[WriteCommand]) -> Option<WriteCommand>,
     ) -> Result<Vec<WriteResult>, Failure> {
         disk.recover_after_failure(connection)?;
-        shared.tail.trim(shared.memory.search.get().map_or(u64::MAX, |search| search.cursor()));
+        shared
+            .recent_log
+            .trim(shared.memory.search.get().map_or(u64::MAX, |search| search.cursor()));
         let commit = self
             .commit(connection, group, more)
-            .inspect_err(|_| self.roll_back(*shared.tail.head().borrow()))
+            .inspect_err(|_| self.roll_back(*shared.recent_log.head().borrow()))
             .map_err(Unsettled::Database)?;
         shared.metrics.store_commits.inc();
         commit.last_events.publish(&shared.metrics);
-        shared.tail.append(commit.entries, &commit.removed);
+        shared.recent_log.append(commit.entries, &commit.removed);
         if let Some(search) = shared.memory.search.get() {
-            search.lag().committed(shared.tail.newest());
+            search.lag().committed(shared.recent_log.newest());
         }
         // After a failure, `recover_after_failure` must succeed before the next commit.
-        disk.flush(shared.tail.newest()).map_err(Unsettled::Disk)?;
+        disk.flush(shared.recent_log.newest()).map_err(Unsettled::Disk)?;
         Ok(commit.outcomes)
     }
 

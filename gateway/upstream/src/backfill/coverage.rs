@@ -307,7 +307,7 @@ mod tests {
         Span { from, until }
     }
 
-    fn ledger(spans: &[Span]) -> Coverage {
+    fn coverage(spans: &[Span]) -> Coverage {
         let of = StreamRelay { stream: "s".into(), url: "ws://a".into() };
         Coverage::read(of, 1, spans.to_vec())
     }
@@ -315,18 +315,18 @@ mod tests {
     #[test]
     fn touching_spans_are_merged_and_the_shortest_dropped() {
         let spans = [span(10, 20), span(40, 50), span(21, 30), span(0, 5), span(45, 60)];
-        assert_eq!(ledger(&spans).spans, [span(0, 5), span(10, 30), span(40, 60)]);
-        assert_eq!(ledger(&[span(10, 20), span(0, u64::MAX)]).spans, [span(0, u64::MAX)]);
+        assert_eq!(coverage(&spans).spans, [span(0, 5), span(10, 30), span(40, 60)]);
+        assert_eq!(coverage(&[span(10, 20), span(0, u64::MAX)]).spans, [span(0, u64::MAX)]);
         let many: Vec<Span> = (1..100).map(|n| span(100 * n, 100 * n + 1)).collect();
         let past = span(0, 50);
         let kept = [&[past], &many[99 - (MAX_SAVED_SPANS - 1)..]].concat();
-        assert_eq!(ledger(&[&[past], &many[..]].concat()).spans, kept);
+        assert_eq!(coverage(&[&[past], &many[..]].concat()).spans, kept);
     }
 
     #[test]
     fn missing_spans_overlap_complete_ones() {
         let day = 86_400;
-        let ends = |spans: &[Span], since| ledger(spans).missing(since);
+        let ends = |spans: &[Span], since| coverage(spans).missing(since);
         assert_eq!(ends(&[], 0), [span(0, u64::MAX)]);
         assert_eq!(ends(&[], 7), [span(7, u64::MAX)]);
         assert_eq!(ends(&[span(0, day)], 0), [span(day - OVERLAP + 1, u64::MAX)]);
@@ -348,18 +348,18 @@ mod tests {
     #[test]
     fn an_overlap_is_complete_only_after_it_was_fetched_again() {
         let day = 86_400;
-        let mut ledger = ledger(&[span(0, day)]);
-        let gap = ledger.missing(0)[0];
-        ledger.add_page(span(day + 3_000, day + 4_000), gap);
-        assert_eq!(ledger.spans, [span(0, day), span(day + 3_000, day + 4_000)]);
-        ledger.add_page(span(day - 60, day + 2_999), gap);
+        let mut coverage = coverage(&[span(0, day)]);
+        let gap = coverage.missing(0)[0];
+        coverage.add_page(span(day + 3_000, day + 4_000), gap);
+        assert_eq!(coverage.spans, [span(0, day), span(day + 3_000, day + 4_000)]);
+        coverage.add_page(span(day - 60, day + 2_999), gap);
         let newest = span(day + 4_000 - OVERLAP + 1, u64::MAX);
-        assert_eq!(ledger.missing(0), [newest, span(gap.from, day + 1)]);
+        assert_eq!(coverage.missing(0), [newest, span(gap.from, day + 1)]);
         // The whole gap was fetched, but a late event could not be stored.
-        ledger.add(span(gap.from, day + 4_000));
-        ledger.cut(&BTreeSet::from([day - 70]));
-        ledger.begin();
-        assert_eq!(ledger.missing(0), [newest, span(day - 70 - OVERLAP, day - 70)]);
+        coverage.add(span(gap.from, day + 4_000));
+        coverage.cut(&BTreeSet::from([day - 70]));
+        coverage.begin();
+        assert_eq!(coverage.missing(0), [newest, span(day - 70 - OVERLAP, day - 70)]);
     }
 
     /// A quiet relay returns nearly everything that is missing on the first page.
@@ -367,12 +367,12 @@ mod tests {
     fn repeated_interruptions_do_not_enlarge_the_missing_spans() {
         let day = 86_400;
         for pause in [60, 1_000] {
-            let mut ledger = ledger(&[span(0, day)]);
+            let mut coverage = coverage(&[span(0, day)]);
             for now in (1..1_000).map(|times| day + times * pause) {
-                ledger.begin();
-                let gap = ledger.missing(0)[0];
-                ledger.add_page(span(gap.from + 10, now), gap);
-                let missing = ledger.missing(0);
+                coverage.begin();
+                let gap = coverage.missing(0)[0];
+                coverage.add_page(span(gap.from + 10, now), gap);
+                let missing = coverage.missing(0);
                 // Late events are requested until they have come, and nothing older.
                 assert_eq!(missing.last().unwrap().from, day - OVERLAP + 1);
                 let seconds: u64 =
@@ -386,58 +386,58 @@ mod tests {
     #[test]
     fn an_old_event_that_could_not_be_stored_is_missing() {
         let day = 86_400;
-        let mut ledger = ledger(&[span(0, 10 * day)]);
-        ledger.cut(&BTreeSet::from([3 * day]));
-        ledger.begin();
+        let mut coverage = coverage(&[span(0, 10 * day)]);
+        coverage.cut(&BTreeSet::from([3 * day]));
+        coverage.begin();
         let newest = span(10 * day - OVERLAP + 1, u64::MAX);
-        assert_eq!(ledger.missing(0), [newest, span(3 * day - OVERLAP, 3 * day)]);
-        ledger.add(span(3 * day - OVERLAP, 3 * day));
-        assert_eq!(ledger.missing(0), [newest]);
-        ledger.begin();
-        ledger.cut(&BTreeSet::from([0, 10 * day, 11 * day]));
-        assert_eq!(ledger.spans, [span(1, 10 * day - 1)]);
+        assert_eq!(coverage.missing(0), [newest, span(3 * day - OVERLAP, 3 * day)]);
+        coverage.add(span(3 * day - OVERLAP, 3 * day));
+        assert_eq!(coverage.missing(0), [newest]);
+        coverage.begin();
+        coverage.cut(&BTreeSet::from([0, 10 * day, 11 * day]));
+        assert_eq!(coverage.spans, [span(1, 10 * day - 1)]);
     }
 
     /// A stream without history starts with a single second. When that is cut out, it is still fetched, even
     /// after a restart.
     #[test]
     fn the_start_is_known_without_any_complete_span() {
-        let mut ledger = ledger(&[]);
-        assert_eq!(ledger.started_at(), None);
-        ledger.add(span(50, 50));
-        assert_eq!(ledger.to_keep(), [span(50, 50)]);
-        ledger.cut(&BTreeSet::from([50]));
-        assert!(ledger.spans.is_empty());
-        let mut again = super::tests::ledger(&ledger.to_keep());
-        for ledger in [&ledger, &again] {
-            assert_eq!(ledger.started_at(), Some(50));
-            assert_eq!(ledger.missing(50), [span(50, u64::MAX)]);
+        let mut coverage = coverage(&[]);
+        assert_eq!(coverage.started_at(), None);
+        coverage.add(span(50, 50));
+        assert_eq!(coverage.to_keep(), [span(50, 50)]);
+        coverage.cut(&BTreeSet::from([50]));
+        assert!(coverage.spans.is_empty());
+        let mut again = super::tests::coverage(&coverage.to_keep());
+        for coverage in [&coverage, &again] {
+            assert_eq!(coverage.started_at(), Some(50));
+            assert_eq!(coverage.missing(50), [span(50, u64::MAX)]);
         }
         again.add(span(60, 90));
-        assert_eq!(super::tests::ledger(&again.to_keep()).started_at(), Some(50));
+        assert_eq!(super::tests::coverage(&again.to_keep()).started_at(), Some(50));
         again.add(span(50, 59));
         assert_eq!(again.to_keep(), [span(50, 90)]);
     }
 
     #[test]
     fn neighboring_cuts_are_merged() {
-        let mut ledger = ledger(&[span(0, 100_000)]);
-        ledger.cut(&BTreeSet::from([10, 20, 30, 5_000, 70_000, 70_001, 90_000]));
+        let mut coverage = coverage(&[span(0, 100_000)]);
+        coverage.cut(&BTreeSet::from([10, 20, 30, 5_000, 70_000, 70_001, 90_000]));
         let left = [(0, 9), (31, 4_999), (5_001, 69_999), (70_002, 89_999), (90_001, 100_000)];
-        assert_eq!(ledger.spans, left.map(|(from, until)| span(from, until)));
+        assert_eq!(coverage.spans, left.map(|(from, until)| span(from, until)));
     }
 
     /// The span had been read before one of its live events failed.
     #[test]
     fn earlier_cuts_apply_to_spans_that_are_added_later() {
-        let mut ledger = ledger(&[]);
-        ledger.begin();
-        ledger.cut(&BTreeSet::from([50]));
-        ledger.add(span(0, 100));
-        assert_eq!(ledger.spans, [span(0, 49), span(51, 100)]);
-        ledger.begin();
-        ledger.add(span(50, 50));
-        assert_eq!(ledger.spans, [span(0, 100)]);
+        let mut coverage = coverage(&[]);
+        coverage.begin();
+        coverage.cut(&BTreeSet::from([50]));
+        coverage.add(span(0, 100));
+        assert_eq!(coverage.spans, [span(0, 49), span(51, 100)]);
+        coverage.begin();
+        coverage.add(span(50, 50));
+        assert_eq!(coverage.spans, [span(0, 100)]);
     }
 
     #[test]
@@ -475,9 +475,9 @@ mod tests {
                 let mark = pending.open();
                 pending.ended(mark, Some(page));
             }
-            let mut ledger = ledger(&[]);
-            pending.complete().into_iter().for_each(|span| ledger.add(span));
-            assert_eq!(ledger.spans, [span(0, 19)]);
+            let mut coverage = coverage(&[]);
+            pending.complete().into_iter().for_each(|span| coverage.add(span));
+            assert_eq!(coverage.spans, [span(0, 19)]);
         }
     }
 }

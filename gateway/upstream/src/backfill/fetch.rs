@@ -20,23 +20,23 @@ const MAX_UNDELIVERED: u64 = 2_000;
 /// Requests events by their ids, and submits those that `takes` accepts. Returns how many came: a relay may
 /// have fewer.
 pub(crate) async fn request_ids(
-    link: &RelayClient,
-    flow: &mut IntakeBatch<'_>,
+    client: &RelayClient,
+    intake_batch: &mut IntakeBatch<'_>,
     ids: Vec<EventId>,
     takes: impl Fn(&Event) -> bool,
 ) -> Result<u64, BackfillError> {
     let wanted = ids.len() as u64;
-    let timeout = link.timeouts().answer;
+    let timeout = client.timeouts().answer;
     let filter = Filter { ids: Some(ids), limit: Some(wanted), ..Filter::default() };
-    let requested = link.request(std::slice::from_ref(&filter));
-    let mut request = flow.drain_while(requested).await?;
+    let requested = client.request(std::slice::from_ref(&filter));
+    let mut request = intake_batch.drain_while(requested).await?;
     let mut received = 0;
     let mut waited = Duration::ZERO;
     while received < wanted {
-        let (started_at, stalled) = (Instant::now(), link.stalled());
-        let item = flow.drain_while(link.in_time(timeout, request.next())).await;
+        let (started_at, stalled) = (Instant::now(), client.stalled());
+        let item = intake_batch.drain_while(client.in_time(timeout, request.next())).await;
         // Counts only time taken by the relay, not time in which events wait for the pipeline.
-        waited += started_at.elapsed().saturating_sub(link.stalled() - stalled);
+        waited += started_at.elapsed().saturating_sub(client.stalled() - stalled);
         if waited > REQUEST_TIMEOUT {
             return Err(BackfillError::Silent(REQUEST_TIMEOUT));
         }
@@ -44,12 +44,12 @@ pub(crate) async fn request_ids(
             Some(Some(Item::Event(event))) => {
                 received += 1;
                 if takes(&event) {
-                    flow.send(event, 0).await;
+                    intake_batch.send(event, 0).await;
                 }
             }
             Some(Some(Item::Eose { .. })) => break,
             Some(Some(Item::Closed(reason))) => return Err(BackfillError::Refused(reason)),
-            Some(None) => return Err(link.closed().await.into()),
+            Some(None) => return Err(client.closed().await.into()),
             None => return Err(BackfillError::Silent(timeout)),
         }
     }
@@ -60,7 +60,7 @@ pub(crate) async fn request_ids(
 pub(super) struct Fetch<'f, 'a> {
     with: &'f Backfill<'a>,
     wanted: &'f QueryPart,
-    flow: IntakeBatch<'a>,
+    intake_batch: IntakeBatch<'a>,
     /// Not requested yet.
     waiting: Vec<EventId>,
     given: u64,
@@ -70,9 +70,9 @@ pub(super) struct Fetch<'f, 'a> {
 
 impl<'f, 'a> Fetch<'f, 'a> {
     pub fn new(with: &'f Backfill<'a>, wanted: &'f QueryPart) -> Self {
-        let flow = with.flow();
+        let intake_batch = with.intake_batch();
         let (waiting, failed) = (Vec::new(), Failed::default());
-        Self { with, wanted, flow, waiting, given: 0, not_given: 0, failed }
+        Self { with, wanted, intake_batch, waiting, given: 0, not_given: 0, failed }
     }
 
     /// Fetches events that are neither stored nor discarded. Some ids may stay pending until [`Self::rest`].
@@ -82,7 +82,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
         }
         let ids = self.unknown(ids).await?;
         self.waiting.extend(ids);
-        let at_once = self.with.link.limits().ids_per_request();
+        let at_once = self.with.client.limits().ids_per_request();
         while self.waiting.len() >= at_once {
             let batch = self.waiting.split_off(self.waiting.len() - at_once);
             self.batch(batch).await?;
@@ -98,7 +98,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
 
     /// Waits until all received events are committed. Returns those that could not be stored.
     pub async fn finish(mut self) -> Failed {
-        self.flow.drain().await;
+        self.intake_batch.drain().await;
         self.count();
         self.failed
     }
@@ -132,7 +132,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
         ids.dedup();
         let requested = ids.len() as u64;
         let takes = |event: &Event| self.wanted.accepts(event);
-        let given = request_ids(self.with.link, &mut self.flow, ids, takes).await?;
+        let given = request_ids(self.with.client, &mut self.intake_batch, ids, takes).await?;
         self.given += given;
         self.not_given += requested - given;
         self.count();
@@ -150,6 +150,6 @@ impl<'f, 'a> Fetch<'f, 'a> {
     }
 
     fn count(&mut self) {
-        self.failed.note(&self.flow.take_settled());
+        self.failed.note(&self.intake_batch.take_settled());
     }
 }

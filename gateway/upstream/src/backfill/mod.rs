@@ -104,15 +104,18 @@ impl BackfillState {
     }
 
     /// The coverage of a query, loaded from the store on first use.
-    pub async fn ledger(&self, part: QueryPartId) -> Result<Arc<AsyncMutex<Coverage>>, StoreError> {
+    pub async fn coverage(
+        &self,
+        part: QueryPartId,
+    ) -> Result<Arc<AsyncMutex<Coverage>>, StoreError> {
         let known = self.ledgers().get(&part).cloned();
-        if let Some(ledger) = known {
-            return Ok(ledger);
+        if let Some(coverage) = known {
+            return Ok(coverage);
         }
-        let ledger = Coverage::load(&*self.store, self.of.clone(), part).await?;
-        let ledger = Arc::new(AsyncMutex::new(ledger));
+        let coverage = Coverage::load(&*self.store, self.of.clone(), part).await?;
+        let coverage = Arc::new(AsyncMutex::new(coverage));
         // Another task may have loaded and changed it meanwhile.
-        Ok(self.ledgers().entry(part).or_insert(ledger).clone())
+        Ok(self.ledgers().entry(part).or_insert(coverage).clone())
     }
 
     /// Drops what is no longer wanted from memory; it stays in the store.
@@ -139,7 +142,7 @@ impl BackfillState {
 
 /// What a backfill works with.
 pub(super) struct Backfill<'a> {
-    pub link: &'a RelayClient,
+    pub client: &'a RelayClient,
     pub source: &'a IntakeSource,
     pub past: &'a BackfillState,
     pub status_tracker: &'a RelayStatusTracker,
@@ -151,17 +154,17 @@ impl<'a> Backfill<'a> {
     /// # Errors
     /// When the relay does not send them, or they cannot be stored. Progress up to then is kept.
     pub async fn part(&self, wanted: &QueryPart) -> Result<(), BackfillError> {
-        let ledger = self.past.ledger(wanted.part).await?;
-        ledger.lock().await.begin();
-        let Some(since) = self.since(wanted, &ledger).await else { return Ok(()) };
+        let coverage = self.past.coverage(wanted.part).await?;
+        coverage.lock().await.begin();
+        let Some(since) = self.since(wanted, &coverage).await else { return Ok(()) };
         let is_simple = wanted.concerning.is_none() && wanted.filter.search.is_none();
         // Relays must learn nothing about a private topic, not even its ids.
         if is_simple
             && self.source.is_public()
-            && self.link.limits().negentropy
+            && self.client.limits().negentropy
             && self.past.may_compare()
         {
-            match self.reconcile(wanted, since, &ledger).await {
+            match self.reconcile(wanted, since, &coverage).await {
                 Ok(reconcile::ReconcileOutcome::Complete) => return Ok(()),
                 Ok(reconcile::ReconcileOutcome::NotUseful) => {}
                 // This time by pages; the next backfill tries NIP-77 again.
@@ -182,19 +185,19 @@ impl<'a> Backfill<'a> {
                 Err(error) => return Err(error),
             }
         }
-        self.pages(wanted, since, &ledger).await
+        self.pages(wanted, since, &coverage).await
     }
 
     /// The earliest `created_at` to fetch; `None` if nothing is to be fetched.
-    async fn since(&self, wanted: &QueryPart, ledger: &AsyncMutex<Coverage>) -> Option<u64> {
+    async fn since(&self, wanted: &QueryPart, coverage: &AsyncMutex<Coverage>) -> Option<u64> {
         let now = unix_now();
         let since = match wanted.history {
             // Only events that were missed since the stream started.
             History::None => {
-                let mut ledger = ledger.lock().await;
-                let Some(started_at) = ledger.started_at() else {
-                    ledger.add(Span { from: now, until: now });
-                    ledger.save(&*self.past.store).await;
+                let mut coverage = coverage.lock().await;
+                let Some(started_at) = coverage.started_at() else {
+                    coverage.add(Span { from: now, until: now });
+                    coverage.save(&*self.past.store).await;
                     return None;
                 };
                 started_at
@@ -211,7 +214,7 @@ impl<'a> Backfill<'a> {
         kept.max(self.source.takes_since())
     }
 
-    fn flow(&self) -> IntakeBatch<'a> {
+    fn intake_batch(&self) -> IntakeBatch<'a> {
         IntakeBatch::new(self.source)
     }
 

@@ -80,7 +80,7 @@ pub(crate) struct PageProgress {
 
 /// Requests all events of a time span, page by page.
 pub(crate) struct Pager<'r> {
-    link: &'r RelayClient,
+    client: &'r RelayClient,
     filter: &'r Filter,
     from: u64,
     until: Option<u64>,
@@ -98,13 +98,13 @@ pub(crate) struct Pager<'r> {
 
 impl<'r> Pager<'r> {
     /// The filter must fit into a message, see [`fitting`]. Its `since` is ignored.
-    pub fn new(link: &'r RelayClient, filter: &'r Filter, span: Span) -> Self {
+    pub fn new(client: &'r RelayClient, filter: &'r Filter, span: Span) -> Self {
         // Without an end, so that events dated in the future are fetched, too.
         let end = span.until.min(filter.until.unwrap_or(u64::MAX));
-        let max_limit = link.limits().max_limit;
+        let max_limit = client.limits().max_limit;
         let usual = max_limit.map_or(PAGE, |max| max.min(MAX_PAGE));
         Self {
-            link,
+            client,
             filter,
             from: span.from,
             until: (end != u64::MAX).then_some(end),
@@ -121,7 +121,7 @@ impl<'r> Pager<'r> {
     /// refuses, the call can be repeated.
     pub async fn next_page(
         &mut self,
-        flow: &mut IntakeBatch<'_>,
+        intake_batch: &mut IntakeBatch<'_>,
         mark: u64,
         takes: impl FnMut(&Event) -> bool,
     ) -> Result<PageProgress, BackfillError> {
@@ -130,7 +130,7 @@ impl<'r> Pager<'r> {
             let reached = self.from;
             return Ok(PageProgress { reached, is_last: true, ..PageProgress::default() });
         }
-        let page = self.request(flow, mark, takes).await?;
+        let page = self.request(intake_batch, mark, takes).await?;
         let mut cut_seconds = Vec::new();
         if let Some(second) = self.lone.take().filter(|_| page.count > 0) {
             // There are older events, so the relay returns fewer at once than requested.
@@ -178,32 +178,33 @@ impl<'r> Pager<'r> {
 
     async fn request(
         &self,
-        flow: &mut IntakeBatch<'_>,
+        intake_batch: &mut IntakeBatch<'_>,
         mark: u64,
         mut takes: impl FnMut(&Event) -> bool,
     ) -> Result<Page, BackfillError> {
-        let link = self.link;
-        let timeout = link.timeouts().answer;
+        let client = self.client;
+        let timeout = client.timeouts().answer;
         let since = (self.from > 0).then_some(self.from);
         let (until, limit) = (self.until, Some(self.limit));
         let filter = Filter { since, until, limit, ..self.filter.clone() };
-        let requested = link.request(std::slice::from_ref(&filter));
-        let mut request = flow.drain_while(requested).await?;
+        let requested = client.request(std::slice::from_ref(&filter));
+        let mut request = intake_batch.drain_while(requested).await?;
         let max = self.limit.saturating_mul(2).saturating_add(100);
         let mut waited = Duration::ZERO;
         let mut page = Page { oldest: u64::MAX, ordered: true, ..Page::default() };
         page.problem = loop {
-            let (started_at, stalled) = (Instant::now(), link.stalled());
+            let (started_at, stalled) = (Instant::now(), client.stalled());
             // Counts only time taken by the relay, not time in which events wait for the pipeline.
-            let item = match flow.drain_while(link.in_time(timeout, request.next())).await {
+            let item = match intake_batch.drain_while(client.in_time(timeout, request.next())).await
+            {
                 Some(Some(item)) => item,
-                Some(None) => return Err(link.closed().await.into()),
+                Some(None) => return Err(client.closed().await.into()),
                 None if page.count == 0 && request.mismatched() == 0 => {
                     return Err(BackfillError::Silent(timeout));
                 }
                 None => break Some("it sends no EOSE after the stored events"),
             };
-            waited += started_at.elapsed().saturating_sub(link.stalled() - stalled);
+            waited += started_at.elapsed().saturating_sub(client.stalled() - stalled);
             match item {
                 Item::Event(event) => {
                     page.count += 1;
@@ -219,7 +220,7 @@ impl<'r> Pager<'r> {
                         page.fresh += 1;
                         if takes(&event) {
                             page.submitted += 1;
-                            flow.send(event, mark).await;
+                            intake_batch.send(event, mark).await;
                         }
                     }
                     if page.count >= max {
@@ -245,8 +246,8 @@ impl<'r> Pager<'r> {
 }
 
 /// Splits a filter into several that are short enough for the relay.
-pub(crate) fn fitting(link: &RelayClient, filter: &Filter) -> Result<Vec<Filter>, BackfillError> {
-    let longest = link.limits().filter_bytes();
+pub(crate) fn fitting(client: &RelayClient, filter: &Filter) -> Result<Vec<Filter>, BackfillError> {
+    let longest = client.limits().filter_bytes();
     relay_query::split_to_fit(filter, longest).ok_or_else(|| {
         let text = format!("the filter is too long for the relay (at most {longest} bytes)");
         BackfillError::Refused(text)
@@ -258,11 +259,11 @@ impl Backfill<'_> {
         &self,
         wanted: &QueryPart,
         since: u64,
-        ledger: &AsyncMutex<Coverage>,
+        coverage: &AsyncMutex<Coverage>,
     ) -> Result<(), BackfillError> {
-        let pieces = fitting(self.link, &wanted.filter)?;
+        let pieces = fitting(self.client, &wanted.filter)?;
         self.status_tracker.catch_up(|status| status.way = Some("paging"));
-        let missing = ledger.lock().await.missing(since);
+        let missing = coverage.lock().await.missing(since);
         let mut failed = Failed::default();
         for gap in missing {
             let started_at = unix_now();
@@ -272,23 +273,23 @@ impl Backfill<'_> {
                     with: self,
                     wanted,
                     gap,
-                    ledger: is_sole.then_some(ledger),
-                    flow: self.flow(),
+                    coverage: is_sole.then_some(coverage),
+                    intake_batch: self.intake_batch(),
                     pending: Pending::default(),
                     failed: std::mem::take(&mut failed),
                 };
                 let paged = pager.read(piece, started_at).await;
                 // Events in flight count, however paging ended.
-                pager.flow.drain().await;
+                pager.intake_batch.drain().await;
                 pager.settle().await;
                 failed = pager.failed;
                 paged?;
             }
-            let mut ledger = ledger.lock().await;
-            ledger.add(Span { from: gap.from, until: gap.until.min(started_at) });
+            let mut coverage = coverage.lock().await;
+            coverage.add(Span { from: gap.from, until: gap.until.min(started_at) });
             // Only the times of failed events are fetched again.
-            ledger.cut(&failed.times());
-            ledger.save(&*self.past.store).await;
+            coverage.cut(&failed.times());
+            coverage.save(&*self.past.store).await;
         }
         failed.check_empty()
     }
@@ -300,8 +301,8 @@ struct GapPager<'r, 'a> {
     wanted: &'r QueryPart,
     gap: Span,
     /// Where complete pages are recorded; `None` if the filter was split.
-    ledger: Option<&'r AsyncMutex<Coverage>>,
-    flow: IntakeBatch<'a>,
+    coverage: Option<&'r AsyncMutex<Coverage>>,
+    intake_batch: IntakeBatch<'a>,
     pending: Pending,
     /// Includes those of previous gaps and filters.
     failed: Failed,
@@ -309,7 +310,7 @@ struct GapPager<'r, 'a> {
 
 impl GapPager<'_, '_> {
     async fn read(&mut self, piece: &Filter, started_at: u64) -> Result<(), BackfillError> {
-        let mut pager = Pager::new(self.with.link, piece, self.gap);
+        let mut pager = Pager::new(self.with.client, piece, self.gap);
         let mut top = self.gap.until.min(started_at);
         let mut retries = 0;
         loop {
@@ -321,14 +322,14 @@ impl GapPager<'_, '_> {
                 }
                 takes
             };
-            let page = pager.next_page(&mut self.flow, mark, takes).await;
+            let page = pager.next_page(&mut self.intake_batch, mark, takes).await;
             let page = match page {
                 Err(BackfillError::Refused(why)) if may_retry(&why) && retries < MAX_RETRIES => {
                     self.pending.ended(mark, None);
                     retries += 1;
                     let pause = Duration::from_secs(2_u64.pow(retries));
                     self.with.report_problem(format!("slowing down: {why}"));
-                    self.flow.drain_while(sleep(pause)).await;
+                    self.intake_batch.drain_while(sleep(pause)).await;
                     continue;
                 }
                 page => page?,
@@ -355,14 +356,14 @@ impl GapPager<'_, '_> {
 
     /// Records complete pages in the coverage.
     async fn settle(&mut self) {
-        let settled = self.flow.take_settled();
+        let settled = self.intake_batch.take_settled();
         self.pending.settled(&settled);
         self.failed.note(&settled);
         let complete = self.pending.complete();
-        let Some(ledger) = self.ledger.filter(|_| !complete.is_empty()) else { return };
-        let mut ledger = ledger.lock().await;
-        complete.into_iter().for_each(|page| ledger.add_page(page, self.gap));
-        ledger.save_if_due(&*self.with.past.store).await;
+        let Some(coverage) = self.coverage.filter(|_| !complete.is_empty()) else { return };
+        let mut coverage = coverage.lock().await;
+        complete.into_iter().for_each(|page| coverage.add_page(page, self.gap));
+        coverage.save_if_due(&*self.with.past.store).await;
     }
 }
 

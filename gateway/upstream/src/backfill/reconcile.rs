@@ -68,15 +68,15 @@ impl Backfill<'_> {
         &self,
         wanted: &QueryPart,
         since: u64,
-        ledger: &AsyncMutex<Coverage>,
+        coverage: &AsyncMutex<Coverage>,
     ) -> Result<ReconcileOutcome, BackfillError> {
         // The semaphore is never closed. Tasks that wait for it hold no ids.
         let permit = timeout(PERMIT_TIMEOUT, self.source.intake.comparing.acquire()).await;
         let Ok(_permit) = permit else { return Ok(ReconcileOutcome::NotUseful) };
         let started_at = unix_now();
         let (is_new, missing) = {
-            let ledger = ledger.lock().await;
-            (ledger.started_at().is_none(), ledger.missing(since))
+            let coverage = coverage.lock().await;
+            (coverage.started_at().is_none(), coverage.missing(since))
         };
         let whole = self.past.compared().whole.get(&wanted.part).copied();
         let was_lately =
@@ -86,9 +86,9 @@ impl Backfill<'_> {
         let mut total = 0;
         let mut fetch = Fetch::new(self, wanted);
         self.status_tracker.catch_up(|status| status.way = Some("negentropy"));
-        let (link, source, reader) = (self.link, self.source, &*self.past.reader);
+        let (client, source, reader) = (self.client, self.source, &*self.past.reader);
         let reconciler =
-            Reconciler { link, source, reader, filter: &wanted.filter, gets_local: false };
+            Reconciler { client, source, reader, filter: &wanted.filter, gets_local: false };
         while let Some((window, ids)) = reconciler.next_window(&mut open).await? {
             total += ids.len();
             if is_new && open.is_empty() && total < MIN_IDS {
@@ -114,18 +114,18 @@ impl Backfill<'_> {
         if !was_lately {
             self.past.compared().whole.insert(wanted.part, (Instant::now(), total));
         }
-        let mut ledger = ledger.lock().await;
-        ledger.add(Span { from, until: started_at });
+        let mut coverage = coverage.lock().await;
+        coverage.add(Span { from, until: started_at });
         // Only the times of failed events are fetched again.
-        ledger.cut(&failed.times());
-        ledger.save(&*self.past.store).await;
+        coverage.cut(&failed.times());
+        coverage.save(&*self.past.store).await;
         failed.check_empty().map(|()| ReconcileOutcome::Complete)
     }
 }
 
 /// Finds the differences between the events of a relay and the local ones that match a filter.
 pub(crate) struct Reconciler<'a> {
-    pub link: &'a RelayClient,
+    pub client: &'a RelayClient,
     pub source: &'a IntakeSource,
     pub reader: &'a dyn EventReader,
     pub filter: &'a Filter,
@@ -153,9 +153,10 @@ impl Reconciler<'_> {
     async fn local_ids(&self, span: Span) -> Result<Option<Vec<(u64, EventId)>>, BackfillError> {
         let filter = within(self.filter, span);
         let topics = &self.source.topics;
-        let scopes: Vec<Scope> = match topics.is_empty() {
-            true => vec![Scope::All],
-            false => topics.iter().cloned().map(Scope::Topic).collect(),
+        let scopes: Vec<Scope> = if topics.is_empty() {
+            vec![Scope::All]
+        } else {
+            topics.iter().cloned().map(Scope::Topic).collect()
         };
         let mut common: Option<Vec<(u64, EventId)>> = None;
         for scope in scopes {
@@ -163,11 +164,12 @@ impl Reconciler<'_> {
             let viewer = Arc::new(Role::Relay { gets_local: self.gets_local }.into());
             let ids = self.reader.ids(filter.clone(), scope, viewer, MAX_IDS_IN_MEMORY).await?;
             let nostr_gateway_pipeline::IdSet::All(mut ids) = ids else {
-                return match can_split(span) {
-                    true => Ok(None),
-                    false => Err(BackfillError::Compare(format!(
+                return if can_split(span) {
+                    Ok(None)
+                } else {
+                    Err(BackfillError::Compare(format!(
                         "more than {MAX_IDS_IN_MEMORY} events of one second are stored"
-                    ))),
+                    )))
                 };
             };
             ids.sort_unstable();
@@ -226,12 +228,12 @@ impl Reconciler<'_> {
             Ok::<_, negentropy::Error>((Arc::new(set), first))
         });
         let (set, mut message) = starting.await.map_err(failed)?.map_err(failed)?;
-        let mut session = self.link.negentropy(&within(self.filter, span)).await?;
+        let mut session = self.client.negentropy(&within(self.filter, span)).await?;
         let mut waited = Duration::ZERO;
         for _ in 0..MAX_ROUNDS {
-            let (started_at, stalled) = (Instant::now(), self.link.stalled());
+            let (started_at, stalled) = (Instant::now(), self.client.stalled());
             let response = session.exchange(&message).await;
-            waited += started_at.elapsed().saturating_sub(self.link.stalled() - stalled);
+            waited += started_at.elapsed().saturating_sub(self.client.stalled() - stalled);
             let response = match response {
                 Err(NegError::Refused(why)) if is_too_large(&why) && can_split(span) => {
                     return Ok(halves(span, Some(part(all, span))));
@@ -258,7 +260,7 @@ impl Reconciler<'_> {
 
     /// The longest negentropy message that the relay accepts.
     fn max_message(&self) -> usize {
-        let longest = self.link.limits().max_message_length.unwrap_or(2 * MAX_MESSAGE);
+        let longest = self.client.limits().max_message_length.unwrap_or(2 * MAX_MESSAGE);
         (longest / 2).saturating_sub(1_024).clamp(MIN_MAX_MESSAGE, MAX_MESSAGE)
     }
 }
@@ -324,9 +326,10 @@ fn halves(span: Span, ids: Option<&[(u64, EventId)]>) -> Vec<Span> {
     let Span { from, until } = span;
     let middle = ids.and_then(|ids| ids.get(ids.len() / 2)).map(|(at, _)| *at);
     let end = until.min(unix_now().saturating_add(MAX_FUTURE)).max(from);
-    let in_time = match from < NOSTR_EPOCH && NOSTR_EPOCH < end {
-        true => NOSTR_EPOCH,
-        false => from + (end - from) / 2 + 1,
+    let in_time = if from < NOSTR_EPOCH && NOSTR_EPOCH < end {
+        NOSTR_EPOCH
+    } else {
+        from + (end - from) / 2 + 1
     };
     // The second part starts here. Both are at least one second long.
     let cut = middle.filter(|at| *at > from).unwrap_or(in_time).clamp(from + 1, until);

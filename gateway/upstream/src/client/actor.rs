@@ -39,7 +39,7 @@ use super::{
 use delivery::{Stalled, waited};
 
 /// Time for the closing handshake.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Messages or commands that are handled before checking for other work.
 const MAX_BATCH: usize = 64;
 /// Bytes of commands that are combined into one write.
@@ -52,7 +52,7 @@ const FORGOTTEN_BYTES: usize = 1 << 20;
 /// A command to the actor.
 pub(super) enum Command {
     Open(OpenRequest),
-    Say(Utf8Bytes),
+    Send(Utf8Bytes),
     Publish { event: Arc<Event>, reply: oneshot::Sender<Ack> },
 }
 
@@ -157,7 +157,7 @@ impl ClientActor {
         let _ = end.send(Some(why));
         let Self { mut socket, commands, open, published, .. } = self;
         drop((commands, open, published));
-        let _ = timeout(GOODBYE, socket.close(None)).await;
+        let _ = timeout(CLOSE_TIMEOUT, socket.close(None)).await;
     }
 
     /// Returns `Ok` if the link was closed or is no longer needed.
@@ -215,7 +215,7 @@ impl ClientActor {
     /// Returns how many bytes are to be written.
     fn handle_command(&mut self, command: Command) -> Result<usize, RelayClientError> {
         let text = match command {
-            Command::Say(text) => text,
+            Command::Send(text) => text,
             Command::Open(opening) => {
                 let text = opening.text.clone();
                 let open =

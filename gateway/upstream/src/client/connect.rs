@@ -44,7 +44,7 @@ const MAX_ADDRESSES: usize = 6;
 /// Minimum time for each of several addresses.
 const MIN_ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest delay that a relay may ask for.
-const LONGEST_RETRY: Duration = Duration::from_secs(3_600);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 
 pub(super) type Connection = MaybeTlsStream<TcpStream>;
 pub(super) type Socket = WebSocketStream<CountingStream<Connection>>;
@@ -224,7 +224,7 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
             at.duration_since(std::time::SystemTime::now()).unwrap_or_default()
         }
     };
-    Some(wait.min(LONGEST_RETRY))
+    Some(wait.min(MAX_RETRY_AFTER))
 }
 
 #[cfg(test)]
@@ -239,9 +239,9 @@ mod tests {
             retry_after(&headers)
         };
         assert_eq!(of(" 120"), Some(Duration::from_secs(120)));
-        assert_eq!(of("99999999999"), Some(LONGEST_RETRY));
+        assert_eq!(of("99999999999"), Some(MAX_RETRY_AFTER));
         assert_eq!(of("Wed, 21 Oct 2015 07:28:00 GMT"), Some(Duration::ZERO));
-        assert_eq!(of("Mon, 21 Oct 2244 07:28:00 GMT"), Some(LONGEST_RETRY));
+        assert_eq!(of("Mon, 21 Oct 2244 07:28:00 GMT"), Some(MAX_RETRY_AFTER));
         assert_eq!(of("-1").or(of("soon")), None);
     }
 }

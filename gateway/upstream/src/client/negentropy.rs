@@ -16,7 +16,7 @@ const ANSWERS: usize = 1;
 
 /// A reconciliation of one filter. Dropping it closes it.
 pub struct NegSession {
-    link: RelayClient,
+    client: RelayClient,
     filter: Filter,
     key: u64,
     /// Set once the session is open.
@@ -25,9 +25,9 @@ pub struct NegSession {
 }
 
 impl NegSession {
-    pub(super) fn new(link: RelayClient, filter: Filter, permit: OwnedSemaphorePermit) -> Self {
-        let key = link.0.shared.next.fetch_add(1, Ordering::Relaxed);
-        Self { link, filter, key, answers: None, _permit: permit }
+    pub(super) fn new(client: RelayClient, filter: Filter, permit: OwnedSemaphorePermit) -> Self {
+        let key = client.0.shared.next.fetch_add(1, Ordering::Relaxed);
+        Self { client, filter, key, answers: None, _permit: permit }
     }
 
     /// Sends a message and waits for the answer. The first one opens the session on the relay.
@@ -38,23 +38,23 @@ impl NegSession {
         let id = subscription_id(self.key);
         let answers = match &mut self.answers {
             Some(answers) => {
-                let text = self.link.fitting(relay_message::neg_message(&id, message))?;
-                self.link.send_command(Command::Say(text)).await?;
+                let text = self.client.fitting(relay_message::neg_message(&id, message))?;
+                self.client.send_command(Command::Send(text)).await?;
                 answers
             }
             none => {
                 let text =
-                    self.link.fitting(relay_message::neg_open(&id, &self.filter, message))?;
+                    self.client.fitting(relay_message::neg_open(&id, &self.filter, message))?;
                 let (answer, answers) = mpsc::channel(ANSWERS);
                 let kind = Kind::Negentropy { answer };
-                self.link
+                self.client
                     .send_command(Command::Open(OpenRequest { key: self.key, text, kind }))
                     .await?;
                 none.insert(answers)
             }
         };
-        let after = self.link.timeouts().answer;
-        match self.link.in_time(after, answers.recv()).await {
+        let after = self.client.timeouts().answer;
+        match self.client.in_time(after, answers.recv()).await {
             Some(Some(NegAnswer::Message(message))) => Ok(message),
             Some(Some(NegAnswer::Refused(reason))) => Err(NegError::Refused(reason)),
             Some(Some(NegAnswer::Notice(text))) => Err(NegError::Notice(text)),
@@ -66,9 +66,9 @@ impl NegSession {
     /// Called when there is no answer: the link has ended, or the relay ended the session before its previous
     /// answer was read.
     fn end_reason(&self) -> NegError {
-        match self.link.0.ended.borrow().clone() {
+        match self.client.0.ended.borrow().clone() {
             Some(why) => why.into(),
-            None if self.link.is_closed() => RelayClientError::ClosedHere.into(),
+            None if self.client.is_closed() => RelayClientError::ClosedHere.into(),
             None => NegError::Refused("the relay ended the reconciliation".to_owned()),
         }
     }
@@ -77,7 +77,7 @@ impl NegSession {
 impl Drop for NegSession {
     fn drop(&mut self) {
         if self.answers.is_some() {
-            self.link.0.shared.drop_key(self.key);
+            self.client.0.shared.drop_key(self.key);
         }
     }
 }

@@ -89,7 +89,7 @@ impl Scripted {
         timeout(PATIENCE, hearing).await.unwrap_or_else(|_| panic!("no {verb}"))
     }
 
-    async fn link(&self) -> RelayClient {
+    async fn client(&self) -> RelayClient {
         self.link_with(options()).await
     }
 
@@ -180,8 +180,8 @@ async fn next(request: &mut Request) -> Item {
     timeout(PATIENCE, request.next()).await.expect("in time").expect("the link lives")
 }
 
-async fn closed(link: &RelayClient) -> RelayClientError {
-    timeout(PATIENCE, link.closed()).await.expect("it ends")
+async fn closed(client: &RelayClient) -> RelayClientError {
+    timeout(PATIENCE, client.closed()).await.expect("it ends")
 }
 
 #[tokio::test]
@@ -200,17 +200,17 @@ async fn a_request_returns_matching_events_and_is_closed_when_dropped() {
         _ => Vec::new(),
     })
     .await;
-    let link = relay.link().await;
-    assert!(link.limits().negentropy);
-    let mut request = link.request(&[notes()]).await.unwrap();
+    let client = relay.client().await;
+    assert!(client.limits().negentropy);
+    let mut request = client.request(&[notes()]).await.unwrap();
     assert_eq!(relay.hears("REQ").await[2], json!({"kinds": [1], "limit": 300}));
     assert!(matches!(next(&mut request).await, Item::Event(event) if event == good));
     assert!(matches!(next(&mut request).await, Item::Eose { complete: true }));
-    let RelayClientStats { mismatched, unasked, malformed, .. } = link.stats();
+    let RelayClientStats { mismatched, unasked, malformed, .. } = client.stats();
     assert_eq!((mismatched, unasked, malformed, request.mismatched()), (1, 1, 1, 1));
     drop(request);
     relay.hears("CLOSE").await;
-    drop(link);
+    drop(client);
 }
 
 /// More than are written, read or answered at once.
@@ -221,9 +221,9 @@ async fn no_message_is_lost_when_many_are_combined() {
         _ => Vec::new(),
     };
     let mut relay = Scripted::start(no_document(), answers).await;
-    let link = relay.link().await;
+    let client = relay.client().await;
     let events: Vec<_> = (0..500).map(|n| Arc::new(event(n, 1))).collect();
-    let publishing = events.iter().map(|event| link.publish(event));
+    let publishing = events.iter().map(|event| client.publish(event));
     let acks = timeout(PATIENCE, futures_util::future::join_all(publishing)).await.unwrap();
     assert!(acks.iter().all(|ack| ack.as_ref().is_ok_and(|ack| ack.accepted)), "{acks:?}");
     let mut heard = 0;
@@ -265,10 +265,10 @@ async fn refused_messages_are_sent_again_after_authentication() {
     })
     .await;
     let with_key = RelayClientOptions { auth: Some(Arc::new(keys)), ..options() };
-    let link = relay.link_with(with_key).await;
-    let mut request = link.request(&[notes()]).await.unwrap();
+    let client = relay.link_with(with_key).await;
+    let mut request = client.request(&[notes()]).await.unwrap();
     let event = Arc::new(event(1, 1));
-    let ack = link.publish(&event).await.unwrap();
+    let ack = client.publish(&event).await.unwrap();
     assert_eq!(ack, Ack { accepted: true, message: String::new() });
     assert!(matches!(next(&mut request).await, Item::Eose { .. }));
     relay.hears("AUTH").await;
@@ -283,9 +283,9 @@ async fn refusals_without_a_key_or_a_challenge_are_explained() {
     };
     let relay = Scripted::start(no_document(), script).await;
     for (auth, why) in [(None, "`auth`"), (Some(Arc::new(Keys::generate())), "no challenge")] {
-        let link =
+        let client =
             relay.link_with(RelayClientOptions { auth, ..impatient(Duration::from_secs(2)) }).await;
-        let mut request = link.request(&[notes()]).await.unwrap();
+        let mut request = client.request(&[notes()]).await.unwrap();
         match next(&mut request).await {
             Item::Closed(reason) => {
                 assert!(reason.starts_with("auth-required: who are you ("), "{reason}");
@@ -294,7 +294,7 @@ async fn refusals_without_a_key_or_a_challenge_are_explained() {
             other => panic!("{other:?}"),
         }
         // The sender gives up no sooner than the link does.
-        match link.publish(&Arc::new(event(1, 1))).await {
+        match client.publish(&Arc::new(event(1, 1))).await {
             Ok(ack) => assert!(!ack.accepted && ack.message.contains(why), "{ack:?}"),
             Err(error) => assert!(matches!(error, RelayClientError::Unanswered(_)), "{error}"),
         }
@@ -311,14 +311,14 @@ async fn a_notice_counts_as_the_answer_when_no_other_comes() {
     let mut options = options();
     // Longer than it takes until a notice counts as the answer.
     options.timeouts.answer = Duration::from_secs(60);
-    let link = relay.link_with(options).await;
-    let mut request = link.request(&[notes()]).await.unwrap();
-    let mut session = link.negentropy(&notes()).await.unwrap();
+    let client = relay.link_with(options).await;
+    let mut request = client.request(&[notes()]).await.unwrap();
+    let mut session = client.negentropy(&notes()).await.unwrap();
     let error = session.exchange(b"a").await.unwrap_err();
     assert!(matches!(&error, NegError::Notice(text) if text == "error: [31mwhat?"), "{error}");
     let item = next(&mut request).await;
     assert!(matches!(&item, Item::Closed(text) if text == "notice: error: [31mwhat?"), "{item:?}");
-    assert_eq!(link.last_notice().as_deref(), Some("error: [31mwhat?"));
+    assert_eq!(client.last_notice().as_deref(), Some("error: [31mwhat?"));
     relay.hears("NEG-OPEN").await;
 }
 
@@ -334,8 +334,8 @@ async fn a_reconciliation_exchanges_messages_and_can_be_refused() {
         _ => Vec::new(),
     };
     let mut relay = Scripted::start(no_document(), script).await;
-    let link = relay.link().await;
-    let mut session = link.negentropy(&notes()).await.unwrap();
+    let client = relay.client().await;
+    let mut session = client.negentropy(&notes()).await.unwrap();
     assert_eq!(session.exchange(&[0x61, 0xff]).await.unwrap(), [1]);
     let opened = relay.hears("NEG-OPEN").await;
     assert_eq!((&opened[2]["kinds"], &opened[3]), (&json!([1]), &json!("61ff")));
@@ -360,8 +360,8 @@ async fn a_reconciliation_can_end_before_its_answers_are_read() {
         _ => Vec::new(),
     };
     let relay = Scripted::start(no_document(), script).await;
-    let link = relay.link().await;
-    let mut session = link.negentropy(&notes()).await.unwrap();
+    let client = relay.client().await;
+    let mut session = client.negentropy(&notes()).await.unwrap();
     assert_eq!(session.exchange(&[1]).await.unwrap(), [1]);
     sleep(Duration::from_millis(300)).await;
     let error = loop {
@@ -372,26 +372,27 @@ async fn a_reconciliation_can_end_before_its_answers_are_read() {
         }
     };
     assert!(matches!(error, NegError::Refused(_)), "{error}");
-    assert!(!link.is_closed());
+    assert!(!client.is_closed());
 }
 
 #[tokio::test]
 async fn an_event_without_an_answer_is_sent_again_when_it_is_published_again() {
     let asked = AtomicUsize::new(0);
     let relay = Scripted::start(no_document(), move |message| {
-        match message[0] == "EVENT" && asked.fetch_add(1, Ordering::Relaxed) > 0 {
-            true => vec![json!(["OK", message[1]["id"], true, ""])],
-            false => Vec::new(),
+        if message[0] == "EVENT" && asked.fetch_add(1, Ordering::Relaxed) > 0 {
+            vec![json!(["OK", message[1]["id"], true, ""])]
+        } else {
+            Vec::new()
         }
     })
     .await;
     let mut options = options();
     options.timeouts.answer = Duration::from_millis(500);
-    let link = relay.link_with(options).await;
+    let client = relay.link_with(options).await;
     let event = Arc::new(event(1, 1));
-    let error = link.publish(&event).await.unwrap_err();
+    let error = client.publish(&event).await.unwrap_err();
     assert!(matches!(error, RelayClientError::Unanswered(_)), "{error}");
-    assert!(link.publish(&event).await.unwrap().accepted);
+    assert!(client.publish(&event).await.unwrap().accepted);
 }
 
 #[tokio::test]
@@ -408,12 +409,12 @@ async fn repeated_refusals_before_authentication_lead_to_one_retry() {
     };
     let mut relay = Scripted::start(no_document(), script).await;
     let auth = Some(Arc::new(Keys::generate()));
-    let link = relay.link_with(RelayClientOptions { auth, ..options() }).await;
-    let mut request = link.request(&[notes()]).await.unwrap();
+    let client = relay.link_with(RelayClientOptions { auth, ..options() }).await;
+    let mut request = client.request(&[notes()]).await.unwrap();
     assert!(matches!(next(&mut request).await, Item::Closed(_)));
-    assert!(link.stats().unasked >= 49);
+    assert!(client.stats().unasked >= 49);
     // Answered after everything that was sent before.
-    assert!(link.publish(&Arc::new(event(1, 1))).await.unwrap().accepted);
+    assert!(client.publish(&Arc::new(event(1, 1))).await.unwrap().accepted);
     let mut heard = Vec::new();
     while let Ok(message) = relay.heard.try_recv() {
         heard.push(message[0].clone());
@@ -426,19 +427,19 @@ async fn waiting_for_a_silent_relay_times_out() {
     let mut relay = Scripted::start(no_document(), |_| Vec::new()).await;
     let mut options = options();
     options.timeouts.answer = Duration::from_millis(300);
-    let link = relay.link_with(options).await;
-    let error = link.publish(&Arc::new(event(1, 1))).await.unwrap_err();
+    let client = relay.link_with(options).await;
+    let error = client.publish(&Arc::new(event(1, 1))).await.unwrap_err();
     assert!(matches!(error, RelayClientError::Unanswered(_)), "{error}");
-    let mut session = link.negentropy(&notes()).await.unwrap();
+    let mut session = client.negentropy(&notes()).await.unwrap();
     assert!(matches!(session.exchange(b"a").await, Err(NegError::Silent(_))));
-    assert!(!link.is_closed(), "its pings are answered");
+    assert!(!client.is_closed(), "its pings are answered");
     drop(session);
     relay.hears("NEG-CLOSE").await;
     let mut open = Vec::new();
     for _ in 0..NEG_SESSIONS {
-        open.push(link.negentropy(&notes()).await.unwrap());
+        open.push(client.negentropy(&notes()).await.unwrap());
     }
-    let busy = link.negentropy(&notes()).await.err().unwrap();
+    let busy = client.negentropy(&notes()).await.err().unwrap();
     assert_eq!(busy.to_string(), "4 reconciliations are already open on this connection");
 }
 
@@ -460,9 +461,9 @@ async fn a_connection_without_a_sign_of_life_is_ended() {
         silence: Duration::from_millis(300),
         ..options.timeouts
     };
-    let link = RelayClient::open(&url, &options, &tasks).await.unwrap();
-    assert!(matches!(link.limits().document, Document::Unusable(_)));
-    let why = closed(&link).await;
+    let client = RelayClient::open(&url, &options, &tasks).await.unwrap();
+    assert!(matches!(client.limits().document, Document::Unusable(_)));
+    let why = closed(&client).await;
     assert!(matches!(why, RelayClientError::Slow { what: "sign of life", .. }), "{why}");
 }
 
@@ -482,9 +483,9 @@ async fn floods_of_useless_messages_end_the_connection() {
             if message[0] == "REQ" { vec![junk; 2_000] } else { Vec::new() }
         })
         .await;
-        let link = relay.link().await;
-        let _request = link.request(&[notes()]).await.unwrap();
-        let why = closed(&link).await;
+        let client = relay.client().await;
+        let _request = client.request(&[notes()]).await.unwrap();
+        let why = closed(&client).await;
         assert!(matches!(why, RelayClientError::Misbehaved(_)), "{kind}: {why}");
     }
 }
@@ -496,9 +497,9 @@ async fn an_oversized_message_ends_the_connection() {
         if message[0] == "REQ" { vec![long] } else { Vec::new() }
     })
     .await;
-    let link = relay.link().await;
-    let _request = link.request(&[notes()]).await.unwrap();
-    let why = closed(&link).await;
+    let client = relay.client().await;
+    let _request = client.request(&[notes()]).await.unwrap();
+    let why = closed(&client).await;
     assert!(matches!(why, RelayClientError::Misbehaved(_)), "{why}");
 }
 
@@ -518,8 +519,8 @@ async fn timeouts_pause_while_our_reader_is_slow() {
     let relay = Scripted::start(no_document(), script).await;
     let mut options = options();
     options.timeouts.answer = Duration::from_secs(1);
-    let link = relay.link_with(options).await;
-    let mut request = link.request(&[notes()]).await.unwrap();
+    let client = relay.link_with(options).await;
+    let mut request = client.request(&[notes()]).await.unwrap();
     // The first item shows that the relay has begun.
     assert!(matches!(next(&mut request).await, Item::Event(_)));
     sleep(Duration::from_millis(200)).await;
@@ -530,24 +531,28 @@ async fn timeouts_pause_while_our_reader_is_slow() {
         }
         assert!(matches!(next(&mut request).await, Item::Eose { .. }));
     };
-    let mut session = link.negentropy(&notes()).await.unwrap();
+    let mut session = client.negentropy(&notes()).await.unwrap();
     let published = Arc::new(event(1, 1));
-    let (ack, answer, ()) = tokio::join!(link.publish(&published), session.exchange(b"a"), reading);
+    let (ack, answer, ()) =
+        tokio::join!(client.publish(&published), session.exchange(b"a"), reading);
     assert!(ack.unwrap().accepted);
     assert_eq!(answer.unwrap(), b"a");
-    assert!(link.stalled() > Duration::from_secs(1), "{:?}", link.stalled());
+    assert!(client.stalled() > Duration::from_secs(1), "{:?}", client.stalled());
 }
 
 #[tokio::test]
 async fn endless_challenges_end_the_connection() {
-    let script = |message: &Value| match message[0] == "REQ" {
-        true => (0..2_000).map(|n| json!(["AUTH", format!("challenge {n}")])).collect(),
-        false => Vec::new(),
+    let script = |message: &Value| {
+        if message[0] == "REQ" {
+            (0..2_000).map(|n| json!(["AUTH", format!("challenge {n}")])).collect()
+        } else {
+            Vec::new()
+        }
     };
     let relay = Scripted::start(no_document(), script).await;
-    let link = relay.link().await;
-    let _request = link.request(&[notes()]).await.unwrap();
-    let why = closed(&link).await;
+    let client = relay.client().await;
+    let _request = client.request(&[notes()]).await.unwrap();
+    let why = closed(&client).await;
     assert!(matches!(why, RelayClientError::Misbehaved(_)), "{why}");
 }
 
@@ -567,10 +572,10 @@ async fn a_slow_reader_slows_the_relay_down_and_loses_nothing() {
         _ => Vec::new(),
     })
     .await;
-    let link = relay.link().await;
-    let mut request = link.request(&[notes()]).await.unwrap();
+    let client = relay.client().await;
+    let mut request = client.request(&[notes()]).await.unwrap();
     sleep(Duration::from_millis(500)).await;
-    let ahead = link.stats().good;
+    let ahead = client.stats().good;
     assert!(ahead < 300, "{ahead} events were read ahead");
     for n in 0..COUNT {
         match next(&mut request).await {
@@ -579,7 +584,7 @@ async fn a_slow_reader_slows_the_relay_down_and_loses_nothing() {
         }
     }
     assert!(matches!(next(&mut request).await, Item::Eose { .. }));
-    assert!(link.publish(&Arc::new(event(1, 1))).await.unwrap().accepted);
+    assert!(client.publish(&Arc::new(event(1, 1))).await.unwrap().accepted);
 }
 
 #[tokio::test]
@@ -591,26 +596,26 @@ async fn the_limits_of_the_relay_are_respected() {
     let mut relay = Scripted::with_document(&limits, |_| Vec::new()).await;
     let mut options = options();
     options.timeouts.answer = Duration::from_secs(1);
-    let link = relay.link_with(options.clone()).await;
-    let many = link.request(&[notes(), notes(), notes()]).await;
+    let client = relay.link_with(options.clone()).await;
+    let many = client.request(&[notes(), notes(), notes()]).await;
     assert!(matches!(many, Err(RelayClientError::TooManyFilters { filters: 3, max: 2 })));
     let ids = Some((0..20).map(|n| EventId([n; 32])).collect());
-    let long = link.request(&[Filter { ids, ..Filter::default() }]).await;
+    let long = client.request(&[Filter { ids, ..Filter::default() }]).await;
     assert!(matches!(long, Err(RelayClientError::TooLong { max: 1_024, .. })));
-    let first = link.request(&[notes()]).await.unwrap();
-    assert!(matches!(link.request(&[notes()]).await, Err(RelayClientError::Busy { max: 1, .. })));
+    let first = client.request(&[notes()]).await.unwrap();
+    assert!(matches!(client.request(&[notes()]).await, Err(RelayClientError::Busy { max: 1, .. })));
     drop(first);
-    link.request(&[notes()]).await.unwrap();
-    let ack = link.publish(&Arc::new(event(1, 1))).await.unwrap();
+    client.request(&[notes()]).await.unwrap();
+    let ack = client.publish(&Arc::new(event(1, 1))).await.unwrap();
     assert!(!ack.accepted && ack.message.starts_with("pow: "), "{ack:?}");
     relay.hears("REQ").await;
     relay.hears("CLOSE").await;
 
     let limits = json!({"limitation": {"max_message_length": 1_024}});
     let relay = Scripted::with_document(&limits, |_| Vec::new()).await;
-    let link = relay.link_with(options).await;
+    let client = relay.link_with(options).await;
     let long = Author::new(1).sign(1, 1, &[], &"x".repeat(1_000));
-    let ack = link.publish(&Arc::new(long)).await.unwrap();
+    let ack = client.publish(&Arc::new(long)).await.unwrap();
     assert!(!ack.accepted && ack.message.starts_with("invalid: "), "{ack:?}");
 }
 
@@ -627,8 +632,8 @@ async fn wrong_documents_are_tolerated() {
         (String::new(), false),
     ] {
         let relay = Scripted::start(http.clone(), |_| Vec::new()).await;
-        let link = relay.link().await;
-        let limits = link.limits();
+        let client = relay.client().await;
+        let limits = client.limits();
         let shown: String = http.chars().take(40).collect();
         assert_eq!(limits.document == Document::Read, is_read, "{shown}: {limits:?}");
         assert_eq!((limits.max_limit, limits.max_filters), (None, None));
@@ -697,10 +702,10 @@ async fn all_steps_of_connecting_share_one_timeout() {
 #[tokio::test]
 async fn a_link_ends_with_its_last_handle() {
     let relay = Scripted::start(no_document(), |_| Vec::new()).await;
-    let link = relay.link().await;
-    let other = link.clone();
-    let request = link.request(&[notes()]).await.unwrap();
-    drop((link, other));
+    let client = relay.client().await;
+    let other = client.clone();
+    let request = client.request(&[notes()]).await.unwrap();
+    drop((client, other));
     sleep(Duration::from_millis(100)).await;
     assert_eq!(relay.ended.load(Ordering::Relaxed), 0, "a request is left");
     drop(request);
@@ -711,9 +716,9 @@ async fn a_link_ends_with_its_last_handle() {
     }
     assert_eq!(relay.opened.load(Ordering::Relaxed), 1);
     let own = Tasks::new();
-    let link = RelayClient::open(&relay.url, &options(), &own).await.unwrap();
-    link.close();
-    assert_eq!(closed(&link).await, RelayClientError::ClosedHere);
-    assert!(link.request(&[notes()]).await.is_err());
+    let client = RelayClient::open(&relay.url, &options(), &own).await.unwrap();
+    client.close();
+    assert_eq!(closed(&client).await, RelayClientError::ClosedHere);
+    assert!(client.request(&[notes()]).await.is_err());
     assert!(own.stop(PATIENCE).await);
 }

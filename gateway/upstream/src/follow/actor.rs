@@ -373,9 +373,10 @@ impl FollowActor {
 
     fn open_relay(&mut self, relay: RelayAddress, demand: RelayQuery) {
         let is_own_choice = self.discovery.contains(&relay) || self.fallback.contains(&relay);
-        let trust = match is_own_choice || self.start.rules.private {
-            true => Trust::Operator,
-            false => Trust::Stranger,
+        let trust = if is_own_choice || self.start.rules.private {
+            Trust::Operator
+        } else {
+            Trust::Stranger
         };
         let (sender, receiver) = watch::channel(demand);
         let opened = (self.start.open)(&relay.shared(), receiver, trust);

@@ -9,7 +9,7 @@ use nostr_gateway_sys::backoff::doubled;
 use super::{plan::RelayHealth, relay_address::RelayAddress};
 
 /// A relay that was never reached is given up after this long.
-const NEVER_REACHED: Duration = Duration::from_secs(10 * 60);
+const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// A relay that was reached before is given up after this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(6 * 3_600);
 /// How long it is given up the first time; each further time twice as long, up to a day.
@@ -92,7 +92,7 @@ impl Healths {
         self.records.retain(|relay, record| {
             match record.state {
                 State::Away { since, before } => {
-                    let max_wait = if before { GIVE_UP_AFTER } else { NEVER_REACHED };
+                    let max_wait = if before { GIVE_UP_AFTER } else { FIRST_CONNECT_TIMEOUT };
                     if now.saturating_sub(since.max(online_since)) >= max_wait {
                         let pause = doubled(MIN_BACKOFF, record.given_up, MAX_BACKOFF);
                         record.given_up += 1;
@@ -166,7 +166,7 @@ mod tests {
         let mut now = SECOND;
         for hours in [1, 2, 4, 8, 16, 24, 24] {
             healths.seen(&relay(), false, now);
-            now += NEVER_REACHED - SECOND;
+            now += FIRST_CONNECT_TIMEOUT - SECOND;
             healths.advance(now, |_| true);
             assert!(matches!(health(&healths, now), Some(RelayHealth::Away(_))));
             now += SECOND;
@@ -192,10 +192,10 @@ mod tests {
         let mut healths = Healths::default();
         healths.seen(&relay(), true, SECOND);
         healths.seen(&relay(), false, SECOND);
-        healths.advance(SECOND + NEVER_REACHED, |_| true);
+        healths.advance(SECOND + FIRST_CONNECT_TIMEOUT, |_| true);
         assert_eq!(
-            health(&healths, SECOND + NEVER_REACHED),
-            Some(RelayHealth::Away(NEVER_REACHED))
+            health(&healths, SECOND + FIRST_CONNECT_TIMEOUT),
+            Some(RelayHealth::Away(FIRST_CONNECT_TIMEOUT))
         );
         healths.advance(SECOND + GIVE_UP_AFTER, |_| true);
         assert_eq!(health(&healths, SECOND + GIVE_UP_AFTER), Some(RelayHealth::Dead));

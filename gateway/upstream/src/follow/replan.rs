@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// A plan is due after this long without a further change.
-const DEBOUNCE: Duration = Duration::from_secs(1);
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// Maximum delay between the first change and the plan.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 /// Average interval between plans under constant changes.
@@ -14,7 +14,7 @@ const BURST: u32 = 12;
 /// If relays are searched for lists, the first plan waits this long for missing ones.
 const INITIAL_DELAY: Duration = Duration::from_secs(5);
 /// How often all lists are read again, because bans and removals in the store are not announced.
-const READ_AGAIN: Duration = Duration::from_secs(3_600);
+const REREAD_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The same after the store failed: until then, deleted lists may still be in use.
 const READ_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
@@ -36,7 +36,7 @@ impl ReplanSchedule {
     pub fn new(discovers_lists: bool) -> Self {
         let changes = Some((Duration::ZERO, Duration::ZERO));
         let (waits_for_lists, paid) = (discovers_lists, Duration::ZERO);
-        Self { changes, waits_for_lists, paid, next_read: READ_AGAIN }
+        Self { changes, waits_for_lists, paid, next_read: REREAD_INTERVAL }
     }
 
     pub fn changed(&mut self, now: Duration) {
@@ -54,7 +54,7 @@ impl ReplanSchedule {
     pub fn reads_all(&mut self, now: Duration) -> bool {
         let is_due = now >= self.next_read;
         if is_due {
-            self.next_read = now + READ_AGAIN;
+            self.next_read = now + REREAD_INTERVAL;
         }
         is_due
     }
@@ -67,7 +67,7 @@ impl ReplanSchedule {
         if now + PLAN_INTERVAL * (BURST - 1) < self.paid {
             return false;
         }
-        now.saturating_sub(last) >= DEBOUNCE || now.saturating_sub(first) >= MAX_DELAY
+        now.saturating_sub(last) >= DEBOUNCE_DELAY || now.saturating_sub(first) >= MAX_DELAY
     }
 
     pub fn planned(&mut self, now: Duration) {

@@ -56,7 +56,7 @@ pub struct SyncServices {
     pub reader: Arc<dyn EventReader>,
     pub private: PrivateTopics,
     pub options: RelayClientOptions,
-    pub gate: Arc<EgressPolicy>,
+    pub egress: Arc<EgressPolicy>,
 }
 
 /// Progress of a run, and its final result.
@@ -115,8 +115,8 @@ impl SharedSyncCounts {
         let mut stats = self.change();
         stats.received += 1;
         match outcome {
-            Outcome::Stored(_) | Outcome::Passed => stats.added += 1,
-            Outcome::Joined(_) | Outcome::Duplicate => stats.known += 1,
+            Outcome::Stored(_) | Outcome::Ephemeral => stats.added += 1,
+            Outcome::AddedToTopic(_) | Outcome::Duplicate => stats.known += 1,
             Outcome::Shadowed => {
                 stats.refused += 1;
                 count(&mut stats.reasons, "blocked: rejected by a plugin".to_owned());
@@ -131,9 +131,10 @@ impl SharedSyncCounts {
 }
 
 fn count(reasons: &mut BTreeMap<String, u64>, reason: String) {
-    let reason = match reasons.len() < MAX_REASONS || reasons.contains_key(&reason) {
-        true => reason,
-        false => "other reasons".to_owned(),
+    let reason = if reasons.len() < MAX_REASONS || reasons.contains_key(&reason) {
+        reason
+    } else {
+        "other reasons".to_owned()
     };
     *reasons.entry(reason).or_default() += 1;
 }
@@ -155,15 +156,15 @@ pub enum RelaySyncError {
     #[error("the relay refuses everything: {0}")]
     RefusesAll(String),
     #[error("nearly all events from the relay are forged")]
-    Junk,
+    MostlyForged,
     #[error("the relay closed the request: {0}")]
     Closed(String),
     #[error("the relay did not send all of its events: {0}")]
-    Endless(String),
+    Incomplete(String),
     #[error("NIP-77 reconciliation failed: {0}")]
-    Compared(String),
+    ReconcileFailed(String),
     #[error("the relay is rate-limiting: {0}; run the same command later to continue")]
-    Slower(String),
+    RateLimited(String),
     #[error(
         "incomplete: {events} could not be decided (reasons above); fix the cause and run it again"
     )]
@@ -172,17 +173,19 @@ pub enum RelaySyncError {
         "the relay may have more events than it returned for {seconds} timestamps; fetch them with \
          a narrower --filter"
     )]
-    Cut { seconds: u64 },
+    Truncated { seconds: u64 },
 }
 
 impl From<BackfillError> for RelaySyncError {
     fn from(error: BackfillError) -> Self {
         match error {
             BackfillError::Refused(why) => Self::Closed(why),
-            BackfillError::Compare(why) | BackfillError::RateLimited(why) => Self::Compared(why),
+            BackfillError::Compare(why) | BackfillError::RateLimited(why) => {
+                Self::ReconcileFailed(why)
+            }
             BackfillError::Link(error) => Self::Link(error),
             BackfillError::Store(error) => Self::Store(error),
-            error => Self::Endless(error.to_string()),
+            error => Self::Incomplete(error.to_string()),
         }
     }
 }
@@ -203,7 +206,7 @@ pub async fn run(
     let stats = counts.stats();
     match (stats.undecided + stats.undecided_there, stats.cut_seconds) {
         (0, 0) => Ok(()),
-        (0, seconds) => Err(RelaySyncError::Cut { seconds }),
+        (0, seconds) => Err(RelaySyncError::Truncated { seconds }),
         (events, _) => Err(RelaySyncError::Undecided { events }),
     }
 }
@@ -214,15 +217,15 @@ async fn on_link(
     counts: &SharedSyncCounts,
     tasks: &Tasks,
 ) -> Result<(), RelaySyncError> {
-    let link = RelayClient::open(&wanted.url, &parts.options, tasks).await;
+    let client = RelayClient::open(&wanted.url, &parts.options, tasks).await;
     let url = || Box::new(wanted.url.clone());
-    let link = link.map_err(|error| RelaySyncError::Unreachable { url: url(), error })?;
+    let client = client.map_err(|error| RelaySyncError::Unreachable { url: url(), error })?;
     let source = source(parts, wanted, counts);
-    let run = SyncRun { parts, wanted, counts, link, source, rest: RateLimitBackoff::default() };
+    let run = SyncRun { parts, wanted, counts, client, source, rest: RateLimitBackoff::default() };
     // Relays must learn nothing about a private topic, not even its ids.
-    if run.link.limits().negentropy && run.source.is_public() {
+    if run.client.limits().negentropy && run.source.is_public() {
         match run.reconcile().await {
-            Err(RelaySyncError::Compared(why)) => {
+            Err(RelaySyncError::ReconcileFailed(why)) => {
                 tracing::debug!(why, "the relay cannot reconcile; paging instead");
             }
             difference => return run.transfer(difference?).await,
@@ -250,7 +253,7 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
         observer: Box::new(move |outcome| counts.record(outcome)),
         refusals: Arc::new(RefusedEvents::new()),
         private: parts.private.clone(),
-        pace: EventRateLimit::new(0),
+        rate_limit: EventRateLimit::new(0),
     }
 }
 
@@ -259,7 +262,7 @@ struct SyncRun<'r> {
     parts: &'r SyncServices,
     wanted: &'r SyncRequest,
     counts: &'r SharedSyncCounts,
-    link: RelayClient,
+    client: RelayClient,
     source: IntakeSource,
     /// Backoff when the relay is rate-limiting.
     rest: RateLimitBackoff,
@@ -289,12 +292,7 @@ impl SyncRun<'_> {
         if self.wanted.dry_run {
             return Ok(());
         }
-        let down = async {
-            match self.wanted.down {
-                true => self.fetch(need).await,
-                false => Ok(()),
-            }
-        };
+        let down = async { if self.wanted.down { self.fetch(need).await } else { Ok(()) } };
         let (down, up) = tokio::join!(down, self.publish(have));
         down.and(up)
     }

@@ -18,7 +18,7 @@ impl SyncRun<'_> {
     fn reconciler(&self) -> Reconciler<'_> {
         let (reader, filter) = (&*self.parts.reader, &self.wanted.filter);
         let gets_local = self.wanted.local || filter.authors.is_some();
-        Reconciler { link: &self.link, source: &self.source, reader, filter, gets_local }
+        Reconciler { client: &self.client, source: &self.source, reader, filter, gets_local }
     }
 
     fn span(&self) -> Span {
@@ -26,7 +26,7 @@ impl SyncRun<'_> {
         Span { from: since.unwrap_or(0), until: until.unwrap_or(u64::MAX) }
     }
 
-    /// Reconciles. Fails with [`RelaySyncError::Compared`] if the relay cannot.
+    /// Reconciles. Fails with [`RelaySyncError::ReconcileFailed`] if the relay cannot.
     pub(super) async fn reconcile(&self) -> Result<Difference, RelaySyncError> {
         let reconciler = self.reconciler();
         let (mut open, mut all) = (vec![self.span()], Difference::default());
@@ -64,10 +64,10 @@ impl SyncRun<'_> {
             let mut stats = self.counts.change();
             (stats.by, stats.here) = (Some("paging"), here.len() as u64);
         }
-        let (mut flow, mut remote_ids) = (IntakeBatch::new(&self.source), HashSet::new());
-        let paged = self.pages(&mut flow, &mut remote_ids).await;
+        let (mut intake_batch, mut remote_ids) = (IntakeBatch::new(&self.source), HashSet::new());
+        let paged = self.pages(&mut intake_batch, &mut remote_ids).await;
         // Events in flight count, however paging ended.
-        flow.drain().await;
+        intake_batch.drain().await;
         paged?;
         here.retain(|id| !remote_ids.remove(id));
         let need = if self.wanted.dry_run { remote_ids.into_iter().collect() } else { Vec::new() };
@@ -76,16 +76,16 @@ impl SyncRun<'_> {
 
     async fn pages(
         &self,
-        flow: &mut IntakeBatch<'_>,
+        intake_batch: &mut IntakeBatch<'_>,
         remote_ids: &mut HashSet<EventId>,
     ) -> Result<(), RelaySyncError> {
         let is_stored = self.wanted.down && !self.wanted.dry_run;
-        for filter in fitting(&self.link, &self.wanted.filter)? {
-            let mut pager = Pager::new(&self.link, &filter, self.span());
+        for filter in fitting(&self.client, &self.wanted.filter)? {
+            let mut pager = Pager::new(&self.client, &filter, self.span());
             loop {
-                let sent = flow.drain_while(self.rest.wait()).await;
+                let sent = intake_batch.drain_while(self.rest.wait()).await;
                 let takes = |event: &Event| remote_ids.insert(event.id) && is_stored;
-                let page = match pager.next_page(flow, 0, takes).await {
+                let page = match pager.next_page(intake_batch, 0, takes).await {
                     Err(BackfillError::Refused(why)) => {
                         self.handle_rate_limit(sent, why)?;
                         continue;
@@ -95,7 +95,7 @@ impl SyncRun<'_> {
                 self.rest.reset();
                 self.counts.change().cut_seconds += page.cut_seconds.len() as u64;
                 // The observer has counted them.
-                flow.take_settled();
+                intake_batch.take_settled();
                 self.check_forged()?;
                 if remote_ids.len() > MAX_EVENTS {
                     return Err(RelaySyncError::TooMany);

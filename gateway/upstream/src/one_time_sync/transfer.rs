@@ -32,23 +32,23 @@ impl SyncRun<'_> {
     /// Fetches events by their ids. Does not wait for events that the relay announced but does not send.
     pub(super) async fn fetch(&self, ids: Vec<EventId>) -> Result<(), RelaySyncError> {
         let chunks: Vec<_> =
-            ids.chunks(self.link.limits().ids_per_request()).map(<[EventId]>::to_vec).collect();
+            ids.chunks(self.client.limits().ids_per_request()).map(<[EventId]>::to_vec).collect();
         let fetched = stream::iter(chunks).map(|ids| self.fetch_some(ids));
-        let at_once = self.link.limits().max_concurrent_requests(REQUESTS);
+        let at_once = self.client.limits().max_concurrent_requests(REQUESTS);
         fetched.buffer_unordered(at_once).try_collect::<Vec<()>>().await.map(drop)
     }
 
     async fn fetch_some(&self, ids: Vec<EventId>) -> Result<(), RelaySyncError> {
-        let mut flow = IntakeBatch::new(&self.source);
+        let mut intake_batch = IntakeBatch::new(&self.source);
         let fetched = loop {
-            let sent = flow.drain_while(self.rest.wait()).await;
-            match request_ids(&self.link, &mut flow, ids.clone(), |_| true).await {
+            let sent = intake_batch.drain_while(self.rest.wait()).await;
+            match request_ids(&self.client, &mut intake_batch, ids.clone(), |_| true).await {
                 Err(BackfillError::Refused(why)) => self.handle_rate_limit(sent, why)?,
                 fetched => break fetched,
             }
         };
         // Events in flight count, however the request ended.
-        flow.drain().await;
+        intake_batch.drain().await;
         fetched?;
         self.rest.reset();
         self.check_forged()
@@ -56,7 +56,11 @@ impl SyncRun<'_> {
 
     /// Fails if nearly all events from the relay are forged.
     pub(super) fn check_forged(&self) -> Result<(), RelaySyncError> {
-        if self.source.taken.is_mostly_forged() { Err(RelaySyncError::Junk) } else { Ok(()) }
+        if self.source.taken.is_mostly_forged() {
+            Err(RelaySyncError::MostlyForged)
+        } else {
+            Ok(())
+        }
     }
 
     /// The relay closed a request that was sent at this time. Succeeds if it is only rate-limiting.
@@ -66,8 +70,8 @@ impl SyncRun<'_> {
         why: String,
     ) -> Result<(), RelaySyncError> {
         match ok_message::read(false, &why) {
-            OkAction::Slower if self.rest.backoff(asked) => Ok(()),
-            OkAction::Slower => Err(RelaySyncError::Slower(why)),
+            OkAction::RateLimited if self.rest.backoff(asked) => Ok(()),
+            OkAction::RateLimited => Err(RelaySyncError::RateLimited(why)),
             _ => Err(RelaySyncError::Closed(why)),
         }
     }
@@ -106,7 +110,7 @@ impl SyncRun<'_> {
         let now = unix_now();
         let (stay, leave): (Vec<_>, Vec<_>) = events.into_iter().partition(|event| {
             WayOut::Relay.bars(event, now).is_some()
-                || self.link.limits().refusal_of_expiring(event).is_some()
+                || self.client.limits().refusal_of_expiring(event).is_some()
         });
         self.counts.change().stayed += stay.len() as u64;
         Ok(leave.into_iter().map(Arc::new).collect())
@@ -115,7 +119,7 @@ impl SyncRun<'_> {
     /// Sends one event, and retries if the relay is rate-limiting or fails.
     async fn offer(&self, event: Arc<Event>, origin: Arc<str>) -> Result<(), RelaySyncError> {
         let topics = self.wanted.topic.iter().cloned().collect();
-        let asked = self.parts.gate.check(&event, &SYNC_NAME.into(), topics, &origin).await;
+        let asked = self.parts.egress.check(&event, &SYNC_NAME.into(), topics, &origin).await;
         if let Err(stays) = asked {
             let mut stats = self.counts.change();
             stats.stayed += 1;
@@ -130,7 +134,7 @@ impl SyncRun<'_> {
         let mut tries = 0;
         loop {
             let sent = self.rest.wait().await;
-            let ack = match self.link.publish(&event).await {
+            let ack = match self.client.publish(&event).await {
                 Ok(ack) => ack,
                 Err(error @ RelayClientError::Unanswered(_)) => {
                     self.counts.change().undecided_there += 1;
@@ -139,18 +143,18 @@ impl SyncRun<'_> {
                 Err(error) => return Err(error.into()),
             };
             match ok_message::read(ack.accepted, &ack.message) {
-                OkAction::Taken | OkAction::Known => {
+                OkAction::Accepted | OkAction::Duplicate => {
                     self.rest.reset();
                     self.counts.change().sent += 1;
                     return Ok(());
                 }
-                OkAction::Slower if self.rest.backoff(sent) => {}
-                OkAction::Slower => return Err(RelaySyncError::Slower(ack.message)),
-                OkAction::Again if tries + 1 < TRIES => {
+                OkAction::RateLimited if self.rest.backoff(sent) => {}
+                OkAction::RateLimited => return Err(RelaySyncError::RateLimited(ack.message)),
+                OkAction::Retry if tries + 1 < TRIES => {
                     tries += 1;
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                OkAction::Again => {
+                OkAction::Retry => {
                     self.counts.change().undecided_there += 1;
                     return self.not_taken(ack.message);
                 }

@@ -39,7 +39,7 @@ pub use status::PublishStatus;
 const PAGE: usize = 500;
 /// How often the position is saved. Events that were answered since then are sent again after a crash; the
 /// relay has them already.
-const SAVE: Duration = Duration::from_secs(5);
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Answers that are recorded between two saves.
 const MAX_RECEIPTS: usize = 100;
 /// Delay before retrying after a local failure.
@@ -66,7 +66,7 @@ pub struct RelayPublisherConfig {
     pub seen: Box<dyn Fn(&EventId) -> bool + Send + Sync>,
     pub reader: Arc<dyn EventReader>,
     pub store: Arc<dyn UpstreamStore>,
-    pub gate: Arc<EgressPolicy>,
+    pub egress: Arc<EgressPolicy>,
     pub ephemerals: broadcast::Receiver<EphemeralEvent>,
     pub metrics: Arc<Metrics>,
 }
@@ -84,7 +84,7 @@ struct RelayPublisher {
     /// Answers to the events of clients that are not saved yet.
     receipts: Arc<Mutex<Vec<Receipt>>>,
     /// When the next event may be sent, if the rate is limited.
-    pace: Instant,
+    rate_limit: Instant,
     reported: PublishStatus,
 }
 
@@ -124,7 +124,7 @@ impl RelayPublisherConfig {
             cursor,
             dropped: Vec::new(),
             receipts: Arc::default(),
-            pace: Instant::now(),
+            rate_limit: Instant::now(),
             reported: PublishStatus::default(),
             start: self,
         };
@@ -168,10 +168,10 @@ impl RelayPublisher {
     async fn send_loop(&mut self, status: &Mutex<PublishStatus>, token: &CancellationToken) {
         let mut sending: FuturesUnordered<Sending> = FuturesUnordered::new();
         let mut ephemerals: FuturesUnordered<Sending> = FuturesUnordered::new();
-        let mut link: Option<RelayClient> = None;
+        let mut client: Option<RelayClient> = None;
         let mut links = self.start.links.clone();
         links.mark_changed();
-        let mut save_at = Instant::now() + SAVE;
+        let mut save_at = Instant::now() + SAVE_INTERVAL;
         loop {
             // Takes minutes with a long log and a narrow filter.
             let failed = tokio::select! {
@@ -179,15 +179,15 @@ impl RelayPublisher {
                 () = token.cancelled() => return,
                 read = self.read() => read.is_err(),
             };
-            let wake = match self.send(link.as_ref()) {
+            let wake = match self.send(client.as_ref()) {
                 Step::Until(at) => at,
                 Step::More(queued_event) => {
-                    let link = link.clone().expect("events are sent only while connected");
-                    sending.push(self.deliver(link, queued_event));
+                    let client = client.clone().expect("events are sent only while connected");
+                    sending.push(self.deliver(client, queued_event));
                     continue;
                 }
             };
-            self.report_status(link.is_some(), status);
+            self.report_status(client.is_some(), status);
             let is_dirty = self.publish_queue.watermark().position() != self.cursor.seq;
             let read_on = !failed && self.publish_queue.has_room();
             let mut ephemeral = None;
@@ -215,23 +215,23 @@ impl RelayPublisher {
                 () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
                 () = sleep(RETRY_DELAY), if failed => {}
                 () = sleep_until(save_at), if is_dirty => {
-                    save_at = Instant::now() + SAVE;
+                    save_at = Instant::now() + SAVE_INTERVAL;
                     self.save().await;
                 }
             }
             // First, because an ephemeral event may have arrived together with the connection.
             if links.has_changed().unwrap_or(false) {
-                link = links.borrow_and_update().clone();
+                client = links.borrow_and_update().clone();
                 sending.clear();
                 ephemerals.clear();
                 self.publish_queue.disconnected(Instant::now());
             }
-            if let Some((event, link)) = ephemeral.zip(link.as_ref())
+            if let Some((event, client)) = ephemeral.zip(client.as_ref())
                 && ephemerals.len() < MAX_EPHEMERAL_IN_FLIGHT
                 && let Some(queued_event) = self.select_ephemeral(&event)
                 && self.takes_turn(Instant::now())
             {
-                ephemerals.push(self.deliver(link.clone(), queued_event));
+                ephemerals.push(self.deliver(client.clone(), queued_event));
             }
         }
     }
@@ -259,15 +259,15 @@ impl RelayPublisher {
     }
 
     /// The next event to send, or until when to wait.
-    fn send(&mut self, link: Option<&RelayClient>) -> Step {
+    fn send(&mut self, client: Option<&RelayClient>) -> Step {
         let now = Instant::now();
-        if link.is_none() {
+        if client.is_none() {
             return Step::Until(None);
         }
         loop {
-            if now < self.pace {
+            if now < self.rate_limit {
                 return Step::Until(
-                    (self.publish_queue.watermark().len() > 0).then_some(self.pace),
+                    (self.publish_queue.watermark().len() > 0).then_some(self.rate_limit),
                 );
             }
             match self.publish_queue.next(now) {
@@ -290,18 +290,18 @@ impl RelayPublisher {
         if per_second == 0 {
             return true;
         }
-        if now < self.pace {
+        if now < self.rate_limit {
             return false;
         }
         // Up to one second's worth may be sent at once.
         let earliest = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);
-        self.pace = self.pace.max(earliest) + Duration::from_secs(1) / per_second;
+        self.rate_limit = self.rate_limit.max(earliest) + Duration::from_secs(1) / per_second;
         true
     }
 
     /// Asks the plugins, and then sends the event to the relay.
-    fn deliver(&self, link: RelayClient, queued_event: QueuedEvent) -> Sending {
-        let (gate, stream) = (self.start.gate.clone(), self.start.choice.stream.clone());
+    fn deliver(&self, client: RelayClient, queued_event: QueuedEvent) -> Sending {
+        let (egress, stream) = (self.start.egress.clone(), self.start.choice.stream.clone());
         let reader = self.start.reader.clone();
         let receipts = self.receipts.clone();
         let has_waited = queued_event.seq > 0 && queued_event.since.elapsed() > RECHECK_AFTER;
@@ -323,14 +323,14 @@ impl RelayPublisher {
                     }
                 }
             }
-            if let Some((refusal, reason)) = ruled_out(&link, &event) {
+            if let Some((refusal, reason)) = ruled_out(&client, &event) {
                 return (seq, SendOutcome::RuledOut(refusal, reason));
             }
             let topics = topic.into_iter().collect();
-            if let Err(stays) = gate.check(&event, &stream, topics, &origin).await {
+            if let Err(stays) = egress.check(&event, &stream, topics, &origin).await {
                 return (seq, SendOutcome::Stays(stays));
             }
-            let done = match link.publish(&event).await {
+            let done = match client.publish(&event).await {
                 Ok(ack) => SendOutcome::Acked(ack),
                 Err(error) => SendOutcome::Failed(error),
             };
@@ -399,7 +399,7 @@ impl RelayPublisher {
                 stream, url, %reason, pause_s = pause_s(until),
                 "a failing plugin blocks outgoing events; pausing"
             ),
-            Some(PublishPause::Slower { .. }) | None => {}
+            Some(PublishPause::RateLimited { .. }) | None => {}
         }
     }
 
@@ -439,7 +439,7 @@ impl RelayPublisher {
         let unread = self.head.borrow().saturating_sub(watermark.read());
         let (state, reason) = match self.publish_queue.rest() {
             _ if !is_connected => ("away", None),
-            Some(PublishPause::Slower { .. }) => ("slower", None),
+            Some(PublishPause::RateLimited { .. }) => ("slower", None),
             Some(PublishPause::Paused { reason, .. }) => ("paused", Some(reason.clone())),
             Some(PublishPause::Hindered { reason, .. }) => ("waiting", Some(reason.clone())),
             None if watermark.len() == 0 && unread == 0 => ("idle", None),
@@ -476,9 +476,9 @@ impl RelayPublisher {
 /// Records an answer if it is final.
 fn record_receipt(receipts: &mut Vec<Receipt>, id: EventId, ack: &Ack) {
     let refusal = match ok_message::read(ack.accepted, &ack.message) {
-        OkAction::Taken | OkAction::Known => None,
+        OkAction::Accepted | OkAction::Duplicate => None,
         OkAction::Refused(_) => Some(ack.message.clone()),
-        OkAction::Slower | OkAction::Again => return,
+        OkAction::RateLimited | OkAction::Retry => return,
     };
     if receipts.len() < MAX_RECEIPTS {
         receipts.push(Receipt { id, refusal });
@@ -493,8 +493,8 @@ enum Step {
 }
 
 /// Why the relay would refuse the event, according to its NIP-11 document.
-fn ruled_out(link: &RelayClient, event: &Event) -> Option<(PublishRefusal, String)> {
-    let limits = link.limits();
+fn ruled_out(client: &RelayClient, event: &Event) -> Option<(PublishRefusal, String)> {
+    let limits = client.limits();
     if let Some(reason) = pow::refusal(event, limits.min_pow) {
         return Some((PublishRefusal::Pow, reason.to_string()));
     }

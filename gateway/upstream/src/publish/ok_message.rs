@@ -4,13 +4,13 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OkAction {
     /// The relay accepted it.
-    Taken,
+    Accepted,
     /// The relay already had it, or a newer version.
-    Known,
+    Duplicate,
     /// The relay is rate-limiting.
-    Slower,
+    RateLimited,
     /// The relay failed, perhaps only temporarily.
-    Again,
+    Retry,
     Refused(PublishRefusal),
 }
 
@@ -81,10 +81,10 @@ pub fn read(accepted: bool, message: &str) -> OkAction {
     let prefix = prefix.as_deref().unwrap_or_default();
     match (accepted, prefix) {
         // Relays answer a known event with true or with false. "replaced" is used by strfry and by us.
-        (_, "duplicate" | "replaced") => OkAction::Known,
-        (true, _) => OkAction::Taken,
-        (false, "rate-limited") => OkAction::Slower,
-        (false, "error") => OkAction::Again,
+        (_, "duplicate" | "replaced") => OkAction::Duplicate,
+        (true, _) => OkAction::Accepted,
+        (false, "rate-limited") => OkAction::RateLimited,
+        (false, "error") => OkAction::Retry,
         (false, "restricted") => OkAction::Refused(PublishRefusal::Restricted),
         (false, "auth-required") => OkAction::Refused(PublishRefusal::AuthRequired),
         (false, "blocked" | "deleted" | "mute") => OkAction::Refused(PublishRefusal::Blocked),
@@ -102,12 +102,12 @@ mod tests {
     fn answers_are_read_by_their_prefix() {
         use OkAction::*;
         for (accepted, message, answer) in [
-            (true, "", Taken),
-            (true, "duplicate: already have this event", Known),
-            (false, "duplicate: have this event", Known),
-            (false, "Replaced: have newer event", Known),
-            (false, "rate-limited: slow there chief", Slower),
-            (false, "error: could not connect to the database", Again),
+            (true, "", Accepted),
+            (true, "duplicate: already have this event", Duplicate),
+            (false, "duplicate: have this event", Duplicate),
+            (false, "Replaced: have newer event", Duplicate),
+            (false, "rate-limited: slow there chief", RateLimited),
+            (false, "error: could not connect to the database", Retry),
             (false, "restricted: not allowed to write", Refused(PublishRefusal::Restricted)),
             (
                 false,
@@ -124,7 +124,7 @@ mod tests {
             (false, "pow: difficulty 25>=24", Refused(PublishRefusal::Pow)),
             (false, "no", Refused(PublishRefusal::Other)),
             (false, "", Refused(PublishRefusal::Other)),
-            (true, "pow: difficulty 25>=24", Taken),
+            (true, "pow: difficulty 25>=24", Accepted),
         ] {
             assert_eq!(read(accepted, message), answer, "{accepted} {message}");
         }

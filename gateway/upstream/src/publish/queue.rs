@@ -38,7 +38,7 @@ const MAX_PLUGIN_FAILURES: u32 = 3;
 /// An event is dropped if a plugin has failed on it so often, and for so long, while others were sent. A
 /// plugin in quarantine is back sooner; meanwhile, events outside its scope are sent.
 const MAX_DEFERRALS: usize = 8;
-const STUCK_FOR: Duration = Duration::from_secs(3_600);
+const STUCK_AFTER: Duration = Duration::from_secs(3_600);
 /// Backoff if the relay is rate-limiting: the first and the longest delay.
 const RATE_LIMIT_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 /// Backoff if the relay refuses everything: the first and the longest delay.
@@ -52,7 +52,7 @@ const REFUSAL_CONFIRM_TIME: Duration = Duration::from_secs(10);
 const MAX_REFUSALS: u32 = 20;
 /// The same for a relay that accepted an event recently: it does not refuse everything.
 const MAX_REFUSALS_AFTER_SUCCESS: u32 = 200;
-const NOT_LONG_AGO: Duration = Duration::from_secs(3_600);
+const RECENT_WINDOW: Duration = Duration::from_secs(3_600);
 
 /// An event to be sent.
 #[derive(Debug, Clone)]
@@ -108,7 +108,7 @@ pub enum QueueAction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PublishPause {
     /// The relay is rate-limiting.
-    Slower { until: Instant },
+    RateLimited { until: Instant },
     /// The relay refuses everything, or answers nothing.
     Paused { until: Instant, reason: Arc<str> },
     /// A plugin of this gateway fails or is missing, so nothing may be sent.
@@ -118,9 +118,9 @@ pub enum PublishPause {
 impl PublishPause {
     const fn until(&self) -> Instant {
         match self {
-            Self::Slower { until } | Self::Paused { until, .. } | Self::Hindered { until, .. } => {
-                *until
-            }
+            Self::RateLimited { until }
+            | Self::Paused { until, .. }
+            | Self::Hindered { until, .. } => *until,
         }
     }
 }
@@ -317,7 +317,7 @@ impl PublishQueue {
             held.stuck += 1;
         }
         let HeldBack { since, stuck, .. } = *held;
-        if stuck >= MAX_DEFERRALS && at.0 >= since + STUCK_FOR {
+        if stuck >= MAX_DEFERRALS && at.0 >= since + STUCK_AFTER {
             self.in_flight.insert(seq, queued_event);
             return self.ruled_out(seq, PublishRefusal::Plugin, reason.to_owned(), at);
         }
@@ -361,17 +361,17 @@ impl PublishQueue {
         self.answers += 1;
         self.silent = 0;
         match answer {
-            OkAction::Taken | OkAction::Known => {
+            OkAction::Accepted | OkAction::Duplicate => {
                 let Some(queued_event) = self.in_flight.remove(&seq) else { return };
                 self.close(&queued_event);
                 match answer {
-                    OkAction::Taken => self.sent.taken += 1,
+                    OkAction::Accepted => self.sent.taken += 1,
                     _ => self.sent.known += 1,
                 }
                 self.accepted(at.0);
             }
-            OkAction::Slower => self.rate_limited(seq, at.0),
-            OkAction::Again => self.again(seq, PublishRefusal::Error, message, at),
+            OkAction::RateLimited => self.rate_limited(seq, at.0),
+            OkAction::Retry => self.again(seq, PublishRefusal::Error, message, at),
             OkAction::Refused(refusal) => self.refused(seq, refusal, message, at),
         }
     }
@@ -410,7 +410,7 @@ impl PublishQueue {
             self.slowed += 1;
             // The events in flight were too many, even if the window allows more.
             self.window = (self.window.min(self.in_flight.len()) / 2).max(1);
-            self.rest = Some(PublishPause::Slower { until: now + wait });
+            self.rest = Some(PublishPause::RateLimited { until: now + wait });
         }
         self.not_sent(seq, now);
     }
@@ -451,7 +451,7 @@ impl PublishQueue {
             self.give_up(refused);
         }
         self.row += if refusal.is_about_us() { 2 } else { 1 };
-        let is_friend = self.accepted_at.is_some_and(|at| since.duration_since(at) < NOT_LONG_AGO);
+        let is_friend = self.accepted_at.is_some_and(|at| since.duration_since(at) < RECENT_WINDOW);
         if self.row >= if is_friend { MAX_REFUSALS_AFTER_SUCCESS } else { MAX_REFUSALS } {
             self.pause(since, reason.into());
         }

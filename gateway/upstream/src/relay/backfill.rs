@@ -20,16 +20,16 @@ use crate::{
 const MIN_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// How often queries without a live subscription are fetched.
-const POLL: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 impl UpstreamRelay {
     /// Returns when the connection is of no further use.
     pub(super) async fn run_backfill(
         &self,
-        link: &RelayClient,
+        client: &RelayClient,
         signals: &Signals,
     ) -> RelayClientError {
-        if !has_sole_subscription(link) {
+        if !has_sole_subscription(client) {
             // Live subscriptions first, so that no event is missed during the backfill.
             signals.ready().await;
         }
@@ -38,7 +38,7 @@ impl UpstreamRelay {
         // Queries that failed, and when they are retried; they do not delay the others.
         let mut later: HashSet<QueryPartId> = HashSet::new();
         let mut again = Instant::now();
-        let mut poll_at = Instant::now() + POLL;
+        let mut poll_at = Instant::now() + POLL_INTERVAL;
         let mut failures = 0;
         let mut is_busy = false;
         // Completion is logged once for each time that there was something to fetch.
@@ -89,7 +89,7 @@ impl UpstreamRelay {
             signals.set_idle(false);
             is_logged &= todo.iter().all(|wanted| signals.not_live().contains(&wanted.part));
             let catch_up = Backfill {
-                link,
+                client,
                 source: &self.source,
                 past: &self.past,
                 status_tracker: &self.status_tracker,
@@ -105,13 +105,13 @@ impl UpstreamRelay {
                     done.insert(next.part);
                     if signals.not_live().contains(&next.part) {
                         // Counted from the end, so that a sole subscription is live in between.
-                        poll_at = Instant::now() + POLL;
+                        poll_at = Instant::now() + POLL_INTERVAL;
                     }
                     if later.is_empty() {
                         failures = 0;
                     }
                 }
-                Err(BackfillError::Link(why)) if link.is_closed() => return why,
+                Err(BackfillError::Link(why)) if client.is_closed() => return why,
                 Err(BackfillError::Misbehaved(why)) if self.source.taken.is_mostly_forged() => {
                     return RelayClientError::Misbehaved(why);
                 }
@@ -150,15 +150,15 @@ impl UpstreamRelay {
 
 /// Queries without a live subscription are fetched again, even while others fail.
 fn poll(at: &mut Instant, signals: &Signals, done: &mut HashSet<QueryPartId>) {
-    *at = Instant::now() + POLL;
+    *at = Instant::now() + POLL_INTERVAL;
     // Read only now: a sole subscription opens only while nothing is fetched.
     let not_live = signals.not_live();
     done.retain(|part| !not_live.contains(part));
 }
 
 /// Whether the relay allows only one subscription; then live events come after the backfill.
-pub(super) fn has_sole_subscription(link: &RelayClient) -> bool {
-    link.limits().max_subscriptions == Some(1)
+pub(super) fn has_sole_subscription(client: &RelayClient) -> bool {
+    client.limits().max_subscriptions == Some(1)
 }
 
 /// Waits for a change of the demand; forever if there is no sender.

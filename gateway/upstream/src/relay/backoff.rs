@@ -10,13 +10,13 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// A connection that worked and lasted this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// The longest delay after connections that worked but did not last, as when a relay restarts...
-const LONGEST_RESTART: Duration = Duration::from_secs(3);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(3);
 /// ... but after this many in a row, the delay grows as for an unreachable relay.
 const RESTARTS: u32 = 60;
 /// After this many, reconnects are no longer logged.
 const FLAPPING_AFTER: u32 = 5;
 /// Delay after a relay was disconnected for sending too much that is useless.
-const MISBEHAVED: Duration = Duration::from_secs(60);
+const MISBEHAVED_DELAY: Duration = Duration::from_secs(60);
 
 /// How a connection attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,13 +63,15 @@ impl ReconnectBackoff {
                 self.restarts =
                     if held >= STABLE_AFTER { 0 } else { self.restarts.saturating_add(1) };
                 match self.restarts.checked_sub(RESTARTS) {
-                    None => doubled(MIN_BACKOFF, self.restarts.saturating_sub(1), LONGEST_RESTART),
-                    Some(beyond) => doubled(LONGEST_RESTART, beyond, MAX_BACKOFF),
+                    None => {
+                        doubled(MIN_BACKOFF, self.restarts.saturating_sub(1), MAX_RESTART_DELAY)
+                    }
+                    Some(beyond) => doubled(MAX_RESTART_DELAY, beyond, MAX_BACKOFF),
                 }
             }
             AttemptOutcome::Misbehaved => {
                 self.failures = self.failures.saturating_add(1);
-                doubled(MISBEHAVED, self.failures - 1, MAX_BACKOFF)
+                doubled(MISBEHAVED_DELAY, self.failures - 1, MAX_BACKOFF)
             }
         };
         pause.mul_f64(0.75 + 0.5 * jitter.clamp(0.0, 1.0))

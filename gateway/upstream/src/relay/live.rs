@@ -33,7 +33,7 @@ const FILTERS: usize = 10;
 /// Subscriptions, for a relay that does not announce a limit; the backfill uses one more.
 const SUBSCRIPTIONS: usize = 6;
 /// How often the progress of live events is saved on a lasting connection.
-const CHECKPOINT: Duration = Duration::from_secs(240);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(240);
 /// The first delay after the relay closed a subscription; doubled after each further time.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
@@ -74,9 +74,9 @@ enum LiveEvent {
 /// The live subscriptions of one connection.
 struct LiveSubscriptions<'a> {
     relay: &'a UpstreamRelay,
-    link: &'a RelayClient,
+    client: &'a RelayClient,
     signals: &'a Signals,
-    flow: IntakeBatch<'a>,
+    intake_batch: IntakeBatch<'a>,
     open: Vec<Open>,
     /// All filters that should be open; those of a query are next to one another.
     wanted: Vec<(QueryPartId, Filter)>,
@@ -92,18 +92,18 @@ struct LiveSubscriptions<'a> {
 
 impl UpstreamRelay {
     /// Runs until the connection ends.
-    pub(super) async fn live(&self, link: &RelayClient, signals: &Signals) -> RelayClientError {
+    pub(super) async fn live(&self, client: &RelayClient, signals: &Signals) -> RelayClientError {
         let mut pending = Pending::default();
         let live = LiveSubscriptions {
             relay: self,
-            link,
+            client,
             signals,
-            flow: IntakeBatch::new(&self.source),
+            intake_batch: IntakeBatch::new(&self.source),
             open: Vec::new(),
             wanted: Vec::new(),
             mark: pending.open(),
             pending,
-            checkpoint: Instant::now() + CHECKPOINT,
+            checkpoint: Instant::now() + CHECKPOINT_INTERVAL,
             caught_up_at: unix_now(),
             ends: 0,
             again: None,
@@ -116,24 +116,24 @@ impl LiveSubscriptions<'_> {
     async fn run(mut self) -> RelayClientError {
         let mut demand = self.relay.demand.clone();
         loop {
-            if has_sole_subscription(self.link) && self.open.is_empty() {
+            if has_sole_subscription(self.client) && self.open.is_empty() {
                 // The backfill uses the only subscription first.
-                self.flow.drain_while(self.signals.idle()).await;
+                self.intake_batch.drain_while(self.signals.idle()).await;
                 // A short second backfill, because the subscription may return too few of the new events.
                 let elapsed = unix_now().saturating_sub(self.signals.fetched_at());
                 if elapsed > OVERLAP {
                     let parts: Vec<QueryPartId> =
                         demand.borrow().wanted.iter().map(|wanted| wanted.part).collect();
                     self.signals.missed(parts);
-                    self.flow.drain_while(self.signals.idle()).await;
+                    self.intake_batch.drain_while(self.signals.idle()).await;
                 }
             }
             let wanted = demand.borrow_and_update().clone();
-            self.relay.source.pace.set(wanted.events_per_s);
+            self.relay.source.rate_limit.set(wanted.events_per_s);
             if self.again.is_none()
                 && let Err(why) = self.subscribe(&wanted).await
             {
-                if self.link.is_closed() {
+                if self.client.is_closed() {
                     return why;
                 }
                 self.refused(why.to_string());
@@ -149,7 +149,7 @@ impl LiveSubscriptions<'_> {
                         self.open.clear();
                         break;
                     }
-                    LiveEvent::Item(_, None) => return self.link.closed().await,
+                    LiveEvent::Item(_, None) => return self.client.closed().await,
                     LiveEvent::Item(at, Some(item)) => self.take(at, item, &wanted).await,
                     LiveEvent::Clock => {}
                 }
@@ -171,15 +171,15 @@ impl LiveSubscriptions<'_> {
         &mut self,
         demand: &mut tokio::sync::watch::Receiver<RelayQuery>,
     ) -> LiveEvent {
-        let max_wait = self.link.timeouts().answer;
+        let max_wait = self.client.timeouts().answer;
         let unanswered = self.open.iter().filter(|open| !open.answered);
-        let stalled = self.link.stalled();
+        let stalled = self.client.stalled();
         let answer = unanswered
             .map(|open| open.opened + max_wait + stalled.saturating_sub(open.stalled))
             .min();
         let deadline = [answer, self.again].into_iter().flatten().min();
         let deadline = deadline.map_or(self.checkpoint, |at| at.min(self.checkpoint));
-        let is_shared = has_sole_subscription(self.link) && !self.open.is_empty();
+        let is_shared = has_sole_subscription(self.client) && !self.open.is_empty();
         let signals = self.signals;
         let (open, caught_up_at) = (&mut self.open, &mut self.caught_up_at);
         let next = poll_fn(|cx| {
@@ -191,7 +191,7 @@ impl LiveSubscriptions<'_> {
             *caught_up_at = unix_now();
             Poll::Pending
         });
-        self.flow
+        self.intake_batch
             .drain_while(async {
                 tokio::select! {
                     biased;
@@ -216,12 +216,12 @@ impl LiveSubscriptions<'_> {
                 // Some relays never send an EOSE.
                 let is_new = open.is_live
                     || event.created_at >= open.new_from
-                    || open.opened.elapsed() >= self.link.timeouts().answer;
+                    || open.opened.elapsed() >= self.client.timeouts().answer;
                 let mut takers = wanted.wanted.iter().filter(|wanted| wanted.accepts(&event));
                 // Queries without history get no stored events.
                 if takers.any(|wanted| is_new || wanted.history != History::None) {
                     self.pending.sent(self.mark);
-                    self.flow.send(event, self.mark).await;
+                    self.intake_batch.send(event, self.mark).await;
                 }
             }
             Item::Eose { .. } => {
@@ -249,9 +249,10 @@ impl LiveSubscriptions<'_> {
 
     /// Reports something that is unavailable. The planner must keep a relay that serves the rest.
     fn report_partial(&self, why: String) {
-        match self.has_live() {
-            true => self.relay.status_tracker.serves_in_part(Some(why)),
-            false => self.relay.status_tracker.refuses(why),
+        if self.has_live() {
+            self.relay.status_tracker.serves_in_part(Some(why))
+        } else {
+            self.relay.status_tracker.refuses(why)
         }
     }
 
@@ -285,7 +286,7 @@ impl LiveSubscriptions<'_> {
 
     /// Opens missing subscriptions, and closes those that are no longer wanted.
     async fn subscribe(&mut self, demand: &RelayQuery) -> Result<(), RelayClientError> {
-        let limits = self.link.limits();
+        let limits = self.client.limits();
         let bytes = limits.filter_bytes();
         let mut filters = Vec::new();
         for wanted in &demand.wanted {
@@ -325,21 +326,24 @@ impl LiveSubscriptions<'_> {
             .map(|(part, _)| *part)
             .collect();
         self.signals.set_not_live(left_out);
-        let is_sole = has_sole_subscription(self.link);
+        let is_sole = has_sole_subscription(self.client);
         for group in groups.into_iter().take(allowed - self.open.len()) {
             let from = self.signals.fetched_at().saturating_sub(OVERLAP);
             let asked: Vec<Filter> = group
                 .iter()
-                .map(|(_, filter)| match is_sole {
-                    // Events that came during the backfill are stored ones now.
-                    true => Filter {
-                        since: Some(from.max(filter.since.unwrap_or(0))),
-                        ..filter.clone()
-                    },
-                    false => Filter { limit: Some(1), ..filter.clone() },
+                .map(|(_, filter)| {
+                    if is_sole {
+                        // Events that came during the backfill are stored ones now.
+                        Filter {
+                            since: Some(from.max(filter.since.unwrap_or(0))),
+                            ..filter.clone()
+                        }
+                    } else {
+                        Filter { limit: Some(1), ..filter.clone() }
+                    }
                 })
                 .collect();
-            let request = self.flow.drain_while(self.link.request(&asked)).await?;
+            let request = self.intake_batch.drain_while(self.client.request(&asked)).await?;
             if self.signals.is_ready() && !is_sole {
                 // Events may have been missed since it was last open, or since it has been wanted.
                 self.signals.missed(group.iter().map(|(part, _)| *part));
@@ -351,7 +355,7 @@ impl LiveSubscriptions<'_> {
                 request,
                 filters: group,
                 opened: Instant::now(),
-                stalled: self.link.stalled(),
+                stalled: self.client.stalled(),
                 since,
                 new_from: if is_sole { from } else { since },
                 answered: false,
@@ -363,8 +367,8 @@ impl LiveSubscriptions<'_> {
     }
 
     fn check_timeouts(&mut self) {
-        let max_wait = self.link.timeouts().answer;
-        let stalled = self.link.stalled();
+        let max_wait = self.client.timeouts().answer;
+        let stalled = self.client.stalled();
         let is_late = |open: &Open| {
             !open.answered
                 && open.opened.elapsed() >= max_wait + stalled.saturating_sub(open.stalled)
@@ -378,7 +382,7 @@ impl LiveSubscriptions<'_> {
             self.signals.set_ready();
         }
         if self.checkpoint <= Instant::now() {
-            self.checkpoint = Instant::now() + CHECKPOINT;
+            self.checkpoint = Instant::now() + CHECKPOINT_INTERVAL;
             self.pending.ended(self.mark, Some(Span { from: 0, until: self.caught_up_at }));
             self.mark = self.pending.open();
         }
@@ -386,7 +390,7 @@ impl LiveSubscriptions<'_> {
 
     /// Records how far live events are complete, once all of them are committed.
     async fn settle(&mut self) {
-        let settled = self.flow.take_settled();
+        let settled = self.intake_batch.take_settled();
         if self.pending.settled(&settled) > 0 {
             // Events that could not be stored must be fetched again, so no span that contains them is
             // complete. The subscription that returned them may have ended.
@@ -397,10 +401,10 @@ impl LiveSubscriptions<'_> {
             let past = &self.relay.past;
             for part in &parts {
                 // A coverage that cannot be loaded is not extended either.
-                let Ok(ledger) = past.ledger(*part).await else { continue };
-                let mut ledger = ledger.lock().await;
-                ledger.cut(&failed);
-                ledger.save(&*past.store).await;
+                let Ok(coverage) = past.coverage(*part).await else { continue };
+                let mut coverage = coverage.lock().await;
+                coverage.cut(&failed);
+                coverage.save(&*past.store).await;
             }
             self.signals.missed(parts);
             let now = unix_now();
@@ -412,10 +416,10 @@ impl LiveSubscriptions<'_> {
             let live = live.map(|open| (&open.filters[..], open.since));
             for (part, from) in all_live(&self.wanted, live) {
                 // The next checkpoint covers the same time.
-                let Ok(ledger) = past.ledger(part).await else { continue };
-                let mut ledger = ledger.lock().await;
-                ledger.add(Span { from, until });
-                ledger.save_if_due(&*past.store).await;
+                let Ok(coverage) = past.coverage(part).await else { continue };
+                let mut coverage = coverage.lock().await;
+                coverage.add(Span { from, until });
+                coverage.save_if_due(&*past.store).await;
             }
         }
     }

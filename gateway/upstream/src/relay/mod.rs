@@ -96,7 +96,7 @@ impl UpstreamRelay {
         } = start;
         let of = StreamRelay { stream: stream.clone(), url: url.clone() };
         let seen = SeenEvents::new(if up { SEEN } else { 0 });
-        let pace = EventRateLimit::new(demand.borrow().events_per_s);
+        let rate_limit = EventRateLimit::new(demand.borrow().events_per_s);
         Arc::new(Self {
             source: IntakeSource {
                 intake,
@@ -109,7 +109,7 @@ impl UpstreamRelay {
                 observer: Box::new(|_| {}),
                 refusals,
                 private,
-                pace,
+                rate_limit,
             },
             past: BackfillState::new(of, store, reader),
             status_tracker: RelayStatusTracker::new(),
@@ -126,8 +126,8 @@ impl UpstreamRelay {
     }
 
     /// The current connection, for sending events to this relay.
-    pub fn link(&self) -> watch::Receiver<Option<RelayClient>> {
-        self.status_tracker.link()
+    pub fn client(&self) -> watch::Receiver<Option<RelayClient>> {
+        self.status_tracker.client()
     }
 
     /// Events that the relay sent to us; always empty without [`StartRelay::up`].
@@ -168,10 +168,10 @@ impl UpstreamRelay {
             () = self.connect_loop() => {}
         }
         // Cloned first: a lasting borrow would block all changes, including our own.
-        let link = self.status_tracker.link().borrow().clone();
-        if let Some(link) = link {
-            link.close();
-            self.status_tracker.lost(&link);
+        let client = self.status_tracker.client().borrow().clone();
+        if let Some(client) = client {
+            client.close();
+            self.status_tracker.lost(&client);
         }
         self.status_tracker.set(RelayState::Ended);
     }
@@ -196,7 +196,7 @@ impl UpstreamRelay {
                 Box::pin(RelayClient::open_with_limits(&parsed, &self.options, known, &self.tasks))
                     .await;
             let (why, ending) = match opened {
-                Ok(link) => {
+                Ok(client) => {
                     self.metrics.upstream_connects.inc();
                     if pauses.is_flapping() {
                         tracing::debug!(stream, url, "connected to relay");
@@ -204,7 +204,7 @@ impl UpstreamRelay {
                         tracing::info!(stream, url, "connected to relay");
                         has_warned = false;
                     }
-                    self.connected(&link).await
+                    self.connected(&client).await
                 }
                 Err(why) => {
                     let retry_after = match &why {
@@ -243,24 +243,24 @@ impl UpstreamRelay {
     }
 
     /// Serves one connection until it ends.
-    async fn connected(&self, link: &RelayClient) -> (RelayClientError, AttemptOutcome) {
+    async fn connected(&self, client: &RelayClient) -> (RelayClientError, AttemptOutcome) {
         let started_at = Instant::now();
-        let limits = link.limits().clone();
+        let limits = client.limits().clone();
         *self.limits.lock() = Some((started_at, limits));
         self.source.taken.reset();
-        self.status_tracker.connected(link);
+        self.status_tracker.connected(client);
         let signals = Signals::default();
         signals.set_fetched_at(unix_now());
         let why = tokio::select! {
-            why = link.closed() => why,
-            why = self.live(link, &signals) => why,
-            why = self.run_backfill(link, &signals) => why,
+            why = client.closed() => why,
+            why = self.live(client, &signals) => why,
+            why = self.run_backfill(client, &signals) => why,
         };
-        link.close();
-        self.status_tracker.lost(link);
+        client.close();
+        self.status_tracker.lost(client);
         let ending = match &why {
             RelayClientError::Misbehaved(_) => AttemptOutcome::Misbehaved,
-            _ if link.stats().good > 0 => AttemptOutcome::Worked(started_at.elapsed()),
+            _ if client.stats().good > 0 => AttemptOutcome::Worked(started_at.elapsed()),
             _ => AttemptOutcome::Failed { retry_after: None },
         };
         (why, ending)

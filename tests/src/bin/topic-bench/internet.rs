@@ -138,17 +138,16 @@ pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
         let (p99, max) = (seen.percentile(0.99), seen.percentile(1.0));
         let memory =
             gateways.iter().map(|gateway| private_bytes(gateway.pid())).max().unwrap() as f64 / 1e6;
-        let row = match is_killing {
-            false => {
-                Row::new(format!("{all} gateways, 25 events/s"), "p99 ≤ 1 s, ≤ 40 MB, ≤ 0.5 % each")
-                    .figure("idle MB a day", idle_megabytes)
-                    .figure("idle CPU %", idle_cpu)
-                    .figure("most private MB", memory)
-                    .figure("mean CPU %", cpu)
-                    .met(seen.missing == 0 && p99 <= 1_000.0 && memory <= 40.0 && cpu <= 0.5)
-            }
-            true => Row::new("a third of them killed", "complete ≤ 10 s")
-                .met(seen.missing == 0 && max <= 10_000.0),
+        let row = if !is_killing {
+            Row::new(format!("{all} gateways, 25 events/s"), "p99 ≤ 1 s, ≤ 40 MB, ≤ 0.5 % each")
+                .figure("idle MB a day", idle_megabytes)
+                .figure("idle CPU %", idle_cpu)
+                .figure("most private MB", memory)
+                .figure("mean CPU %", cpu)
+                .met(seen.missing == 0 && p99 <= 1_000.0 && memory <= 40.0 && cpu <= 0.5)
+        } else {
+            Row::new("a third of them killed", "complete ≤ 10 s")
+                .met(seen.missing == 0 && max <= 10_000.0)
         };
         rows.push(
             row.figure("p99 ms", p99).figure("max ms", max).figure("missing", seen.missing as f64),

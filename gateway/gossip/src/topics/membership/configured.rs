@@ -38,15 +38,15 @@ impl Membership {
                 // The private topic keeps its name, as at start.
                 continue;
             }
-            if self.swarms.get(&name).is_some() {
+            if self.registry.get(&name).is_some() {
                 // The store keeps how it was joined before.
-                self.swarms.rejoined(&name, how);
+                self.registry.rejoined(&name, how);
                 continue;
             }
             if self.launcher.tasks.token().is_cancelled() {
                 return Err(TopicError::Stopping);
             }
-            if self.swarms.len() >= MAX_TOPICS {
+            if self.registry.len() >= MAX_TOPICS {
                 return Err(TopicError::TooMany);
             }
             tracing::info!(topic = %name, how = how.name(), "joining a topic");
@@ -58,7 +58,7 @@ impl Membership {
 
     /// The caller holds the lock for changes.
     async fn leave_unconfigured_now(&self, topics: &[TopicName]) -> Result<(), TopicError> {
-        let mut gone = self.swarms.all();
+        let mut gone = self.registry.all();
         gone.retain(|swarm| {
             swarm.how == JoinSource::Config && !topics.contains(swarm.state.name())
         });
@@ -69,7 +69,7 @@ impl Membership {
         for swarm in gone {
             let name = swarm.state.name();
             if let Some(kept) = kept.iter().find(|kept| !kept.private && kept.name == *name) {
-                self.swarms.rejoined(name, kept.how);
+                self.registry.rejoined(name, kept.how);
                 continue;
             }
             // From here on, no events enter the topic, and its clients are disconnected.

@@ -15,11 +15,11 @@ impl Membership {
     /// # Errors
     /// If the topic is not joined, or is private.
     pub fn link(&self, name: &TopicName) -> Result<TopicLink, TopicError> {
-        let topic = self.swarms.get(name).ok_or_else(|| TopicError::NotJoined(name.clone()))?;
+        let topic = self.registry.get(name).ok_or_else(|| TopicError::NotJoined(name.clone()))?;
         if topic.state.private_topic().is_some() {
             return Err(TopicError::NoLink(name.clone()));
         }
-        let own = self.net.endpoint().addr();
+        let own = self.stack.endpoint().addr();
         let mut addresses: Vec<_> = own.ip_addrs().copied().collect();
         addresses.retain(|_| self.launcher.config.publish_addresses != PublishAddresses::Relay);
         // Only the first ones fit.
@@ -38,7 +38,7 @@ impl Membership {
         let addresses = link.addresses.into_iter().map(TransportAddr::Ip);
         let relay = link.iroh_relay.parse().ok().map(TransportAddr::Relay);
         self.known.add_endpoint_info(EndpointAddr::from_parts(id, addresses.chain(relay)));
-        if let Some(topic) = self.swarms.get(&link.name) {
+        if let Some(topic) = self.registry.get(&link.name) {
             topic.state.search.add_linked(id);
         }
         Ok(joining)

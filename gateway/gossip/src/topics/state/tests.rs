@@ -45,7 +45,7 @@ fn a_topic_goes_through_its_phases() {
     drop(two);
     state.down(peer);
     assert_eq!(state.phase(), TopicPhase::Disconnected);
-    let later = Instant::now().checked_sub(CUT_OFF);
+    let later = Instant::now().checked_sub(MAX_DISCONNECTED_TIME);
     state.known().left_alone = later;
     assert_eq!(state.phase(), TopicPhase::Alone);
     let text = serde_json::to_string(&state.status(JoinSource::Command, 7)).unwrap();
@@ -55,7 +55,7 @@ fn a_topic_goes_through_its_phases() {
 #[test]
 fn a_slow_first_lookup_does_not_prolong_the_discovering_phase() {
     let state = TopicState::new(TopicName::new("t").unwrap(), Default::default());
-    let since = Instant::now().checked_sub(DISCOVERING).unwrap();
+    let since = Instant::now().checked_sub(MAX_DISCOVERING_TIME).unwrap();
     let state = TopicState { joining_since: since, ..state };
     state.subscribed(true);
     state.begin(DiscoveryMethod::DhtLookup);

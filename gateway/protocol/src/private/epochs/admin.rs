@@ -200,7 +200,8 @@ impl Epochs {
             ..self.next(moment)?
         };
         if !exclude.is_empty() {
-            self.wishes.retain(|wish| matches!(wish.what, AdminActionKind::LeftOut(_)));
+            self.pending_actions
+                .retain(|action| matches!(action.what, AdminActionKind::LeftOut(_)));
         }
         self.issue(header, body, secret, moment, out)
     }
@@ -271,11 +272,12 @@ impl Epochs {
     }
 
     fn remember(&mut self, roster: RosterHash, what: AdminActionKind, now: u64) {
-        self.wishes.push(AdminAction { roster, made_at: now, what });
-        if self.wishes.len() > MAX_ACTIONS {
-            let invited = |wish: &AdminAction| matches!(wish.what, AdminActionKind::Invited(..));
-            let oldest = self.wishes.iter().position(invited).unwrap_or(0);
-            self.wishes.remove(oldest);
+        self.pending_actions.push(AdminAction { roster, made_at: now, what });
+        if self.pending_actions.len() > MAX_ACTIONS {
+            let invited =
+                |action: &AdminAction| matches!(action.what, AdminActionKind::Invited(..));
+            let oldest = self.pending_actions.iter().position(invited).unwrap_or(0);
+            self.pending_actions.remove(oldest);
         }
     }
 
@@ -288,12 +290,12 @@ impl Epochs {
     ) {
         let Some(chain) = self.chain.as_ref().filter(|_| self.admin.is_some()) else { return };
         let (undone, voided) = (old.undone_by(chain), chain.exclusion_grace_since(old).is_some());
-        let is_lost = |wish: &AdminAction| undone.contains(&wish.roster);
+        let is_lost = |action: &AdminAction| undone.contains(&action.roster);
         let (lost, kept): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.wishes).into_iter().partition(is_lost);
-        self.wishes = kept;
+            std::mem::take(&mut self.pending_actions).into_iter().partition(is_lost);
+        self.pending_actions = kept;
         let (left_out, invited): (Vec<_>, Vec<_>) =
-            lost.into_iter().partition(|wish| matches!(wish.what, AdminActionKind::LeftOut(_)));
+            lost.into_iter().partition(|action| matches!(action.what, AdminActionKind::LeftOut(_)));
         if left_out.is_empty() {
             if !voided {
                 self.invite_again(invited, moment, out);
@@ -303,14 +305,14 @@ impl Epochs {
         self.repeat_exclusions(&left_out, voided, old, moment, out);
         // This roster may still lose against another one.
         let hash = self.roster().map_or(RosterHash::NONE, Roster::hash);
-        for wish in left_out {
-            self.remember(hash, wish.what, wish.made_at);
+        for action in left_out {
+            self.remember(hash, action.what, action.made_at);
         }
     }
 
     fn repeat_exclusions(
         &mut self,
-        wishes: &[AdminAction],
+        pending_actions: &[AdminAction],
         voided: bool,
         old: &Chain,
         moment: &mut StepContext<'_>,
@@ -320,14 +322,14 @@ impl Epochs {
         let head = chain.head();
         let grace = old.exclusion_grace_since(chain).unwrap_or(head.header().grace);
         let mut exclude = BTreeSet::new();
-        for wish in wishes {
-            if let AdminActionKind::LeftOut(members) = &wish.what {
+        for action in pending_actions {
+            if let AdminActionKind::LeftOut(members) = &action.what {
                 exclude.extend(members.iter().filter(|member| self.is_member(**member)));
             }
         }
         // The exclusion had ended all invites. So a member that has joined the other side by an invite since
         // then may be an excluded one with a new id.
-        let first = wishes.iter().map(|wish| wish.made_at).min().unwrap_or(u64::MAX);
+        let first = pending_actions.iter().map(|action| action.made_at).min().unwrap_or(u64::MAX);
         let before = &old.head().body().members;
         for (member, since) in &head.body().members {
             if since.saturating_add(CLOCK_SKEW) > first && !before.contains_key(member) {
@@ -337,8 +339,8 @@ impl Epochs {
         exclude.remove(&self.me);
         // Invites that the exclusion had ended may still be open. Repeating the exclusion ends them.
         if !voided && exclude.is_empty() && !head.body().invites.is_empty() {
-            for wish in wishes {
-                if let AdminActionKind::LeftOut(members) = &wish.what {
+            for action in pending_actions {
+                if let AdminActionKind::LeftOut(members) = &action.what {
                     exclude.extend(members);
                 }
             }
@@ -351,14 +353,14 @@ impl Epochs {
 
     fn invite_again(
         &mut self,
-        wishes: Vec<AdminAction>,
+        pending_actions: Vec<AdminAction>,
         moment: &mut StepContext<'_>,
         out: &mut Vec<Output>,
     ) {
         let Ok(mut body) = self.folded(moment.now) else { return };
-        let mut invites: Vec<_> = wishes
+        let mut invites: Vec<_> = pending_actions
             .into_iter()
-            .filter_map(|wish| match wish.what {
+            .filter_map(|action| match action.what {
                 AdminActionKind::Invited(key, uses) => Some((key, uses)),
                 AdminActionKind::LeftOut(_) => None,
             })

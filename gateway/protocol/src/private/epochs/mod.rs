@@ -173,7 +173,7 @@ pub struct Epochs {
     /// Members admitted since the newest roster. Together with those on it, at most `MAX_MEMBERS`.
     admissions: BTreeMap<MemberId, Admission>,
     /// Recent actions of the admin, which another gateway with the admin's key may undo unknowingly.
-    wishes: Vec<AdminAction>,
+    pending_actions: Vec<AdminAction>,
 }
 
 impl fmt::Debug for Epochs {
@@ -204,7 +204,7 @@ impl Epochs {
             admission: None,
             held: vec![held],
             admissions: BTreeMap::new(),
-            wishes: Vec::new(),
+            pending_actions: Vec::new(),
         };
         let outputs = [Output::Persist].into_iter().chain(epochs.resume()).collect();
         (epochs, outputs)
@@ -224,7 +224,7 @@ impl Epochs {
             admission: Some(Admission::sign(topic, key, me)),
             held: vec![Held { id, secret: secret.clone(), until: None }],
             admissions: BTreeMap::new(),
-            wishes: Vec::new(),
+            pending_actions: Vec::new(),
         };
         let outputs = [Output::Persist].into_iter().chain(epochs.resume()).collect();
         (epochs, outputs)
@@ -343,10 +343,10 @@ impl Epochs {
 
     /// Removes secrets after their grace period, and admin actions that can no longer be undone.
     fn expire(&mut self, now: u64) -> bool {
-        let (held, wishes) = (self.held.len(), self.wishes.len());
+        let (held, pending_actions) = (self.held.len(), self.pending_actions.len());
         self.held.retain(|held| held.until.is_none_or(|until| now < until));
-        self.wishes.retain(|wish| !wish.is_settled(now));
-        (held, wishes) != (self.held.len(), self.wishes.len())
+        self.pending_actions.retain(|action| !action.is_settled(now));
+        (held, pending_actions) != (self.held.len(), self.pending_actions.len())
     }
 }
 

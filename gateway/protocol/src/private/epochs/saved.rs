@@ -44,8 +44,8 @@ impl Epochs {
         }
         let admissions: Vec<_> = self.admissions.values().copied().collect();
         write_admissions(&admissions, &mut out);
-        write_count(self.wishes.len(), &mut out);
-        self.wishes.iter().for_each(|wish| wish.write(&mut out));
+        write_count(self.pending_actions.len(), &mut out);
+        self.pending_actions.iter().for_each(|action| action.write(&mut out));
         out
     }
 
@@ -135,7 +135,7 @@ impl Epochs {
         let chain = if reader.flag()? { Some(read_chain(&topic, &mut reader)?) } else { None };
         let admissions = read_admissions(&mut reader)?;
         let count = usize::from(reader.u16()?);
-        let wishes =
+        let pending_actions =
             (0..count).map(|_| AdminAction::read(&mut reader)).collect::<Result<_, _>>()?;
         reader.end()?;
 
@@ -149,7 +149,7 @@ impl Epochs {
             admission,
             held,
             admissions: BTreeMap::new(),
-            wishes,
+            pending_actions,
         };
         epochs.settle_held(now)?;
         for admission in admissions {

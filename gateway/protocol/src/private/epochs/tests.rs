@@ -636,7 +636,8 @@ fn a_crash_while_both_parts_are_saved_leaves_one_of_the_two_states() {
 fn admin_actions_are_remembered_for_a_limited_time() {
     let (mut all, _) = private_topic(3);
     all[0].rotate(&[3], 0);
-    let deeds: Vec<_> = all[0].epochs.wishes.iter().map(|wish| wish.what.clone()).collect();
+    let deeds: Vec<_> =
+        all[0].epochs.pending_actions.iter().map(|action| action.what.clone()).collect();
     assert_eq!(
         deeds,
         [AdminActionKind::LeftOut([id(3)].into())],
@@ -644,7 +645,7 @@ fn admin_actions_are_remembered_for_a_limited_time() {
     );
     all[0].now += 31 * 24 * 3_600;
     assert_eq!(all[0].step(Input::Tick), [Output::Persist]);
-    assert_eq!(all[0].epochs.wishes, []);
+    assert_eq!(all[0].epochs.pending_actions, []);
 }
 
 /// Everything that a peer sends is decoded first. This test covers both steps.

@@ -69,7 +69,7 @@ impl Writer<'_> {
         }
         self.add_topics(connection, row, write, present, entries)?;
         Ok(match entries.get(before..).and_then(<[_]>::last) {
-            Some(entry) => WriteOutcome::Joined(entry.seq),
+            Some(entry) => WriteOutcome::AddedToTopic(entry.seq),
             None => WriteOutcome::Duplicate,
         })
     }

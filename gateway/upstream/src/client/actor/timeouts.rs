@@ -32,9 +32,10 @@ impl ClientActor {
         if self.stalled.is_some() {
             // Our reader may wait for this write, and the relay for us to read.
             let longest = silence + answer;
-            return match self.writing.is_some_and(|since| since + longest <= now) {
-                true => Err(RelayClientError::Slow { what: "completed write", after: longest }),
-                false => Ok(()),
+            return if self.writing.is_some_and(|since| since + longest <= now) {
+                Err(RelayClientError::Slow { what: "completed write", after: longest })
+            } else {
+                Ok(())
             };
         }
         if self.writing.is_some_and(|since| since + answer <= now) {

@@ -91,7 +91,7 @@ fn a_rate_limiting_relay_is_sent_fewer_events() {
     for seq in 1..=64 {
         answer(&mut publish_queue, seq, "rate-limited: slow down", now);
     }
-    assert_eq!(publish_queue.rest(), Some(&PublishPause::Slower { until: now + seconds(1) }));
+    assert_eq!(publish_queue.rest(), Some(&PublishPause::RateLimited { until: now + seconds(1) }));
     assert!(sent(&mut publish_queue, now).is_empty());
     let later = now + seconds(1);
     assert_eq!(
@@ -100,7 +100,10 @@ fn a_rate_limiting_relay_is_sent_fewer_events() {
         "the same again, half of it"
     );
     answer(&mut publish_queue, 1, "rate-limited: slow down", later);
-    assert_eq!(publish_queue.rest(), Some(&PublishPause::Slower { until: later + seconds(2) }));
+    assert_eq!(
+        publish_queue.rest(),
+        Some(&PublishPause::RateLimited { until: later + seconds(2) })
+    );
     answer(&mut publish_queue, 2, "", later);
     answer(&mut publish_queue, 3, "rate-limited: slow down", later + seconds(3));
     assert_eq!(publish_queue.watermark().position(), 0, "nothing was dropped");
@@ -213,7 +216,7 @@ fn an_event_on_which_a_plugin_always_fails_is_finally_dropped() {
     let mut now = Instant::now();
     let mut publish_queue = publish_queue(1..=1, now);
     let mut next = 2;
-    for _ in 0..=STUCK_FOR.as_secs() / 60 {
+    for _ in 0..=STUCK_AFTER.as_secs() / 60 {
         assert_eq!(publish_queue.watermark().position(), 0, "it may be mended yet");
         publish_queue.take(&entry(next, "client"), now);
         publish_queue.read_to(next);

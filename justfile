@@ -19,8 +19,12 @@ fmt:
 lint:
     .ci/run format lint
 
-# Tests and scenarios; as root with those in network namespaces. `just test NAME` runs some
+# The tests that need no root and no other programs. `just test NAME` runs some
 test *FILTER:
+    cargo test {{FILTER}}
+
+# The system tests, too; as root with those in network namespaces
+test-all *FILTER:
     cargo test --workspace {{FILTER}}
 
 # The scenarios alone, with their figures: first neighbor, latency

@@ -14,13 +14,14 @@ section! {
         /// UDP address and port; port 0 chooses any free port. Set a port if your router forwards it.
         bind: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 0)), Text(checks::address);
         /// Additional addresses to announce, like the public address of a forwarded port:
-        /// `203.0.113.7:4433`.
+        /// `["203.0.113.7:4433"]`.
         external_addresses: Vec<SocketAddr> = Vec::new(), Texts(checks::address_with_port);
         /// iroh relays, which help to connect through firewalls: `"default"` (public ones), `"disabled"`,
-        /// one URL or a list of URLs.
+        /// an `http://` or `https://` URL, or a list of URLs.
         iroh_relays: IrohRelays = IrohRelays::Default,
             WordOrTexts(&["default", "disabled"], checks::http_url);
-        /// Base URL of a pkarr relay, which resolves endpoint ids to addresses; empty for none.
+        /// The `http://` or `https://` URL of a pkarr relay, which resolves endpoint ids to addresses;
+        /// empty for none.
         pkarr_relay: String = String::new(), Text(checks::http_url_or_empty);
         /// PEM file with additional CA certificates for your own iroh and pkarr relays; empty for none.
         ca_file: PathBuf = PathBuf::new(), Text(checks::any);

@@ -20,9 +20,10 @@ section! {
         /// requests to vanish (NIP-62) must name one of them, or the address that the client connected to.
         url: OneOrMany<String> = OneOrMany::One(String::new()),
             WordOrTexts(&[], checks::websocket_url_or_empty);
-        /// Origins of web pages that count as local programs, like `https://client.example.org`: they read
-        /// all private topics and drafts without authenticating. Requests for any host name other than
-        /// localhost or that of `url` are treated like other pages.
+        /// Origins of web pages that count as local programs, like `["https://client.example.org"]`: they
+        /// read all private topics and drafts without authenticating. Any other page can connect, too, but
+        /// sees no private topic unless it is allowed. Requests for any host name other than localhost or
+        /// that of `url` are treated like other pages.
         trusted_origins: Vec<String> = Vec::new(), Texts(checks::origin);
         /// Reverse proxies, as addresses or networks like `10.0.0.0/8`, whose X-Forwarded-For header
         /// contains the client's address. The header is ignored from all other addresses. `[access]` must
@@ -32,8 +33,9 @@ section! {
         /// Public keys, as 64 hex digits or `npub1...`, that may manage this relay over HTTP (NIP-86).
         /// Empty disables this.
         admins: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
-        /// Your own public keys, in addition to those of `nostr-gateway owner add`. Their events are shared
-        /// at once, never evicted, and not rejected by plugins; previous versions of their lists are kept.
+        /// Your own public keys, as 64 hex digits or `npub1...`, in addition to those of `nostr-gateway
+        /// owner add`. Their events are shared at once, never evicted, and not rejected by plugins;
+        /// previous versions of their lists are kept.
         owners: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
         /// Accept protected events (NIP-70) on `/` that enter no private topic. They are not shared, and
         /// clients do not show that.
@@ -45,9 +47,9 @@ section! {
             Text(checks::any);
         /// A URI to contact the operator; empty for none.
         contact: String = String::new(), Text(checks::any);
-        /// The operator's public key; empty for none.
+        /// The operator's public key, as 64 hex digits or `npub1...`; empty for none.
         pubkey: String = String::new(), Text(checks::public_key_or_empty);
-        /// The URL of an image; empty for none.
+        /// The `http://` or `https://` URL of an image; empty for none.
         icon: String = String::new(), Text(checks::http_url_or_empty);
         /// Concurrent connections; also limited by the system's open file limit. Further connections wait.
         max_connections: usize = 20_000, Number(1, 100_000);
@@ -68,7 +70,7 @@ section! {
         /// Each event takes 40 bytes of memory until then, and there is memory for four synchronizations of
         /// this size.
         max_negentropy_events: usize = 500_000, Number(1, 10_000_000);
-        /// Largest message from a client; at least `limits.max_event_bytes`.
+        /// Largest message from a client, in bytes; at least `limits.max_event_bytes`.
         max_message_bytes: usize = 1_048_576, Number(1_024, 67_108_864);
         /// A connection that answers no pings is closed after twice this many seconds. All connections are
         /// pinged within this time, and at least every 50 seconds.

@@ -38,8 +38,8 @@ section! {
         /// Up to 100 `ws://` or `wss://` URLs, without user and password.
         #[serde(default)]
         urls: Vec<String>, Texts(checks::upstream_url);
-        /// Instead of `urls`, up to 1000 public keys. The events of everyone they follow are read from the
-        /// relays on those authors' relay lists (NIP-65). Down only.
+        /// Instead of `urls`, up to 1000 public keys, as 64 hex digits or `npub1...`. The events of
+        /// everyone they follow are read from the relays on those authors' relay lists (NIP-65). Down only.
         #[serde(default)]
         follow: Vec<PublicKey>, Texts(checks::public_key);
         /// `"down"` (from the relays), `"up"` (to them) or `"both"`.

@@ -278,7 +278,8 @@ async fn removed_private_events_are_remembered() {
 async fn a_restore_shares_what_was_shared_and_nothing_else() {
     let _place = any().await;
     let owner = Keys::generate();
-    let (old, new) = (owned_by(&owner, "old", "").await, builder("new").start().await);
+    let old = builder("old").table("[[private_topic]]\nname = 'den'").start().await;
+    let new = builder("new").start().await;
     let for_group = |text| event(&owner, 9, text, &[&["h", "group"]], now());
     let (secret, in_group) = (note(&owner, "secret"), for_group("local"));
     let public = [answer(&owner, 1, "e", &secret), for_group("public")];

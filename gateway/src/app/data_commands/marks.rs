@@ -18,19 +18,23 @@ use crate::{
     store::JoinedTable,
 };
 
-/// The private topics by name, each with its admin's public key: two admins may use the same name. A topic
-/// that is only in the configuration has none.
 #[derive(Default)]
-pub(super) struct Marks(BTreeMap<TopicName, String>);
+pub(super) struct Marks {
+    /// The public key of each private topic's admin: two admins may use the same name. A topic that is only in
+    /// the configuration has none.
+    admins: BTreeMap<TopicName, String>,
+    /// See [`crate::store::Store::has_private_events`].
+    has_private_events: bool,
+}
 
 impl Marks {
-    pub async fn load(data_dir: &Path) -> Result<Self, StoreError> {
+    pub async fn load(data_dir: &Path, has_private_events: bool) -> Result<Self, StoreError> {
         let saved = JoinedTable::new(data_dir).private().await?;
         let admins = saved.into_iter().map(|topic| {
             let admin = Epochs::topic_of(&topic.state).map(|topic| hex::encode(&topic.admin));
             (topic.name, admin.unwrap_or_default())
         });
-        Ok(Self(admins.collect()))
+        Ok(Self { admins: admins.collect(), has_private_events })
     }
 
     /// The events as lines. Each comes with whether it is known to be public.
@@ -40,8 +44,11 @@ impl Marks {
         events: Vec<(&Event, bool)>,
     ) -> Result<Vec<Arc<str>>, StoreError> {
         let answered = |event: &Event| {
-            let named =
-                if self.0.is_empty() { Vec::new() } else { Vec::from_iter(references::of(event)) };
+            let named = if self.has_private_events {
+                Vec::from_iter(references::of(event))
+            } else {
+                Vec::new()
+            };
             named.into_iter().filter_map(|reference| match reference {
                 Reference::Id(id) => Some(id),
                 Reference::Address(_) => None,
@@ -77,7 +84,7 @@ impl Marks {
                 Some(r#""local":true"#.to_owned())
             }
             Audience::Local(_) | Audience::Parties | Audience::Private | Audience::Isolated => {
-                let topic = |name| json!({ "topic": name, "admin": self.0.get(name) });
+                let topic = |name| json!({ "topic": name, "admin": self.admins.get(name) });
                 let topics = Value::from_iter(placement.topics.iter().map(topic));
                 let relayed = if placement.is_from_relay { r#","relayed":true"# } else { "" };
                 Some(format!(r#""private":{topics}{relayed}"#))
@@ -102,7 +109,7 @@ impl Marks {
             let named = fields["private"].as_array().into_iter().flatten();
             let topics = named.filter_map(|mark| {
                 let name = TopicName::new(mark["topic"].as_str()?).ok()?;
-                let is_same = self.0.get(&name).map(String::as_str) == mark["admin"].as_str();
+                let is_same = self.admins.get(&name).map(String::as_str) == mark["admin"].as_str();
                 (is_same && private.contains(&name)).then_some(name)
             });
             let is_from_relay = fields["relayed"] == true;

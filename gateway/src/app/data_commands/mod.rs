@@ -177,7 +177,7 @@ impl DataCommands {
     }
 
     async fn marks(&self) -> Result<Marks, CommandError> {
-        Marks::load(&self.data_dir)
+        Marks::load(&self.data_dir, self.store.has_private_events())
             .await
             .map_err(|error| CommandError::new(CommandErrorKind::Failed, error))
     }

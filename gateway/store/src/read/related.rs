@@ -16,11 +16,16 @@ use crate::{
 };
 
 impl Store {
+    /// Whether any private event is or was stored, or waits for its review.
+    pub fn has_private_events(&self) -> bool {
+        self.memory.has_private.load(Ordering::Acquire)
+    }
+
     /// See [`nostr_gateway_pipeline::EventWriter::related`].
     pub(crate) fn related_to(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
         let memory = &*self.memory;
         // What peers and relays deliver is known where it comes from, so it follows no private event.
-        let may_be_private = origin.is_explicit() && memory.has_private.load(Ordering::Acquire);
+        let may_be_private = origin.is_explicit() && self.has_private_events();
         let affects =
             event.identifier().is_some() || matches!(event.kind, kinds::DELETION | kinds::VANISH);
         if !may_be_private && !affects && !memory.ids.may_contain(prefix(&event.id.0)) {

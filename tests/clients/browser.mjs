@@ -70,8 +70,8 @@ await check("advice", async () => {
             return (await response.json()).description;
         }, relay.replace("ws:", "http:"));
     const cats = `${url}topic/cats`;
-    assert.match(await client.evaluate((relay) => globalThis.closeReason(relay), cats), /topic join 'cats'/);
-    assert.match(await description(cats), /topic join 'cats'/);
+    assert.match(await client.evaluate((relay) => globalThis.closeReason(relay), cats), /not joined.*nostr-gateway status/);
+    assert.match(await description(cats), /not joined.*nostr-gateway status/);
     assert.match(await description(cacheUrl), /to publish/);
     assert.doesNotMatch(await description(url), /to publish/);
 });

@@ -106,6 +106,7 @@ const LIBRARIES: &[Library] = &[
             "second machine",
             "private topic",
             "web client",
+            "web client in a private topic",
             "markup",
             "ban",
             "plugins",

@@ -74,6 +74,8 @@ pub struct ClientApp {
     pub program: i64,
     /// It sent neither `Origin` nor `User-Agent`, so other programs have the same id.
     pub is_anonymous: bool,
+    /// It is the gateway's own web page.
+    pub is_own_page: bool,
     pub host: RelayHost,
 }
 

@@ -130,6 +130,7 @@ impl Client {
             id: hash(&[address.as_bytes(), name.as_bytes(), header(ORIGIN), &agent]),
             program: hash(&[machine, header(ORIGIN), &agent]),
             is_anonymous: agent.is_empty() && header(ORIGIN).is_empty(),
+            is_own_page: false,
             host,
         }
     }

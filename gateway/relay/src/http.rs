@@ -25,7 +25,7 @@ use hyper::{
     },
     upgrade::Upgraded,
 };
-use nostr_gateway_pipeline::{LocalReason, RelayHost, Scope, SharedViewer, Viewer};
+use nostr_gateway_pipeline::{ClientApp, LocalReason, RelayHost, Scope, SharedViewer, Viewer};
 use nostr_gateway_protocol::{Reason, TopicName};
 use nostr_gateway_sys::tasks::Tasks;
 use percent_encoding::percent_decode_str;
@@ -202,7 +202,8 @@ fn upgrade(
     };
     let accept = derive_accept_key(key.as_bytes());
     let signed_out = page_trust(&client, &request, &relay);
-    let trusted = signed_out.is_some() || is_trusted(&client, &request, &relay);
+    let is_own_page = signed_out.is_some();
+    let trusted = is_own_page || is_trusted(&client, &request, &relay);
     let subprotocol = relay.page.as_ref().and_then(|page| page.subprotocol(request.headers()));
     // Other web pages are limited like remote clients, even on this machine.
     let rates = if client.local && trusted {
@@ -249,7 +250,8 @@ fn upgrade(
     let span = tracing::debug_span!("conn", id = connection);
     // Only these sessions need a token of their own, and they are few.
     let token = if ends.is_empty() { tasks.token().clone() } else { tasks.token().child_token() };
-    let (address, app) = (client.address, client.app(request.headers()));
+    let (address, app) =
+        (client.address, ClientApp { is_own_page, ..client.app(request.headers()) });
     // Boxed to keep the session's future small.
     let visitor =
         Box::new(ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates });

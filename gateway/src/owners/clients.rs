@@ -81,8 +81,13 @@ mod tests {
     use super::*;
     use crate::pipeline::RelayHost;
 
-    const APP: ClientApp =
-        ClientApp { id: 1, program: 1, is_anonymous: false, host: RelayHost::Loopback };
+    const APP: ClientApp = ClientApp {
+        id: 1,
+        program: 1,
+        is_anonymous: false,
+        is_own_page: false,
+        host: RelayHost::Loopback,
+    };
 
     #[test]
     fn two_accounts_with_old_lists_do_not_make_a_cache() {

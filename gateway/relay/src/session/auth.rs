@@ -109,9 +109,10 @@ impl Session {
         Ok(())
     }
 
-    /// Tells the rule for `/` if this client uses a private topic.
+    /// Tells the rule for `/` if this client uses a private topic. The own page never sends an event to both.
     pub(super) fn note_private_use(&self) {
         if let Scope::Topic(name) = &self.scope
+            && !self.app.is_own_page
             && self.relay.private.way_out(name) == WayOut::PrivateTopic
             && self.viewer.load().may_read_topic(name)
         {

@@ -5,7 +5,10 @@ use nostr_gateway_tests::{REPLY_TIMEOUT, events};
 use nostr_sdk::{Event, Keys};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
-use tokio_tungstenite::{connect_async, tungstenite::Message};
+use tokio_tungstenite::{
+    connect_async,
+    tungstenite::{ClientRequestBuilder, Message},
+};
 
 use crate::{
     ledger::{Accepted, Fate, Ledger},
@@ -88,7 +91,10 @@ impl Author {
 
     /// Publishes batches of events until the connection ends. Can be cancelled at any time.
     pub async fn publish(&mut self, url: &str, ledger: &Ledger, accepted: &Accepted) {
-        let connected = timeout(REPLY_TIMEOUT, connect_async(url)).await;
+        // Without a name, all would count as the client of the private topic, and events on `/` would be held.
+        let request =
+            ClientRequestBuilder::new(url.parse().unwrap()).with_header("User-Agent", url);
+        let connected = timeout(REPLY_TIMEOUT, connect_async(request)).await;
         let Ok((mut socket, _)) = connected.expect("the gateway accepts connections") else {
             return;
         };

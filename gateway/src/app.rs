@@ -3,15 +3,8 @@
 #[cfg(test)]
 mod audience_tests;
 mod banner;
-mod command_audit;
-mod command_errors;
-mod control;
-mod copy_progress;
-mod data_commands;
 mod gateway_core;
 mod offline;
-mod owner_commands;
-mod plugin_switch;
 mod reload;
 pub mod restore;
 mod sites;
@@ -23,10 +16,14 @@ use std::{
 };
 
 use anyhow::Context;
-pub use offline::{Offline, RequiredParts};
+pub use gateway_core::GatewayCore;
+pub use offline::Offline;
+pub use reload::{Reload, ReloadState, Reloaded};
+pub use sites::{SiteChange, SiteState, SiteStatus, Sites};
 
 use crate::{
     admin::Admin,
+    commands::{Gateway, Running},
     config::{Config, Sources},
     data_dir::DataDir,
     gossip::{self, Gossip, StartGossip, VisitRules},
@@ -41,15 +38,11 @@ use crate::{
     store::{FollowTable, JoinedTable, PeerTable, UpstreamTables},
     subscriptions::Subscriptions,
     tasks::Tasks,
-    upstream::{Intake, StartStreams, StreamSetup, Streams, one_time_sync::SyncServices},
+    upstream::{Intake, StartStreams, StreamSetup, Streams},
 };
 use banner::Banner;
-use control::Commands;
-use data_commands::DataCommands;
-use gateway_core::GatewayCore;
-use reload::{Reload, Reloading};
+use reload::Reloading;
 use restore::{Prepared, RestoreReceiver, RestoreService};
-use sites::Sites;
 
 /// Time limit for each step of the shutdown.
 const STOP_STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,7 +64,7 @@ pub struct App {
     background: Tasks,
     banner: Banner,
     /// Receives backups that will replace the data.
-    asked: RestoreReceiver,
+    restore_requests: RestoreReceiver,
     reload: Arc<Reload>,
     data_dir: DataDir,
 }
@@ -189,13 +182,7 @@ impl App {
             gossip: gossip.clone(),
             streams: streams.clone(),
             secrets: secrets.clone(),
-            relays: SyncServices {
-                ingest: ingest.clone(),
-                reader: reader.clone(),
-                private: private.clone(),
-                options: local.client_options.clone(),
-                egress: local.egress.clone(),
-            },
+            relays: local.sync_services(),
             tasks: upstreams.clone(),
         })
         .await
@@ -239,38 +226,30 @@ impl App {
             events: store.stored_at_start(),
             data_dir: data_dir.path().display().to_string(),
         };
-        let (restores, asked) = RestoreService::new(data_dir.path().to_owned());
+        let (restores, restore_requests) = RestoreService::new();
         let sessions = Arc::new(Sessions::default());
         let sites = Sites::load(store.clone(), private.clone(), joined.clone()).await;
         let sites = sites.context("cannot load the web sites that may use private topics")?;
         let site_requests = sites.requests.clone();
-        let commands = Commands {
+        let running = Some(Running {
             started,
-            data_dir: data_dir.path().to_owned(),
             relay: format!("ws://{}", banner.relay),
             relay_url: config.relay.urls().next().unwrap_or_default().to_owned(),
             admin: banner.admin.map(|address| format!("http://{address}")),
             page: banner.page.clone().map(|url| (url, sessions.clone())),
             endpoint: config.endpoint,
             discovery: config.discovery,
-            store: store.clone(),
-            tools: DataCommands::new(
-                &local,
-                data_dir.path().to_owned(),
-                Some(secrets.clone()),
-                moderator.clone(),
-            ),
             owners: owners.clone(),
             sites,
             restores,
             gossip: gossip.clone(),
             streams: streams.clone(),
             reload: reload.clone(),
-            plugins: plugins.clone(),
             health_problem: Box::new(health_problem.clone()),
-            secrets,
             counted: Default::default(),
-        };
+        });
+        let gateway = Gateway::new(data_dir.path().to_owned(), local.clone(), moderator.clone());
+        let gateway = Arc::new(Gateway { secrets: Some(secrets), running, ..gateway });
         let admin = Arc::new(Admin {
             hosts: config.admin.hosts,
             metrics: metrics.clone(),
@@ -284,20 +263,14 @@ impl App {
                     streams.measure();
                 }
             }),
-            control: Arc::new(commands),
+            gateway: gateway.clone(),
             health_problem: Box::new(health_problem.clone()),
         });
         let page = config.relay.page.then(|| -> Box<dyn Homepage> {
             let rates = Arc::new(RateHistory::default());
             background
                 .spawn("rates", rates.clone().run(metrics.clone(), background.token().clone()));
-            Box::new(Page {
-                control: admin.control.clone(),
-                sessions,
-                rates,
-                listen: sockets.addresses.clone(),
-                data_dir: data_dir.path().to_owned(),
-            })
+            Box::new(Page { gateway, sessions, rates, listen: sockets.addresses.clone() })
         });
         #[cfg(unix)]
         match crate::admin::socket::ControlSocket::bind(data_dir.path()) {
@@ -356,7 +329,7 @@ impl App {
             streams,
             background,
             banner,
-            asked,
+            restore_requests,
             reload,
             data_dir,
         })
@@ -385,7 +358,7 @@ impl App {
 
     /// Waits for a backup that will replace the data. The gateway must then stop and start again.
     pub async fn restore_requested(&mut self) -> Prepared {
-        self.asked.backup().await
+        self.restore_requests.backup().await
     }
 
     /// Stops all parts, starting with those that receive events: clients, upstream relays, topics, the
@@ -397,9 +370,9 @@ impl App {
         if !self.clients.stop(STOP_STEP_TIMEOUT).await {
             warn_stop_timeout("client connections");
         }
-        let (tended, ended) =
+        let (tasks_stopped, streams_stopped) =
             tokio::join!(self.upstreams.stop(STOP_STEP_TIMEOUT), self.streams.stop());
-        if !tended || !ended {
+        if !tasks_stopped || !streams_stopped {
             warn_stop_timeout("upstream streams");
         }
         self.gossip.shutdown().await;

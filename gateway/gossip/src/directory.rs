@@ -48,7 +48,7 @@ pub struct Listing {
 }
 
 /// One topic in the answers of all neighbors.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiscoveredTopic {
     #[serde(flatten)]
     pub listing: Listing,
@@ -56,7 +56,7 @@ pub struct DiscoveredTopic {
     pub joined: bool,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Directory {
     /// Those with the most members first.
     pub topics: Vec<DiscoveredTopic>,

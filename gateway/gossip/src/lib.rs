@@ -37,7 +37,7 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{TopicName, limits::Limits, private::MemberId};
 use nostr_gateway_sys::tasks::Tasks;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::timeout};
 use zeroize::Zeroizing;
 
@@ -135,7 +135,7 @@ pub struct Gossip {
 }
 
 /// A peer that is a neighbor in at least one topic.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PeerStatus {
     /// Its endpoint id, hexadecimal.
     pub id: String,

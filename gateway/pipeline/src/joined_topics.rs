@@ -140,7 +140,7 @@ impl Drop for Visit {
 }
 
 /// How a topic was joined.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JoinSource {
     /// It is in `topics.join`.

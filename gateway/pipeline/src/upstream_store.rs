@@ -39,7 +39,7 @@ pub struct PublishCursor {
 }
 
 /// An event that a relay rejected, or that was not sent because the relay would reject it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DroppedEvent {
     pub url: Arc<str>,
     pub id: EventId,

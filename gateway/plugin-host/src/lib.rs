@@ -15,6 +15,7 @@ mod log_target;
 pub mod package;
 pub mod program;
 mod sanitize;
+mod summary;
 pub mod test_run;
 mod wasm;
 
@@ -23,13 +24,11 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-pub use chain::{
-    ChainConfig, PluginChain, PluginsError,
-    entry::{PluginState, PluginSummary},
-};
+pub use chain::{ChainConfig, PluginChain, PluginsError};
 pub use host_services::HostServices;
 pub use kv::Kv;
 pub use package::fingerprint::fingerprint;
+pub use summary::{ManifestSummary, PluginDetails, PluginState, PluginSummary};
 
 /// Returns the plugins directory, and whether the configuration names it. A named
 /// directory must exist; the default one need not.

@@ -15,7 +15,10 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::api::{CommandError, CommandErrorKind, IMPORT_LINE, IMPORT_PART, Reply};
+use crate::commands::{
+    CommandError, CommandErrorKind, Reply,
+    events::{IMPORT_LINE, IMPORT_PART},
+};
 
 pub(super) type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -85,7 +88,7 @@ pub(super) fn reply(reply: Reply) -> Answer {
 }
 
 pub(super) fn refused(refusal: &CommandError) -> Answer {
-    whole(status_of(refusal.cause), "application/json", refusal.json().to_string())
+    whole(status_of(refusal.cause), "application/json", serde_json::json!(refusal).to_string())
 }
 
 /// The HTTP status for a command that failed.

@@ -1,7 +1,6 @@
 //! Interfaces for the operator: a read-only HTTP listener for metrics, state and health, and the control
 //! socket for commands.
 
-pub mod api;
 pub mod config;
 mod connections;
 pub mod http;
@@ -16,8 +15,18 @@ use tokio::net::TcpListener;
 
 pub use config::AdminConfig;
 
-use crate::{metrics::Metrics, tasks::Tasks};
-use api::{Command, CommandError, CommandErrorKind, Control};
+use crate::{
+    audit::Actor,
+    commands::{
+        AnyCommand, CommandError, Gateway,
+        plugin::PluginList,
+        status::{Peers, Status},
+        topic::TopicList,
+        upstream::UpstreamList,
+    },
+    metrics::Metrics,
+    tasks::Tasks,
+};
 use connections::Connections;
 use http::Answer;
 use write_timeout::TimeoutStream;
@@ -29,7 +38,7 @@ pub struct Admin {
     pub metrics: Arc<Metrics>,
     /// Updates the metrics that are not counted as they change.
     pub measure: Box<dyn Fn() + Send + Sync>,
-    pub control: Arc<dyn Control>,
+    pub gateway: Arc<Gateway>,
     /// The current problem that `/health` reports, if any.
     pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
 }
@@ -66,10 +75,7 @@ impl Admin {
                         admin.clone().handle_read_only(request),
                     );
                     answer.await.unwrap_or_else(|_| {
-                        http::refused(&CommandError::new(
-                            CommandErrorKind::Failed,
-                            "the command timed out",
-                        ))
+                        http::refused(&CommandError::failed("the command timed out"))
                     })
                 };
                 tokio::select! {
@@ -99,7 +105,7 @@ impl Admin {
             return http::text(StatusCode::METHOD_NOT_ALLOWED, "GET only\n");
         }
         let path = request.uri().path();
-        if let Some(command) = api::readable(path) {
+        if let Some(command) = readable(path) {
             return self.execute(command).await;
         }
         match path {
@@ -122,9 +128,22 @@ impl Admin {
         }
     }
 
-    async fn execute(&self, command: Command) -> Answer {
-        http::reply(self.control.clone().run(command).await)
+    async fn execute(&self, command: Box<dyn AnyCommand>) -> Answer {
+        http::reply(command.execute(self.gateway.clone(), Actor::Operator).await)
     }
+}
+
+/// The command for a GET request. Web pages can send such requests, so these commands change nothing, take no
+/// arguments, and name no people.
+fn readable(path: &str) -> Option<Box<dyn AnyCommand>> {
+    Some(match path {
+        "/status" => Box::new(Status {}),
+        "/peers" => Box::new(Peers {}),
+        "/topics" => Box::new(TopicList {}),
+        "/upstreams" => Box::new(UpstreamList {}),
+        "/plugins" => Box::new(PluginList {}),
+        _ => return None,
+    })
 }
 
 /// Whether the `Host` header has an IP address, localhost or one of `names`. With DNS rebinding, a web page
@@ -137,4 +156,14 @@ fn is_addressed_directly(request: &Request<Incoming>, names: &[String]) -> bool 
         known.any(|known| name.eq_ignore_ascii_case(known))
             || name.parse::<std::net::IpAddr>().is_ok()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn get_requests_cannot_change_anything() {
+        for path in ["/", "/control", "/topics/join", "/topic_join", "/refused", "/banned"] {
+            assert!(super::readable(path).is_none(), "{path}");
+        }
+    }
 }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use hyper::{Method, Request, StatusCode, body::Incoming, header::CONTENT_TYPE};
+use serde_json::Value;
 use tokio::{
     net::{UnixListener, UnixStream},
     sync::Semaphore,
@@ -17,11 +18,13 @@ use tokio::{
 
 use super::{
     Admin,
-    api::{Command, CommandError, CommandErrorKind, Lines},
     http::{self, Answer},
     write_timeout::TimeoutStream,
 };
-use crate::tasks::Tasks;
+use crate::{
+    commands::{self, CommandError},
+    tasks::Tasks,
+};
 
 /// Name of the socket in the data directory.
 pub const FILE: &str = "control.sock";
@@ -154,39 +157,34 @@ impl Admin {
         let command = http::body(request)
             .await
             .and_then(|body| if is_lines { with_lines(&body) } else { read(&body) });
-        match command {
+        match command.map_err(CommandError::invalid).and_then(commands::parse) {
             Ok(command) => {
-                tracing::debug!(?command, "a command");
+                tracing::debug!(command = command.name(), "a command");
                 let answer = tokio::time::timeout(COMMAND_TIMEOUT, self.execute(command)).await;
                 answer.unwrap_or_else(|_| {
-                    http::refused(&CommandError::new(
-                        CommandErrorKind::Failed,
-                        "the command timed out",
-                    ))
+                    http::refused(&CommandError::failed("the command timed out"))
                 })
             }
-            Err(error) => {
-                http::refused(&CommandError::new(CommandErrorKind::InvalidArgument, error))
-            }
+            Err(error) => http::refused(&error),
         }
     }
 }
 
-fn read(text: &[u8]) -> Result<Command, String> {
+fn read(text: &[u8]) -> Result<Value, String> {
     serde_json::from_slice(text).map_err(|error| format!("invalid command: {error}"))
 }
 
 /// Reads a command from the first line, and the events to import from the others. Sending these as they are
 /// saves escaping them as a JSON string.
-fn with_lines(body: &[u8]) -> Result<Command, String> {
+fn with_lines(body: &[u8]) -> Result<Value, String> {
     let end = body.iter().position(|byte| *byte == b'\n').unwrap_or(body.len());
     let (first, rest) = body.split_at(end);
     let mut command = read(first)?;
-    let Command::Import { events: Lines(events), .. } = &mut command else {
+    if command["command"] != "import" {
         return Err("only an import has lines after the command".to_owned());
-    };
+    }
     let rest = std::str::from_utf8(rest.get(1..).unwrap_or_default());
-    rest.map_err(|error| format!("the lines are not UTF-8: {error}"))?.clone_into(events);
+    command["events"] = rest.map_err(|error| format!("the lines are not UTF-8: {error}"))?.into();
     Ok(command)
 }
 
@@ -223,10 +221,8 @@ mod tests {
     #[test]
     fn imported_lines_follow_the_command() {
         let command = with_lines(b"{\"command\":\"import\",\"first\":7}\n{\"a\":1}\n\nx").unwrap();
-        let events = Lines("{\"a\":1}\n\nx".to_owned());
-        assert_eq!(command, Command::Import { events, first: 7, topics: None });
-        let none = with_lines(b"{\"command\":\"import\",\"first\":1}").unwrap();
-        assert_eq!(none, Command::Import { events: Lines::default(), first: 1, topics: None });
+        assert_eq!(command["events"], "{\"a\":1}\n\nx");
+        assert_eq!(with_lines(b"{\"command\":\"import\",\"first\":1}").unwrap()["events"], "");
         for wrong in [
             &b"{\"command\":\"status\"}\nx"[..],
             b"",

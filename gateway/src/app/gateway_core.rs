@@ -26,13 +26,13 @@ use crate::{
     relay::{Access, ClientConnections, Moderator},
     store::{Store, refusals::RefusalLog},
     tasks::{self, Tasks},
-    upstream::{EgressPolicy, RelayClientOptions},
+    upstream::{EgressPolicy, RelayClientOptions, one_time_sync::SyncServices},
 };
 
 /// Store, pipeline and plugins. Cheap to clone. To shut down, call [`Self::stop_pipeline`], then
 /// [`Self::stop_store`].
 #[derive(Clone)]
-pub(super) struct GatewayCore {
+pub struct GatewayCore {
     pub store: Arc<Store>,
     pub moderation: Arc<Moderation>,
     pub refusals: Arc<RefusalLog>,
@@ -157,6 +157,12 @@ impl GatewayCore {
             audit: self.audit.clone(),
             tasks,
         })
+    }
+
+    /// What a single synchronization with a relay needs.
+    pub fn sync_services(&self) -> SyncServices {
+        let Self { ingest, store, private, client_options, egress, .. } = self.clone();
+        SyncServices { ingest, reader: store, private, options: client_options, egress }
     }
 
     /// Stops the pipeline, which answers the events in flight, and then the plugins.

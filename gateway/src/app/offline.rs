@@ -2,38 +2,22 @@
 
 use std::sync::Arc;
 
-use super::{
-    command_audit,
-    data_commands::{DataCommands, IngestAccess},
-    gateway_core::GatewayCore,
-};
+use super::gateway_core::GatewayCore;
 use crate::{
-    admin::api::{Actor, Command, Reply},
     audit::Audit,
+    commands::{Gateway, Needs},
     config::Config,
     data_dir::DataDir,
     metrics::Metrics,
-    pipeline::TopicStore,
+    pipeline::{StoreError, TopicStore},
     relay, secrets,
     store::{JoinedTable, Store, refusals::RefusalLog},
 };
 
-/// The parts of a gateway that a command needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequiredParts {
-    /// The store only.
-    Store,
-    /// Also the ingest pipeline, with limits, bans and plugins.
-    Pipeline,
-    /// Also the gateway's key.
-    Key,
-}
-
 /// The open data directory with the parts that a command needs. It stays locked until this is dropped, and
 /// nothing uses the network except `sync`.
 pub struct Offline {
-    tools: DataCommands,
-    local: Option<GatewayCore>,
+    pub gateway: Arc<Gateway>,
     _data_dir: DataDir,
 }
 
@@ -42,78 +26,64 @@ impl Offline {
     ///
     /// # Errors
     /// With one line that names the setting or file and the fix.
-    pub async fn start(
-        config: &Config,
-        data_dir: DataDir,
-        needs: RequiredParts,
-    ) -> anyhow::Result<Self> {
+    pub async fn start(config: &Config, data_dir: DataDir, needs: Needs) -> anyhow::Result<Self> {
         let metrics = Arc::new(Metrics::default());
         let path = data_dir.path().to_owned();
-        if needs == RequiredParts::Store {
-            let store = Store::open(&path, &config.storage, metrics).await?;
-            let tools = DataCommands {
-                store: Arc::new(store),
+        if needs == Needs::Store {
+            let gateway = Gateway {
+                store: Arc::new(Store::open(&path, &config.storage, metrics).await?),
                 refusals: RefusalLog::new(&path, config.storage.max_refusals),
                 audit: Audit::new(&path),
                 data_dir: path,
-                ingest_access: None,
+                pipeline: None,
+                secrets: None,
+                running: None,
             };
-            return Ok(Self { tools, local: None, _data_dir: data_dir });
+            return Ok(Self { gateway: Arc::new(gateway), _data_dir: data_dir });
         }
         let secrets = match needs {
-            RequiredParts::Key => Some(secrets::open(&config.secrets, &path).await?),
-            RequiredParts::Store | RequiredParts::Pipeline => None,
+            Needs::Key => Some(secrets::open(&config.secrets, &path).await?),
+            _ => None,
         };
         // No relay is listening, so no event can refer to this one by its address.
         let own_urls = relay::own_urls(&config.relay, &[]);
-        let local = GatewayCore::start(config, &data_dir, own_urls, metrics).await?;
-        let moderator = local.moderator(config, relay::ClientConnections::default(), None);
-        let tools = DataCommands::new(&local, path, secrets, moderator);
-        let offline = Self { tools, local: Some(local), _data_dir: data_dir };
-        if let Some(ingest_access) = &offline.tools.ingest_access
-            && let Err(error) = offline.rejoin(ingest_access).await
-        {
+        let core = GatewayCore::start(config, &data_dir, own_urls, metrics).await?;
+        let rejoined = rejoin(&JoinedTable::new(&path), &core).await;
+        let moderator = core.moderator(config, relay::ClientConnections::default(), None);
+        let gateway = Arc::new(Gateway { secrets, ..Gateway::new(path, core, moderator) });
+        let offline = Self { gateway, _data_dir: data_dir };
+        if let Err(error) = rejoined {
             offline.stop().await;
             return Err(error.into());
         }
         Ok(offline)
     }
 
-    /// Adds the topics that were joined by command to those of the configuration. Events imported into them
-    /// reach other gateways when the gateway runs and synchronizes with its neighbors.
-    async fn rejoin(
-        &self,
-        ingest_access: &IngestAccess,
-    ) -> Result<(), crate::pipeline::StoreError> {
-        let kept = JoinedTable::new(&self.tools.data_dir);
-        for topic in kept.private().await? {
-            // This includes private topics that were left: their events stay private.
-            ingest_access.private.set_joined(&topic.name, !topic.is_left);
-            ingest_access.joined.remove(&topic.name);
-        }
-        for topic in kept.load().await? {
-            if !topic.private && !ingest_access.private.contains(&topic.name) {
-                ingest_access.joined.insert(topic.name);
-            }
-        }
-        Ok(())
-    }
-
-    /// Runs a command like the running gateway would.
-    pub async fn run(&self, command: Command) -> Reply {
-        let execute = |command| self.tools.execute(Actor::Operator, command);
-        command_audit::run(&self.tools.audit, Actor::Operator, command, execute).await
-    }
-
     /// Stops all parts. Acknowledged events are already on disk.
     pub async fn stop(self) {
-        match &self.local {
-            Some(local) => {
-                local.plugins.close();
-                local.stop_pipeline().await;
-                local.stop_store().await;
+        match &self.gateway.pipeline {
+            Some((core, _)) => {
+                core.plugins.close();
+                core.stop_pipeline().await;
+                core.stop_store().await;
             }
-            None => self.tools.store.close().await,
+            None => self.gateway.store.close().await,
         }
     }
+}
+
+/// Adds the topics that were joined by command to those of the configuration. Events imported into them
+/// reach other gateways when the gateway runs and synchronizes with its neighbors.
+async fn rejoin(saved: &JoinedTable, core: &GatewayCore) -> Result<(), StoreError> {
+    for topic in saved.private().await? {
+        // This includes private topics that were left: their events stay private.
+        core.private.set_joined(&topic.name, !topic.is_left);
+        core.joined.remove(&topic.name);
+    }
+    for topic in saved.load().await? {
+        if !topic.private && !core.private.contains(&topic.name) {
+            core.joined.insert(topic.name);
+        }
+    }
+    Ok(())
 }

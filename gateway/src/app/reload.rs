@@ -12,7 +12,7 @@ use std::{
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::gateway_core::routes;
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Interval between two reads of the file. A change is applied when two reads in a row give the same content.
-const PERIOD: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay and number of attempts when the file changes while it is being read.
 const REREAD_DELAY: Duration = Duration::from_millis(50);
 const TRIES: usize = 5;
@@ -35,7 +35,7 @@ const TRIES: usize = 5;
 const MAX_BYTES: u64 = 4 << 20;
 
 /// Reloads the configuration, on command and when the file changes.
-pub(super) struct Reload {
+pub struct Reload {
     /// The sources from the start of the gateway, with the same flags and environment variables. Once a file
     /// has been read it becomes mandatory.
     sources: Mutex<Sources>,
@@ -54,26 +54,26 @@ pub(super) struct Reloading {
 }
 
 /// The state of the configuration, for `status`.
-#[derive(Debug, Clone, Default, Serialize)]
-pub(super) struct ReloadState {
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ReloadState {
     /// The watched file.
-    file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
     /// When the configuration in effect was read, in Unix seconds.
     read_at: u64,
     /// The errors in the current file, one line each. While there are any, the previous configuration stays
     /// in effect.
-    errors: Vec<String>,
+    pub errors: Vec<String>,
     /// Changed settings that need a restart.
-    needs_restart: Vec<String>,
+    pub needs_restart: Vec<String>,
 }
 
 /// The result of a successful reload.
-#[derive(Debug, Serialize)]
-pub(super) struct Reloaded {
-    file: Option<PathBuf>,
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Reloaded {
+    pub file: Option<PathBuf>,
     #[serde(flatten)]
-    applied: Applied,
-    needs_restart: Vec<String>,
+    pub applied: Applied,
+    pub needs_restart: Vec<String>,
 }
 
 /// What was found at the path of the configuration file.
@@ -112,7 +112,7 @@ impl Watched {
 
     /// Polls the file until it should be loaded. Blocks. Returns `None` when the sender of `stop` is dropped.
     fn wait_until_due(mut self, path: &Path, stop: &Receiver<()>) -> Option<Self> {
-        while stop.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+        while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             if self.is_due(Content::of(path)) {
                 return Some(self);
             }
@@ -134,7 +134,7 @@ impl Watched {
 
 impl Reload {
     /// `running` is the configuration that the gateway was started with.
-    pub fn new(sources: Sources, running: Config, parts: Reloading) -> Arc<Self> {
+    pub(super) fn new(sources: Sources, running: Config, parts: Reloading) -> Arc<Self> {
         let file = sources.path();
         let state = ReloadState { file, read_at: unix_now(), ..ReloadState::default() };
         let (sources, state) = (Mutex::new(sources), Mutex::new(state));

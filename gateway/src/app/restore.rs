@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     clock::unix_now,
@@ -19,10 +19,10 @@ use crate::{
         sqlite,
     },
 };
-pub(super) use running::{RestoreReceiver, RestoreService};
+pub use running::{RestoreReceiver, RestoreService, prepare_for_restart};
 
 /// The result of a restore.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
     pub events: u64,
     /// Names of the restored files besides the database.

@@ -2,17 +2,40 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use url::Url;
 
 use crate::{
-    admin::api::{CommandError, CommandErrorKind},
+    commands::CommandError,
     pipeline::{JoinedTopics, PrivateTopics, SiteRequests, StoreError, sites::is_site},
     protocol::TopicName,
     store::Store,
 };
 
-pub(super) struct Sites {
+#[derive(Serialize, Deserialize)]
+pub struct SiteStatus {
+    pub origin: String,
+    pub topic: TopicName,
+    pub state: SiteState,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SiteState {
+    Allowed,
+    Requested,
+    /// There is no such topic here.
+    NotJoined,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct SiteChange {
+    pub name: TopicName,
+    pub origin: String,
+    pub already: bool,
+}
+
+pub struct Sites {
     store: Arc<Store>,
     private: PrivateTopics,
     joined: JoinedTopics,
@@ -63,10 +86,9 @@ impl Sites {
         name: TopicName,
         origin: &str,
         is_allowed: bool,
-    ) -> Result<Value, CommandError> {
+    ) -> Result<SiteChange, CommandError> {
         let why = "not the address of a web site; write it like https://client.example";
-        let site = site_of(origin)
-            .ok_or_else(|| CommandError::new(CommandErrorKind::InvalidArgument, why))?;
+        let site = site_of(origin).ok_or_else(|| CommandError::invalid(why))?;
         let was_requested = self.requests.remove(&site, &name);
         if !self.private.contains(&name) && (is_allowed || !was_requested) {
             let why = if self.joined.contains(name.as_str()) {
@@ -74,27 +96,32 @@ impl Sites {
             } else {
                 format!("there is no private topic {name:?} on this gateway")
             };
-            return Err(CommandError::new(CommandErrorKind::Unknown, why));
+            return Err(CommandError::unknown(why));
         }
         let _lock = self.changing.lock().await;
         // Access ends even if the disk is full, and begins only when that is saved.
         let was_allowed = !is_allowed && self.private.set_site(&name, &site, false);
-        let saved = self.store.save_site(name.clone(), site.clone(), is_allowed).await;
-        saved.map_err(|error| CommandError::new(CommandErrorKind::Failed, error))?;
+        self.store.save_site(name.clone(), site.clone(), is_allowed).await?;
         let has_changed = was_allowed || is_allowed && self.private.set_site(&name, &site, true);
-        Ok(json!({ "name": name, "origin": site, "already": !has_changed }))
+        Ok(SiteChange { name, origin: site, already: !has_changed })
     }
 
-    /// Each site with a topic: `allowed`, `requested`, or `not_joined` if there is no such topic here.
-    pub fn status(&self) -> Vec<Value> {
-        let row = |topic: &TopicName, site: &str, state| json!({ "origin": site, "topic": topic, "state": state });
+    pub fn status(&self) -> Vec<SiteStatus> {
+        let row = |topic: &TopicName, site: &str, state| SiteStatus {
+            origin: site.to_owned(),
+            topic: topic.clone(),
+            state,
+        };
         let mut rows = Vec::from_iter(
-            self.private.sites().iter().map(|(topic, site)| row(topic, site, "allowed")),
+            self.private.sites().iter().map(|(topic, site)| row(topic, site, SiteState::Allowed)),
         );
         for request in self.requests.all() {
             if !self.joined.contains(request.topic.as_str()) {
-                let state =
-                    if self.private.contains(&request.topic) { "requested" } else { "not_joined" };
+                let state = if self.private.contains(&request.topic) {
+                    SiteState::Requested
+                } else {
+                    SiteState::NotJoined
+                };
                 rows.push(row(&request.topic, &request.site, state));
             }
         }

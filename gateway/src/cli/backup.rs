@@ -1,129 +1,124 @@
-//! `nostr-gateway backup`.
+//! `nostr-gateway backup` and `restore`.
 
 use std::{
-    cell::RefCell,
-    io::{self, IsTerminal},
-    ops::ControlFlow,
     path::{Path, PathBuf},
-    process::ExitCode,
+    time::{Duration, Instant},
 };
-
-use clap::Args;
-use serde_json::Value;
 
 use super::{
-    GlobalArgs, Output, USAGE,
-    command_target::{CommandTarget, Missing},
-    json_fields::{joined, list, number, text},
-    print,
-    progress::Progress,
-    table::size,
+    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Printed, Session, print_reply, session,
 };
-use crate::{admin::api::Command, app::RequiredParts, plural::pluralize};
+use crate::{
+    app::restore::{self, Restored},
+    audit::{Actor, Audit},
+    commands::{
+        Command, LongCommand,
+        backup::{Backup, Copied, Restore},
+    },
+    data_dir::replace,
+};
 
-#[derive(Debug, Args)]
-pub struct BackupArgs {
-    /// The file to write; it must not exist
-    #[arg(value_name = "FILE")]
-    pub file: PathBuf,
-    /// Include the key of secrets.age if it is in the data directory. Anyone with the backup can then read
-    /// all secrets
-    #[arg(long)]
-    pub with_key: bool,
-    #[command(flatten)]
-    pub output: Output,
+/// The restart can take long, because the data of an older version is converted first.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
+/// The gateway counts as stopped when the data directory was unlocked for this long. During a restart it is
+/// unlocked for a moment.
+const STOPPED_AFTER: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub fn backup(Printed { mut command, output }: Printed<Backup>, global: &GlobalArgs) -> Outcome {
+    command.file = absolute(&command.file)?;
+    let session = Session::open_for::<Backup>(global)?;
+    let reply = copy(&session, &command, Bar::bytes("backing up", output.shows_progress()))?;
+    print_reply(&command, &reply, output)
 }
 
-pub fn backup(args: BackupArgs, global_args: &GlobalArgs) -> ExitCode {
-    let BackupArgs { file, with_key, output } = args;
-    let file = match absolute(&file) {
-        Ok(file) => file,
-        Err(code) => return code,
-    };
-    let reached = match CommandTarget::open(global_args, RequiredParts::Store, Missing::Refuse) {
-        Ok(reached) => reached,
-        Err(code) => return code,
-    };
-    let progress = Bar::new("backing up", output);
-    let answer = reached.ask(Command::Backup { file, with_key }, |step| {
-        progress.set(number(&step["bytes"]), number(&step["of"]));
-        ControlFlow::Continue(())
-    });
-    drop(progress);
-    let code = match answer {
-        Ok(answer) if output.json => print(&format!("{answer}\n")),
-        Ok(answer) => print(&format_reply(&answer)),
-        Err(failure) => failure.report(),
-    };
-    reached.close();
-    code
+/// The gateway has another working directory.
+fn absolute(file: &Path) -> Outcome<PathBuf> {
+    std::path::absolute(file)
+        .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
 }
 
-fn format_reply(answer: &Value) -> String {
-    let mut lines = format!(
-        "{}: {}, {}\n",
-        text(&answer["file"]),
-        pluralize(number(&answer["events"]), "event", "events"),
-        size(number(&answer["bytes"]))
-    );
-    if !list(&answer["holds"]).is_empty() {
-        lines.push_str(&format!("with {}\n", joined(&answer["holds"])));
-    }
-    match number(&answer["plugin_files"]) {
-        0 => {}
-        files => {
-            let files = pluralize(files, "file", "files");
-            lines.push_str(&format!("with {files} of plugins\n"));
-        }
-    }
-    lines.push_str(match answer["secrets"].as_str() {
-        Some("with their key") => {
-            "Keep this file private: it contains this gateway's secrets and their key.\n"
-        }
-        Some("without their key") => {
-            "The key of the secrets is not included: keep a copy of secrets.key elsewhere, or use \
-             --with-key.\n"
-        }
-        Some("encrypted with a key that is elsewhere") => {
-            "The key of the secrets is not included (secrets.key_file, or a credential).\n"
-        }
-        Some("in the keyring") => {
-            "Secrets in the system keyring are not included. Back up the keyring separately, or \
-             set secrets.store = \"file\".\n"
-        }
-        _ => "The backup contains no secrets.\n",
-    });
-    lines
-}
-
-/// Makes the path absolute, because the gateway has another working directory.
-pub(super) fn absolute(file: &Path) -> Result<PathBuf, ExitCode> {
-    std::path::absolute(file).map_err(|error| {
-        eprintln!("{}: {error}", file.display());
-        ExitCode::from(USAGE)
+fn copy<C: LongCommand<Step = Copied>>(
+    session: &Session,
+    command: &C,
+    mut bar: Bar,
+) -> Outcome<C::Reply> {
+    session.follow(command, |Copied { bytes, of }| {
+        bar.set(bytes, of);
+        Ok(())
     })
 }
 
-/// A progress bar for bytes. The total becomes known with the first step.
-pub(super) struct Bar {
-    what: &'static str,
-    shows: bool,
-    bar: RefCell<Option<(Progress, u64)>>,
+pub fn restore(Printed { mut command, output }: Printed<Restore>, global: &GlobalArgs) -> Outcome {
+    let mut session = Session::open_for::<Restore>(global)?;
+    if !command.file.is_file() {
+        return Err(Failure::usage(format!("{} is not a file", command.file.display())));
+    }
+    command.file = absolute(&command.file)?;
+    let bar = Bar::bytes("restoring", output.shows_progress());
+    let restored = if session.finds_gateway() {
+        restart(&session, copy(&session, &command, bar)?)?
+    } else {
+        restore_files(&session.data_dir, &command, bar)?
+    };
+    print_reply(&command, &restored, output)
 }
 
-impl Bar {
-    pub fn new(what: &'static str, output: Output) -> Self {
-        let shows = !output.json && io::stderr().is_terminal();
-        Self { what, shows, bar: RefCell::default() }
+fn restore_files(data_dir: &Path, command: &Restore, mut bar: Bar) -> Outcome<Restored> {
+    let locked = session::lock(data_dir)?;
+    let restored =
+        restore::restore(&locked, &command.file, command.force, |done, of| bar.set(done, of));
+    let restored = restored.map_err(Failure::other)?;
+    if let Some((action, details)) = command.audit(Some(&restored)) {
+        Audit::new(data_dir).record(Actor::Operator, action, details);
     }
+    Ok(restored)
+}
 
-    pub fn set(&self, done: u64, of: u64) {
-        if !self.shows {
-            return;
-        }
-        let mut bar = self.bar.borrow_mut();
-        let (progress, before) = bar.get_or_insert_with(|| (Progress::bytes(self.what, of), 0));
-        progress.add(done.saturating_sub(*before));
-        *before = done.max(*before);
+/// Waits until the running gateway has restarted with the backup.
+fn restart(session: &Session, restored: Restored) -> Outcome<Restored> {
+    eprintln!("backup verified; the gateway is restarting");
+    let is_back = session.wait(async { Ok(wait_for_restart(session).await) }).map_err(|_| {
+        eprintln!("stopped waiting; the gateway still restarts");
+        Failure::Reported(INTERRUPTED)
+    })?;
+    let before = session.data_dir.join(restored.before.unwrap_or_default());
+    if !is_back || !before.exists() {
+        return Err(Failure::other(format_failure(&session.data_dir, &before, is_back)));
     }
+    eprintln!("the gateway is running again");
+    Ok(Restored { before: Some(before), ..restored })
+}
+
+/// Waits until a gateway has opened the data directory again and answers, with or without the backup.
+async fn wait_for_restart(session: &Session) -> bool {
+    let (data_dir, started_at) = (&session.data_dir, Instant::now());
+    let mut seen = started_at;
+    while started_at.elapsed() < RESTART_TIMEOUT && seen.elapsed() < STOPPED_AFTER {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let answers = session.is_answering().await;
+        if answers && !replace::is_in_progress(data_dir) {
+            return true;
+        }
+        if answers || session::is_held(data_dir) {
+            seen = Instant::now();
+        }
+    }
+    false
+}
+
+fn format_failure(data_dir: &Path, before: &Path, is_back: bool) -> String {
+    if is_back {
+        return "the gateway is running again with its previous data; see its log for the reason"
+            .to_owned();
+    }
+    let state = if before.exists() {
+        let before = before.display();
+        format!("The backup is in place; {before} is a data directory with the previous data")
+    } else if replace::is_begun(data_dir) {
+        "The next start puts the backup in place".to_owned()
+    } else {
+        "Nothing was changed".to_owned()
+    };
+    format!("the gateway did not start again; see its log. {state}")
 }

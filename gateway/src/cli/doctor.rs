@@ -5,23 +5,20 @@ mod disk;
 mod keyring;
 mod ports;
 
-use std::{path::Path, process::ExitCode};
+use serde_json::json;
 
-use serde_json::{Value, json};
-
-use super::{Output, control, print};
+use super::{Failure, Outcome, Output, Session, session};
 use crate::{
-    admin::api::Command,
+    commands::status::{Checked, Doctor, GatewayStatus, Status},
     config::Loaded,
     data_dir,
     gossip::doctor::{self, CheckResult, CheckStatus, KEYRING},
-    tasks,
 };
 
 /// The state of the gateway that is checked. Its configuration decides which servers the checks may contact.
 enum Examined {
     /// Running, with its `status`.
-    Running(Value),
+    Running(Box<GatewayStatus>),
     /// Not running. The next start will use the configuration that was read here.
     Stopped,
     /// Does not answer, so its configuration is unknown.
@@ -37,31 +34,25 @@ impl Examined {
 }
 
 /// Finds the gateway of a data directory, and why it cannot be reached.
-fn find(data_dir: &Path) -> (Examined, Option<control::ControlError>) {
-    if data_dir::check(data_dir).is_err() {
+fn find(session: &Session) -> (Examined, Option<Failure>) {
+    if data_dir::check(&session.data_dir).is_err() {
         // Another user could answer instead. The check of the data directory reports this.
         return (Examined::Unknown, None);
     }
-    match control::ask(data_dir, &Command::Status, drop) {
-        Ok(status) => (Examined::Running(status), None),
-        Err(control::ControlError::NotRunning(_)) => (Examined::Stopped, None),
+    match session.ask(&Status {}) {
+        Ok(status) => (Examined::Running(Box::new(status)), None),
+        Err(Failure::NotRunning(_)) => (Examined::Stopped, None),
         // There is no control socket on this system.
-        Err(_) if cfg!(not(unix)) && !control::is_held(data_dir) => (Examined::Stopped, None),
+        Err(_) if cfg!(not(unix)) && !session::is_held(&session.data_dir) => {
+            (Examined::Stopped, None)
+        }
         Err(failure) => (Examined::Unknown, Some(failure)),
     }
 }
 
-pub(super) fn run(loaded: &Loaded, output: Output) -> ExitCode {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = match runtime {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("cannot start: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let (examined, failure) = find(&loaded.data_dir);
+pub(super) fn run(loaded: &Loaded, output: Output) -> Outcome {
+    let session = Session::connect(loaded.data_dir.clone())?;
+    let (examined, failure) = find(&session);
     if !output.json {
         let state = match &examined {
             Examined::Running(_) => "using the gateway running",
@@ -78,8 +69,9 @@ pub(super) fn run(loaded: &Loaded, output: Output) -> ExitCode {
             Examined::Running(_) => None,
         }
     };
-    let (mut checks, secrets) =
-        runtime.block_on(async { tokio::join!(network(loaded, &examined), secrets) });
+    let (mut checks, secrets) = session
+        .runtime()
+        .block_on(async { tokio::join!(network(&session, loaded, &examined), secrets) });
     if let Some(failure) = &failure {
         checks.push(CheckResult::new("gateway", CheckStatus::Failed, failure.to_string()));
     }
@@ -90,27 +82,27 @@ pub(super) fn run(loaded: &Loaded, output: Output) -> ExitCode {
         checks.push(CheckResult::new(KEYRING, CheckStatus::NotChecked, found));
     }
     checks.extend(disk::check(&loaded.data_dir));
-    // Does not wait for the port mapper, which may still wait for a router.
-    runtime.shutdown_background();
-
-    let printed = if output.json {
-        let is_running = matches!(examined, Examined::Running(_));
-        let checks = json!({ "gateway_running": is_running, "checks": checks });
-        print(&format!("{checks}\n"))
-    } else {
-        print(&format_checks(&checks))
-    };
+    let is_running = matches!(examined, Examined::Running(_));
+    output.print(json!({ "gateway_running": is_running, "checks": checks }), || {
+        format_checks(&checks)
+    })?;
     let has_failed = checks.iter().any(|check| check.verdict == CheckStatus::Failed);
-    if has_failed { ExitCode::FAILURE } else { printed }
+    if has_failed { Err(Failure::Reported(1)) } else { Ok(()) }
 }
 
 /// All checks that contact other machines.
-async fn network(loaded: &Loaded, examined: &Examined) -> Vec<CheckResult> {
+async fn network(session: &Session, loaded: &Loaded, examined: &Examined) -> Vec<CheckResult> {
     let (mut checks, clock) = match examined {
         Examined::Running(_) => {
-            let (checks, servers) = match ask(loaded).await {
-                Ok(answer) => answer,
-                Err(why) => (vec![CheckResult::new("network", CheckStatus::Failed, why)], None),
+            let reply = session
+                .send(&Doctor {}, &mut |_| Ok(()))
+                .await
+                .and_then(|reply| session.read(&reply));
+            let (checks, servers) = match reply {
+                Ok(Checked { checks, servers }) => (checks, servers),
+                Err(why) => {
+                    (vec![CheckResult::new("network", CheckStatus::Failed, why.to_string())], None)
+                }
             };
             let clock = match servers {
                 Some(servers) => clock::check(&servers).await,
@@ -130,18 +122,6 @@ async fn network(loaded: &Loaded, examined: &Examined) -> Vec<CheckResult> {
     };
     checks.push(clock);
     checks
-}
-
-/// Runs the checks of the running gateway. Also returns the servers that it may contact, which earlier
-/// versions do not report.
-async fn ask(loaded: &Loaded) -> Result<(Vec<CheckResult>, Option<Vec<String>>), String> {
-    let data_dir = loaded.data_dir.clone();
-    // `ask` blocks its thread.
-    let answer = tasks::blocking(move || control::ask(&data_dir, &Command::Doctor, drop)).await;
-    let answer = answer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    let checks = serde_json::from_value(answer["checks"].clone());
-    let checks = checks.map_err(|error| format!("the answer is not understood: {error}"))?;
-    Ok((checks, serde_json::from_value(answer["servers"].clone()).ok()))
 }
 
 fn format_checks(checks: &[CheckResult]) -> String {

@@ -4,11 +4,9 @@ mod chunks;
 mod resume;
 
 use std::{
-    collections::BTreeMap,
     fs::File,
-    io::{self, IsTerminal},
+    io,
     path::{Path, PathBuf},
-    process::ExitCode,
     time::{Duration, Instant},
 };
 
@@ -18,17 +16,17 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::{
-    GlobalArgs, Output, USAGE,
-    command_target::{CommandTarget, Missing, ignore_progress},
-    control::{self, ControlError},
-    print,
-    progress::Progress,
-    run::{INTERRUPTED, StopSignal},
-    topic,
+    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, print,
+    run::StopSignal,
+    session::{self, Missing, Session},
 };
 use crate::{
-    admin::api::{Command, Imported, Lines},
-    app::RequiredParts,
+    commands::{
+        Command,
+        events::{Import, Imported},
+        format::reasons,
+        topic,
+    },
     plural::pluralize,
     protocol::TopicName,
     store::sqlite,
@@ -41,8 +39,6 @@ use resume::{ImportCheckpoint, Position};
 /// and accepts a limited number of connections for commands.
 const PARTS: usize = 8;
 const PARTS_OF_A_RUNNING: usize = 4;
-/// Maximum number of different reasons for refusals, the same as in the gateway.
-const REASONS: usize = 100;
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -71,16 +67,11 @@ pub struct ImportArgs {
 struct ImportTotals {
     /// Lines read.
     lines: u64,
-    added: u64,
-    known: u64,
-    expired: u64,
-    isolated: u64,
+    counts: Imported,
     /// Whether anything looked like an event.
     has_events: bool,
-    refused: u64,
     /// Events refused by the earlier import that this one continues.
     refused_before: u64,
-    reasons: BTreeMap<String, u64>,
     first: Option<(u64, String)>,
     elapsed: Duration,
 }
@@ -92,57 +83,30 @@ enum ImportStop {
     AtOnce,
     /// The gateway could not decide about this many events, so it may not decide about later ones either.
     Undecided(u64),
-    Failed(ControlError),
+    Failed(Failure),
     Reading(io::Error),
 }
 
-pub fn import(args: ImportArgs, global_args: &GlobalArgs) -> ExitCode {
+pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
     let ImportArgs { file, topics, no_topics, resume, skip_undecided, output } = args;
     let topics = (no_topics || !topics.is_empty()).then_some(topics);
-    let data_dir = match control::data_dir(global_args.clone()) {
-        Ok(data_dir) => data_dir,
-        Err(code) => return code,
-    };
-    if sqlite::is_live(&data_dir, &file) {
-        eprintln!(
+    if sqlite::is_live(&session::data_dir(global)?, &file) {
+        return Err(Failure::usage(format!(
             "{} is the database of this gateway: `nostr-gateway export` writes its events to a file",
             file.display()
-        );
-        return ExitCode::from(USAGE);
+        )));
     }
-    let (opened, bytes) = match open(&file) {
-        Ok(opened) => opened,
-        Err(error) => {
-            eprintln!("cannot read {}: {error}", file.display());
-            return ExitCode::from(USAGE);
-        }
-    };
+    let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", file.display()));
+    let (opened, bytes) = open(&file).map_err(unreadable)?;
     if resume && (opened.is_none() || !file.is_file()) {
-        eprintln!("--resume needs a file, not standard input or a pipe");
-        return ExitCode::from(USAGE);
+        return Err(Failure::usage("--resume needs a file, not standard input or a pipe"));
     }
-    let reached = match CommandTarget::open(global_args, RequiredParts::Pipeline, Missing::Make) {
-        Ok(reached) => reached,
-        Err(code) => return code,
-    };
-    let mark = ImportCheckpoint::new(&reached.data_dir, &file, topics.clone());
-    let (mut begin, mut refused_before) = (Position::default(), 0);
-    if resume {
-        (begin, refused_before) = match mark.read() {
-            Ok(at) => at,
-            Err(why) => {
-                eprintln!("{why}");
-                reached.close();
-                return ExitCode::FAILURE;
-            }
-        };
-    }
-    let progress = if output.json || !io::stderr().is_terminal() {
-        Progress::silent()
-    } else {
-        Progress::bytes("importing", bytes)
-    };
-    progress.add(begin.offset);
+    let session = Session::open(global, Import::NEEDS, Missing::Create)?;
+    let mark = ImportCheckpoint::new(&session.data_dir, &file, topics.clone());
+    let (begin, refused_before) =
+        if resume { mark.read().map_err(Failure::other)? } else { Default::default() };
+    let mut bar = Bar::bytes("importing", output.shows_progress());
+    let progress = move |offset| bar.set(offset, bytes);
     let (parts, read) = mpsc::channel(1);
     let path = file.clone();
     let reading = tasks::thread("import-reader", move || {
@@ -155,30 +119,22 @@ pub fn import(args: ImportArgs, global_args: &GlobalArgs) -> ExitCode {
             let _ = parts.blocking_send(Err(error));
         }
     });
-    let importing = Importing {
-        reached: &reached,
-        topics,
-        skip_undecided,
-        progress: &progress,
-        mark: &mark,
-        refused_before,
-    };
+    let importing =
+        Importing { session: &session, topics, skip_undecided, mark: &mark, refused_before };
     let (sum, broken) = match reading {
-        Ok(_) => reached.runtime.block_on(importing.run(read, begin)),
+        Ok(_) => session.runtime().block_on(importing.run(read, begin, progress)),
         Err(error) => (ImportTotals::default(), Some(ImportStop::Reading(error))),
     };
-    drop(progress);
     let at_once = matches!(broken, Some(ImportStop::AtOnce));
-    let code = print_result(&sum, broken, &file, begin, &mark, output);
+    let outcome = print_result(&sum, broken, &file, begin, &mark, output);
     if at_once {
         // Events that were counted are on disk. Everything else ends with the process.
         std::process::exit(INTERRUPTED.into());
     }
-    reached.close();
-    code
+    outcome
 }
 
-/// Prints the result and returns the exit code.
+/// Prints the result.
 fn print_result(
     sum: &ImportTotals,
     broken: Option<ImportStop>,
@@ -186,16 +142,16 @@ fn print_result(
     begin: Position,
     mark: &ImportCheckpoint,
     output: Output,
-) -> ExitCode {
+) -> Outcome {
     if let Some(ImportStop::Failed(failure)) = &broken
-        && sum.added + sum.known + sum.refused == 0
+        && sum.counts.added + sum.counts.known + sum.counts.refused == 0
     {
-        return failure.report();
+        return Err(Failure::Reported(failure.report()));
     }
     let no_events = match &broken {
-        _ if sum.has_events || sum.added + sum.known > 0 || begin.offset > 0 => None,
+        _ if sum.has_events || sum.counts.added + sum.counts.known > 0 || begin.offset > 0 => None,
         Some(ImportStop::Reading(error)) => Some(error.to_string()),
-        None if sum.refused > 0 => {
+        None if sum.counts.refused > 0 => {
             Some("it contains no events, which are JSON objects with id, pubkey and sig".to_owned())
         }
         None => {
@@ -210,17 +166,16 @@ fn print_result(
         false => sum.text(file),
     });
     if let Some(why) = no_events {
-        eprintln!("cannot import {}: {why}", file.display());
-        return ExitCode::FAILURE;
+        return Err(Failure::other(format!("cannot import {}: {why}", file.display())));
     }
     let Some(broken) = broken else {
-        let refused = sum.refused + sum.refused_before;
-        return if refused == 0 { printed } else { ExitCode::FAILURE };
+        let refused = sum.counts.refused + sum.refused_before;
+        return if refused == 0 { printed } else { Err(Failure::Reported(1)) };
     };
     let code = match broken {
         ImportStop::Interrupted | ImportStop::AtOnce => {
             eprintln!("interrupted");
-            ExitCode::from(INTERRUPTED)
+            INTERRUPTED
         }
         ImportStop::Undecided(count) => {
             eprintln!(
@@ -228,29 +183,28 @@ fn print_result(
                  --skip-undecided treats such events as refused and continues",
                 pluralize(count, "event", "events")
             );
-            ExitCode::FAILURE
+            1
         }
         ImportStop::Failed(failure) => failure.report(),
         ImportStop::Reading(error) => {
             eprintln!("cannot continue reading {}: {error}", file.display());
-            ExitCode::FAILURE
+            1
         }
     };
     eprintln!("Events counted as new are stored. {}", mark.advice());
-    code
+    Err(Failure::Reported(code))
 }
 
 struct Importing<'r> {
-    reached: &'r CommandTarget,
+    session: &'r Session,
     topics: Option<Vec<TopicName>>,
     skip_undecided: bool,
-    progress: &'r Progress,
     mark: &'r ImportCheckpoint,
     refused_before: u64,
 }
 
 /// A chunk with the gateway's reply.
-type Answered = (ImportChunk, Result<Value, ControlError>);
+type Answered = (ImportChunk, Outcome<Imported>);
 
 impl Importing<'_> {
     /// Sends the chunks, several at the same time. After Ctrl-C or a failure it sends no more and waits for
@@ -259,17 +213,18 @@ impl Importing<'_> {
         &self,
         mut parts: mpsc::Receiver<io::Result<ImportChunk>>,
         begin: Position,
+        mut progress: impl FnMut(u64),
     ) -> (ImportTotals, Option<ImportStop>) {
         let mut in_flight: FuturesOrdered<LocalBoxFuture<'_, Answered>> = FuturesOrdered::new();
         let mut sum =
             ImportTotals { refused_before: self.refused_before, ..ImportTotals::default() };
         let (mut broken, mut ended) = (None, false);
-        let max = if self.reached.is_running() { PARTS_OF_A_RUNNING } else { PARTS };
+        let max = if self.session.is_offline() { PARTS } else { PARTS_OF_A_RUNNING };
         // Set to false by the first chunk that failed or has undecided events. From there on, the saved
         // position must not move.
         let mut is_whole = true;
-        let begun = Instant::now();
-        let mut reached = begin;
+        let started_at = Instant::now();
+        progress(begin.offset);
         let (mut signal, mut is_interrupted) = (StopSignal::new().ok(), false);
         loop {
             let more = !ended && broken.is_none();
@@ -290,10 +245,9 @@ impl Importing<'_> {
                     }
                 }
                 Some((part, answer)) = in_flight.next(), if !in_flight.is_empty() => {
-                    match answer.and_then(|value| self.parse_reply(value)) {
+                    match answer {
                         Ok(imported) => {
-                            self.progress.add(part.end.offset.saturating_sub(reached.offset));
-                            reached = part.end;
+                            progress(part.end.offset);
                             sum.merge(part.sum);
                             let undecided = imported.undecided;
                             sum.add(imported, &part.lines);
@@ -306,7 +260,7 @@ impl Importing<'_> {
                                 }
                             }
                             if is_whole {
-                                self.mark.reached(&part.end, sum.refused + sum.refused_before);
+                                self.mark.reached(&part.end, sum.counts.refused + sum.refused_before);
                             }
                         }
                         Err(failure) => {
@@ -325,7 +279,7 @@ impl Importing<'_> {
                 },
             }
         }
-        sum.elapsed = begun.elapsed();
+        sum.elapsed = started_at.elapsed();
         match &broken {
             None => self.mark.forget(),
             Some(_) => self.mark.save(),
@@ -334,17 +288,13 @@ impl Importing<'_> {
     }
 
     async fn hand_over(&self, mut part: ImportChunk) -> Answered {
-        let events = Lines(std::mem::take(&mut part.text));
-        let command = Command::Import { events, first: 0, topics: self.topics.clone() };
-        let answer = self.reached.run(command, ignore_progress).await;
-        (part, answer)
-    }
-
-    fn parse_reply(&self, answer: Value) -> Result<Imported, ControlError> {
-        serde_json::from_value(answer).map_err(|error| ControlError::Broken {
-            path: self.reached.data_dir.clone(),
-            why: format!("the answer is not understood: {error}"),
-        })
+        let command = Import {
+            events: std::mem::take(&mut part.text),
+            first: 0,
+            topics: self.topics.clone(),
+        };
+        let reply = self.session.send(&command, &mut |_| Ok(())).await;
+        (part, reply.and_then(|reply| self.session.read(&reply)))
     }
 }
 
@@ -370,47 +320,29 @@ fn open(file: &Path) -> io::Result<(Option<File>, u64)> {
 }
 
 impl ImportTotals {
-    fn add(&mut self, imported: Imported, lines_in_file: &[u64]) {
-        let Imported { added, known, expired, isolated, refused, reasons, lines, .. } = imported;
-        let first = lines.into_iter().min().and_then(|(index, reason)| {
-            Some((*lines_in_file.get(usize::try_from(index).ok()?)?, reason))
+    fn add(&mut self, counts: Imported, lines_in_file: &[u64]) {
+        let first = counts.lines.iter().min().and_then(|(index, reason)| {
+            Some((*lines_in_file.get(usize::try_from(*index).ok()?)?, reason.clone()))
         });
-        self.merge(Self {
-            added,
-            known,
-            expired,
-            isolated,
-            refused,
-            reasons,
-            first,
-            ..Self::default()
-        });
+        self.merge(Self { counts, first, ..Self::default() });
     }
 
-    fn merge(&mut self, other: Self) {
-        let Self { lines, added, known, expired, isolated, refused, reasons, first, .. } = other;
+    fn merge(&mut self, Self { lines, counts: more, has_events, first, .. }: Self) {
+        let counts = &mut self.counts;
+        counts.added += more.added;
+        counts.known += more.known;
+        counts.expired += more.expired;
+        counts.isolated += more.isolated;
+        counts.refused += more.refused;
+        more.reasons.into_iter().for_each(|(reason, times)| counts.count(reason, times));
         self.lines += lines;
-        self.added += added;
-        self.known += known;
-        self.expired += expired;
-        self.isolated += isolated;
-        self.has_events |= other.has_events;
-        self.refused += refused;
-        for (reason, count) in reasons {
-            let reason = if self.reasons.len() < REASONS || self.reasons.contains_key(&reason) {
-                reason
-            } else {
-                "other reasons".to_owned()
-            };
-            *self.reasons.entry(reason).or_default() += count;
-        }
-        let firsts = [self.first.take(), first];
-        self.first = firsts.into_iter().flatten().min();
+        self.has_events |= has_events;
+        self.first = [self.first.take(), first].into_iter().flatten().min();
     }
 
     fn refuse(&mut self, line: u64, reason: &str) {
-        self.refused += 1;
-        *self.reasons.entry(reason.to_owned()).or_default() += 1;
+        self.counts.refused += 1;
+        self.counts.count(reason.to_owned(), 1);
         self.first.get_or_insert((line, reason.to_owned()));
     }
 
@@ -420,38 +352,34 @@ impl ImportTotals {
             "resumed_at_line": (begin.line > 0).then_some(begin.line + 1),
             "complete": complete,
             "lines": self.lines,
-            "added": self.added,
-            "known": self.known,
-            "expired": self.expired,
-            "isolated": self.isolated,
-            "refused": self.refused,
+            "added": self.counts.added,
+            "known": self.counts.known,
+            "expired": self.counts.expired,
+            "isolated": self.counts.isolated,
+            "refused": self.counts.refused,
             "refused_before": self.refused_before,
-            "reasons": self.reasons,
+            "reasons": self.counts.reasons,
             "seconds": self.elapsed.as_secs_f64(),
             "first_refused": first.map(|(line, reason)| json!({ "line": line, "reason": reason })),
         })
     }
 
     fn text(&self, file: &Path) -> String {
-        let Self { added, known, refused, .. } = self;
+        let Imported { added, known, refused, .. } = self.counts;
         let mut text = format!("{added} new, {known} known, {refused} refused\n");
-        let mut reasons: Vec<_> = self.reasons.iter().collect();
-        reasons.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-        for (reason, count) in reasons.iter().take(10) {
-            text.push_str(&format!("{count:>9} × {reason}\n"));
-        }
+        text += &reasons(&self.counts.reasons);
         if let Some((line, reason)) = &self.first {
             text.push_str(&format!("first refused: {}:{line}: {reason}\n", file.display()));
         }
-        if self.isolated > 0 {
+        if self.counts.isolated > 0 {
             text.push_str(&format!(
                 "{} stay private and in no topic, because theirs is not joined here; import the file again \
                  after joining it\n",
-                self.isolated
+                self.counts.isolated
             ));
         }
-        if self.expired > 0 {
-            text.push_str(&format!("{} skipped, because they have expired\n", self.expired));
+        if self.counts.expired > 0 {
+            text.push_str(&format!("{} skipped, because they have expired\n", self.counts.expired));
         }
         if self.refused_before > 0 {
             text.push_str(&format!("{} refused before the interruption\n", self.refused_before));

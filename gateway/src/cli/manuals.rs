@@ -1,26 +1,23 @@
 //! `nostr-gateway completions` and `man-pages`: generates both from the definition of the command line.
 
-use std::{fs, io, path::Path, process::ExitCode};
+use std::{fs, io, path::Path};
 
 use clap::CommandFactory;
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use super::{Cli, print};
+use super::{Cli, Failure, Outcome, print};
 
-pub(super) fn completions(shell: Shell) -> ExitCode {
+pub(super) fn completions(shell: Shell) -> Outcome {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "nostr-gateway", &mut script);
     print(&String::from_utf8_lossy(&script))
 }
 
-pub(super) fn man_pages(folder: &Path) -> ExitCode {
+pub(super) fn man_pages(folder: &Path) -> Outcome {
     match write_pages(folder) {
         Ok(count) => print(&format!("wrote {count} pages to {}\n", folder.display())),
-        Err(error) => {
-            eprintln!("cannot write to {}: {error}", folder.display());
-            ExitCode::FAILURE
-        }
+        Err(error) => Err(Failure::other(format!("cannot write to {}: {error}", folder.display()))),
     }
 }
 

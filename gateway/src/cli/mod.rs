@@ -1,52 +1,55 @@
-//! The command line. Each subcommand has its own file. Results go to standard output, everything else to
-//! standard error.
+//! The command line: its subcommands, and what they do besides running one of `commands`. Results go to
+//! standard output, everything else to standard error.
 
-pub mod backup;
+mod backup;
 mod bans;
-mod command_target;
-mod config;
-mod control;
+mod bring;
+#[cfg(unix)]
+mod control_client;
 mod doctor;
-mod duration;
 mod event_file;
-pub mod events;
-pub mod import;
-mod json_fields;
+mod events;
+mod failure;
+mod import;
 mod logging;
 mod manuals;
 mod open;
+mod output;
 mod owner;
-mod peers;
-pub mod plugin;
+mod plugin;
 mod refused;
-pub mod restore;
 mod retention;
 mod review;
-pub mod run;
-mod share;
-mod sites;
-mod status;
-pub mod sync;
-mod table;
+mod run;
+mod session;
+mod sync;
 #[cfg(test)]
 mod tests;
-pub mod topic;
-mod topic_directory;
-pub mod upstream;
+mod topic;
+mod upstream;
 
-use std::{io, path::PathBuf, process::ExitCode};
+use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Args, Parser, Subcommand};
 use nostr_gateway_bench as bench;
-use nostr_gateway_sys::progress;
 
-use crate::config::{ConfigErrors, Flags, Loaded, Sources, load};
-
-/// The exit code for an invalid command line or configuration, the same as clap's.
-const USAGE: u8 = 2;
+use crate::{
+    commands::{
+        Command as _,
+        backup::{Backup, Restore},
+        events::{Scan, Share},
+        owner::sharing::{Sharing, Where},
+        rules::{Allow, Ban, Banned, Unallow, Unban},
+        status::{ConfigReload, Peers, Status},
+    },
+    config::{self, Flags, Loaded, Sources},
+};
+use failure::{Failure, INTERRUPTED, Outcome, USAGE};
+use output::{Bar, Output, Printed, print, print_reply, show};
+use session::Session;
 
 /// A local Nostr relay that shares events with other gateways over peer-to-peer topics.
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(
     name = "nostr-gateway",
     version,
@@ -56,7 +59,7 @@ const USAGE: u8 = 2;
                   variables such as NOSTR_GATEWAY_RELAY__LISTEN, flags. RUST_LOG sets what is \
                   logged, for example RUST_LOG=debug."
 )]
-pub struct Cli {
+struct Cli {
     #[command(flatten)]
     pub global_args: GlobalArgs,
     #[command(subcommand)]
@@ -76,8 +79,8 @@ pub struct GlobalArgs {
     pub data_dir: Option<PathBuf>,
 }
 
-#[derive(Debug, Subcommand)]
-pub enum Command {
+#[derive(Subcommand)]
+enum Command {
     /// Run the gateway
     Run(RunArgs),
     /// Show the status of the running gateway
@@ -90,13 +93,14 @@ pub enum Command {
     /// Show this gateway's endpoint and its connected peers
     Peers(Output),
     /// Manage the topics of the running gateway
-    Topic(topic::TopicArgs),
+    #[command(subcommand)]
+    Topic(topic::TopicCommand),
     /// Show where an event went: topics, neighbors, relays and inboxes, or why it stayed here
-    Where(owner::sharing::WhereArgs),
+    Where(Printed<Where>),
     /// Add a stored event to a topic, even a private or a local one
     ///
     /// In a public topic, everyone can read it, and this cannot be undone. With or without a running gateway.
-    Share(share::ShareArgs),
+    Share(Printed<Share>),
     /// Tell the running gateway which keys are yours
     ///
     /// Events of owners are shared at once, never evicted, and not rejected by plugins. Previous versions of
@@ -105,15 +109,17 @@ pub enum Command {
     Owner(owner::OwnerCommand),
     /// Receive direct messages from other gateways, without a server
     #[command(subcommand)]
-    Inbox(owner::inbox::InboxCommand),
+    Inbox(owner::InboxCommand),
     /// Show and restore previous versions of your follow list and other lists
-    Lists(owner::lists::ListsArgs),
+    Lists(owner::ListsArgs),
     /// Show, pause and resume streams from and to other relays
-    Upstream(upstream::UpstreamArgs),
+    #[command(subcommand)]
+    Upstream(upstream::UpstreamCommand),
     /// Manage plugins
     ///
     /// If a gateway is running in the data directory, changes take effect at once.
-    Plugin(plugin::PluginArgs),
+    #[command(subcommand)]
+    Plugin(plugin::PluginCommand),
     /// Approve or reject events that plugins hold for review
     ///
     /// With or without a running gateway.
@@ -161,7 +167,7 @@ pub enum Command {
     /// Print stored events that match a filter, newest first
     ///
     /// Includes direct messages and private topics. With or without a running gateway.
-    Scan(events::ScanArgs),
+    Scan(Printed<Scan>),
     /// Permanently delete stored events
     ///
     /// Other gateways and relays cannot bring them back; publishing or importing one again does. Copies
@@ -184,20 +190,21 @@ pub enum Command {
     /// Contains the database, the plugins in the data directory, their grants, and the encrypted secrets
     /// without their key. Not the configuration file or secrets in a keyring. With or without a running
     /// gateway; a running one writes the file itself.
-    Backup(backup::BackupArgs),
+    Backup(Printed<Backup>),
     /// Restore a backup, with or without a running gateway
     ///
     /// The backup is verified first. Nothing is deleted: with --force, existing data is moved aside. A
     /// running gateway then restarts itself with the backup, and the command waits until it is ready. Events
     /// newer than the backup, including those acknowledged until the restart, are moved aside too.
-    Restore(restore::RestoreArgs),
+    Restore(Printed<Restore>),
     /// Check what the gateway needs: network, clock, ports, keyring, disk
     ///
     /// Takes the same flags as run. Uses the running gateway, if there is one in the data directory. Exit
     /// code 1: a check failed.
-    Doctor(DoctorArgs),
+    Doctor(Printed<Overrides>),
     /// Show or reload the configuration
-    Config(ConfigArgs),
+    #[command(subcommand)]
+    Config(ConfigCommand),
     /// Measure a relay: publishing, queries, live delivery, idle connections
     ///
     /// Publishes thousands of meaningless events: use a relay with an empty data directory that forwards
@@ -222,28 +229,7 @@ pub struct RunArgs {
     pub after_restore: Option<u16>,
 }
 
-#[derive(Debug, Clone, Default, Args)]
-pub struct DoctorArgs {
-    #[command(flatten)]
-    pub overrides: Overrides,
-    #[command(flatten)]
-    pub output: Output,
-}
-
-#[derive(Debug, Clone, Copy, Default, Args)]
-pub struct Output {
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct ConfigArgs {
-    #[command(subcommand)]
-    pub command: ConfigCommand,
-}
-
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 pub enum ConfigCommand {
     /// Print the effective configuration as TOML, with the source of each value
     ///
@@ -305,8 +291,8 @@ fn creates_gateway_files(command: &Command) -> bool {
     use plugin::PluginCommand as Plugin;
     match command {
         Command::Bench(_) | Command::Config(_) | Command::ManPages { .. } => false,
-        Command::Plugin(plugin) => !matches!(
-            plugin.command,
+        Command::Plugin(command) => !matches!(
+            command,
             Plugin::New(_) | Plugin::Build(_) | Plugin::Test(_) | Plugin::Check { .. }
         ),
         _ => true,
@@ -335,100 +321,79 @@ pub fn main() -> ExitCode {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     }
     crate::store::sqlite::configure();
+    dispatch(command, &global_args)
+        .err()
+        .map_or(ExitCode::SUCCESS, |failure| failure.report().into())
+}
+
+fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
     match command {
-        Command::Run(RunArgs { overrides, after_restore }) => {
-            let sources = sources(global_args, overrides);
-            let loaded = match load(&sources) {
-                Ok(loaded) => loaded,
-                Err(errors) => {
-                    let format = crate::config::log_format(&sources);
-                    errors.iter().for_each(|error| logging::print_error(format, error));
-                    return ExitCode::from(USAGE);
-                }
-            };
-            if let Err(error) = logging::init(loaded.config.log.format) {
-                logging::print_error(loaded.config.log.format, &error);
-                return ExitCode::from(USAGE);
-            }
-            for warning in loaded.config.warnings() {
-                tracing::warn!("{warning}");
-            }
-            run::run(loaded, sources, after_restore)
+        Command::Run(args) => run::run(global.sources(args.overrides), args.after_restore),
+        Command::Status(output) => status(output, global),
+        Command::Open(args) => open::run(&args, global),
+        Command::Peers(output) => show(&Peers {}, output, global),
+        Command::Topic(command) => topic::run(command, global),
+        Command::Where(args) => args.run(global),
+        Command::Share(args) => args.run(global),
+        Command::Owner(command) => owner::run(command, global),
+        Command::Inbox(command) => owner::inbox(command, global),
+        Command::Lists(args) => owner::lists(args, global),
+        Command::Upstream(command) => upstream::run(command, global),
+        Command::Plugin(command) => plugin::run(command, global),
+        Command::Review(command) => review::run(command, global),
+        Command::Refused(args) => refused::run(&args, global),
+        Command::Ban(args) => args.run(Ban, global),
+        Command::Unban(args) => args.run(Unban, global),
+        Command::Banned(output) => show(&Banned {}, output, global),
+        Command::Allow(args) => args.run(Allow, global),
+        Command::Unallow(args) => args.run(Unallow, global),
+        Command::Import(args) => import::import(args, global),
+        Command::Export(args) => events::export(&args, global),
+        Command::Scan(args) => events::scan(&args, global),
+        Command::Delete(args) => events::delete(args, global),
+        Command::Retention(args) => retention::run(&args, global),
+        Command::Sync(args) => sync::run(args, global),
+        Command::Backup(args) => backup::backup(args, global),
+        Command::Restore(args) => backup::restore(args, global),
+        Command::Doctor(args) => doctor::run(&global.load(args.command)?, args.output),
+        Command::Bench(args) => {
+            print(&bench::run(args, global.data_dir.clone()).map_err(Failure::other)?)
         }
-        Command::Status(output) => status::run(output, global_args),
-        Command::Open(args) => open::run(args, global_args),
-        Command::Peers(output) => peers::run(output, global_args),
-        Command::Topic(args) => topic::run(args, global_args),
-        Command::Where(args) => owner::sharing::run(args, global_args),
-        Command::Share(args) => share::run(args, &global_args),
-        Command::Owner(command) => owner::run(command, global_args),
-        Command::Inbox(command) => owner::inbox::run(command, global_args),
-        Command::Lists(args) => owner::lists::run(args, global_args),
-        Command::Upstream(args) => upstream::run(args, global_args),
-        Command::Plugin(args) => plugin::run(args, global_args),
-        Command::Review(command) => review::run(command, &global_args),
-        Command::Refused(args) => refused::run(args, &global_args),
-        Command::Ban(args) => bans::ban(args, &global_args),
-        Command::Unban(args) => bans::unban(&args, &global_args),
-        Command::Banned(output) => bans::banned(output, &global_args),
-        Command::Allow(args) => bans::allow(args, &global_args),
-        Command::Unallow(args) => bans::unallow(&args, &global_args),
-        Command::Import(args) => import::import(args, &global_args),
-        Command::Export(args) => events::export(args, &global_args),
-        Command::Scan(args) => events::scan(args, &global_args),
-        Command::Delete(args) => events::delete(args, &global_args),
-        Command::Retention(args) => retention::run(&args, global_args),
-        Command::Sync(args) => sync::sync(args, &global_args),
-        Command::Backup(args) => backup::backup(args, &global_args),
-        Command::Restore(args) => restore::restore(args, &global_args),
-        Command::Doctor(args) => match read(&sources(global_args, args.overrides)) {
-            Ok(loaded) => doctor::run(&loaded, args.output),
-            Err(code) => code,
-        },
-        Command::Bench(args) => match bench::run(args, global_args.data_dir) {
-            Ok(report) => print(&report),
-            Err(error) => {
-                eprintln!("{error}");
-                ExitCode::FAILURE
-            }
-        },
         Command::Completions { shell } => manuals::completions(shell),
         Command::ManPages { folder } => manuals::man_pages(&folder),
-        Command::Config(args) => match args.command {
-            ConfigCommand::Show(args) => match read(&sources(global_args, args.overrides)) {
-                Ok(loaded) => print(&crate::config::show(&loaded)),
-                Err(code) => code,
-            },
-            ConfigCommand::Default => print(crate::config::DEFAULT_TOML),
-            ConfigCommand::Reload(output) => config::reload(output, global_args),
-            ConfigCommand::Path => {
-                print(&config::path(&sources(global_args, Overrides::default())))
-            }
-        },
+        Command::Config(ConfigCommand::Show(args)) => {
+            print(&config::show(&global.load(args.overrides)?))
+        }
+        Command::Config(ConfigCommand::Default) => print(config::DEFAULT_TOML),
+        Command::Config(ConfigCommand::Reload(output)) => show(&ConfigReload {}, output, global),
+        Command::Config(ConfigCommand::Path) => {
+            print(&match global.sources(Overrides::default()).path() {
+                Some(path) if path.exists() => format!("{}\n", path.display()),
+                Some(path) => format!("{} (there is no such file)\n", path.display()),
+                None => "none: this user has no home directory\n".to_owned(),
+            })
+        }
     }
 }
 
-fn sources(global_args: GlobalArgs, overrides: Overrides) -> Sources {
-    Sources::of_process(global_args.config, global_args.data_dir, overrides.into())
-}
-
-/// Reads the configuration and prints its errors to standard error.
-fn read(sources: &Sources) -> Result<Loaded, ExitCode> {
-    load(sources).map_err(|errors: ConfigErrors| {
-        eprintln!("{errors}");
-        ExitCode::from(USAGE)
+fn status(output: Output, global: &GlobalArgs) -> Outcome {
+    let session = Session::open_for::<Status>(global)?;
+    let mut status = session.ask_json(&Status {})?;
+    // A gateway of an earlier version does not know this command.
+    status["sharing"] = session.ask_json(&Sharing {}).unwrap_or_default();
+    print(&if output.json {
+        format!("{status}\n")
+    } else {
+        Status {}.text(&session.read(&status)?)
     })
 }
 
-/// Prints to standard output. It is no error if the reader has stopped (`| head`).
-fn print(text: &str) -> ExitCode {
-    use io::Write as _;
-    match io::stdout().lock().write_all(text.as_bytes()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("cannot write to standard output: {error}");
-            ExitCode::FAILURE
-        }
+impl GlobalArgs {
+    fn sources(&self, overrides: Overrides) -> Sources {
+        Sources::of_process(self.config.clone(), self.data_dir.clone(), overrides.into())
+    }
+
+    fn load(&self, overrides: Overrides) -> Outcome<Loaded> {
+        config::load(&self.sources(overrides)).map_err(Failure::usage)
     }
 }

@@ -1,17 +1,13 @@
 //! `nostr-gateway open`: signs a browser in to the web page of the running gateway.
 
-use std::{env, process::ExitCode};
+use std::env;
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 use url::Url;
 
-use super::{
-    GlobalArgs, Output, control,
-    json_fields::{number, text},
-    print,
-};
-use crate::{admin::api::Command, plural::pluralize};
+use super::{GlobalArgs, Outcome, Output, Session, show};
+use crate::commands::page::{PageSignOut, PageToken, Token};
 
 #[derive(Debug, Args)]
 pub struct OpenArgs {
@@ -36,37 +32,23 @@ fn page_url(given: &str) -> Result<Url, &'static str> {
     url.ok_or("write a URL that starts with http:// or https://")
 }
 
-pub(super) fn run(args: OpenArgs, global_args: GlobalArgs) -> ExitCode {
-    let command = if args.sign_out_all { Command::PageSignOut } else { Command::PageToken };
-    let reply = match control::data_dir(global_args).map(|path| control::ask(&path, &command, drop))
-    {
-        Ok(Ok(reply)) => reply,
-        Ok(Err(failure)) => return failure.report(),
-        Err(code) => return code,
-    };
-    match (args.sign_out_all, args.output.json) {
-        (true, true) => print(&format!("{reply}\n")),
-        (true, false) => {
-            print(&format!("ended {}\n", pluralize(number(&reply["ended"]), "session", "sessions")))
-        }
-        (false, _) => open(&args, &reply),
+pub(super) fn run(args: &OpenArgs, global: &GlobalArgs) -> Outcome {
+    if args.sign_out_all {
+        return show(&PageSignOut {}, args.output, global);
     }
-}
-
-fn open(args: &OpenArgs, reply: &Value) -> ExitCode {
-    let page = args.url.as_ref().map_or_else(|| text(&reply["url"]), Url::to_string);
+    let Token { url, token, valid_s } =
+        Session::open_for::<PageToken>(global)?.ask(&PageToken {})?;
+    let page = args.url.as_ref().map_or(url, Url::to_string);
     // Browsers do not send the fragment, so the token gets into no proxy's log.
-    let link =
-        format!("{}#token={}", page.split('#').next().unwrap_or_default(), text(&reply["token"]));
-    if args.output.json {
-        return print(&format!("{}\n", json!({ "link": link, "valid_s": reply["valid_s"] })));
+    let link = format!("{}#token={token}", page.split('#').next().unwrap_or_default());
+    args.output.print(json!({ "link": link, "valid_s": valid_s }), || format!("{link}\n"))?;
+    if !args.output.json {
+        eprintln!("The link signs one browser in, within {} minutes.", valid_s / 60);
+        if !args.print && (!has_browser() || webbrowser::open(&link).is_err()) {
+            eprintln!("No browser was started. If yours needs another address, add --url.");
+        }
     }
-    let printed = print(&format!("{link}\n"));
-    eprintln!("The link signs one browser in, within {} minutes.", number(&reply["valid_s"]) / 60);
-    if !args.print && (!has_browser() || webbrowser::open(&link).is_err()) {
-        eprintln!("No browser was started. If yours needs another address, add --url.");
-    }
-    printed
+    Ok(())
 }
 
 /// Without a desktop, a text browser would be started, which cannot run the page.

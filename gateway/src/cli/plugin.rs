@@ -4,50 +4,35 @@
 //! gateway rescans them at once on request, and provides the status of the plugins.
 
 mod build;
-mod describe;
 mod scaffold;
 mod sdk;
 mod test;
 
-use std::{
-    path::{Path, PathBuf},
-    process::ExitCode,
-};
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{
-    GlobalArgs, Output, Overrides, USAGE,
-    control::{self, ControlError},
-    json_fields::{list, text},
-    print, sources,
-};
+use super::{Failure, GlobalArgs, Outcome, Output, Overrides, Session, session};
 use crate::{
-    admin::api::Command,
     audit::{Actor, Audit},
-    config,
+    commands::plugin::{
+        PluginForget, PluginLift, PluginList, PluginRescan, PluginShow, Plugins, details,
+        requirements, state, table_of,
+    },
     permissions::Trust,
     plugins::{
-        self,
+        self, ManifestSummary, PluginDetails, PluginState,
         package::{
             grant_changes::{self, GrantChange},
             grants::{Grants, listed},
-            install::{self, Package},
+            install::Package,
+            installed,
             manifest::Capability,
         },
     },
     store,
 };
-
-pub(super) use describe::table_of;
-use describe::{requirements, shown, state};
-
-#[derive(Debug, Args)]
-pub struct PluginArgs {
-    #[command(subcommand)]
-    pub command: PluginCommand,
-}
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
@@ -140,37 +125,28 @@ fn capability(name: &str) -> Result<Capability, String> {
     })
 }
 
-pub(super) fn run(args: PluginArgs, global_args: GlobalArgs) -> ExitCode {
-    // These commands need no data directory.
-    match &args.command {
-        PluginCommand::Check { path, output } => return print_result(check(path), *output),
-        PluginCommand::New(args) => return print_result(scaffold::new(args), args.output),
-        PluginCommand::Build(args) => return print_result(build::build(args), args.output),
-        PluginCommand::Test(args) => return test::test(args),
-        _ => {}
-    }
-    let place = match PluginDirs::find(global_args) {
-        Ok(place) => place,
-        Err(code) => return code,
-    };
-    match args.command {
-        PluginCommand::List(output) => print_result(place.list(), output),
-        PluginCommand::Show(Plugin { id, output }) => print_result(place.show(&id), output),
+pub(super) fn run(command: PluginCommand, global: &GlobalArgs) -> Outcome {
+    let dirs = || PluginDirs::find(global);
+    let (result, output) = match command {
+        PluginCommand::List(output) => (dirs()?.list(), output),
+        PluginCommand::Show(Plugin { id, output }) => (dirs()?.show(&id), output),
         PluginCommand::Add { path, grant, replace, reset_config, output } => {
-            print_result(place.add(&path, &grant, replace, reset_config), output)
+            (dirs()?.add(&path, &grant, replace, reset_config), output)
         }
-        PluginCommand::Remove { plugin: Plugin { id, output }, keep_data } => {
-            print_result(place.remove(&id, keep_data), output)
+        PluginCommand::Remove { plugin, keep_data } => {
+            (dirs()?.remove(&plugin.id, keep_data), plugin.output)
         }
-        PluginCommand::Enable { plugin: Plugin { id, output }, grant } => {
-            print_result(place.enable(&id, &grant), output)
+        PluginCommand::Enable { plugin, grant } => {
+            (dirs()?.enable(&plugin.id, &grant), plugin.output)
         }
-        PluginCommand::Disable(Plugin { id, output }) => print_result(place.disable(&id), output),
-        PluginCommand::Check { .. }
-        | PluginCommand::New(_)
-        | PluginCommand::Build(_)
-        | PluginCommand::Test(_) => ExitCode::SUCCESS,
-    }
+        PluginCommand::Disable(Plugin { id, output }) => (dirs()?.disable(&id), output),
+        PluginCommand::Check { path, output } => (check(&path), output),
+        PluginCommand::New(args) => (scaffold::new(&args), args.output),
+        PluginCommand::Build(args) => (build::build(&args), args.output),
+        PluginCommand::Test(args) => return test::test(&args),
+    };
+    let CommandOutput { json, text } = result.map_err(|CommandFailure(why)| Failure::other(why))?;
+    output.print(json, || text)
 }
 
 /// The result of a command, as JSON and as text.
@@ -188,100 +164,78 @@ impl<E: std::error::Error> From<E> for CommandFailure {
     }
 }
 
-fn print_result(result: Result<CommandOutput, CommandFailure>, output: Output) -> ExitCode {
-    match result {
-        Ok(done) if output.json => print(&format!("{}\n", done.json)),
-        Ok(done) => print(&done.text),
-        Err(CommandFailure(why)) => {
-            eprintln!("{why}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
 /// The plugins folder and the data directory.
 struct PluginDirs {
     dir: PathBuf,
     data_dir: PathBuf,
-    /// The running gateway's reply to `PluginList`, if there is a gateway.
-    running: Option<Value>,
+    /// The running gateway, if there is one.
+    running: Option<Session>,
 }
 
 impl PluginDirs {
-    fn find(global_args: GlobalArgs) -> Result<Self, ExitCode> {
-        let place = Self::look_up(global_args)?;
+    fn find(global: &GlobalArgs) -> Outcome<Self> {
+        let data_dir = session::data_dir(global)?;
+        let session = Session::connect(data_dir.clone())?;
+        let (dir, running) = match session.ask(&PluginList {}) {
+            Err(Failure::NotRunning(_)) => (
+                plugins::dir(&global.load(Overrides::default())?.config.plugins, &data_dir).0,
+                None,
+            ),
+            reply => (reply?.dir, Some(session)),
+        };
         // It can be outside the data directory (plugins.dir).
-        Trust::in_directory(&place.data_dir).check(&place.dir).map_err(|insecure| {
-            eprintln!("the plugins folder {} is not safe to use: {insecure}", place.dir.display());
-            ExitCode::FAILURE
+        Trust::in_directory(&data_dir).check(&dir).map_err(|insecure| {
+            Failure::other(format!(
+                "the plugins folder {} is not safe to use: {insecure}",
+                dir.display()
+            ))
         })?;
-        Ok(place)
-    }
-
-    fn look_up(global_args: GlobalArgs) -> Result<Self, ExitCode> {
-        let data_dir = control::data_dir(global_args.clone())?;
-        match control::ask(&data_dir, &Command::PluginList, drop) {
-            Ok(answer) => {
-                let dir = PathBuf::from(text(&answer["dir"]));
-                return Ok(Self { dir, data_dir, running: Some(answer) });
-            }
-            Err(ControlError::NotRunning(_)) => {}
-            Err(failure) => return Err(failure.report()),
-        }
-        let loaded =
-            config::load(&sources(global_args, Overrides::default())).map_err(|errors| {
-                eprintln!("{errors}");
-                ExitCode::from(USAGE)
-            })?;
-        let (dir, _) = plugins::dir(&loaded.config.plugins, &data_dir);
-        Ok(Self { dir, data_dir, running: None })
+        Ok(Self { dir, data_dir, running })
     }
 
     fn granted(&self) -> Result<Grants, CommandFailure> {
         Ok(Grants::read(&self.data_dir)?)
     }
 
-    /// Sends a command to the running gateway.
-    fn ask(&self, command: &Command) -> Result<Value, CommandFailure> {
-        Ok(control::ask(&self.data_dir, command, drop)?)
+    fn list(&self) -> Result<CommandOutput, CommandFailure> {
+        let (dir, data_dir) = (self.dir.display(), self.data_dir.display());
+        let (json, plugins, remark) = match &self.running {
+            Some(session) => {
+                let plugins = session.ask(&PluginList {})?.plugins;
+                (json!(plugins), plugins, String::new())
+            }
+            None => {
+                let plugins = installed::list(&self.dir, &self.granted()?)?;
+                let remark = format!(
+                    "\nno gateway is running in {data_dir}: these are the plugins in {dir}\n"
+                );
+                (json!(plugins), plugins.into_iter().map(|plugin| plugin.summary).collect(), remark)
+            }
+        };
+        let text = if plugins.is_empty() {
+            format!("there is no plugin in {dir}\n")
+        } else {
+            table_of(&plugins)
+        };
+        let json = json!({ "running": self.running.is_some(), "dir": self.dir, "plugins": json });
+        Ok(CommandOutput { json, text: text + &remark })
     }
 
-    fn list(&self) -> Result<CommandOutput, CommandFailure> {
-        let plugins = match &self.running {
-            Some(answer) => answer["plugins"].clone(),
-            None => json!(install::list(&self.dir, &self.granted()?)?),
-        };
-        let mut message = match list(&plugins) {
-            [] => format!("there is no plugin in {}\n", self.dir.display()),
-            plugins => table_of(plugins),
-        };
-        if self.running.is_none() {
-            message.push_str(&format!(
-                "\nno gateway is running in {}: these are the plugins in {}\n",
-                self.data_dir.display(),
-                self.dir.display()
-            ));
+    fn details(&self, id: &str) -> Result<PluginDetails, CommandFailure> {
+        if let Some(session) = &self.running {
+            return Ok(session.ask(&PluginShow { id: id.to_owned() })?);
         }
-        let running = self.running.is_some();
-        let json = json!({ "running": running, "dir": self.dir, "plugins": plugins });
-        Ok(CommandOutput { json, text: message })
+        let mut plugins = installed::list(&self.dir, &self.granted()?)?.into_iter();
+        plugins.find(|plugin| plugin.summary.id == id).ok_or_else(|| self.unknown(id))
     }
 
     fn show(&self, id: &str) -> Result<CommandOutput, CommandFailure> {
-        let plugin = match &self.running {
-            Some(_) => self.ask(&Command::PluginShow { id: id.to_owned() })?,
-            None => {
-                let plugins = install::list(&self.dir, &self.granted()?)?;
-                let found = plugins.into_iter().find(|plugin| plugin["id"] == id);
-                found.ok_or_else(|| self.unknown(id))?
-            }
-        };
-        let mut message = shown(&plugin);
+        let plugin = self.details(id)?;
+        let mut text = details(&plugin);
         if self.running.is_none() {
-            let data_dir = self.data_dir.display();
-            message.push_str(&format!("\nno gateway is running in {data_dir}\n"));
+            text += &format!("\nno gateway is running in {}\n", self.data_dir.display());
         }
-        Ok(CommandOutput { json: plugin, text: message })
+        Ok(CommandOutput { json: json!(plugin), text })
     }
 
     fn add(
@@ -295,7 +249,7 @@ impl PluginDirs {
         let id = package.manifest.id.clone();
         let mut granted = self.granted()?;
         granted.allow(&id, grant);
-        let requirements = requirements(&package.described(&granted));
+        let requirements = requirements(&ManifestSummary::new(&package.manifest, &granted));
         let missing = granted.missing(&id, &package.manifest.capabilities);
         if !missing.is_empty() {
             let missing = listed(&missing);
@@ -305,7 +259,7 @@ impl PluginDirs {
                 "it needs extra capabilities. To allow them"
             };
             return Err(CommandFailure(format!(
-                "{requirements}\nnot installed: {why}, add it with --grant {missing}"
+                "{requirements}not installed: {why}, add it with --grant {missing}"
             )));
         }
         let unfit = |error: &dyn std::error::Error| {
@@ -322,7 +276,8 @@ impl PluginDirs {
         } else {
             ""
         };
-        let was_dry_run = self.show(&id).is_ok_and(|installed| installed.json["dry_run"] == true);
+        let was_dry_run =
+            self.details(&id).is_ok_and(|old| old.manifest.is_some_and(|old| old.dry_run));
         let ended = if was_dry_run && !package.manifest.dry_run {
             "the dry run has ended: verdicts take effect\n"
         } else {
@@ -333,19 +288,19 @@ impl PluginDirs {
         let details = json!({ "id": id, "version": version, "from": path.to_string_lossy(), "replace": replace });
         Audit::new(&self.data_dir).record(Actor::Operator, "plugin_add", details);
         self.change(&id, GrantChange::Enable(grant))?;
-        let message = format!("{requirements}\ninstalled in {}\n{kept}{ended}", folder.display());
+        let message = format!("{requirements}installed in {}\n{kept}{ended}", folder.display());
         self.after(&id, Some(&folder), message)
     }
 
     fn remove(&self, id: &str, keep_data: bool) -> Result<CommandOutput, CommandFailure> {
-        let folder = install::remove(&self.dir, id)?;
+        let folder = installed::remove(&self.dir, id)?;
         let details = json!({ "id": id, "keep_data": keep_data });
         Audit::new(&self.data_dir).record(Actor::Operator, "plugin_remove", details);
         self.change(id, GrantChange::Forget)?;
         self.rescan(Some(&folder))?;
         if !keep_data {
             match &self.running {
-                Some(_) => drop(self.ask(&Command::PluginForget { id: id.to_owned() })?),
+                Some(session) => drop(session.ask(&PluginForget { id: id.to_owned() })?),
                 None => store::forget_plugin(&self.data_dir, id)?,
             }
         }
@@ -364,10 +319,9 @@ impl PluginDirs {
         self.require(id)?;
         self.change(id, GrantChange::Enable(grant))?;
         let mut message = format!("{id} is enabled\n");
-        if self.running.is_some() {
+        if let Some(session) = &self.running {
             self.rescan(None)?;
-            let lifted = self.ask(&Command::PluginLift { id: id.to_owned() })?;
-            if lifted["lifted"] == true {
+            if session.ask(&PluginLift { id: id.to_owned() })?.lifted {
                 message.push_str("its quarantine has ended\n");
             }
         }
@@ -385,7 +339,7 @@ impl PluginDirs {
     }
 
     fn require(&self, id: &str) -> Result<(), CommandFailure> {
-        match install::find(&self.dir, id)? {
+        match installed::find(&self.dir, id)? {
             Some(_) => Ok(()),
             None => Err(self.unknown(id)),
         }
@@ -396,12 +350,10 @@ impl PluginDirs {
     }
 
     /// Tells the running gateway, if there is one, to rescan the plugins.
-    fn rescan(&self, folder: Option<&Path>) -> Result<Option<Value>, CommandFailure> {
-        if self.running.is_none() {
-            return Ok(None);
-        }
+    fn rescan(&self, folder: Option<&Path>) -> Result<Option<Plugins>, CommandFailure> {
+        let Some(session) = &self.running else { return Ok(None) };
         let name = folder.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
-        self.ask(&Command::PluginLook { folder: name }).map(Some)
+        Ok(Some(session.ask(&PluginRescan { folder: name })?))
     }
 
     /// Returns the result of a change with the plugin's state in the running gateway. Fails if the plugin
@@ -419,19 +371,19 @@ impl PluginDirs {
             );
             return Ok(CommandOutput { json: json!({ "id": id, "running": false }), text });
         };
-        let plugin = list(&answer["plugins"]).iter().find(|plugin| plugin["id"] == id);
+        let plugin = answer.plugins.iter().find(|plugin| plugin.id == id);
         let Some(plugin) = plugin else {
             return Err(CommandFailure(format!(
                 "{message}but the running gateway does not find it"
             )));
         };
         let state = state(plugin);
-        if !plugin["state"]["broken"].is_null() || !plugin["update"].is_null() {
+        if matches!(plugin.state, PluginState::Broken { .. }) || plugin.update.is_some() {
             return Err(CommandFailure(format!(
                 "{message}but in the running gateway it is {state}"
             )));
         }
-        let json = json!({ "id": id, "running": true, "state": plugin["state"] });
+        let json = json!({ "id": id, "running": true, "state": plugin.state });
         Ok(CommandOutput { json, text: format!("{message}in the running gateway it is {state}\n") })
     }
 }
@@ -443,7 +395,7 @@ fn in_folder(folder: &Path, name: &str) -> PathBuf {
 
 fn check(path: &Path) -> Result<CommandOutput, CommandFailure> {
     let package = Package::read(path)?;
-    let described = package.described(&Grants::default());
+    let described = ManifestSummary::new(&package.manifest, &Grants::default());
     let outcome = if package.manifest.is_program() {
         package.check_program()?;
         "not started, because programs are not sandboxed; plugin add starts it"
@@ -451,8 +403,8 @@ fn check(path: &Path) -> Result<CommandOutput, CommandFailure> {
         package.check()?;
         "it starts"
     };
-    let text = format!("{}\n{outcome}\n", requirements(&described));
-    Ok(CommandOutput { json: described, text })
+    let text = format!("{}{outcome}\n", requirements(&described));
+    Ok(CommandOutput { json: json!(described), text })
 }
 
 #[cfg(test)]

@@ -3,14 +3,15 @@
 //! It reads the database itself, also beside a running gateway, because it uses its own configuration and not
 //! the gateway's.
 
-use std::{cmp::Reverse, process::ExitCode};
+use std::cmp::Reverse;
 
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{GlobalArgs, Output, Overrides, print, read, sources, table};
+use super::{Failure, GlobalArgs, Outcome, Output, Overrides, print};
 use crate::{
     clock::unix_now,
+    commands::format,
     config::{Config, Loaded},
     data_dir::{DataDir, DataDirError, replace},
     store::{
@@ -31,19 +32,9 @@ pub struct RetentionArgs {
     pub output: Output,
 }
 
-pub(super) fn run(args: &RetentionArgs, global_args: GlobalArgs) -> ExitCode {
-    let loaded = match read(&sources(global_args, Overrides::default())) {
-        Ok(loaded) => loaded,
-        Err(code) => return code,
-    };
-    let now = unix_now();
-    let forecast = match forecast(&loaded, now) {
-        Ok(forecast) => forecast,
-        Err(why) => {
-            eprintln!("{why}");
-            return ExitCode::FAILURE;
-        }
-    };
+pub(super) fn run(args: &RetentionArgs, global: &GlobalArgs) -> Outcome {
+    let (loaded, now) = (global.load(Overrides::default())?, unix_now());
+    let forecast = forecast(&loaded, now).map_err(Failure::other)?;
     let file = loaded.file.map_or("the defaults".to_owned(), |file| file.display().to_string());
     eprintln!("using the limits of {file} and the environment, on {}", loaded.data_dir.display());
     let causes = causes(&loaded.config, &forecast);
@@ -114,7 +105,7 @@ fn causes<'a>(config: &'a Config, forecast: &'a RetentionForecast) -> Vec<Cause<
     let size = forecast.size.as_ref().map(|kinds| Cause {
         label: "size",
         name: "storage.max_bytes".to_owned(),
-        limits: table::size(config.storage.max_bytes),
+        limits: format::size(config.storage.max_bytes),
         rule: None,
         kinds,
     });
@@ -125,9 +116,9 @@ fn describe(rule: &RetentionConfig) -> String {
     let parts = [
         (!rule.kinds.is_empty()).then(|| format!("kinds {:?}", rule.kinds)),
         (!rule.topic.is_empty()).then(|| format!("topic {:?}", rule.topic)),
-        (rule.max_age_s != 0).then(|| format!("older than {}", table::duration(rule.max_age_s))),
+        (rule.max_age_s != 0).then(|| format!("older than {}", format::duration(rule.max_age_s))),
         (rule.max_events != 0).then(|| format!("beyond the newest {}", rule.max_events)),
-        (rule.max_bytes != 0).then(|| format!("beyond {}", table::size(rule.max_bytes))),
+        (rule.max_bytes != 0).then(|| format!("beyond {}", format::size(rule.max_bytes))),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
@@ -161,8 +152,8 @@ fn to_text(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Stri
         let EventSummary { events, bytes, .. } = EventSummary::sum(cause.kinds.values());
         let amount = match events {
             0 => "nothing".to_owned(),
-            1 => format!("1 event, {}", table::size(bytes)),
-            _ => format!("{events} events, {}", table::size(bytes)),
+            1 => format!("1 event, {}", format::size(bytes)),
+            _ => format!("{events} events, {}", format::size(bytes)),
         };
         let estimate = if cause.is_estimate() { " (an estimate)" } else { "" };
         text += &format!("{} ({}): {amount}{estimate}\n", cause.name, cause.limits);
@@ -178,19 +169,19 @@ fn to_text(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Stri
         "would remove {} of {} events, {} of {} of JSON; nothing was changed\n",
         removed.events,
         forecast.stored_events,
-        table::size(removed.bytes),
-        table::size(forecast.stored_bytes)
+        format::size(removed.bytes),
+        format::size(forecast.stored_bytes)
     )
 }
 
 /// The kinds with the most events first.
 fn kind_table(kinds: &KindSummaries, now: u64) -> String {
     let age = |time: Option<u64>| match time.map(|time| now.checked_sub(time)) {
-        Some(Some(age)) => format!("{} ago", table::duration(age)),
+        Some(Some(age)) => format!("{} ago", format::duration(age)),
         _ => "in the future".to_owned(),
     };
     let row = |name: String, summary: &EventSummary| {
-        let (events, size) = (summary.events.to_string(), table::size(summary.bytes));
+        let (events, size) = (summary.events.to_string(), format::size(summary.bytes));
         vec![name, events, size, age(summary.oldest), age(summary.newest)]
     };
     let mut sorted: Vec<_> = kinds.iter().collect();
@@ -201,7 +192,7 @@ fn kind_table(kinds: &KindSummaries, now: u64) -> String {
         let sum = EventSummary::sum(others.iter().map(|(_, summary)| *summary));
         rows.push(row(format!("{} more", others.len()), &sum));
     }
-    table::table(&["KIND", "EVENTS", "SIZE", "OLDEST", "NEWEST"], &rows)
+    format::table(&["KIND", "EVENTS", "SIZE", "OLDEST", "NEWEST"], &rows)
 }
 
 #[cfg(test)]

@@ -1,58 +1,58 @@
 //! `nostr-gateway run`: runs the gateway until it gets a stop signal. Reloads its configuration on SIGHUP,
 //! and restarts it after a restore.
 
-use std::{io, process::ExitCode, time::Duration};
+use std::{io, time::Duration};
 
 use anyhow::Context;
 use tokio::signal;
 use tokio_util::sync::CancellationToken;
 
+use super::{Failure, INTERRUPTED, Outcome, USAGE, logging};
 use crate::{
     app::App,
-    config::{Loaded, Sources},
+    config::{self, Loaded, Sources},
     data_dir::{DataDir, network},
     permissions::Trust,
     service_manager::{self, Handover},
     tasks::Tasks,
 };
 
-/// The exit code after a second Ctrl-C, or after one during a command. Shells use it for SIGINT.
-pub(super) const INTERRUPTED: u8 = 130;
-
 /// The hidden flag of a gateway that restarts itself after a restore. Its value is the port of the relay.
 const AFTER_RESTORE: &str = "--after-restore";
 /// How long the restarted gateway waits if another command has locked the data directory first.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub fn run(loaded: Loaded, sources: Sources, after_restore: Option<u16>) -> ExitCode {
-    let handover = match Handover::inherit() {
-        Ok(handover) => handover,
-        Err(error) => {
-            tracing::error!("cannot use the sockets of the service manager: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
+pub fn run(sources: Sources, after_restore: Option<u16>) -> Outcome {
+    let loaded = config::load(&sources).map_err(|errors| {
+        let format = config::log_format(&sources);
+        errors.iter().for_each(|error| logging::print_error(format, error));
+        Failure::Reported(USAGE)
+    })?;
+    logging::init(loaded.config.log.format).map_err(|error| {
+        logging::print_error(loaded.config.log.format, &error);
+        Failure::Reported(USAGE)
+    })?;
+    for warning in loaded.config.warnings() {
+        tracing::warn!("{warning}");
+    }
+    start(loaded, sources, after_restore).map_err(|error| {
+        tracing::error!("{error:#}");
+        Failure::Reported(1)
+    })
+}
+
+fn start(loaded: Loaded, sources: Sources, after_restore: Option<u16>) -> anyhow::Result<()> {
+    let handover = Handover::inherit().context("cannot use the sockets of the service manager")?;
     crate::allocator::begin();
     // With huge pages an idle gateway uses three times the memory and is not faster. It also works if they
     // cannot be disabled.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            tracing::error!("cannot start: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start")?;
     let result = runtime.block_on(serve(loaded, sources, after_restore, handover));
     runtime.shutdown_timeout(Duration::from_secs(1));
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            tracing::error!("{error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    result
 }
 
 async fn serve(

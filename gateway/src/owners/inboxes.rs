@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use iroh::SecretKey;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -37,6 +38,13 @@ pub struct Inbox {
 const NO_CARD: &str =
     "no valid card; sign and publish the one that `nostr-gateway inbox on` prints";
 
+#[derive(Serialize, Deserialize)]
+pub struct InboxStatus {
+    endpoint: String,
+    pub problem: Option<String>,
+    pub expires_at: Option<u64>,
+}
+
 impl Inbox {
     fn new(key: SecretKey) -> Self {
         Self { key, card: None, server: Err(NO_CARD.to_owned()) }
@@ -46,13 +54,17 @@ impl Inbox {
         *self.key.public().as_bytes()
     }
 
-    pub fn status(&self) -> Value {
+    pub fn status(&self) -> InboxStatus {
         let problem = match &self.server {
             Ok(server) => (!server.is_reachable()).then_some("not connected to its iroh relay"),
             Err(why) => Some(why.as_str()),
         };
         let expires_at = self.card.as_ref().map(|card| card.expires_at);
-        json!({ "endpoint": hex::encode(&self.endpoint()), "problem": problem, "expires_at": expires_at })
+        InboxStatus {
+            endpoint: hex::encode(&self.endpoint()),
+            problem: problem.map(str::to_owned),
+            expires_at,
+        }
     }
 
     async fn stop(&mut self) {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{OwnerError, OwnerService};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A list with previous versions.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct ListHistory {
     /// Like `follows`, `10015` or `people:friends`.
     pub name: String,
@@ -29,6 +29,14 @@ pub struct ListHistory {
     pub shrunk_at: Option<u64>,
     /// Newest first.
     pub versions: Vec<ListVersion>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct RestoredList {
+    pub restores: ListVersion,
+    /// Whether a relay was asked for a newer version.
+    pub relays_checked: bool,
+    pub write_relays: Vec<String>,
 }
 
 impl ListHistory {
@@ -46,7 +54,7 @@ impl ListHistory {
 }
 
 impl OwnerService {
-    pub(super) async fn histories(&self, owner: PublicKey) -> Result<Vec<ListHistory>, StoreError> {
+    pub async fn histories(&self, owner: PublicKey) -> Result<Vec<ListHistory>, StoreError> {
         let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (address, version) in self.setup.store.list_versions(owner).await? {
             by_address.entry(address).or_default().push(version);
@@ -76,19 +84,14 @@ impl OwnerService {
         Ok(histories)
     }
 
-    pub async fn lists(&self, owner: Option<PublicKey>) -> Result<Value, OwnerError> {
-        let owner = self.owner(owner)?;
-        Ok(json!({ "owner": owner.npub(), "lists": self.histories(owner).await? }))
-    }
-
-    /// Without a version, restores the one before the last sudden loss, or else the previous one.
+    /// Returns the event to sign. Without a version, restores the one before the last sudden loss, or else the previous one.
     pub async fn restore_list(
         &self,
         owner: Option<PublicKey>,
         name: &str,
         version: Option<i64>,
         exact: bool,
-    ) -> Result<Value, OwnerError> {
+    ) -> Result<(Value, RestoredList), OwnerError> {
         let (store, owner) = (&self.setup.store, self.owner(owner)?);
         let unknown = || {
             OwnerError::Unknown(format!(
@@ -104,13 +107,10 @@ impl OwnerService {
         let chosen = chosen.ok_or_else(unknown)?;
         let old = store.list_version(chosen.version).await?.ok_or_else(unknown)?;
         // The relays may have a newer version, whose additions must not get lost.
-        let is_checked = self.fetch(owner, [owner].into(), old.kind).await?;
+        let relays_checked = self.fetch(owner, [owner].into(), old.kind).await?;
         let newest = store.current_version(owner, old.kind, &history.identifier).await?;
-        Ok(json!({
-            "event": lists::restored(&old, newest.as_ref().unwrap_or(&old), exact, unix_now()),
-            "restores": chosen,
-            "relays_checked": is_checked,
-            "write_relays": self.relays_of(owner, "write").await?,
-        }))
+        let event = lists::restored(&old, newest.as_ref().unwrap_or(&old), exact, unix_now());
+        let write_relays = self.relays_of(owner, "write").await?;
+        Ok((event, RestoredList { restores: chosen.clone(), relays_checked, write_relays }))
     }
 }

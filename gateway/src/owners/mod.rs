@@ -27,6 +27,9 @@ use crate::{
     upstream::{Streams, one_time_sync::SyncServices},
 };
 use config::{InboxConfig, OutboxConfig};
+pub use inboxes::InboxStatus;
+pub use lists::{ListHistory, RestoredList};
+pub use report::{DeliveryStatus, EventLocation, OwnerStatus, SharingStatus, TopicReach};
 
 /// Each owner costs retention some work in every round.
 const MAX_OWNERS: usize = 100;
@@ -133,7 +136,7 @@ impl OwnerService {
     }
 
     /// Checks that the key is an owner's. Without one, returns the only owner.
-    fn owner(&self, key: Option<PublicKey>) -> Result<PublicKey, OwnerError> {
+    pub fn owner(&self, key: Option<PublicKey>) -> Result<PublicKey, OwnerError> {
         let owners = self.setup.store.owners().all();
         let why = match (key, owners.first()) {
             (Some(key), _) if owners.contains(&key) => return Ok(key),

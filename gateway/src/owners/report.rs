@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
-use super::{OwnerError, OwnerService, inboxes::Inbox, messages::user_of, rule::Evidence};
+use super::{
+    InboxStatus, ListHistory, OwnerError, OwnerService, inboxes::Inbox, messages::user_of,
+    rule::Evidence,
+};
 use crate::{
     clock::unix_now,
     pipeline::{Audience, ClientApp, LocalReason, Remark},
-    protocol::{EventId, PublicKey},
+    protocol::{EventId, PublicKey, TopicName},
     store::owners::{
         client_facts::ClientFact,
         deliveries::{Channel, Delivery},
@@ -60,21 +63,77 @@ impl SharingStats {
     }
 }
 
-fn describe(delivery: &Delivery) -> Value {
-    let Delivery { id, to, state, detail, queued_at } = delivery;
-    json!({
-        "id": id.to_string(),
-        "by": to.channel.name(),
-        "to": user_of(to).map_or_else(|| to.target.clone(), |user| user.npub()),
-        "state": state,
-        "detail": detail,
-        "queued_at": queued_at,
-    })
+#[derive(Serialize, Deserialize)]
+pub struct EventLocation {
+    pub id: EventId,
+    pub kind: u16,
+    pub author: String,
+    #[serde(default)]
+    audience: String,
+    pub from: Option<String>,
+    pub local: Option<WhyLocal>,
+    pub topics: Vec<TopicReach>,
+    pub deliveries: Vec<DeliveryStatus>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct WhyLocal {
+    reason: String,
+    pub text: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct TopicReach {
+    pub name: TopicName,
+    pub private: bool,
+    pub neighbors: usize,
+    /// Neighbors that have the event, and those that did not answer.
+    pub received: usize,
+    pub unknown: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct DeliveryStatus {
+    id: EventId,
+    pub by: String,
+    pub to: String,
+    pub state: String,
+    pub detail: String,
+    queued_at: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct OwnerStatus {
+    pub npub: String,
+    pubkey: PublicKey,
+    pub configured: bool,
+    pub inbox: Option<InboxStatus>,
+    #[serde(default)]
+    pub unfetched_messages: u64,
+    pub shrunk: Vec<ListHistory>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct SharingStatus {
+    pub owners: Vec<OwnerStatus>,
+    pub possible_owner: Option<String>,
+    /// Local events by reason.
+    pub local: BTreeMap<String, u64>,
+    pub last_event: Option<EventLocation>,
+    pub pending: usize,
+    pub failed: usize,
+    pub undelivered: Vec<DeliveryStatus>,
+}
+
+fn describe(Delivery { id, to, state, detail, queued_at }: Delivery) -> DeliveryStatus {
+    let by = to.channel.name().to_owned();
+    let to = user_of(&to).map_or_else(|| to.target.clone(), |user| user.npub());
+    DeliveryStatus { id, by, to, state, detail, queued_at }
 }
 
 impl OwnerService {
     /// The topics, neighbors, relays and inboxes that have an event, or why it stayed here.
-    pub async fn locate(&self, id: EventId) -> Result<Value, OwnerError> {
+    pub async fn locate(&self, id: EventId) -> Result<EventLocation, OwnerError> {
         let Some(stored) = self.setup.store.locate(id).await? else {
             return Err(OwnerError::Unknown(format!(
                 "the event {id} is not stored here: it never arrived, is ephemeral, or was refused, \
@@ -96,13 +155,14 @@ impl OwnerService {
             .zip(answers)
             .map(|(name, answers)| {
                 let count = |wanted| answers.iter().filter(|answer| **answer == wanted).count();
-                json!({
-                    "name": name,
-                    "private": is_private(name),
-                    "neighbors": answers.len(),
-                    "received": count(Some(true)),
-                    "unknown": count(None),
-                })
+                let (received, unknown) = (count(Some(true)), count(None));
+                TopicReach {
+                    name: (*name).clone(),
+                    private: is_private(name),
+                    neighbors: answers.len(),
+                    received,
+                    unknown,
+                }
             })
             .collect();
         let remark = Remark::of(&stored.event, placement, &self.setup.routing.private, unix_now());
@@ -117,39 +177,42 @@ impl OwnerService {
             _ => Some(("no_topic", "neither routes nor plugins put it into a topic")),
         };
         let is_copy = matches!(audience, Audience::Local(reason) if reason != LocalReason::Barred);
-        Ok(json!({
-            "id": id.to_string(),
-            "kind": stored.event.kind,
-            "author": stored.event.pubkey.npub(),
-            "audience": audience.name(),
-            "from": (!is_copy).then_some(&stored.origin),
-            "local": local.map(|(reason, text)| json!({ "reason": reason, "text": text })),
-            "topics": topics,
-            "deliveries": Vec::from_iter(deliveries.iter().map(describe)),
-        }))
+        Ok(EventLocation {
+            id,
+            kind: stored.event.kind,
+            author: stored.event.pubkey.npub(),
+            audience: audience.name().to_owned(),
+            from: (!is_copy).then(|| stored.origin.to_string()),
+            local: local.map(|(reason, text)| WhyLocal {
+                reason: reason.to_owned(),
+                text: text.to_owned(),
+            }),
+            topics,
+            deliveries: deliveries.into_iter().map(describe).collect(),
+        })
     }
 
     /// The owners with their inboxes, and their lists that have shrunk.
-    pub async fn owners(&self) -> Result<Vec<Value>, OwnerError> {
+    pub async fn owners(&self) -> Result<Vec<OwnerStatus>, OwnerError> {
         let mut owners = Vec::new();
         for owner in self.setup.store.owners().all().iter() {
             let mut shrunk = self.histories(*owner).await?;
             shrunk.retain(|list| list.shrunk_at.is_some_and(|at| at + WARN_FOR_S > unix_now()));
             let inbox = self.inboxes.lock().await.get(owner).map(Inbox::status);
-            owners.push(json!({
-                "npub": owner.npub(),
-                "pubkey": owner,
-                "configured": self.setup.configured.contains(owner),
-                "inbox": inbox,
-                "unfetched_messages": self.setup.store.count_unfetched(*owner).await?,
-                "shrunk": shrunk,
-            }));
+            owners.push(OwnerStatus {
+                npub: owner.npub(),
+                pubkey: *owner,
+                configured: self.setup.configured.contains(owner),
+                inbox,
+                unfetched_messages: self.setup.store.count_unfetched(*owner).await?,
+                shrunk,
+            });
         }
         Ok(owners)
     }
 
     /// This part of `nostr-gateway status`.
-    pub async fn status(&self) -> Result<Value, OwnerError> {
+    pub async fn status(&self) -> Result<SharingStatus, OwnerError> {
         let (local, last, possible_owner) = {
             let stats = self.stats.lock();
             (stats.local.clone(), stats.last, stats.possible_owner)
@@ -164,14 +227,14 @@ impl OwnerService {
         };
         let (owners, undelivered) = (self.owners().await?, self.setup.store.undelivered().await?);
         let pending = undelivered.iter().filter(|delivery| delivery.state == "pending").count();
-        Ok(json!({
-            "owners": owners,
-            "possible_owner": possible_owner.map(|(key, _)| key.npub()),
-            "local": local,
-            "last_event": last,
-            "pending": pending,
-            "failed": undelivered.len() - pending,
-            "undelivered": Vec::from_iter(undelivered.iter().take(MAX_LISTED).map(describe)),
-        }))
+        Ok(SharingStatus {
+            owners,
+            possible_owner: possible_owner.map(|(key, _)| key.npub()),
+            local: local.into_iter().map(|(reason, count)| (reason.to_owned(), count)).collect(),
+            last_event: last,
+            pending,
+            failed: undelivered.len() - pending,
+            undelivered: undelivered.into_iter().take(MAX_LISTED).map(describe).collect(),
+        })
     }
 }

@@ -1,6 +1,6 @@
 //! Runs the commands of the control socket that the page may use.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::StreamExt;
 use hyper::StatusCode;
@@ -8,9 +8,13 @@ use serde_json::{Value, json};
 
 use super::{Role, responses::Failure};
 use crate::{
-    admin::api::{Actor, Command, Control, Line, Reply},
+    audit::Actor,
     clock::unix_now,
-    protocol::{Filter, kinds},
+    commands::{
+        self, AnyCommand, Command, Gateway, Line, Reply, backup::Backup, review::ReviewList,
+        rules::Banned, status::Status,
+    },
+    protocol::kinds,
 };
 
 /// Progress lines in a reply, such as held events, and entries of a list of bans. Further ones are only counted.
@@ -18,49 +22,16 @@ const MAX_LINES: usize = 100;
 /// Characters of a held event's content.
 const MAX_CONTENT_CHARS: usize = 1000;
 
-/// The role that a command needs; `None` if the page may not run it. So a stolen session cannot read direct
-/// messages or admin keys, export events, or name files.
-fn needed_role(command: &Command) -> Option<Role> {
-    match command {
-        // The admin listener tells the same to every local program.
-        Command::Peers | Command::PluginShow { .. } => Some(Role::Local),
-        Command::TopicShow { .. }
-        | Command::TopicCreate { .. }
-        | Command::TopicJoin { .. }
-        | Command::TopicLeave { .. }
-        | Command::TopicLink { .. }
-        | Command::TopicDiscover
-        | Command::TopicInvite { .. }
-        | Command::TopicAllow { .. }
-        | Command::TopicDisallow { .. }
-        | Command::Owner { .. }
-        | Command::Refused(_)
-        | Command::Ban(_)
-        | Command::Unban(_)
-        | Command::Banned
-        | Command::ReviewList
-        | Command::ReviewDecide { .. }
-        | Command::PluginEnable { .. }
-        | Command::PluginDisable { .. }
-        | Command::UpstreamPause { .. }
-        | Command::UpstreamResume { .. } => Some(Role::Operator),
-        // Sends one event to a relay: a restored list.
-        Command::Sync { up: true, down: false, auth: false, filter: Some(filter), .. } => {
-            (Filter::parse(filter).ok()?.ids?.len() == 1).then_some(Role::Operator)
-        }
-        _ => None,
-    }
-}
-
 pub(super) async fn run(
-    control: &Arc<dyn Control>,
+    gateway: &Arc<Gateway>,
     role: Role,
-    command: Command,
+    request: Value,
 ) -> Result<Value, Failure> {
+    let command = commands::parse(request)?;
     let why = "this command is only available on the command line";
-    role.require(needed_role(&command).ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, why))?)?;
-    let (is_held, is_bans) = (command == Command::ReviewList, command == Command::Banned);
-    let mut reply = execute(control, command).await?;
+    role.require(command.needed_role().ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, why))?)?;
+    let (is_held, is_bans) = (command.name() == ReviewList::NAME, command.name() == Banned::NAME);
+    let mut reply = execute(gateway, command).await?;
     if is_held {
         reply["lines"].as_array_mut().into_iter().flatten().for_each(shorten_held);
     }
@@ -85,8 +56,8 @@ fn shorten_held(held: &mut Value) {
         json!({ "id": event["id"], "pubkey": event["pubkey"], "kind": kind, "content": content });
 }
 
-pub(super) async fn status(control: &Arc<dyn Control>) -> Result<Value, Failure> {
-    let mut status = execute(control, Command::Status).await?;
+pub(super) async fn status(gateway: &Arc<Gateway>) -> Result<Value, Failure> {
+    let mut status = execute(gateway, Box::new(Status {})).await?;
     // The attempts of each discovery method are most of the text, and change all the time.
     for topic in status["topics"].as_array_mut().into_iter().flatten() {
         topic.as_object_mut().map(|topic| topic.remove("steps"));
@@ -95,25 +66,21 @@ pub(super) async fn status(control: &Arc<dyn Control>) -> Result<Value, Failure>
 }
 
 /// Writes a backup without the key of the secrets into the data directory.
-pub(super) async fn backup(
-    control: &Arc<dyn Control>,
-    role: Role,
-    data_dir: &Path,
-) -> Result<Value, Failure> {
+pub(super) async fn backup(gateway: &Arc<Gateway>, role: Role) -> Result<Value, Failure> {
     role.require(Role::Operator)?;
     let failed = |error| {
         let why = format!("cannot create the folder for backups: {error}");
         Failure::new(StatusCode::INTERNAL_SERVER_ERROR, why)
     };
-    let folder = std::path::absolute(data_dir.join("backups")).map_err(failed)?;
+    let folder = std::path::absolute(gateway.data_dir.join("backups")).map_err(failed)?;
     tokio::fs::create_dir_all(&folder).await.map_err(failed)?;
     let file = folder.join(format!("gateway-{}.backup", unix_now()));
-    execute(control, Command::Backup { file, with_key: false }).await
+    execute(gateway, Box::new(Backup { file, with_key: false })).await
 }
 
 /// A reply with progress becomes `{"done": …, "lines": […], "total": …}`.
-async fn execute(control: &Arc<dyn Control>, command: Command) -> Result<Value, Failure> {
-    let mut stream = match control.clone().run_as(Actor::Page, command).await {
+async fn execute(gateway: &Arc<Gateway>, command: Box<dyn AnyCommand>) -> Result<Value, Failure> {
+    let mut stream = match command.execute(gateway.clone(), Actor::Page).await {
         Reply::Done(value) => return Ok(value),
         Reply::Refused(error) => return Err(error.into()),
         Reply::Lines(stream) => stream,

@@ -12,7 +12,6 @@ mod tools;
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -31,8 +30,8 @@ use serde_json::{Value, json};
 pub use sessions::{Sessions, TOKEN_LIFETIME};
 
 use crate::{
-    admin::api::Control,
     clock::unix_now,
+    commands::Gateway,
     relay::{Homepage, PAGE_PATH, RequestSource},
 };
 use responses::{Answer, Failure};
@@ -44,7 +43,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a request may do. Each role includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Role {
+pub enum Role {
     /// Learns nothing that a client of the relay could not.
     Visitor,
     /// A browser on this machine. It may read what any local program may.
@@ -55,12 +54,11 @@ enum Role {
 
 /// The server's side of the page.
 pub struct Page {
-    pub control: Arc<dyn Control>,
+    pub gateway: Arc<Gateway>,
     pub sessions: Arc<Sessions>,
     pub rates: Arc<RateHistory>,
     /// The addresses of the relay's listeners.
     pub listen: Vec<SocketAddr>,
-    pub data_dir: PathBuf,
 }
 
 /// The URL at which a browser on this machine finds the page of a listener.
@@ -134,8 +132,8 @@ impl Page {
                 role.require(Role::Local)?;
                 self.rates.json()
             }
-            "command" => commands::run(&self.control, role, parse(&body)?).await?,
-            "backup" => commands::backup(&self.control, role, &self.data_dir).await?,
+            "command" => commands::run(&self.gateway, role, parse(&body)?).await?,
+            "backup" => commands::backup(&self.gateway, role).await?,
             "qr" => tools::qr_code(&parse::<Text>(&body)?.text, role > Role::Visitor)?,
             "test-note" => tools::test_note()?,
             _ => return Err(Failure::not_found()),
@@ -159,7 +157,7 @@ impl Page {
     async fn overview(&self, role: Role) -> Result<Value, Failure> {
         let mut overview = json!({ "role": role, "now": unix_now() });
         if role > Role::Visitor {
-            overview["status"] = commands::status(&self.control).await?;
+            overview["status"] = commands::status(&self.gateway).await?;
             overview["listen"] = json!(self.listen);
         }
         Ok(overview)

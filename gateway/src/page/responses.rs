@@ -11,7 +11,7 @@ use hyper::{
 };
 use serde_json::{Value, json};
 
-use crate::admin::api::CommandError;
+use crate::commands::CommandError;
 
 pub(super) type Answer = Response<Full<Bytes>>;
 

@@ -20,11 +20,12 @@ mod streams;
 pub use client::RelayClientOptions;
 pub use config::UpstreamConfig;
 pub use egress_policy::EgressPolicy;
+pub use follow::{Exception, FollowStatus};
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
 pub use publish::ok_message;
-pub use stream::{StreamSetup, StreamStatus};
-pub use streams::{Applied, StartStreams, StreamError, Streams};
+pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};
+pub use streams::{Applied, StartStreams, StreamError, StreamReport, Streams};
 
 #[cfg(test)]
 nostr_gateway_fuzz::parsers! {

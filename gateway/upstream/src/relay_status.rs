@@ -2,13 +2,14 @@
 //! relays.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering},
 };
 
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{
@@ -20,10 +21,11 @@ use super::{
 const MAX_INCOMPLETE_SECONDS: usize = 10;
 
 /// Current state of a relay of a stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelayState {
     /// Connecting, or the relay has not answered yet.
+    #[default]
     Connecting,
     /// Connected, and running a backfill; live events arrive meanwhile.
     CatchingUp,
@@ -38,10 +40,11 @@ pub enum RelayState {
 }
 
 /// Progress of the backfill.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct CatchUpStatus {
     /// `negentropy` or `paging`; `None` before the first backfill.
-    pub way: Option<&'static str>,
+    pub way: Option<Cow<'static, str>>,
     /// Number of queries that are complete, and of all queries.
     pub done: usize,
     pub parts: usize,
@@ -59,7 +62,8 @@ pub struct CatchUpStatus {
 }
 
 /// One relay, for `status`. Times are Unix seconds.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct RelayStatus {
     pub url: String,
     pub state: RelayState,
@@ -77,7 +81,7 @@ pub struct RelayStatus {
     pub received: u64,
     pub new: u64,
     pub known: u64,
-    pub refused: BTreeMap<&'static str, u64>,
+    pub refused: BTreeMap<Cow<'static, str>, u64>,
     pub catch_up: CatchUpStatus,
     /// Useless messages from the relay, and bytes, over all connections.
     pub mismatched: u64,
@@ -289,7 +293,7 @@ impl RelayStatusTracker {
             received: of(&taken.received),
             new: of(&taken.new),
             known: of(&taken.known),
-            refused: taken.refused(),
+            refused: taken.refused().into_iter().map(|(why, count)| (why.into(), count)).collect(),
             catch_up: now.catch_up.clone(),
             mismatched: stats.mismatched,
             unasked: stats.unasked,

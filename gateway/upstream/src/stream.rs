@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{OwnUrls, normal_url};
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
 use nostr_sdk::{Keys, ToBech32};
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
@@ -79,7 +79,8 @@ struct ConfiguredRelay {
 }
 
 /// Status of a stream.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct StreamStatus {
     pub direction: Direction,
     /// The problem that keeps the whole stream from working.
@@ -102,7 +103,7 @@ pub struct StreamStatus {
 }
 
 /// Status of one relay of a stream.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ConfiguredRelayStatus {
     #[serde(flatten)]
     pub down: RelayStatus,
@@ -136,7 +137,7 @@ impl StreamStatus {
         };
         let mut refused = past.refused;
         for (reason, times) in relays.iter().flat_map(|relay| &relay.down.refused) {
-            *refused.entry((*reason).to_owned()).or_default() += times;
+            *refused.entry(reason.to_string()).or_default() += times;
         }
         Self {
             direction: config.direction,

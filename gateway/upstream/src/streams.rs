@@ -1,6 +1,6 @@
 //! Manages the streams of a running gateway: starts, stops, pauses and reconfigures them.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use nostr_gateway_pipeline::{
@@ -11,7 +11,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{TopicName, normal_url};
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Notify, oneshot},
     time::{MissedTickBehavior, interval},
@@ -79,11 +79,11 @@ struct Running {
 }
 
 /// State and status of a stream.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct StreamReport {
     pub name: String,
     /// `running`, `paused` or `waiting`.
-    pub state: &'static str,
+    pub state: Cow<'static, str>,
     /// Why it is paused or waiting.
     pub reason: Option<String>,
     /// When this state began, in Unix seconds.
@@ -93,7 +93,7 @@ pub struct StreamReport {
 }
 
 /// Names of the streams that [`Streams::apply`] added, changed and removed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
     pub added: Vec<String>,
     pub changed: Vec<String>,
@@ -490,7 +490,7 @@ impl Entry {
             }
         };
         let since = self.paused.unwrap_or(self.since);
-        StreamReport { name: self.config.name.clone(), state, reason, since, status }
+        StreamReport { name: self.config.name.clone(), state: state.into(), reason, since, status }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tracks all open connections by peer, because iroh-gossip does not expose its own.
 
 use std::{
+    borrow::Cow,
     collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
@@ -14,7 +15,7 @@ use iroh::{
     },
 };
 use parking_lot::{Mutex, MutexGuard};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 /// Limits on tracked peers, beyond which newer ones are not shown, and on the connections of each.
@@ -22,10 +23,10 @@ const MAX_PEERS: usize = 1_024;
 const CONNECTIONS: usize = 8;
 
 /// The network path to a peer.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Path {
     /// `"direct"`, or `"relay"` over an iroh relay.
-    pub path: &'static str,
+    pub path: Cow<'static, str>,
     /// An address with a port, or the URL of the iroh relay.
     pub address: String,
     /// Round-trip time in milliseconds.
@@ -115,7 +116,7 @@ impl ConnectionTracker {
                 TransportAddr::Relay(url) => ("relay", url.to_string()),
                 other => ("other", format!("{other:?}")),
             };
-            Some(Path { path, address, rtt_ms })
+            Some(Path { path: path.into(), address, rtt_ms })
         })
     }
 

@@ -18,7 +18,7 @@ use nostr_gateway_protocol::{
     },
 };
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify, oneshot};
 
 use super::{error::PrivateTopicError, persistence::TopicPersistence};
@@ -52,7 +52,8 @@ pub struct PrivateTopic {
 }
 
 /// A private topic, for `topic show`. Contains no secrets.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct PrivateStatus {
     /// The admin's public key, hexadecimal.
     pub admin: String,
@@ -74,7 +75,7 @@ pub struct PrivateStatus {
     pub is_confirmed: bool,
 }
 
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Member {
     /// Endpoint id, hexadecimal.
     pub id: String,

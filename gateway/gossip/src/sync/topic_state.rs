@@ -13,7 +13,7 @@ use iroh::EndpointId;
 use nostr_gateway_pipeline::Span;
 use nostr_gateway_protocol::{EventId, TopicName, kinds::TopicPart};
 use parking_lot::{Mutex, MutexGuard};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -39,7 +39,8 @@ const WATCHERS: usize = 16;
 const PEERS: usize = 64;
 
 /// Progress of a reconciliation that a client requested.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SyncProgress {
     /// The neighbor of the last change, hexadecimal.
     pub neighbor: Option<String>,

@@ -17,7 +17,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{TopicName, private::MemberId};
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::{Mutex, MutexGuard};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use super::{lost_neighbors::LostNeighbors, phase::TopicPhase, search::Search};
@@ -59,7 +59,7 @@ impl Drop for ActivityGuard {
 }
 
 /// The status of one topic.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct TopicStatus {
     pub name: TopicName,
     pub private: bool,
@@ -76,7 +76,7 @@ pub struct TopicStatus {
 }
 
 /// The status of one neighbor.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NeighborStatus {
     /// Its endpoint id, hexadecimal.
     pub id: String,

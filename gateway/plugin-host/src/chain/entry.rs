@@ -1,7 +1,6 @@
 //! One plugin in the chain, with its state and statistics.
 
 use std::{
-    fmt,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::Instant,
@@ -9,16 +8,13 @@ use std::{
 
 use nostr_gateway_protocol::Event;
 use parking_lot::Mutex;
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{circuit_breaker::Quarantine, health::PluginHealth, verdict::Verdict};
 use crate::{
-    package::{
-        grants::Grants,
-        manifest::{self, AppliesTo, Manifest, OnFailure, World},
-    },
+    package::manifest::{self, AppliesTo, Manifest, OnFailure, World},
     program::Program,
+    summary::{PluginState, PluginSummary},
     wasm::{bindings::nostr_gateway::plugin::log::Level, instance::Instance, plugin::Plugin},
 };
 
@@ -55,67 +51,6 @@ pub enum Loaded {
     Broken(String),
     /// Disabled by the operator: it is not called.
     Disabled,
-}
-
-/// Status of a plugin, for users.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct PluginSummary {
-    /// The manifest's id, or the folder's name when the manifest has none.
-    pub id: String,
-    /// Empty when the manifest is unreadable.
-    pub version: String,
-    /// Whether it is limited to what it was granted. Programs are not.
-    pub sandboxed: bool,
-    /// Its verdicts are only logged and counted.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub dry_run: bool,
-    pub state: PluginState,
-    /// Why a newer version in the folder does not run.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub update: Option<String>,
-}
-
-impl fmt::Display for PluginSummary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.state {
-            PluginState::Ready { .. } if !self.sandboxed => {
-                write!(f, "{} {} (program, not sandboxed)", self.id, self.version)
-            }
-            PluginState::Ready { .. } => write!(f, "{} {}", self.id, self.version),
-            PluginState::Broken { .. } => write!(f, "{} (broken)", self.id),
-            PluginState::Quarantined { .. } => write!(f, "{} (quarantined)", self.id),
-            PluginState::Disabled {} => write!(f, "{} (disabled)", self.id),
-        }
-    }
-}
-
-/// Whether a plugin runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PluginState {
-    /// It runs; `failures` calls have failed since it was loaded.
-    Ready { failures: u64 },
-    /// It does not run, for this cause. Events in its scope are rejected, or pass if its manifest says so.
-    Broken { cause: String },
-    /// Like [`Self::Broken`], after too many consecutive failures. The
-    /// cause is the latest one. It is tried again.
-    Quarantined { failures: u64, cause: String, retry_in_s: u64 },
-    /// Disabled by the operator; events in its scope pass.
-    Disabled {},
-}
-
-impl PluginState {
-    /// The names of all states.
-    pub const NAMES: [&str; 4] = ["ready", "broken", "quarantined", "disabled"];
-
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::Ready { .. } => "ready",
-            Self::Broken { .. } => "broken",
-            Self::Quarantined { .. } => "quarantined",
-            Self::Disabled {} => "disabled",
-        }
-    }
 }
 
 impl ChainEntry {
@@ -244,7 +179,7 @@ impl ChainEntry {
         };
         let log = self
             .plugin()
-            .map(|plugin| &plugin.log)
+            .map(|plugin| &plugin.shared.log)
             .or(self.program().map(|program| &program.log))?;
         log.write(Level::Info, &format!("dry run: would {action}"));
         Some(Verdict::Accept)
@@ -254,31 +189,4 @@ impl ChainEntry {
     pub fn is_on(&self) -> bool {
         !matches!(self.loaded, Loaded::Disabled)
     }
-}
-
-/// Returns the manifest and the missing grants as JSON. The values of `[config]` are
-/// left out, because they may be confidential.
-pub fn described(manifest: &Manifest, granted: &Grants) -> Value {
-    let mut described = json!({
-        "world": manifest.world.name(),
-        "sandboxed": !manifest.is_program(),
-        "order": manifest.order,
-        "capabilities": manifest.capabilities,
-        "optional_capabilities": manifest.optional_capabilities,
-        "not_granted": granted.missing(&manifest.id, &manifest.linked()),
-        "applies_to": manifest.applies_to,
-        "limits": manifest.limits,
-        "on_failure": manifest.on_failure,
-        "dry_run": manifest.dry_run,
-        "config_keys": manifest.config.keys().collect::<Vec<_>>(),
-    });
-    if manifest.is_program() {
-        let limits = &manifest.limits;
-        described["program"] = json!(manifest.program);
-        described["limits"] =
-            json!({ "time_ms": limits.time_ms, "output_bytes": limits.output_bytes });
-    } else {
-        described["file"] = json!(manifest.file);
-    }
-    described
 }

@@ -29,7 +29,6 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
-use serde_json::{Map, Value, json};
 
 use super::{
     host_services::HostServices,
@@ -40,9 +39,10 @@ use super::{
         loader::{Loader, PluginFiles},
         manifest::{self, Manifest, World},
     },
+    summary::{ManifestSummary, PluginDetails, PluginState, PluginSummary},
     wasm::{compile_cache::CompileCache, engine::EngineError, instance::Instance},
 };
-use entry::{ChainEntry, PluginState, PluginSummary};
+use entry::ChainEntry;
 use watcher::{RescanRequest, Watcher};
 use worker::ChainWorker;
 
@@ -275,24 +275,15 @@ impl PluginChain {
         self.shared.current.load().entries.iter().map(|entry| entry.summary()).collect()
     }
 
-    /// Returns details of one plugin as JSON, or `None` if there is none with this id. Reads files.
-    pub fn describe(&self, id: &str, data_dir: &Path) -> Option<Value> {
+    /// Returns details of one plugin, or `None` if there is none with this id. Reads files.
+    pub fn describe(&self, id: &str, data_dir: &Path) -> Option<PluginDetails> {
         let generation = self.shared.current.load();
         let entry = generation.entries.iter().find(|entry| entry.id == id)?;
         let granted = Grants::read(data_dir).unwrap_or_default();
-        let mut details = json!(entry.summary());
         // The manifest of the running version, because the file may have changed.
         let read = || Manifest::read(&entry.folder.join(manifest::FILE_NAME)).ok();
         let manifest = entry.manifest().cloned().or_else(read);
-        let described = manifest.map(|manifest| entry::described(&manifest, &granted));
-        if let (Some(all), Some(Value::Object(more))) = (details.as_object_mut(), described) {
-            all.extend(more);
-        }
-        details["folder"] = json!(entry.folder);
         entry.measure();
-        if let Some(bytes) = self.shared.memory(id) {
-            details["memory_bytes"] = json!(bytes);
-        }
         let metrics = self.metrics();
         let calls = |verdict| {
             let labels = PluginLabels { plugin: id.to_owned(), verdict };
@@ -305,14 +296,15 @@ impl PluginChain {
             }
             _ => &["accept", "reject", "shadow-reject", "hold", "route", "failed"],
         };
-        let calls: Map<_, _> =
-            verdicts.iter().map(|verdict| ((*verdict).to_owned(), calls(verdict).into())).collect();
-        details["calls"] = Value::Object(calls);
         let (times, busy_ns) = entry.health.busy();
-        if times > 0 {
-            details["mean_call_us"] = json!(busy_ns as f64 / 1e3 / times as f64);
-        }
-        Some(details)
+        Some(PluginDetails {
+            manifest: manifest.map(|manifest| ManifestSummary::new(&manifest, &granted)),
+            summary: entry.summary(),
+            folder: entry.folder.clone(),
+            memory_bytes: self.shared.memory(id).and_then(|bytes| bytes.try_into().ok()),
+            calls: verdicts.iter().map(|verdict| ((*verdict).to_owned(), calls(verdict))).collect(),
+            mean_call_us: (times > 0).then(|| busy_ns as f64 / 1e3 / times as f64),
+        })
     }
 
     /// Ends the quarantine of a plugin. Returns whether it was in one, or `None` if there is no such plugin.

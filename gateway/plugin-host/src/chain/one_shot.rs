@@ -36,7 +36,7 @@ impl PluginChain {
                 count("failed");
                 let labels = PluginIdLabels { plugin: entry.id.clone() };
                 self.metrics().plugin_traps.get_or_create(&labels).inc();
-                entry.health.failed(&plugin.log, &failure, permit);
+                entry.health.failed(&plugin.shared.log, &failure, permit);
                 None
             }
         }

@@ -323,7 +323,7 @@ impl PluginSlot {
                 self.instance.take_if(|instance| !instance.is_alive());
                 self.calls.failed.inc();
                 self.calls.traps.inc();
-                self.entry.health.failed(&plugin.log, &failure, permit);
+                self.entry.health.failed(&plugin.shared.log, &failure, permit);
                 None
             }
         }

@@ -111,7 +111,7 @@ impl Grants {
             let id = serde_json::Value::from(id.as_str());
             let _ = writeln!(text, "\n[{id}]");
             if !of.grant.is_empty() {
-                let names: Vec<_> = of.grant.iter().map(|c| format!("{:?}", c.name())).collect();
+                let names: Vec<_> = of.grant.iter().map(|c| format!("{:?}", c.name)).collect();
                 let _ = writeln!(text, "grant = [{}]", names.join(", "));
             }
             if !of.enabled {
@@ -131,9 +131,7 @@ impl Grants {
         let granted = self.plugins.get(id).map(|of| of.grant.as_slice()).unwrap_or_default();
         let mut missing = Vec::new();
         for capability in wanted {
-            let has = self.is_everything
-                || is_always_allowed(*capability)
-                || granted.contains(capability);
+            let has = self.is_everything || !capability.needs_grant || granted.contains(capability);
             if !has && !missing.contains(capability) {
                 missing.push(*capability);
             }
@@ -150,7 +148,7 @@ impl Grants {
     pub fn allow(&mut self, id: &str, capabilities: &[Capability]) {
         let of = self.plugins.entry(id.to_owned()).or_default();
         for capability in capabilities {
-            if !is_always_allowed(*capability) && !of.grant.contains(capability) {
+            if capability.needs_grant && !of.grant.contains(capability) {
                 of.grant.push(*capability);
             }
         }
@@ -175,15 +173,9 @@ impl Grants {
     }
 }
 
-/// Returns whether a capability needs no grant: a limited number of log lines, the plugin's own
-/// configuration, and the time.
-pub const fn is_always_allowed(capability: Capability) -> bool {
-    matches!(capability, Capability::Log | Capability::Config | Capability::Clock)
-}
-
 /// Formats capabilities as `--grant` takes them.
 pub fn listed(capabilities: &[Capability]) -> String {
-    let names: Vec<_> = capabilities.iter().map(|capability| capability.name()).collect();
+    let names: Vec<_> = capabilities.iter().map(|capability| capability.name).collect();
     names.join(",")
 }
 
@@ -196,7 +188,7 @@ mod tests {
     #[test]
     fn harmless_capabilities_need_no_grant() {
         let granted = Grants::default();
-        let harmless = [Capability::Log, Capability::Config, Capability::Clock];
+        let harmless = [Capability::LOG, Capability::CONFIG, Capability::CLOCK];
         assert!(granted.missing("a", &harmless).is_empty());
         assert!(granted.is_enabled("a"));
     }

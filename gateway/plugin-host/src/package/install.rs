@@ -1,5 +1,4 @@
-//! Installs, lists and removes plugins in the plugins folder. Needs no running
-//! gateway; one that runs notices the changes.
+//! Reads, checks and installs a plugin. Needs no running gateway; one that runs notices the changes.
 
 use std::{
     fs, io,
@@ -7,17 +6,15 @@ use std::{
 };
 
 use nostr_gateway_sys::files::{self, give_to_owner_of};
-use serde_json::{Value, json};
 
 use super::{
-    folders::folders,
     grants::{GrantedError, Grants},
-    loader::{LoadedPlugin, Loader, PluginFiles, fallback_id, folder_name},
+    installed::find,
+    loader::{LoadedPlugin, Loader, PluginFiles},
     manifest::{self, Manifest, ManifestError},
     shipped,
 };
 use crate::{
-    chain::entry,
     host_services::HostServices,
     program::{self, Launch, Packed},
     test_run::TestRun,
@@ -222,7 +219,7 @@ impl Package {
     pub fn asks_store(&self) -> bool {
         let Manifest { capabilities, optional_capabilities, .. } = &self.manifest;
         let mut wanted = capabilities.iter().chain(optional_capabilities);
-        wanted.any(|wanted| *wanted == manifest::Capability::Lookup)
+        wanted.any(|wanted| *wanted == manifest::Capability::LOOKUP)
     }
 
     /// Checks that a program could be started, without starting it, because its effects cannot be undone.
@@ -233,14 +230,6 @@ impl Package {
         let Content::Program { folder, .. } = &self.content else { return Ok(()) };
         let launch = Launch::new(folder, &self.manifest.program, None);
         launch.map(drop).map_err(InstallError::Broken)
-    }
-
-    /// Returns the contents of the manifest as JSON.
-    pub fn described(&self, granted: &Grants) -> Value {
-        let mut value = entry::described(&self.manifest, granted);
-        value["id"] = json!(self.manifest.id);
-        value["version"] = json!(self.manifest.version);
-        value
     }
 
     /// Installs the plugin into a plugins folder, which never has a half-written one. Keeps the version that
@@ -327,89 +316,6 @@ fn exchange(_: &Path, _: &Path) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Returns the folder of a plugin.
-///
-/// # Errors
-/// When the plugins' folder cannot be read.
-pub fn find(dir: &Path, id: &str) -> Result<Option<PathBuf>, InstallError> {
-    let found = folders(dir, |_, _| {});
-    let found = found.map_err(|error| InstallError::Io { path: dir.to_owned(), error })?;
-    Ok(found.into_iter().find(|folder| id_in(folder) == id))
-}
-
-/// Returns the id of the plugin in a folder.
-fn id_in(folder: &Path) -> String {
-    let text = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
-    Manifest::parse(&text).map_or_else(|_| fallback_id(folder, &text), |manifest| manifest.id)
-}
-
-/// Removes a plugin with its configuration. Returns its former folder.
-///
-/// # Errors
-/// When there is none with this id, or it cannot be removed.
-pub fn remove(dir: &Path, id: &str) -> Result<PathBuf, InstallError> {
-    let unknown = || InstallError::Unknown { id: id.to_owned(), dir: dir.to_owned() };
-    let folder = find(dir, id)?.ok_or_else(unknown)?;
-    let failed = |error| InstallError::Io { path: folder.clone(), error };
-    // Renamed to a hidden name first, so that a scan never finds a partly deleted plugin.
-    let doomed = dir.join(format!(".{}.removed", folder_name(&folder)));
-    remove_all(&doomed).map_err(failed)?;
-    fs::rename(&folder, &doomed).map_err(failed)?;
-    remove_all(&doomed).map_err(failed)?;
-    Ok(folder)
-}
-
-/// Lists the plugins in a folder from their manifests. Compiles nothing.
-///
-/// # Errors
-/// When the folder exists and cannot be read.
-pub fn list(dir: &Path, granted: &Grants) -> Result<Vec<Value>, InstallError> {
-    let found = match folders(dir, |_, _| {}) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        found => found.map_err(|error| InstallError::Io { path: dir.to_owned(), error })?,
-    };
-    let mut plugins: Vec<_> = found
-        .iter()
-        .map(|folder| {
-            let manifest = Manifest::read(&folder.join(manifest::FILE_NAME));
-            let order = manifest.as_ref().ok().map(|manifest| manifest.order);
-            ((order, id_in(folder)), describe_installed(folder, manifest, granted))
-        })
-        .collect();
-    plugins.sort_by(|(a, _), (b, _)| a.cmp(b));
-    Ok(plugins.into_iter().map(|(_, plugin)| plugin).collect())
-}
-
-fn describe_installed(
-    folder: &Path,
-    manifest: Result<Manifest, ManifestError>,
-    granted: &Grants,
-) -> Value {
-    let broken = |cause: String| json!({ "broken": { "cause": cause } });
-    let (id, version, state, rest) = match &manifest {
-        Ok(manifest) => {
-            let missing = granted.missing(&manifest.id, &manifest.capabilities);
-            let state = if missing.is_empty() {
-                json!({ "installed": {} })
-            } else {
-                broken(PluginError::NotGranted { id: manifest.id.clone(), missing }.to_string())
-            };
-            let rest = entry::described(manifest, granted);
-            (manifest.id.clone(), manifest.version.clone(), state, rest)
-        }
-        Err(error) => {
-            let state = broken(format!("{}: {error}", manifest::FILE_NAME));
-            (id_in(folder), String::new(), state, json!({}))
-        }
-    };
-    let state = if granted.is_enabled(&id) { state } else { json!({ "disabled": {} }) };
-    let mut value = json!({ "id": id, "version": version, "state": state, "folder": folder });
-    if let (Some(all), Some(rest)) = (value.as_object_mut(), rest.as_object()) {
-        all.extend(rest.clone());
-    }
-    value
-}
-
 /// Creates a directory and its parents, private to their owner.
 fn make_dir(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
@@ -426,7 +332,7 @@ fn make_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-fn remove_all(path: &Path) -> io::Result<()> {
+pub(super) fn remove_all(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
@@ -452,6 +358,7 @@ fn read_component(path: &Path) -> Result<Vec<u8>, InstallError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::package::installed::{list, remove};
 
     const BLOCKLIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../plugins/blocklist");
 
@@ -478,10 +385,8 @@ mod tests {
         assert!(plugins.join(".blocklist.previous/notes").exists());
         let surveyed = list(&plugins, &Grants::default()).unwrap();
         assert_eq!(surveyed.len(), 1);
-        assert_eq!(
-            (&surveyed[0]["id"], &surveyed[0]["world"]),
-            (&json!("blocklist"), &json!("event-filter"))
-        );
+        let manifest = surveyed[0].manifest.as_ref().unwrap();
+        assert_eq!([&manifest.id, &manifest.world], ["blocklist", "event-filter"]);
         assert_eq!(remove(&plugins, "blocklist").unwrap(), plugins.join("mine"));
         assert!(list(&plugins, &Grants::default()).unwrap().is_empty());
         assert!(matches!(remove(&plugins, "blocklist"), Err(InstallError::Unknown { .. })));

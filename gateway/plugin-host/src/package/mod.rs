@@ -6,6 +6,7 @@ pub(super) mod folders;
 pub mod grant_changes;
 pub mod grants;
 pub mod install;
+pub mod installed;
 pub(super) mod loader;
 pub mod manifest;
 pub(super) mod schema;

@@ -45,7 +45,8 @@ fn a_program_runs_in_its_order() {
     assert_eq!(plugins.ask("route:open"), Decision::Route(vec![topic("open")]));
     let guarded = plugins.ask_with(&event(7, "fine"), &client(), &[]);
     assert!(matches!(guarded, Decision::Reject(reason) if reason.to_string().contains("guarded")));
-    let calls = plugins.chain.describe("b", std::path::Path::new("/nonexistent")).unwrap();
+    let calls =
+        serde_json::json!(plugins.chain.describe("b", std::path::Path::new("/nonexistent")));
     assert_eq!(calls["calls"]["reject"], 1);
     if cfg!(target_os = "linux") {
         assert!(calls["memory_bytes"].as_i64().unwrap() > 100_000, "{calls}");

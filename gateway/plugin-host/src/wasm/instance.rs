@@ -135,10 +135,8 @@ fn store(plugin: &Plugin, engine: &Engine) -> Store<Host> {
     let host = Host {
         limits: InstanceMemory::new(limits_of(limits), plugin.memory.clone()),
         deadline: Deadline::new(INIT_MS),
-        log: Arc::clone(&plugin.log),
-        config: Arc::clone(&plugin.config),
-        kv: Arc::clone(&plugin.kv),
-        lookups: Lookups::new(plugin.lookup.clone()),
+        shared: Arc::clone(&plugin.shared),
+        lookups: Lookups::new(plugin.shared.lookup.clone()),
         uncaught: None,
     };
     let mut store = Store::new(engine, host);

@@ -2,13 +2,10 @@
 
 use wasmtime::{
     Engine,
-    component::{Component, HasSelf, Linker, types::ComponentItem},
+    component::{Component, Linker, types::ComponentItem},
 };
 
-use super::{
-    bindings::{self, nostr_gateway::plugin},
-    capabilities::Host,
-};
+use super::{bindings, capabilities::Host};
 use crate::package::manifest::Capability;
 
 /// Why a component cannot be linked.
@@ -36,20 +33,12 @@ pub fn linker(
     }
     let mut linker = Linker::new(engine);
     for capability in Capability::ALL.iter().filter(|capability| granted.contains(capability)) {
-        let add = match capability {
-            Capability::Log => plugin::log::add_to_linker_instance::<_, HasSelf<Host>>,
-            Capability::Config => plugin::config::add_to_linker_instance::<_, HasSelf<Host>>,
-            Capability::Clock => plugin::clock::add_to_linker_instance::<_, HasSelf<Host>>,
-            Capability::Kv => plugin::kv::add_to_linker_instance::<_, HasSelf<Host>>,
-            Capability::Lookup => plugin::lookup::add_to_linker_instance::<_, HasSelf<Host>>,
-            // Only programs have it.
-            Capability::Program => continue,
-        };
+        let Some(link) = capability.link else { continue };
         for version in bindings::VERSIONS {
-            let name = format!("{}/{}@{version}", bindings::PACKAGE, capability.name());
+            let name = format!("{}/{}@{version}", bindings::PACKAGE, capability.name);
             linker
                 .instance(&name)
-                .and_then(|mut interface| add(&mut interface, |host| host))
+                .and_then(|mut interface| link(&mut interface))
                 .map_err(LinkerError::Link)?;
         }
     }
@@ -72,10 +61,10 @@ fn check(import: &str, is_interface: bool, granted: &[Capability]) -> Result<(),
         return Ok(());
     }
     let capability = Capability::parse(interface)
-        .filter(|capability| *capability != Capability::Program)
+        .filter(|capability| capability.link.is_some())
         .ok_or_else(unknown)?;
     if !granted.contains(&capability) {
-        return Err(LinkerError::NotGranted(interface.to_owned(), capability.name()));
+        return Err(LinkerError::NotGranted(interface.to_owned(), capability.name));
     }
     Ok(())
 }
@@ -85,12 +74,12 @@ mod tests {
     use super::*;
 
     fn error(import: &str, is_interface: bool) -> String {
-        check(import, is_interface, &[Capability::Log]).unwrap_err().to_string()
+        check(import, is_interface, &[Capability::LOG]).unwrap_err().to_string()
     }
 
     #[test]
     fn a_missing_capability_is_named() {
-        let granted = [Capability::Log];
+        let granted = [Capability::LOG];
         assert!(check("nostr-gateway:plugin/log@0.1.0", true, &granted).is_ok());
         assert!(check("nostr-gateway:plugin/log@0.1.7", true, &granted).is_ok());
         assert!(check("nostr-gateway:plugin/types@0.1.0", true, &[]).is_ok());

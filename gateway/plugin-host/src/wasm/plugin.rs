@@ -1,22 +1,20 @@
 //! A loaded plugin: its manifest, its compiled component, and what its instances share.
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
-use nostr_gateway_pipeline::{Lookup, StoreError, metrics::PluginIdLabels};
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_pipeline::{StoreError, metrics::PluginIdLabels};
 use prometheus_client::metrics::gauge::Gauge;
 use wasmtime::component::Component;
 
 use super::{
     call_error::CallError,
-    capabilities::PluginLog,
+    capabilities::{PluginLog, Shared},
     exports::LinkedComponent,
     linker::{self, LinkerError},
     version_check::{self, WrongVersion},
 };
 use crate::{
     host_services::HostServices,
-    kv::{KvTable, Quota},
     package::{
         grants::listed,
         manifest::{self, Capability, Manifest},
@@ -85,11 +83,7 @@ pub struct Plugin {
     /// Optional capabilities that are not granted.
     pub denied: Vec<Capability>,
     pub component: LinkedComponent,
-    pub log: Arc<PluginLog>,
-    pub config: Arc<BTreeMap<String, String>>,
-    pub kv: Arc<KvTable>,
-    /// `None` if the capability `lookup` is denied.
-    pub lookup: Option<Arc<dyn Lookup>>,
+    pub shared: Arc<Shared>,
     /// Bytes of all instances.
     pub memory: Gauge,
 }
@@ -113,27 +107,10 @@ impl Plugin {
             .instantiate_pre(component)
             .and_then(|component| LinkedComponent::new(component, manifest.world))
             .map_err(|error| PluginError::World(manifest.world.name(), brief(&error)))?;
-        let kv = if manifest.linked().contains(&Capability::Kv) && !denied.contains(&Capability::Kv)
-        {
-            let limits = &manifest.limits;
-            let quota = Quota { bytes: limits.kv_bytes, keys: limits.kv_keys };
-            services.kv.open(&manifest.id, quota, unix_now()).map_err(PluginError::Kv)?
-        } else {
-            Arc::new(KvTable::none())
-        };
+        let shared = Shared::new(&manifest, &denied, log, services).map_err(PluginError::Kv)?;
         let labels = PluginIdLabels { plugin: manifest.id.clone() };
         let memory = services.metrics.plugin_memory.get_or_create_owned(&labels);
-        let may_ask = !denied.contains(&Capability::Lookup);
-        Ok(Arc::new(Self {
-            log,
-            kv,
-            lookup: may_ask.then(|| Arc::clone(&services.lookup)),
-            denied,
-            config: Arc::new(manifest.config_json()),
-            component,
-            manifest,
-            memory,
-        }))
+        Ok(Arc::new(Self { manifest, denied, component, shared: Arc::new(shared), memory }))
     }
 }
 

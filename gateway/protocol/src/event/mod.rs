@@ -13,7 +13,7 @@ use parse::Fields;
 pub use verifier::Verifier;
 
 macro_rules! bytes32 {
-    ($(#[$doc:meta])* $name:ident) => {
+    ($(#[$doc:meta])* $name:ident, $mistyped:literal) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub struct $name(pub [u8; 32]);
@@ -36,16 +36,31 @@ macro_rules! bytes32 {
                 fmt::Display::fmt(self, f)
             }
         }
+
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
+            }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let text = String::deserialize(deserializer)?;
+                Self::from_text(&text).ok_or_else(|| serde::de::Error::custom($mistyped))
+            }
+        }
     };
 }
 
 bytes32!(
     /// The SHA-256 of an event's canonical array (NIP-01).
-    EventId
+    EventId,
+    "not an event id; write 64 hex digits, note1… or nevent1…"
 );
 bytes32!(
     /// An author's x-only secp256k1 public key (BIP-340).
-    PublicKey
+    PublicKey,
+    "this public key is mistyped or incomplete; write npub1… or 64 hex digits"
 );
 
 impl PublicKey {
@@ -65,23 +80,6 @@ impl EventId {
     /// Parses an id as users have it: 64 hex digits, `note1…` or `nevent1…` (NIP-19, NIP-21).
     pub fn from_text(text: &str) -> Option<Self> {
         crate::nip19::decode(text, "note", "nevent").map(Self)
-    }
-}
-
-impl serde::Serialize for PublicKey {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> serde::Deserialize<'de> for PublicKey {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        Self::from_text(&text).ok_or_else(|| {
-            serde::de::Error::custom(
-                "this public key is mistyped or incomplete; write npub1… or 64 hex digits",
-            )
-        })
     }
 }
 

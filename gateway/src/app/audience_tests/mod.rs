@@ -11,10 +11,14 @@ use futures_util::StreamExt;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::Value;
 
-use super::{data_commands::DataCommands, gateway_core::GatewayCore};
+use super::gateway_core::GatewayCore;
 use crate::{
-    admin::api::{Actor, Command, Line, Lines, Reply},
+    audit::Actor,
     clock::unix_now,
+    commands::{
+        AnyCommand, Gateway, Line, Reply,
+        events::{Export, Import, Scan, Share},
+    },
     config::Config,
     data_dir::DataDir,
     pipeline::{
@@ -35,7 +39,7 @@ fn name(topic: Topic) -> TopicName {
 
 struct World {
     core: GatewayCore,
-    commands: DataCommands,
+    commands: Arc<Gateway>,
     /// The ways in that were used.
     used: BTreeSet<&'static str>,
 }
@@ -54,7 +58,7 @@ impl World {
             core.private.set_site(&name(topic), site, true);
         }
         let moderator = core.moderator(&config, Default::default(), None);
-        let commands = DataCommands::new(&core, data_dir.path().to_owned(), None, moderator);
+        let commands = Arc::new(Gateway::new(data_dir.path().to_owned(), core.clone(), moderator));
         Self { core, commands, used: BTreeSet::new() }
     }
 
@@ -70,8 +74,9 @@ impl World {
         Viewer::new(identity, keys.into_iter().collect(), &self.core.private)
     }
 
-    async fn run(&self, command: Command) -> Vec<Value> {
-        let Ok(Reply::Lines(lines)) = self.commands.execute(Actor::Operator, command).await else {
+    async fn run(&self, command: Box<dyn AnyCommand>) -> Vec<Value> {
+        let Reply::Lines(lines) = command.execute(self.commands.clone(), Actor::Operator).await
+        else {
             return Vec::new();
         };
         let events = lines.collect::<Vec<_>>().await.into_iter().flat_map(|line| match line {
@@ -90,10 +95,8 @@ impl World {
             viewer: Arc::new(self.viewer(client)),
         };
         let only = |topic| Target::Topics(vec![name(topic)]);
-        let import = |line: String, topic: Option<Topic>| Command::Import {
-            events: Lines(line),
-            first: 1,
-            topics: topic.map(|topic| vec![name(topic)]),
+        let import = |events: String, topic: Option<Topic>| -> Box<dyn AnyCommand> {
+            Box::new(Import { events, first: 1, topics: topic.map(|topic| vec![name(topic)]) })
         };
         // Commands make their own candidates; these are only counted.
         let (origin, target, command) = match way {
@@ -135,7 +138,8 @@ impl World {
                 )
             }
             Way::Share(topic) => {
-                let command = Command::Share { id: event.id.to_string(), topic: name(topic) };
+                let command: Box<dyn AnyCommand> =
+                    Box::new(Share { id: event.id.to_string(), topic: name(topic) });
                 (client(Client::Program), Target::Shared(name(topic)), Some(command))
             }
             Way::Approve(topic) => {
@@ -230,8 +234,9 @@ impl World {
             assert_eq!(at_url, is_in && known.level != Level::Parties, "{topic}");
         }
         let filter = format!(r#"{{"ids":["{}"]}}"#, event.id);
-        let export = Command::Export { filter: Some(filter.clone()), topic: None };
-        for command in [export, Command::Scan { filter, topic: None, count: false }] {
+        let export: Box<dyn AnyCommand> =
+            Box::new(Export { filter: Some(filter.clone()), topic: None });
+        for command in [export, Box::new(Scan { filter, topic: None, count: false })] {
             let [line] = &self.run(command).await[..] else { panic!("one line is expected") };
             let marked = line["private"].as_array().map(|marks| {
                 BTreeSet::from_iter(marks.iter().map(|mark| mark["topic"].as_str().unwrap()))

@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    cli::table::size,
+    commands::format::size,
     data_dir::{self, network},
     gossip::doctor::{CheckResult, CheckStatus},
     permissions::{Insecure, Trust},

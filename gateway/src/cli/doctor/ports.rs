@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use super::Examined;
 use crate::{
+    commands::status::GatewayStatus,
     config::Loaded,
     gossip::doctor::{CheckResult, CheckStatus},
 };
@@ -13,12 +14,19 @@ pub(super) fn check(loaded: &Loaded, gateway: &Examined) -> Vec<CheckResult> {
     // A running gateway has opened all of them.
     let checked = if matches!(gateway, Examined::Stopped) { usize::MAX } else { 1 };
     let relay = config.relay.listen.iter().take(checked).map(|address| {
-        port("relay port", "relay", "relay.listen", *address, CheckStatus::Failed, gateway)
+        port(
+            "relay port",
+            |status| Some(&status.relay),
+            "relay.listen",
+            *address,
+            CheckStatus::Failed,
+            gateway,
+        )
     });
     // Without the admin port, the relay still works.
     let admin = port(
         "admin port",
-        "admin",
+        |status| status.admin.as_ref(),
         "admin.listen",
         config.admin.listen,
         CheckStatus::Warning,
@@ -29,7 +37,7 @@ pub(super) fn check(loaded: &Loaded, gateway: &Examined) -> Vec<CheckResult> {
 
 fn port(
     what: &str,
-    field: &str,
+    url: fn(&GatewayStatus) -> Option<&String>,
     setting: &str,
     address: SocketAddr,
     taken: CheckStatus,
@@ -37,7 +45,7 @@ fn port(
 ) -> CheckResult {
     match gateway {
         Examined::Running(status) => {
-            return match status[field].as_str() {
+            return match url(status) {
                 Some(url) => {
                     CheckResult::new(what, CheckStatus::Ok, format!("the gateway listens on {url}"))
                 }

@@ -13,7 +13,7 @@ use std::{
 use memchr::{memchr3, memmem};
 
 use super::{compression::Reader, window::Window};
-use crate::admin::api::IMPORT_LINE;
+use crate::commands::events::IMPORT_LINE;
 
 /// What is wrong with a line without any object.
 pub const OTHER_TEXT: &str = "not an event";

@@ -12,12 +12,12 @@ use std::{
 
 use super::{ImportTotals, resume::Position};
 use crate::{
-    admin::api::IMPORT_PART,
     cli::event_file::{
         compression::Reader,
         decode::{TO_IMPORT, decode},
         scanner::{Record, Scanner},
     },
+    commands::events::IMPORT_PART,
 };
 
 /// Some events of the file.
@@ -100,7 +100,7 @@ impl ChunkReader {
         }
         chunk.end = self.position;
         chunk.sum.lines = chunk.end.line.saturating_sub(before.line);
-        if chunk.text.is_empty() && chunk.sum.lines + chunk.sum.refused == 0 {
+        if chunk.text.is_empty() && chunk.sum.lines + chunk.sum.counts.refused == 0 {
             return scanner.take_error().map_or(Ok(None), Err);
         }
         // The rest of a file that ends too early may be added later.
@@ -128,7 +128,7 @@ impl ImportChunk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{admin::api::IMPORT_LINE, protocol::limits::MAX_EVENT_BYTES};
+    use crate::{commands::events::IMPORT_LINE, protocol::limits::MAX_EVENT_BYTES};
 
     fn chunks(bytes: &[u8], from: Position) -> Vec<ImportChunk> {
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -146,7 +146,10 @@ mod tests {
         let mut text = format!("{}\r\n\n{}\n", event(1), event(2 * IMPORT_LINE)).into_bytes();
         text.extend(b"{\"sig\":\"\xff\"}\n{\"sig\":1}");
         let [chunk] = &chunks(&text, Position::default())[..] else { panic!() };
-        assert_eq!((&chunk.lines[..], chunk.sum.lines, chunk.sum.refused), (&[1, 5][..], 5, 2));
+        assert_eq!(
+            (&chunk.lines[..], chunk.sum.lines, chunk.sum.counts.refused),
+            (&[1, 5][..], 5, 2)
+        );
         assert_eq!(chunk.sum.first, Some((3, "invalid: the event is too long".to_owned())));
         assert_eq!(chunk.end, Position { line: 5, offset: text.len() as u64, text_offset: None });
     }
@@ -175,7 +178,7 @@ mod tests {
             for (done, chunk) in all.iter().enumerate() {
                 let rest = chunks(&file, chunk.end);
                 assert!(text(&rest) == text(&all[done + 1..]));
-                assert!(rest.iter().all(|chunk| chunk.sum.refused == 0));
+                assert!(rest.iter().all(|chunk| chunk.sum.counts.refused == 0));
             }
         }
     }

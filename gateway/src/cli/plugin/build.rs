@@ -12,7 +12,7 @@ use wit_component::ComponentEncoder;
 
 use super::{CommandFailure, CommandOutput, Output, in_folder};
 use crate::{
-    cli::table::size,
+    commands::format::size,
     plugins::package::manifest::{FILE_NAME, Manifest},
 };
 

@@ -6,7 +6,6 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    process::ExitCode,
     sync::{Arc, mpsc},
     time::Duration,
 };
@@ -15,7 +14,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{CommandFailure, Output, in_folder};
+use super::{CommandFailure, Failure, Outcome, Output, in_folder};
 use crate::{
     cli::{
         event_file::{
@@ -67,18 +66,10 @@ pub struct TestArgs {
     output: Output,
 }
 
-pub(super) fn test(args: &TestArgs) -> ExitCode {
-    match run(args) {
-        Ok((text, true)) => print(&text),
-        Ok((text, false)) => {
-            print(&text);
-            ExitCode::FAILURE
-        }
-        Err(CommandFailure(why)) => {
-            eprintln!("{why}");
-            ExitCode::FAILURE
-        }
-    }
+pub(super) fn test(args: &TestArgs) -> Outcome {
+    let (text, has_passed) = run(args).map_err(|CommandFailure(why)| Failure::other(why))?;
+    print(&text)?;
+    if has_passed { Ok(()) } else { Err(Failure::Reported(1)) }
 }
 
 /// Returns the text to print and whether the test passed.

@@ -3,7 +3,7 @@
 use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::{Event, PublicKey, lists};
 use rusqlite::Connection;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     Store,
@@ -16,7 +16,7 @@ const MAX_RECENT: u32 = 20;
 const MAX_BYTES: i64 = 100 << 20;
 
 /// A replaced version, without its content.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ListVersion {
     pub version: i64,
     pub created_at: i64,

@@ -41,7 +41,7 @@ pub struct RefusalFilter {
 }
 
 /// A refusal as it was saved.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SavedRefusal {
     pub at: u64,
     pub id: Option<EventId>,

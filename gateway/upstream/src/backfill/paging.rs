@@ -262,7 +262,7 @@ impl Backfill<'_> {
         coverage: &AsyncMutex<Coverage>,
     ) -> Result<(), BackfillError> {
         let pieces = fitting(self.client, &wanted.filter)?;
-        self.status_tracker.catch_up(|status| status.way = Some("paging"));
+        self.status_tracker.catch_up(|status| status.way = Some("paging".into()));
         let missing = coverage.lock().await.missing(since);
         let mut failed = Failed::default();
         for gap in missing {

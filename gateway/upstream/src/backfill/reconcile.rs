@@ -85,7 +85,7 @@ impl Backfill<'_> {
         let from = open.first().map_or(since, |oldest| oldest.from);
         let mut total = 0;
         let mut fetch = Fetch::new(self, wanted);
-        self.status_tracker.catch_up(|status| status.way = Some("negentropy"));
+        self.status_tracker.catch_up(|status| status.way = Some("negentropy".into()));
         let (client, source, reader) = (self.client, self.source, &*self.past.reader);
         let reconciler =
             Reconciler { client, source, reader, filter: &wanted.filter, gets_local: false };

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use relay_address::AddressRules;
-pub use status::FollowStatus;
+pub use status::{Exception, FollowStatus};
 
 use super::{config::UpstreamConfig, relay::UpstreamRelay, relay_query::RelayQuery};
 use actor::FollowActor;
@@ -58,7 +58,7 @@ impl Past {
         self.new += status.new;
         self.known += status.known;
         for (reason, times) in status.refused {
-            *self.refused.entry(reason.to_owned()).or_default() += times;
+            *self.refused.entry(reason.to_string()).or_default() += times;
         }
     }
 }

@@ -2,12 +2,13 @@
 //! instead.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use nostr_gateway_protocol::PublicKey;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{
     author_lists::AuthorLists,
@@ -21,7 +22,8 @@ const MAX_NAMED: usize = 20;
 /// and of relays.
 const MAX_RELAYS: usize = 50;
 
-#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct FollowStatus {
     /// The followed authors, including the keys themselves.
     pub authors: usize,
@@ -45,14 +47,14 @@ pub struct FollowStatus {
     /// Number of all relays on lists that are not open.
     pub not_opened_in_all: usize,
     /// URLs on lists that are not used, by reason.
-    pub refused_urls: BTreeMap<&'static str, usize>,
+    pub refused_urls: BTreeMap<Cow<'static, str>, usize>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FollowedRelay {
     pub url: String,
     /// `home`, `stand-in`, `fallback` or `discovery`.
-    pub role: &'static str,
+    pub role: Cow<'static, str>,
     /// Authors who are read here because they list it.
     pub authors: usize,
     /// Authors who are read here instead of from their own relays.
@@ -62,9 +64,9 @@ pub struct FollowedRelay {
 }
 
 /// Authors with the same problem.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Exception {
-    pub why: &'static str,
+    pub why: Cow<'static, str>,
     pub authors: usize,
     /// Some of them.
     pub keys: Vec<PublicKey>,
@@ -76,14 +78,14 @@ pub struct Exception {
     pub nothing_instead: usize,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NotOpened {
     pub url: String,
     /// Authors who list it.
     pub authors: usize,
     /// How many of them are read from no relay of their own.
     pub without_home: usize,
-    pub why: &'static str,
+    pub why: Cow<'static, str>,
     /// Seconds until it is tried again, if it was given up.
     pub again_in_s: Option<u64>,
 }
@@ -140,14 +142,14 @@ impl StatusInput<'_> {
             exceptions: self.exceptions(&away),
             not_opened: self.not_opened(),
             not_opened_in_all: plan.left_out.len(),
-            refused_urls: refused.collect(),
+            refused_urls: refused.map(|(why, urls)| (why.into(), urls)).collect(),
         }
     }
 
     fn relays(&self, away: &dyn Fn(&RelayAddress) -> Option<u64>) -> Vec<FollowedRelay> {
         let open = self.plan.relays.iter().map(|(relay, opened)| FollowedRelay {
             url: relay.to_string(),
-            role: role(opened.role),
+            role: role(opened.role).into(),
             authors: opened.homes.len(),
             stand_ins: opened.stand_ins.len(),
             away_s: away(relay),
@@ -155,7 +157,7 @@ impl StatusInput<'_> {
         let alone = self.discovery.iter().filter(|relay| !self.plan.relays.contains_key(*relay));
         let discovery = alone.map(|relay| FollowedRelay {
             url: relay.to_string(),
-            role: "discovery",
+            role: "discovery".into(),
             authors: 0,
             stand_ins: 0,
             away_s: away(relay),
@@ -168,7 +170,7 @@ impl StatusInput<'_> {
         for (author, place) in &self.plan.authors {
             let Some(why) = place.why else { continue };
             let exception = exceptions.entry(why).or_insert_with(|| Exception {
-                why: why.label(),
+                why: why.label().into(),
                 authors: 0,
                 keys: Vec::new(),
                 away: Vec::new(),
@@ -204,7 +206,7 @@ impl StatusInput<'_> {
             url: relay.to_string(),
             authors: left.authors,
             without_home: left.without_home,
-            why: why_left_out(left.why),
+            why: why_left_out(left.why).into(),
             again_in_s: self.healths.retry_in(relay, self.now).map(|time| time.as_secs()),
         });
         shown.collect()

@@ -5,13 +5,13 @@ mod backoff;
 mod reconcile;
 mod transfer;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target};
 use nostr_gateway_protocol::{Filter, TopicName, id_set::Difference};
 use nostr_gateway_sys::tasks::Tasks;
 use parking_lot::{Mutex, MutexGuard};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use url::Url;
 
 use super::{
@@ -60,10 +60,11 @@ pub struct SyncServices {
 }
 
 /// Progress of a run, and its final result.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SyncCounts {
     /// `negentropy` (NIP-77) or `paging`; `None` until it is known.
-    pub by: Option<&'static str>,
+    pub by: Option<Cow<'static, str>>,
     /// Matching public events in the gateway.
     pub here: u64,
     /// Events that only the relay has. With paging, only a dry run counts them; otherwise they are stored as

@@ -47,7 +47,7 @@ impl SyncRun<'_> {
             tokio::try_join!(reconciling, collecting)?;
         }
         let mut stats = self.counts.change();
-        (stats.by, stats.here) = (Some("negentropy"), here);
+        (stats.by, stats.here) = (Some("negentropy".into()), here);
         Ok(all)
     }
 
@@ -62,7 +62,7 @@ impl SyncRun<'_> {
         }
         {
             let mut stats = self.counts.change();
-            (stats.by, stats.here) = (Some("paging"), here.len() as u64);
+            (stats.by, stats.here) = (Some("paging".into()), here.len() as u64);
         }
         let (mut intake_batch, mut remote_ids) = (IntakeBatch::new(&self.source), HashSet::new());
         let paged = self.pages(&mut intake_batch, &mut remote_ids).await;

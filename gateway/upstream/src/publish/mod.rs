@@ -446,11 +446,11 @@ impl RelayPublisher {
             None => ("sending", None),
         };
         let now = PublishStatus {
-            state,
+            state: state.into(),
             reason,
             sent: sent.taken,
             known: sent.known,
-            refused: sent.refused.clone(),
+            refused: sent.refused.iter().map(|(why, count)| ((*why).into(), *count)).collect(),
             waiting: watermark.len() as u64 + unread,
             lag_s: 0,
             oldest: watermark.oldest(),

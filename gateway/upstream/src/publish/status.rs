@@ -1,22 +1,23 @@
 //! What `status` shows about publishing to one relay.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use nostr_gateway_pipeline::Seq;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// Status of publishing to a relay.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(default)]
 pub struct PublishStatus {
     /// `away` (not connected), `idle` (everything is answered), `sending`, `slower` (rate-limited), `paused`
     /// (the relay refuses everything, or answers nothing) or `waiting` (for a failing plugin).
-    pub state: &'static str,
+    pub state: Cow<'static, str>,
     pub reason: Option<Arc<str>>,
     /// Events that the relay accepted, and that it already had.
     pub sent: u64,
     pub known: u64,
-    pub refused: BTreeMap<&'static str, u64>,
+    pub refused: BTreeMap<Cow<'static, str>, u64>,
     /// Log entries that are not done.
     pub waiting: u64,
     /// How long the oldest of them has been pending, in seconds, as of [`Self::with_current_lag`].
@@ -31,7 +32,7 @@ pub struct PublishStatus {
 impl Default for PublishStatus {
     fn default() -> Self {
         Self {
-            state: "away",
+            state: "away".into(),
             reason: None,
             sent: 0,
             known: 0,

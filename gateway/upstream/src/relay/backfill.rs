@@ -133,7 +133,7 @@ impl UpstreamRelay {
         let mut summary = None;
         self.status_tracker.catch_up(|status| {
             status.completed_at = Some(unix_now());
-            summary = Some((status.way.unwrap_or("nothing"), status.fetched));
+            summary = Some((status.way.as_deref().unwrap_or("nothing").to_owned(), status.fetched));
         });
         if let Some((way, fetched)) = summary {
             tracing::info!(stream, url, way, fetched, "backfill complete");

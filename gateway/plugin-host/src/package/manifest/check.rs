@@ -67,18 +67,17 @@ impl Manifest {
                 format!("a plugin of the world {world} cannot check outgoing events"),
             );
         }
-        if self.linked().contains(&Capability::Program) {
+        if self.linked().contains(&Capability::PROGRAM) {
             return invalid("capabilities", "\"program\" is only for programs");
         }
-        let is_pure =
-            |capability: &Capability| matches!(capability, Capability::Log | Capability::Config);
+        let is_pure = |capability: &Capability| capability.is_pure;
         if self.world == World::SecretRotation && !self.linked().iter().all(is_pure) {
             return invalid(
                 "capabilities",
                 "a plugin of the world secret-rotation may have \"log\" and \"config\" only",
             );
         }
-        if !self.config.is_empty() && !self.capabilities.contains(&Capability::Config) {
+        if !self.config.is_empty() && !self.capabilities.contains(&Capability::CONFIG) {
             return invalid(
                 "config",
                 "the plugin cannot see this without \"config\" in capabilities",
@@ -109,7 +108,7 @@ impl Manifest {
                 ),
             );
         }
-        let others = |capability: &Capability| *capability != Capability::Program;
+        let others = |capability: &Capability| *capability != Capability::PROGRAM;
         if self.linked().iter().any(others) || !self.optional_capabilities.is_empty() {
             return invalid(
                 "capabilities",

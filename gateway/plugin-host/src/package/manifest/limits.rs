@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 pub const TIME_MS: RangeInclusive<u64> = 1..=5_000;
 pub const MEMORY_MIB: RangeInclusive<u64> = 1..=1_024;
@@ -18,7 +18,7 @@ pub const PROGRAM_TIME_MS: RangeInclusive<u64> = 1..=10_000;
 const UNSPECIFIED: u64 = u64::MAX;
 
 /// `[limits]`: resource limits of one instance. There is one instance per worker thread.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsOfCall {
     /// Maximum duration of a call in milliseconds. For a component,

@@ -17,7 +17,9 @@ use serde::Deserialize;
 pub use keep_config::with_config_of;
 pub use limits::LimitsOfCall;
 pub use scope::{AppliesTo, OnFailure, OriginKind, Way};
-pub use world::{Capability, World};
+pub use world::World;
+
+pub use crate::wasm::capabilities::Capability;
 
 use crate::sanitize::one_line;
 
@@ -57,7 +59,7 @@ pub struct Manifest {
     pub order: i32,
     #[serde(default)]
     pub applies_to: AppliesTo,
-    /// Capabilities that the plugin needs. No others are linked. A program has [`Capability::Program`], which
+    /// Capabilities that the plugin needs. No others are linked. A program has [`Capability::PROGRAM`], which
     /// its manifest need not list.
     #[serde(default)]
     pub capabilities: Vec<Capability>,
@@ -127,7 +129,7 @@ impl Manifest {
             manifest.on_failure = OnFailure::Pass;
         }
         if manifest.is_program() {
-            manifest.capabilities = vec![Capability::Program];
+            manifest.capabilities = vec![Capability::PROGRAM];
         }
         Ok(manifest)
     }

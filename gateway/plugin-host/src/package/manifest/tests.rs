@@ -159,7 +159,7 @@ fn a_program_replaces_a_component() {
     let manifest = Manifest::parse(PROGRAM).unwrap();
     assert!(manifest.is_program());
     assert_eq!(manifest.limits.time_ms, 10_000);
-    assert_eq!(manifest.capabilities, [Capability::Program]);
+    assert_eq!(manifest.capabilities, [Capability::PROGRAM]);
     let with = |more: &str| Manifest::parse(&format!("{PROGRAM}{more}"));
     assert_eq!(with("limits.time_ms = 300").unwrap().limits.time_ms, 300);
     assert_eq!(with("limits.output_bytes = 5000").unwrap().limits.time_ms, 10_000);

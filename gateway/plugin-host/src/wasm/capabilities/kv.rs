@@ -1,12 +1,37 @@
 //! Capability `kv`: stored data of a plugin.
 
-use nostr_gateway_sys::clock::unix_now;
+use std::sync::Arc;
 
-use super::Host;
+use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_sys::clock::unix_now;
+use wasmtime::component::HasSelf;
+
+use super::{Capability, Host};
 use crate::{
-    kv::KvError,
+    HostServices,
+    kv::{KvError, KvTable, Quota},
+    package::manifest::Manifest,
     wasm::bindings::nostr_gateway::plugin::kv::{self, Error},
 };
+
+impl Capability {
+    pub const KV: Self = Self {
+        name: "kv",
+        needs_grant: true,
+        is_pure: false,
+        link: Some(|interface| {
+            kv::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
+        }),
+    };
+}
+
+pub(super) fn open(
+    manifest: &Manifest,
+    services: &HostServices,
+) -> Result<Arc<KvTable>, StoreError> {
+    let quota = Quota { bytes: manifest.limits.kv_bytes, keys: manifest.limits.kv_keys };
+    services.kv.open(&manifest.id, quota, unix_now())
+}
 
 impl From<KvError> for Error {
     fn from(error: KvError) -> Self {
@@ -20,11 +45,11 @@ impl From<KvError> for Error {
 
 impl kv::Host for Host {
     fn get(&mut self, key: String) -> Option<Vec<u8>> {
-        self.kv.get(&key, unix_now())
+        self.shared.kv.get(&key, unix_now())
     }
 
     fn set(&mut self, key: String, value: Vec<u8>, ttl: Option<u64>) -> Result<(), Error> {
-        Ok(self.kv.set(&key, value, ttl, unix_now())?)
+        Ok(self.shared.kv.set(&key, value, ttl, unix_now())?)
     }
 
     fn compare_and_set(
@@ -34,14 +59,14 @@ impl kv::Host for Host {
         value: Vec<u8>,
         ttl: Option<u64>,
     ) -> Result<bool, Error> {
-        Ok(self.kv.compare_and_set(&key, expected.as_deref(), value, ttl, unix_now())?)
+        Ok(self.shared.kv.compare_and_set(&key, expected.as_deref(), value, ttl, unix_now())?)
     }
 
     fn delete(&mut self, key: String) -> bool {
-        self.kv.delete(&key, unix_now())
+        self.shared.kv.delete(&key, unix_now())
     }
 
     fn increment(&mut self, key: String, by: i64, ttl: Option<u64>) -> Result<i64, Error> {
-        Ok(self.kv.increment(&key, by, ttl, unix_now())?)
+        Ok(self.shared.kv.increment(&key, by, ttl, unix_now())?)
     }
 }

@@ -4,8 +4,9 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use wasmtime::component::HasSelf;
 
-use super::Host;
+use super::{Capability, Host};
 use crate::{
     log_target::LogTarget,
     sanitize::one_line,
@@ -14,6 +15,17 @@ use crate::{
         call_error::CallError,
     },
 };
+
+impl Capability {
+    pub const LOG: Self = Self {
+        name: "log",
+        needs_grant: false,
+        is_pure: true,
+        link: Some(|interface| {
+            log::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
+        }),
+    };
+}
 
 /// Maximum lines of one plugin in each [`WINDOW`], for all its instances together.
 const LINES: u32 = 20;
@@ -87,7 +99,7 @@ impl log::Host for Host {
         if level == Level::Error && message.starts_with("uncaught ") {
             self.uncaught = Some(CallError::trap(&message));
         }
-        self.log.write(level, &message);
+        self.shared.log.write(level, &message);
     }
 }
 

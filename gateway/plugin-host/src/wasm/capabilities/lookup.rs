@@ -10,24 +10,35 @@ use nostr_gateway_protocol::{
     EventId, PublicKey,
     kinds::{Class, class},
 };
-use wasmtime::Trap;
+use wasmtime::{Trap, component::HasSelf};
 
-use super::Host;
+use super::{Capability, Host};
 use crate::wasm::bindings::nostr_gateway::plugin::{
     lookup::{self, Author, Error, Query},
     types::EventResult,
 };
 
+impl Capability {
+    pub const LOOKUP: Self = Self {
+        name: "lookup",
+        needs_grant: true,
+        is_pure: false,
+        link: Some(|interface| {
+            lookup::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
+        }),
+    };
+}
+
 /// Events of an author are counted up to this number.
-const MOST_OF_AUTHOR: u32 = 1_000;
+const MAX_EVENTS_OF_AUTHOR: u32 = 1_000;
 /// Maximum number of authors, and of kinds, in a query.
-const MOST_NAMED: usize = 100;
+const MAX_NAMED: usize = 100;
 
 /// Quota for the queries of one plugin call.
 #[derive(Debug, Clone, Copy)]
 pub struct LookupQuota {
     /// Rows that one query may read.
-    rows_of_question: u64,
+    rows_per_query: u64,
     rows: u64,
     time: Duration,
 }
@@ -35,10 +46,10 @@ pub struct LookupQuota {
 impl LookupQuota {
     /// For a call about one event.
     pub const CALL: Self =
-        Self { rows_of_question: 2_000, rows: 5_000, time: Duration::from_millis(20) };
+        Self { rows_per_query: 2_000, rows: 5_000, time: Duration::from_millis(20) };
     /// For `init`, which may read the follow lists of many authors.
     pub const INIT: Self =
-        Self { rows_of_question: 10_000, rows: 500_000, time: Duration::from_millis(1_500) };
+        Self { rows_per_query: 10_000, rows: 500_000, time: Duration::from_millis(1_500) };
 }
 
 /// Store queries of one instance.
@@ -57,23 +68,23 @@ impl Lookups {
     }
 
     /// Resets the quota for a new call.
-    pub fn begin(&mut self, allowance: LookupQuota) {
-        self.left = allowance;
+    pub fn begin(&mut self, quota: LookupQuota) {
+        self.left = quota;
         self.total_time = Duration::ZERO;
     }
 
     fn ask<T>(
         &mut self,
-        question: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,
+        query: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let Some(store) = &self.store else { return Err(Error::Unavailable) };
         if self.left.rows == 0 || self.left.time.is_zero() {
             return Err(Error::Cost);
         }
         let started_at = Instant::now();
-        let rows = self.left.rows.min(self.left.rows_of_question);
+        let rows = self.left.rows.min(self.left.rows_per_query);
         let mut cost = LookupBudget::new(rows, started_at + self.left.time);
-        let answer = question(&**store, &mut cost);
+        let answer = query(&**store, &mut cost);
         let elapsed = started_at.elapsed();
         // Every query costs at least one row.
         self.left.rows = self.left.rows.saturating_sub(cost.read().max(1));
@@ -88,9 +99,9 @@ impl Host {
     /// only checked when the guest runs again, and ignores the time that the thread has waited.
     fn run_query<T>(
         &mut self,
-        question: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,
+        query: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,
     ) -> wasmtime::Result<Result<T, Error>> {
-        let answer = self.lookups.ask(question);
+        let answer = self.lookups.ask(query);
         if self.lookups.total_time >= self.deadline.limit() {
             return Err(Trap::Interrupt.into());
         }
@@ -135,15 +146,19 @@ impl lookup::Host for Host {
 
     fn get_author(&mut self, pubkey: String) -> wasmtime::Result<Result<Author, Error>> {
         self.run_query(|store, cost| {
-            let held = store.author(&key(&pubkey)?, MOST_OF_AUTHOR, cost)?;
-            Ok(Author { events: held.events, has_profile: held.profile, has_follows: held.follows })
+            let stats = store.author(&key(&pubkey)?, MAX_EVENTS_OF_AUTHOR, cost)?;
+            Ok(Author {
+                events: stats.events,
+                has_profile: stats.profile,
+                has_follows: stats.follows,
+            })
         })
     }
 
     fn count(&mut self, query: Query, max: u32) -> wasmtime::Result<Result<u32, Error>> {
         self.run_query(|store, cost| {
             let Query { authors, kinds, since } = query;
-            if authors.len() > MOST_NAMED || kinds.len() > MOST_NAMED {
+            if authors.len() > MAX_NAMED || kinds.len() > MAX_NAMED {
                 return Err(Error::Invalid);
             }
             let authors: Vec<_> =

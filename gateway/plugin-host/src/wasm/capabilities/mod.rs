@@ -1,4 +1,5 @@
-//! Capabilities that the host offers to plugins: one file for each, and their shared state.
+//! What the host offers to plugins. Each capability has a file with its [`Capability`] and its functions; the
+//! checks of manifests, the grants and the linker follow from the list.
 
 mod clock;
 mod config;
@@ -6,26 +7,117 @@ mod kv;
 mod log;
 mod lookup;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use nostr_gateway_pipeline::{Lookup, StoreError};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use wasmtime::component::LinkerInstance;
 
 pub use log::PluginLog;
 pub use lookup::{LookupQuota, Lookups};
 
 use super::{call_error::CallError, deadline::Deadline, memory::InstanceMemory};
-use crate::kv::KvTable;
+use crate::{HostServices, kv::KvTable, package::manifest::Manifest};
+
+/// A host interface, or another permission that a manifest can ask for.
+#[derive(Clone, Copy)]
+pub struct Capability {
+    /// In manifests, and of the interface in `wit/`.
+    pub name: &'static str,
+    pub needs_grant: bool,
+    /// It gives the same results on every gateway, so rotation policies may have it.
+    pub is_pure: bool,
+    /// Adds its functions to its interface.
+    pub(super) link: Option<fn(&mut LinkerInstance<'_, Host>) -> wasmtime::Result<()>>,
+}
+
+impl Capability {
+    /// In display order.
+    pub const ALL: &[Self] =
+        &[Self::LOG, Self::CONFIG, Self::CLOCK, Self::KV, Self::LOOKUP, Self::PROGRAM];
+
+    /// Run as a program outside the sandbox, with all permissions of the gateway.
+    pub const PROGRAM: Self =
+        Self { name: "program", needs_grant: true, is_pure: false, link: None };
+
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|known| known.name == name)
+    }
+}
+
+/// The state of the capabilities that all instances of a plugin share.
+pub struct Shared {
+    pub log: Arc<PluginLog>,
+    /// The values of `[config]` as JSON.
+    config: BTreeMap<String, String>,
+    pub kv: Arc<KvTable>,
+    /// `None` if it is not granted.
+    pub lookup: Option<Arc<dyn Lookup>>,
+}
+
+impl Shared {
+    /// `denied` are the optional capabilities that are not granted.
+    pub fn new(
+        manifest: &Manifest,
+        denied: &[Capability],
+        log: Arc<PluginLog>,
+        services: &HostServices,
+    ) -> Result<Self, StoreError> {
+        let has =
+            |capability| manifest.linked().contains(&capability) && !denied.contains(&capability);
+        Ok(Self {
+            log,
+            config: manifest.config_json(),
+            kv: if has(Capability::KV) {
+                kv::open(manifest, services)?
+            } else {
+                Arc::new(KvTable::none())
+            },
+            lookup: has(Capability::LOOKUP).then(|| services.lookup.clone()),
+        })
+    }
+}
 
 /// Host state of one instance.
 pub struct Host {
     pub limits: InstanceMemory,
     /// Deadline of the current call.
     pub deadline: Deadline,
-    /// Shared by all instances of the plugin, so that they share one limit.
-    pub log: Arc<PluginLog>,
-    /// The values of `[config]` as JSON.
-    pub config: Arc<BTreeMap<String, String>>,
-    /// Shared by all instances of the plugin.
-    pub kv: Arc<KvTable>,
+    pub shared: Arc<Shared>,
     pub lookups: Lookups,
     /// An exception that an interpreter has logged in this call. Its trap does not say what went wrong.
     pub uncaught: Option<CallError>,
+}
+
+impl PartialEq for Capability {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for Capability {}
+
+impl fmt::Debug for Capability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl Serialize for Capability {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name)
+    }
+}
+
+impl<'de> Deserialize<'de> for Capability {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let name = String::deserialize(deserializer)?;
+        Self::parse(&name).ok_or_else(|| {
+            let known = Vec::from_iter(Self::ALL.iter().map(|known| format!("`{}`", known.name)));
+            de::Error::custom(format!(
+                "unknown variant `{name}`, expected one of {}",
+                known.join(", ")
+            ))
+        })
+    }
 }

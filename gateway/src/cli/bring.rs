@@ -1,0 +1,73 @@
+//! `nostr-gateway owner bring`: copies an owner's events and mentions from relays.
+
+use clap::Args;
+use serde_json::json;
+
+use super::{Failure, GlobalArgs, Outcome, Printed, Session, print, sync};
+use crate::{
+    commands::{Command, owner::OwnerAdd, sync::RelaySync, topic},
+    protocol::{TopicName, normal_url},
+};
+
+/// Notes, reposts, reactions, comments, zaps, highlights and articles. The contact lists of followers also
+/// have a `p` tag, and are large.
+const MENTION_KINDS: [u16; 8] = [1, 6, 7, 16, 1_111, 9_735, 9_802, 30_023];
+/// Profile, notes, follows, deletions, reposts, reactions, comments, relay lists and articles.
+const SHARED_KINDS: [u16; 11] = [0, 1, 3, 5, 6, 7, 16, 1_111, 10_002, 10_050, 30_023];
+
+#[derive(Args)]
+pub struct BringArgs {
+    #[command(flatten)]
+    owner: Printed<OwnerAdd>,
+    /// Relays that have the events, e.g. wss://relay.example.org
+    #[arg(value_name = "RELAY", required = true)]
+    relays: Vec<String>,
+    /// Share the owner's profile, follows, relay lists and posts in this topic
+    #[arg(long, value_name = "NAME", value_parser = topic::name)]
+    topic: Option<TopicName>,
+}
+
+pub(super) fn run(args: BringArgs, global: &GlobalArgs) -> Outcome {
+    let BringArgs { owner: Printed { command: add, output }, relays, topic } = args;
+    let relays: Option<Vec<_>> = relays.iter().map(|url| normal_url(url)).collect();
+    let relays = relays
+        .ok_or_else(|| Failure::usage("not a relay URL; write it like wss://relay.example.org"))?;
+    Session::open_for::<OwnerAdd>(global)?.ask(&add)?;
+    let (session, key) = (Session::open_for::<RelaySync>(global)?, add.key);
+    let mut parts = vec![
+        ("own", json!({ "authors": [key] }), None),
+        ("mentions", json!({ "#p": [key], "kinds": MENTION_KINDS }), None),
+    ];
+    if topic.is_some() {
+        parts.insert(0, ("shared", json!({ "authors": [key], "kinds": SHARED_KINDS }), topic));
+    }
+    let (mut outcome, mut results) = (Ok(()), Vec::new());
+    'relays: for url in relays {
+        for (part, filter, topic) in &parts {
+            let (filter, topic) = (Some(filter.to_string()), topic.clone());
+            let command = RelaySync {
+                url: url.clone(),
+                down: true,
+                filter,
+                topic,
+                local: true,
+                ..RelaySync::default()
+            };
+            match sync::transfer(&session, &command, output) {
+                (counts, Ok(())) if output.json => {
+                    results.push(json!({ "url": url, "part": part, "counts": counts }))
+                }
+                (counts, Ok(())) => print(&format!("{url}, {part}: {}", command.text(&counts)))?,
+                (_, Err(failure)) => {
+                    results.push(json!({ "url": url, "part": part, "error": failure.to_string() }));
+                    eprint!("{url}, {part}: ");
+                    outcome = Err(Failure::Reported(failure.report()));
+                    if !matches!(failure, Failure::Refused(_)) {
+                        break 'relays;
+                    }
+                }
+            }
+        }
+    }
+    outcome.and(output.print(json!({ "npub": key.npub(), "results": results }), String::new))
+}

@@ -1,0 +1,235 @@
+//! Commands that write a backup and restore one, also while the gateway runs.
+
+mod files;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{
+    Audited, Command, CommandError, Context, Entry, LongCommand, Needs, entry,
+    format::{joined, size},
+};
+use crate::{
+    app::restore::{RestoreError, Restored, prepare_for_restart},
+    plural::pluralize,
+    store::backup::{self, BackupError},
+    tasks,
+};
+use files::{KEY, PLUGINS};
+
+pub const ALL: &[Entry] = &[
+    entry::<Backup>("`file`: absolute path [`with_key`: true]"),
+    entry::<Restore>("`file`: absolute path [`force`: true]"),
+];
+
+#[derive(Serialize, Deserialize)]
+pub struct Copied {
+    pub bytes: u64,
+    pub of: u64,
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Backup {
+    /// The file to write; it must not exist
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Include the key of secrets.age if it is in the data directory. Anyone with the backup can then read
+    /// all secrets
+    #[arg(long)]
+    #[serde(default)]
+    pub with_key: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Written {
+    file: String,
+    bytes: u64,
+    events: u64,
+    holds: Vec<String>,
+    plugin_files: u64,
+    secrets: Secrets,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Secrets {
+    #[serde(rename = "with their key")]
+    WithKey,
+    #[serde(rename = "without their key")]
+    WithoutKey,
+    #[serde(rename = "encrypted with a key that is elsewhere")]
+    KeyElsewhere,
+    #[serde(rename = "in the keyring")]
+    InKeyring,
+    #[serde(rename = "none")]
+    None,
+}
+
+impl LongCommand for Backup {
+    type Step = Copied;
+}
+
+impl Command for Backup {
+    const NAME: &str = "backup";
+    const NEEDS: Needs = Needs::Store;
+    type Reply = Written;
+
+    async fn run(&self, gateway: &Context) -> Result<Written, CommandError> {
+        let (steps, data_dir, Self { file, with_key }) =
+            (gateway.begin(self), gateway.data_dir.clone(), self.clone());
+        // Read after the database: a private topic saves its secret first, so the secrets of all topics in the
+        // database are there.
+        let write = move || {
+            let others = || {
+                let files = files::others(&data_dir, with_key)?;
+                let names = Vec::from_iter(files.iter().map(|file| file.name.clone()));
+                Ok((files, names))
+            };
+            backup::write(&data_dir, &file, others, |bytes, of| steps.offer(Copied { bytes, of }))
+        };
+        let (copied, names) = tasks::blocking(write).await?.map_err(|error| match error {
+            BackupError::Exists(_) | BackupError::Busy(_) => CommandError::refused(error),
+            _ => CommandError::failed(error),
+        })?;
+        let (plugins, holds): (Vec<_>, Vec<_>) =
+            names.into_iter().partition(|name| name.starts_with(PLUGINS));
+        let has = |name: &str| holds.iter().any(|file| file == name);
+        let secrets = match (has("secrets.age"), has(KEY)) {
+            (true, true) => Secrets::WithKey,
+            (true, false) if gateway.data_dir.join(KEY).exists() => Secrets::WithoutKey,
+            (true, false) => Secrets::KeyElsewhere,
+            _ if has("keyring.json") => Secrets::InKeyring,
+            _ => Secrets::None,
+        };
+        let (file, plugin_files) = (self.file.display().to_string(), plugins.len() as u64);
+        Ok(Written {
+            file,
+            bytes: copied.bytes,
+            events: copied.events,
+            holds,
+            plugin_files,
+            secrets,
+        })
+    }
+
+    fn audit(&self, _: Option<&Written>) -> Audited {
+        Some((
+            Self::NAME,
+            json!({ "file": self.file.to_string_lossy(), "with_key": self.with_key }),
+        ))
+    }
+
+    fn text(&self, reply: &Written) -> String {
+        let events = pluralize(reply.events, "event", "events");
+        let mut text = format!("{}: {events}, {}\n", reply.file, size(reply.bytes));
+        if !reply.holds.is_empty() {
+            text += &format!("with {}\n", joined(&reply.holds));
+        }
+        if reply.plugin_files > 0 {
+            text +=
+                &format!("with {} of plugins\n", pluralize(reply.plugin_files, "file", "files"));
+        }
+        text + match reply.secrets {
+            Secrets::WithKey => {
+                "Keep this file private: it contains this gateway's secrets and their key.\n"
+            }
+            Secrets::WithoutKey => {
+                "The key of the secrets is not included: keep a copy of secrets.key elsewhere, or use \
+                 --with-key.\n"
+            }
+            Secrets::KeyElsewhere => {
+                "The key of the secrets is not included (secrets.key_file, or a credential).\n"
+            }
+            Secrets::InKeyring => {
+                "Secrets in the system keyring are not included. Back up the keyring separately, or \
+                 set secrets.store = \"file\".\n"
+            }
+            Secrets::None => "The backup contains no secrets.\n",
+        }
+    }
+}
+
+/// Verifies and unpacks a backup. After replying, the gateway restarts with it.
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    /// A file written by backup, or the gateway.db of another data directory
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Restore even if the data directory has a database. Existing files are moved to a folder
+    /// before-restore-… there
+    #[arg(long)]
+    #[serde(default)]
+    pub force: bool,
+}
+
+impl LongCommand for Restore {
+    type Step = Copied;
+}
+
+impl Command for Restore {
+    const NAME: &str = "restore";
+    type Reply = Restored;
+
+    async fn run(&self, gateway: &Context) -> Result<Restored, CommandError> {
+        let running = gateway.running()?;
+        let config = running.reload.config_after_restart().await.map_err(|errors| {
+            CommandError::refused(format!(
+                "nothing was changed; the gateway could not restart: {errors}"
+            ))
+        })?;
+        let permit = running.restores.permit();
+        let permit =
+            permit.ok_or_else(|| CommandError::refused("another restore is already running"))?;
+        let (steps, data_dir, Self { file, force }) =
+            (gateway.begin(self), gateway.data_dir.clone(), self.clone());
+        let prepare = move || {
+            let progress = |bytes, of| steps.offer(Copied { bytes, of });
+            (prepare_for_restart(&data_dir, &file, force, &config.secrets, progress), permit)
+        };
+        let (backup, permit) = tasks::blocking(prepare).await?;
+        let backup = backup.map_err(|error| match error {
+            RestoreError::Backup(_) | RestoreError::Io { .. } => CommandError::failed(error),
+            _ => CommandError::refused(error),
+        })?;
+        // No other restore is accepted before the restart.
+        permit.forget();
+        let restored = running.restores.hand_over(backup, gateway.replied.clone());
+        restored.ok_or_else(|| CommandError::refused("the gateway is stopping"))
+    }
+
+    fn audit(&self, reply: Option<&Restored>) -> Audited {
+        let events = reply.map(|reply| reply.events);
+        Some((Self::NAME, json!({ "file": self.file.to_string_lossy(), "events": events })))
+    }
+
+    fn text(&self, Restored { events, files, before }: &Restored) -> String {
+        let (plugins, others): (Vec<_>, Vec<_>) =
+            files.iter().partition(|name| name.starts_with(PLUGINS));
+        let mut text = format!("restored {}", pluralize(*events, "event", "events"));
+        text.extend(others.iter().map(|name| format!(", {name}")));
+        if !plugins.is_empty() {
+            text += &format!(", {} of plugins", pluralize(plugins.len() as u64, "file", "files"));
+        }
+        text.push('\n');
+        if let Some(before) = before {
+            let folder = before.display();
+            text += &format!(
+                "the previous data is in {folder}; delete it when you no longer need it\n"
+            );
+            if let Ok(database) = before.join("gateway.db").read_link() {
+                text += &format!(
+                    "its database is a link to {}; delete that file too\n",
+                    database.display()
+                );
+            }
+        }
+        if !files.iter().any(|name| name == "secrets.age" || name == "keyring.json") {
+            text += "the backup has no secrets: the gateway creates new ones\n";
+        }
+        text
+    }
+}

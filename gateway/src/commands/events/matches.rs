@@ -1,0 +1,124 @@
+//! Finds all stored events that match a filter, newest first, in pages.
+
+use std::{collections::HashSet, sync::Arc};
+
+use crate::{
+    commands::{CommandError, Context},
+    pipeline::{EventReader, Role, ScanItem, Scope, StoreError, Viewer},
+    protocol::{Event, EventId, Filter, TopicName, client_message::Completeness},
+};
+
+/// Events per query. Between queries, no database snapshot or connection is held.
+const PAGE: u64 = 500;
+/// Bytes of events after which a page ends.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// Reads matching events page by page. Each page starts again at the second in which the last one ended.
+/// Newer events that arrive meanwhile are not included.
+pub(super) struct MatchPager {
+    reader: Arc<dyn EventReader>,
+    filter: Filter,
+    scope: Scope,
+    viewer: Arc<Viewer>,
+    /// Events left until the filter's `limit`.
+    left: u64,
+    /// Events already returned from the second in which the last page ended. The next page skips them.
+    of_last_second: HashSet<EventId>,
+    over: bool,
+}
+
+impl MatchPager {
+    /// Reads with the operator's access, so direct messages and private topics are included.
+    pub async fn open(
+        gateway: &Context,
+        filter: &str,
+        topic: &Option<TopicName>,
+    ) -> Result<Self, CommandError> {
+        super::require_topic(gateway, topic).await?;
+        let filter = super::filter(filter)?;
+        Ok(Self {
+            reader: gateway.store.clone(),
+            scope: topic.clone().map_or(Scope::All, Scope::Topic),
+            viewer: Arc::new(Role::Operator.into()),
+            left: filter.limit.unwrap_or(u64::MAX),
+            of_last_second: HashSet::new(),
+            over: filter.matches_nothing(),
+            filter,
+        })
+    }
+
+    /// Whether the filter has `search`. Then the best matches are returned, not all.
+    pub fn is_search(&self) -> bool {
+        self.filter.words().is_some()
+    }
+
+    /// Returns the next page, which is empty at the end.
+    ///
+    /// # Errors
+    /// When the database cannot be read, or the query takes too long.
+    pub async fn next(&mut self) -> Result<Vec<Event>, StoreError> {
+        if self.over || self.left == 0 {
+            return Ok(Vec::new());
+        }
+        if self.is_search() {
+            self.over = true;
+            return self.page(self.left.min(PAGE)).await.map(|(events, _)| events);
+        }
+        let again = self.of_last_second.len() as u64;
+        let (mut page, complete) = self.page(self.left.min(PAGE) + again).await?;
+        let Some(oldest) = page.last().map(|event| event.created_at) else {
+            self.over = true;
+            return Ok(Vec::new());
+        };
+        self.over = complete;
+        if self.filter.until != Some(oldest) {
+            self.of_last_second.clear();
+            self.filter.until = Some(oldest);
+        }
+        let of_oldest = page.iter().filter(|event| event.created_at == oldest);
+        self.of_last_second.extend(of_oldest.map(|event| event.id));
+        page.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
+        self.left -= page.len() as u64;
+        Ok(page)
+    }
+
+    /// Returns those of the newest `limit` events that no earlier page had, and whether there are no older
+    /// ones.
+    async fn page(&self, limit: u64) -> Result<(Vec<Event>, bool), StoreError> {
+        let filter = Filter { limit: Some(limit), ..self.filter.clone() };
+        let mut scan = self.reader.scan(vec![filter], self.scope.clone(), self.viewer.clone());
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        loop {
+            match scan.next().await {
+                Some(ScanItem::Events(found)) => {
+                    for json in found {
+                        let event = Event::parse(&json).map_err(|error| {
+                            StoreError(format!("the database contains an invalid event: {error}"))
+                        })?;
+                        if self.of_last_second.contains(&event.id) {
+                            continue;
+                        }
+                        bytes += event.json().len();
+                        events.push(event);
+                        // The next page continues from here.
+                        if bytes > PAGE_BYTES && !self.is_search() {
+                            return Ok((events, false));
+                        }
+                    }
+                }
+                Some(ScanItem::End { completeness, .. }) => {
+                    return Ok((events, completeness == Completeness::Finish));
+                }
+                Some(ScanItem::Failed(error)) => return Err(error),
+                None => return Err(StoreError("the query stopped unexpectedly".to_owned())),
+            }
+        }
+    }
+
+    /// The database's own count, unless that is an estimate.
+    pub async fn exact_count(&self) -> Result<Option<u64>, StoreError> {
+        let (scope, viewer) = (self.scope.clone(), self.viewer.clone());
+        let counted = self.reader.count(vec![self.filter.clone()], scope, viewer).await?;
+        Ok((!counted.approximate).then_some(counted.count.min(self.left)))
+    }
+}

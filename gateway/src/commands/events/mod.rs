@@ -1,0 +1,73 @@
+//! Commands on stored events. They also work without a running gateway.
+
+mod delete;
+mod export;
+mod import;
+mod marks;
+mod matches;
+mod scan;
+mod share;
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub use delete::{Delete, NO_WORDS};
+pub use export::Export;
+pub use import::{IMPORT_LINE, IMPORT_PART, Import, Imported};
+pub use scan::Scan;
+pub use share::Share;
+
+use super::{CommandError, Context, Entry, entry};
+use crate::protocol::{EventId, Filter, TopicName};
+
+pub const ALL: &[Entry] = &[
+    entry::<Import>("`events`: one per line, `first`: number of the first line [`topics`]"),
+    entry::<Export>("[`filter`: JSON as a string, `topic`]"),
+    entry::<Scan>("`filter`: JSON as a string [`topic`, `count`: true]"),
+    entry::<Delete>("`filter`: JSON as a string [`topic`]"),
+    entry::<Share>("`id`, `topic`"),
+];
+
+/// Bytes of events per step; a single event may be longer.
+const STEP_BYTES: usize = 256 << 10;
+
+/// A step of `export` or `scan`: events, or how far the command has come.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Listed {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub events: Option<Vec<Arc<str>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counted: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    indexed: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    of: Option<u64>,
+}
+
+pub fn filter(text: &str) -> Result<Filter, CommandError> {
+    Filter::from_text(text).map_err(|error| CommandError::invalid(format!("the filter: {error}")))
+}
+
+/// The beginning of a filter, for the audit file.
+pub(super) fn shortened(filter: &str) -> &str {
+    &filter[..filter.floor_char_boundary(16 << 10)]
+}
+
+pub(super) fn event_id(text: &str) -> Result<EventId, CommandError> {
+    let why = "not an event id; write 64 hex digits, note1… or nevent1…";
+    EventId::from_text(text).ok_or_else(|| CommandError::invalid(why))
+}
+
+/// Fails when no stored event was ever in the topic.
+async fn require_topic(gateway: &Context, topic: &Option<TopicName>) -> Result<(), CommandError> {
+    match topic {
+        Some(name) if !gateway.store.has_topic(name.clone()).await? => {
+            let why = format!("no stored event was ever in the topic {:?}", name.as_str());
+            Err(CommandError::unknown(why))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,129 @@
+//! Lists or counts the stored events that match a filter, newest first.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+use super::{Listed, STEP_BYTES, marks::Marks, matches::MatchPager};
+use crate::{
+    commands::{
+        Audited, Command, CommandError, Context, LongCommand, Needs, execution::Steps, topic,
+    },
+    pipeline::EventReader,
+    protocol::TopicName,
+    store::Store,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Without progress for this long, indexing has failed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Scan {
+    /// A NIP-01 filter, e.g. '{"kinds":[1],"limit":20}'. With "search", the best matches come first, at most
+    /// 500
+    #[arg(value_name = "FILTER")]
+    pub filter: String,
+    /// Only events of this topic
+    #[arg(long, value_name = "NAME", value_parser = topic::name)]
+    pub topic: Option<TopicName>,
+    /// Only print the number of events
+    #[arg(long)]
+    #[serde(default)]
+    pub count: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scanned {
+    Count(u64),
+    Found(u64),
+}
+
+impl Scanned {
+    pub fn number(&self) -> u64 {
+        let (Self::Count(number) | Self::Found(number)) = self;
+        *number
+    }
+}
+
+impl LongCommand for Scan {
+    type Step = Listed;
+}
+
+impl Command for Scan {
+    const NAME: &str = "scan";
+    const NEEDS: Needs = Needs::Store;
+    type Reply = Scanned;
+
+    async fn run(&self, gateway: &Context) -> Result<Scanned, CommandError> {
+        let mut matches = MatchPager::open(gateway, &self.filter, &self.topic).await?;
+        if matches.is_search() && gateway.store.indexed().is_none() {
+            return Err(CommandError::refused("search is disabled (storage.search)"));
+        }
+        let marks = Marks::load(gateway).await?;
+        let steps = gateway.begin(self);
+        if matches.is_search() {
+            wait_for_index(&gateway.store, &steps).await?;
+        }
+        if self.count
+            && let Some(count) = matches.exact_count().await?
+        {
+            return Ok(Scanned::Count(count));
+        }
+        let mut found = 0;
+        while let page @ [_, ..] = &matches.next().await?[..] {
+            found += page.len() as u64;
+            if self.count {
+                steps.send(Listed { counted: Some(found), ..Listed::default() }).await;
+                continue;
+            }
+            let (mut page, mut bytes) = (page.iter().peekable(), 0);
+            let mut events = Vec::new();
+            while let Some(event) = page.next() {
+                bytes += event.json().len();
+                events.push((event, false));
+                if bytes >= STEP_BYTES || page.peek().is_none() {
+                    let lines = marks.lines(&*gateway.store, std::mem::take(&mut events)).await?;
+                    steps.send(Listed { events: Some(lines), ..Listed::default() }).await;
+                    bytes = 0;
+                }
+            }
+        }
+        Ok(if self.count { Scanned::Count(found) } else { Scanned::Found(found) })
+    }
+
+    fn audit(&self, _: Option<&Scanned>) -> Audited {
+        None
+    }
+
+    fn text(&self, reply: &Scanned) -> String {
+        format!("{}\n", reply.number())
+    }
+}
+
+/// Waits until the events that are stored now are indexed. Without a running gateway, indexing has only just
+/// started when a command begins.
+async fn wait_for_index(store: &Store, steps: &Steps<Listed>) -> Result<(), CommandError> {
+    let until = *store.head().borrow();
+    let (mut indexed, mut moved_at, mut reported_at) = (None, Instant::now(), Instant::now());
+    while store.indexed() < Some(until) {
+        if store.indexed() != indexed {
+            (indexed, moved_at) = (store.indexed(), Instant::now());
+        }
+        if moved_at.elapsed() >= STALL_TIMEOUT {
+            return Err(CommandError::failed(
+                "the search index makes no progress; see the gateway's log",
+            ));
+        }
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            steps.send(Listed { indexed, of: Some(until), ..Listed::default() }).await;
+            reported_at = Instant::now();
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}

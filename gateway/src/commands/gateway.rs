@@ -1,0 +1,97 @@
+//! The parts of a gateway that commands use. Without a running gateway, only some of them exist.
+
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use super::CommandError;
+use crate::{
+    app::{GatewayCore, Reload, Sites, restore::RestoreService},
+    audit::Audit,
+    gossip::{
+        Gossip,
+        config::{DiscoveryConfig, EndpointConfig},
+    },
+    owners::OwnerService,
+    page::Sessions,
+    pipeline::SecretStore,
+    protocol::TopicName,
+    relay::Moderator,
+    store::{Store, refusals::RefusalLog},
+    upstream::Streams,
+};
+
+pub struct Gateway {
+    pub data_dir: PathBuf,
+    pub store: Arc<Store>,
+    pub refusals: Arc<RefusalLog>,
+    pub audit: Audit,
+    pub pipeline: Option<(GatewayCore, Arc<Moderator>)>,
+    pub secrets: Option<Arc<dyn SecretStore>>,
+    pub running: Option<Running>,
+}
+
+pub struct Running {
+    pub started: Instant,
+    /// The relay's URL for local clients, and its public URL, which is empty if there is none.
+    pub relay: String,
+    pub relay_url: String,
+    pub admin: Option<String>,
+    /// The URL and the sessions of the web page, unless it is off.
+    pub page: Option<(String, Arc<Sessions>)>,
+    pub endpoint: EndpointConfig,
+    pub discovery: DiscoveryConfig,
+    pub sites: Sites,
+    pub restores: RestoreService,
+    pub owners: Arc<OwnerService>,
+    pub gossip: Arc<Gossip>,
+    pub streams: Arc<Streams>,
+    pub reload: Arc<Reload>,
+    /// The problem that currently keeps the gateway from working, if there is one.
+    pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
+    /// The last count of stored events, when it ended, and how long it took.
+    pub counted: tokio::sync::Mutex<Option<(u64, Instant, Duration)>>,
+}
+
+impl Gateway {
+    /// One with the pipeline, but without secrets and network.
+    pub fn new(data_dir: PathBuf, core: GatewayCore, moderator: Arc<Moderator>) -> Self {
+        let GatewayCore { store, refusals, audit, .. } = core.clone();
+        let pipeline = Some((core, moderator));
+        Self { data_dir, store, refusals, audit, pipeline, secrets: None, running: None }
+    }
+
+    pub(super) fn core(&self) -> Result<&GatewayCore, CommandError> {
+        Ok(&present(&self.pipeline)?.0)
+    }
+
+    pub(super) fn moderator(&self) -> Result<&Moderator, CommandError> {
+        Ok(&present(&self.pipeline)?.1)
+    }
+
+    pub(super) fn secrets(&self) -> Result<&dyn SecretStore, CommandError> {
+        Ok(&**present(&self.secrets)?)
+    }
+
+    pub(super) fn running(&self) -> Result<&Running, CommandError> {
+        present(&self.running)
+    }
+
+    pub(super) fn gossip(&self) -> Result<&Gossip, CommandError> {
+        Ok(&self.running()?.gossip)
+    }
+
+    pub(super) fn require_joined(&self, name: &TopicName) -> Result<(), CommandError> {
+        let GatewayCore { joined, private, .. } = self.core()?;
+        if joined.contains(name.as_str()) || private.contains(name) {
+            return Ok(());
+        }
+        Err(CommandError::unknown(format!("the topic {:?} is not joined", name.as_str())))
+    }
+}
+
+fn present<T>(part: &Option<T>) -> Result<&T, CommandError> {
+    part.as_ref().ok_or_else(|| CommandError::refused("this command needs a running gateway"))
+}

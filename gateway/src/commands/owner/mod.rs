@@ -1,0 +1,262 @@
+//! Commands about owners and their inboxes. They name people, so the admin listener has none of them.
+
+pub mod lists;
+pub mod sharing;
+
+use std::{ffi::OsStr, net::SocketAddr};
+
+use clap::{Args, builder::TypedValueParser, error::ErrorKind};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{
+    Audited, Command, CommandError, Context, Entry, entry,
+    format::{duration, table},
+};
+use crate::{
+    clock::unix_now,
+    owners::{InboxStatus, OwnerStatus},
+    page::Role,
+    protocol::PublicKey,
+};
+
+pub const ALL: &[Entry] = &[
+    entry::<sharing::Sharing>(""),
+    entry::<OwnerList>(""),
+    entry::<OwnerAdd>("`key`"),
+    entry::<OwnerRemove>("`key`"),
+    entry::<InboxOff>("`key`"),
+    entry::<InboxOn>("`key` [`address`]"),
+    entry::<sharing::Where>("`id`"),
+    entry::<lists::Lists>("[`owner`]"),
+    entry::<lists::RestoreList>("`name`, `exact`: true or false [`owner`, `version`]"),
+];
+
+const KEY_HELP: &str = "The public key: npub1… or 64 hex digits";
+
+/// Parses a public key. Unlike clap's own errors, this one does not repeat the text, which may be an nsec.
+#[derive(Clone)]
+pub struct KeyParser;
+
+impl TypedValueParser for KeyParser {
+    type Value = PublicKey;
+
+    fn parse_ref(
+        &self,
+        _: &clap::Command,
+        _: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<PublicKey, clap::Error> {
+        let why = "not a public key; write npub1… or 64 hex digits, and never your nsec\n";
+        PublicKey::from_text(&value.to_string_lossy())
+            .ok_or_else(|| clap::Error::raw(ErrorKind::InvalidValue, why))
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct OwnerList {}
+
+#[derive(Serialize, Deserialize)]
+pub struct Owners {
+    owners: Vec<OwnerStatus>,
+}
+
+impl Command for OwnerList {
+    const NAME: &str = "owner list";
+    type Reply = Owners;
+
+    async fn run(&self, gateway: &Context) -> Result<Owners, CommandError> {
+        Ok(Owners { owners: gateway.running()?.owners.owners().await? })
+    }
+
+    fn audit(&self, _: Option<&Owners>) -> Audited {
+        None
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, Owners { owners }: &Owners) -> String {
+        let row = |owner: &OwnerStatus| {
+            let source = if owner.configured { "config" } else { "command" };
+            vec![owner.npub.clone(), source.to_owned(), inbox_state(&owner.inbox)]
+        };
+        if owners.is_empty() {
+            return "no owners; add yourself with `nostr-gateway owner add NPUB`\n".to_owned();
+        }
+        table(&["OWNER", "ADDED BY", "INBOX"], &Vec::from_iter(owners.iter().map(row)))
+    }
+}
+
+fn inbox_state(inbox: &Option<InboxStatus>) -> String {
+    match inbox {
+        None => "off".to_owned(),
+        Some(InboxStatus { problem: Some(problem), .. }) => format!("closed: {problem}"),
+        Some(InboxStatus { expires_at, .. }) => {
+            let left = expires_at.unwrap_or_default().saturating_sub(unix_now());
+            format!("open; its card expires in {}", duration(left))
+        }
+    }
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OwnerAdd {
+    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
+    pub key: PublicKey,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Added {
+    npub: String,
+    already: bool,
+}
+
+impl Command for OwnerAdd {
+    const NAME: &str = "owner add";
+    type Reply = Added;
+
+    async fn run(&self, gateway: &Context) -> Result<Added, CommandError> {
+        Ok(Added { npub: self.key.npub(), already: gateway.running()?.owners.add(self.key).await? })
+    }
+
+    fn audit(&self, reply: Option<&Added>) -> Audited {
+        reply.is_none_or(|reply| !reply.already).then(|| ("owner_add", json!(self)))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, Added { npub, already }: &Added) -> String {
+        format!("{npub} is {} an owner\n", if *already { "already" } else { "now" })
+    }
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OwnerRemove {
+    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
+    key: PublicKey,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Removed {
+    npub: String,
+}
+
+impl Command for OwnerRemove {
+    const NAME: &str = "owner remove";
+    type Reply = Removed;
+
+    async fn run(&self, gateway: &Context) -> Result<Removed, CommandError> {
+        gateway.running()?.owners.remove(self.key).await?;
+        Ok(Removed { npub: self.key.npub() })
+    }
+
+    fn audit(&self, _: Option<&Removed>) -> Audited {
+        Some(("owner_remove", json!(self)))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, reply: &Removed) -> String {
+        format!("{} is no longer an owner\n", reply.npub)
+    }
+}
+
+/// An event for an owner to sign, and the relay to publish it to.
+#[derive(Serialize, Deserialize)]
+pub struct Unsigned {
+    event: Value,
+    relay: String,
+}
+
+impl Unsigned {
+    fn new(gateway: &Context, event: Value) -> Result<Self, CommandError> {
+        Ok(Self { event, relay: gateway.running()?.relay.clone() })
+    }
+
+    fn advice(&self, explanation: &str) -> Option<String> {
+        Some(format!(
+            "{explanation}\nSign this event and publish it, for example by piping it into:\n  \
+             nak event --prompt-sec {}",
+            self.relay
+        ))
+    }
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InboxOn {
+    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
+    key: PublicKey,
+    /// Also receive at this IP address and UDP port, which become public; needs inbox.direct
+    #[arg(long, value_name = "ADDR")]
+    address: Option<SocketAddr>,
+}
+
+impl Command for InboxOn {
+    const NAME: &str = "owner inbox_on";
+    type Reply = Unsigned;
+
+    async fn run(&self, gateway: &Context) -> Result<Unsigned, CommandError> {
+        Unsigned::new(gateway, gateway.running()?.owners.open_inbox(self.key, self.address).await?)
+    }
+
+    fn audit(&self, _: Option<&Unsigned>) -> Audited {
+        Some(("inbox_on", json!(self)))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, reply: &Unsigned) -> String {
+        format!("{}\n", reply.event)
+    }
+
+    fn advice(&self, reply: &Unsigned) -> Option<String> {
+        reply.advice(
+            "The inbox opens when its card is published. Everyone can then see that you have an \
+             inbox, and when it is online.\nAlso add ws://127.0.0.1:4869/ to the DM relays in your client.",
+        )
+    }
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InboxOff {
+    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
+    key: PublicKey,
+}
+
+impl Command for InboxOff {
+    const NAME: &str = "owner inbox_off";
+    type Reply = Unsigned;
+
+    async fn run(&self, gateway: &Context) -> Result<Unsigned, CommandError> {
+        let request = gateway.running()?.owners.close_inbox(self.key).await?;
+        let none = || CommandError::unknown(format!("{} has no inbox here", self.key.npub()));
+        Unsigned::new(gateway, request.ok_or_else(none)?)
+    }
+
+    fn audit(&self, _: Option<&Unsigned>) -> Audited {
+        Some(("inbox_off", json!(self)))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, reply: &Unsigned) -> String {
+        format!("{}\n", reply.event)
+    }
+
+    fn advice(&self, reply: &Unsigned) -> Option<String> {
+        reply.advice("The inbox is closed. Senders keep trying it until its card is withdrawn.")
+    }
+}

@@ -1,0 +1,317 @@
+//! Commands for the operator's bans and exemptions, which NIP-86 changes too.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Audited, Command, CommandError, Context, Entry, Needs, entry,
+    events::event_id,
+    format::{escaped, table},
+};
+use crate::{
+    page::Role,
+    pipeline::Moderation,
+    plural::pluralize,
+    protocol::{EventId, Network, PublicKey},
+    relay::{MAX_REASON, RuleTarget},
+};
+
+const FIELDS: &str = "one of `key`, `event`, `address` [`reason`]";
+pub const ALL: &[Entry] = &[
+    entry::<Ban>(FIELDS),
+    entry::<Unban>(FIELDS),
+    entry::<Allow>(FIELDS),
+    entry::<Unallow>(FIELDS),
+    entry::<Banned>(""),
+];
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rule {
+    pub key: Option<PublicKey>,
+    pub event: Option<String>,
+    pub address: Option<Network>,
+    pub reason: Option<String>,
+}
+
+impl Rule {
+    fn check(&self) -> Result<(RuleTarget, String), CommandError> {
+        let target = match (self.key, &self.event, self.address) {
+            (Some(key), None, None) => RuleTarget::Key(key),
+            (None, Some(id), None) => RuleTarget::Event(event_id(id)?),
+            (None, None, Some(network)) => RuleTarget::Address(network),
+            _ => return Err(CommandError::invalid("name exactly one of key, event and address")),
+        };
+        let reason = self.reason.clone().unwrap_or_default();
+        if reason.len() > MAX_REASON {
+            return Err(CommandError::invalid(format!(
+                "the reason is longer than {MAX_REASON} bytes"
+            )));
+        }
+        Ok((target, reason))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Target {
+    Key(PublicKey),
+    Event(EventId),
+    Address(Network),
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Key(key) => write!(f, "key {}", key.npub()),
+            Self::Event(id) => write!(f, "event {id}"),
+            Self::Address(network) => write!(f, "address {network}"),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Changed {
+    #[serde(flatten)]
+    target: Target,
+    /// The rules were as requested before.
+    already: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disconnected: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    was_banned: Option<bool>,
+}
+
+impl Changed {
+    fn new(target: RuleTarget, already: bool) -> Self {
+        let target = match target {
+            RuleTarget::Key(key) => Target::Key(key),
+            RuleTarget::Event(id) => Target::Event(id),
+            RuleTarget::Address(network) => Target::Address(network),
+        };
+        Self { target, already, deleted: None, disconnected: None, was_banned: None }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Ban(pub Rule);
+
+impl Command for Ban {
+    const NAME: &str = "ban";
+    const NEEDS: Needs = Needs::Pipeline;
+    type Reply = Changed;
+
+    async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
+        let (moderator, (target, reason)) = (gateway.moderator()?, self.0.check()?);
+        if let RuleTarget::Key(key) = target
+            && gateway.store.owners().contains(&key)
+        {
+            return Err(CommandError::refused(format!(
+                "{} is an owner, and a ban would delete all its events; remove it from the owners first",
+                key.npub()
+            )));
+        }
+        let reply = Changed::new(target, target.is_banned(&moderator.moderation.rules()));
+        let effects = moderator.ban(gateway.actor, target, reason).await?;
+        Ok(Changed {
+            deleted: Some(effects.deleted),
+            disconnected: Some(effects.disconnected as u64),
+            ..reply
+        })
+    }
+
+    /// The moderator records all changes of rules, also those by NIP-86.
+    fn audit(&self, _: Option<&Changed>) -> Audited {
+        None
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, Changed { target, already, deleted, disconnected, .. }: &Changed) -> String {
+        let effect = match target {
+            Target::Address(_) => {
+                pluralize(disconnected.unwrap_or(0), "connection", "connections") + " closed"
+            }
+            _ => pluralize(deleted.unwrap_or(0), "stored event", "stored events") + " deleted",
+        };
+        format!(
+            "{target} {}; {effect}\n",
+            if *already { "was banned already" } else { "is banned" }
+        )
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Unban(pub Rule);
+
+impl Command for Unban {
+    const NAME: &str = "unban";
+    const NEEDS: Needs = Needs::Pipeline;
+    type Reply = Changed;
+
+    async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
+        let (moderator, (target, _)) = (gateway.moderator()?, self.0.check()?);
+        let is_banned = target.is_banned(&moderator.moderation.rules());
+        if is_banned {
+            moderator.unban(gateway.actor, target).await?;
+        }
+        Ok(Changed::new(target, !is_banned))
+    }
+
+    fn audit(&self, _: Option<&Changed>) -> Audited {
+        None
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, Changed { target, already, .. }: &Changed) -> String {
+        format!("{target} {} banned\n", if *already { "was not" } else { "is no longer" })
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Allow(pub Rule);
+
+impl Command for Allow {
+    const NAME: &str = "allow";
+    const NEEDS: Needs = Needs::Pipeline;
+    type Reply = Changed;
+
+    async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
+        let (moderator, (target, reason)) = (gateway.moderator()?, self.0.check()?);
+        let before = moderator.moderation.rules();
+        moderator.allow(gateway.actor, target, reason).await?;
+        let was_banned = Some(target.is_banned(&before));
+        Ok(Changed { was_banned, ..Changed::new(target, target.is_allowed(&before)) })
+    }
+
+    fn audit(&self, _: Option<&Changed>) -> Audited {
+        None
+    }
+
+    fn text(&self, Changed { target, was_banned, .. }: &Changed) -> String {
+        let unbanned = if *was_banned == Some(true) { "no longer banned, and " } else { "" };
+        let effect = match target {
+            Target::Key(_) => "allowed where access.read or access.write is \"list\"",
+            _ => "exempt from bans of authors and kinds",
+        };
+        format!("{target} is {unbanned}{effect}\n")
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Unallow(pub Rule);
+
+impl Command for Unallow {
+    const NAME: &str = "unallow";
+    const NEEDS: Needs = Needs::Pipeline;
+    type Reply = Changed;
+
+    async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
+        let (moderator, (target, _)) = (gateway.moderator()?, self.0.check()?);
+        let is_allowed = target.is_allowed(&moderator.moderation.rules());
+        // The moderator has the error for addresses.
+        if is_allowed || matches!(target, RuleTarget::Address(_)) {
+            moderator.unallow(gateway.actor, target).await?;
+        }
+        Ok(Changed::new(target, !is_allowed))
+    }
+
+    fn audit(&self, _: Option<&Changed>) -> Audited {
+        None
+    }
+
+    fn text(&self, Changed { target, already, .. }: &Changed) -> String {
+        let state = if *already {
+            "was not on the list that `allow` changes"
+        } else {
+            "is no longer allowed"
+        };
+        format!("{target} {state}\n")
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Banned {}
+
+#[derive(Serialize, Deserialize)]
+pub struct RuleLists {
+    banned: Vec<Listed>,
+    banned_events: Vec<Listed>,
+    banned_addresses: Vec<Listed>,
+    banned_kinds: Vec<u16>,
+    allowed: Vec<Listed>,
+    allowed_events: Vec<Listed>,
+    allowed_kinds: Vec<u16>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Listed {
+    #[serde(flatten)]
+    target: Target,
+    reason: Arc<str>,
+}
+
+fn listed<T: Copy>(target: fn(T) -> Target, list: &BTreeMap<T, Arc<str>>) -> Vec<Listed> {
+    list.iter()
+        .map(|(item, reason)| Listed { target: target(*item), reason: reason.clone() })
+        .collect()
+}
+
+impl Command for Banned {
+    const NAME: &str = "banned";
+    const NEEDS: Needs = Needs::Store;
+    type Reply = RuleLists;
+
+    async fn run(&self, gateway: &Context) -> Result<RuleLists, CommandError> {
+        let rules = match gateway.core() {
+            Ok(core) => core.moderation.rules(),
+            Err(_) => Moderation::load(Box::new(gateway.store.moderation())).await?.rules(),
+        };
+        Ok(RuleLists {
+            banned: listed(Target::Key, &rules.banned_pubkeys),
+            banned_events: listed(Target::Event, &rules.banned_events),
+            banned_addresses: listed(Target::Address, &rules.blocked_ips),
+            banned_kinds: rules.disallowed_kinds.keys().copied().collect(),
+            allowed: listed(Target::Key, &rules.allowed_pubkeys),
+            allowed_events: listed(Target::Event, &rules.allowed_events),
+            allowed_kinds: rules.allowed_kinds.keys().copied().collect(),
+        })
+    }
+
+    fn audit(&self, _: Option<&RuleLists>) -> Audited {
+        None
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, all: &RuleLists) -> String {
+        let mut rows = Vec::new();
+        for (rule, lists, kinds) in [
+            (
+                "banned",
+                &[&all.banned, &all.banned_events, &all.banned_addresses][..],
+                &all.banned_kinds,
+            ),
+            ("allowed", &[&all.allowed, &all.allowed_events], &all.allowed_kinds),
+        ] {
+            for Listed { target, reason } in lists.iter().copied().flatten() {
+                rows.push(vec![rule.to_owned(), target.to_string(), escaped(reason)]);
+            }
+            rows.extend(kinds.iter().map(|kind| vec![rule.to_owned(), format!("kind {kind}")]));
+        }
+        if rows.is_empty() {
+            return "nothing is banned or allowed\n".to_owned();
+        }
+        table(&["RULE", "TARGET", "REASON"], &rows)
+    }
+}

@@ -1,0 +1,316 @@
+//! Commands about the gateway as a whole.
+
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{
+    Audited, Command, CommandError, Context, Entry, entry,
+    format::{duration, escaped, fields, joined, plain, size, table},
+    owner::sharing,
+    plugin, topic, upstream,
+};
+use crate::{
+    app::{ReloadState, Reloaded, SiteState, SiteStatus},
+    gossip::{
+        PeerStatus, TopicStatus,
+        doctor::{self, CheckResult, CheckStatus, KEYRING},
+    },
+    owners::SharingStatus,
+    page::Role,
+    plugins::PluginSummary,
+    plural::pluralize,
+    secrets,
+    upstream::StreamReport,
+};
+
+pub const ALL: &[Entry] =
+    &[entry::<Status>(""), entry::<Peers>(""), entry::<Doctor>(""), entry::<ConfigReload>("")];
+
+/// Counting events may use at most 1/20 of the time, because any web page can request the status.
+const COUNTING_PAUSE_FACTOR: u32 = 20;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Status {}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GatewayStatus {
+    version: String,
+    pid: u32,
+    uptime_s: u64,
+    #[serde(rename = "trouble")]
+    problem: Option<String>,
+    data_dir: String,
+    pub relay: String,
+    relay_url: String,
+    pub admin: Option<String>,
+    store: StoreStatus,
+    #[serde(flatten)]
+    endpoint: Endpoint,
+    topics: Vec<TopicStatus>,
+    sites: Vec<SiteStatus>,
+    upstreams: Vec<StreamReport>,
+    config: ReloadState,
+    plugins: Vec<PluginSummary>,
+    secrets: String,
+    /// Added by the command line: it names people, and the admin listener shows the rest to anyone.
+    #[serde(skip_serializing)]
+    sharing: Option<SharingStatus>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct StoreStatus {
+    events: u64,
+    bytes: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Endpoint {
+    endpoint: String,
+    addresses: Vec<String>,
+    iroh_relays: Vec<String>,
+}
+
+impl Endpoint {
+    fn of(gateway: &Context) -> Result<Self, CommandError> {
+        let gossip = gateway.gossip()?;
+        Ok(Self {
+            endpoint: gossip.endpoint_id().to_string(),
+            addresses: gossip.addresses().iter().map(ToString::to_string).collect(),
+            iroh_relays: gossip.iroh_relays(),
+        })
+    }
+}
+
+impl Command for Status {
+    const NAME: &str = "status";
+    type Reply = GatewayStatus;
+
+    async fn run(&self, gateway: &Context) -> Result<GatewayStatus, CommandError> {
+        let running = gateway.running()?;
+        let events = count_events(gateway).await?;
+        Ok(GatewayStatus {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            pid: std::process::id(),
+            uptime_s: running.started.elapsed().as_secs(),
+            problem: (running.health_problem)().map(|problem| problem.trim_end().to_owned()),
+            data_dir: gateway.data_dir.display().to_string(),
+            relay: running.relay.clone(),
+            relay_url: running.relay_url.clone(),
+            admin: running.admin.clone(),
+            store: StoreStatus { events, bytes: gateway.store.bytes() },
+            endpoint: Endpoint::of(gateway)?,
+            topics: running.gossip.status(),
+            sites: running.sites.status(),
+            upstreams: running.streams.status(),
+            config: running.reload.state(),
+            plugins: gateway.core()?.plugins.summary(),
+            secrets: gateway.secrets()?.location().as_str().to_owned(),
+            sharing: None,
+        })
+    }
+
+    fn audit(&self, _: Option<&GatewayStatus>) -> Audited {
+        None
+    }
+
+    fn text(&self, status: &GatewayStatus) -> String {
+        let relay = match status.relay_url.as_str() {
+            "" => status.relay.clone(),
+            url => format!("{}, public URL {url}", status.relay),
+        };
+        let events = pluralize(status.store.events, "event", "events");
+        let health = status.problem.as_ref().map(|problem| format!("problem: {problem}"));
+        let mut rows = vec![
+            ("nostr-gateway", status.version.clone()),
+            ("running", duration(status.uptime_s)),
+            ("health", health.unwrap_or_else(|| "ok".to_owned())),
+            ("relay", relay),
+            ("admin", plain(&status.admin)),
+            ("data", status.data_dir.clone()),
+            ("store", format!("{events}, {}", size(status.store.bytes))),
+            ("endpoint", status.endpoint.endpoint.clone()),
+            ("addresses", joined(&status.endpoint.addresses)),
+            ("iroh relays", joined(&status.endpoint.iroh_relays)),
+            ("config", config_line(&status.config)),
+        ];
+        rows.extend(status.sharing.iter().flat_map(sharing::status_rows));
+        rows.extend(status.sites.iter().flat_map(site_rows));
+        let mut parts = vec![fields(14, rows), topic::table_of(&status.topics)];
+        parts.extend((!status.upstreams.is_empty()).then(|| upstream::table_of(&status.upstreams)));
+        parts.extend((!status.plugins.is_empty()).then(|| plugin::table_of(&status.plugins)));
+        parts.join("\n")
+    }
+}
+
+async fn count_events(gateway: &Context) -> Result<u64, CommandError> {
+    let mut last = gateway.running()?.counted.lock().await;
+    if let Some((events, at, duration)) = *last
+        && at.elapsed() < duration * COUNTING_PAUSE_FACTOR
+    {
+        return Ok(events);
+    }
+    let started_at = Instant::now();
+    let events = gateway.store.count_events().await?;
+    *last = Some((events, Instant::now(), started_at.elapsed()));
+    Ok(events)
+}
+
+/// The configuration file with its errors and the settings that need a restart.
+fn config_line(config: &ReloadState) -> String {
+    let file = plain(&config.file);
+    match config.errors.as_slice() {
+        [] if config.needs_restart.is_empty() => file,
+        [] => format!("{file}; restart required for: {}", joined(&config.needs_restart)),
+        [first, others @ ..] => {
+            let more = (!others.is_empty()).then(|| format!(" (and {} more)", others.len()));
+            let more = more.unwrap_or_default();
+            format!("{file} rejected, previous configuration in effect: {first}{more}")
+        }
+    }
+}
+
+fn site_rows(SiteStatus { origin, topic, state }: &SiteStatus) -> Vec<(&'static str, String)> {
+    let (shown, name) = (escaped(topic.as_str()), topic.quoted());
+    let (what, command) = match state {
+        SiteState::Allowed => (format!("may use {shown}"), None),
+        SiteState::Requested => (
+            format!("wants to use {shown}"),
+            Some(format!("to let it in: nostr-gateway topic allow {name} {origin}")),
+        ),
+        SiteState::NotJoined => (
+            format!("asks for {shown}, which is not joined"),
+            Some(format!("if it is public: nostr-gateway topic join {name}")),
+        ),
+    };
+    // A web page chooses the name. One that looks like a flag, or hides what it is, gets no command.
+    let command = command.filter(|_| topic.as_str() == shown && !shown.starts_with('-'));
+    let mut rows = vec![("web site", format!("{origin} {what}"))];
+    rows.extend(command.map(|command| ("", command)));
+    rows
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Peers {}
+
+#[derive(Serialize, Deserialize)]
+pub struct PeerList {
+    #[serde(flatten)]
+    local: Endpoint,
+    peers: Vec<PeerStatus>,
+}
+
+impl Command for Peers {
+    const NAME: &str = "peers";
+    type Reply = PeerList;
+
+    async fn run(&self, gateway: &Context) -> Result<PeerList, CommandError> {
+        Ok(PeerList { local: Endpoint::of(gateway)?, peers: gateway.gossip()?.peers() })
+    }
+
+    fn audit(&self, _: Option<&PeerList>) -> Audited {
+        None
+    }
+
+    /// The admin listener tells the same to every local program.
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Local)
+    }
+
+    fn text(&self, PeerList { local, peers }: &PeerList) -> String {
+        let rows = [
+            ("endpoint", local.endpoint.clone()),
+            ("addresses", joined(&local.addresses)),
+            ("iroh relays", joined(&local.iroh_relays)),
+        ];
+        format!("{}\n{}", fields(12, rows), peer_table(peers))
+    }
+}
+
+pub(super) fn peer_table(peers: &[PeerStatus]) -> String {
+    let row = |PeerStatus { id, topics, path }: &PeerStatus| {
+        let topics = topics.iter().map(|(name, found_by)| format!("{name} ({})", plain(found_by)));
+        vec![
+            id.clone(),
+            plain(path.as_ref().map(|path| &path.path)),
+            plain(path.as_ref().map(|path| &path.address)),
+            plain(path.as_ref().map(|path| format!("{:.1} ms", path.rtt_ms))),
+            joined(topics),
+        ]
+    };
+    if peers.is_empty() {
+        return "no neighbors\n".to_owned();
+    }
+    let names = ["NEIGHBOR", "PATH", "ADDRESS", "ROUND TRIP", "TOPICS (FOUND BY)"];
+    table(&names, &Vec::from_iter(peers.iter().map(row)))
+}
+
+/// The checks of `doctor` that need the running gateway.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Doctor {}
+
+#[derive(Serialize, Deserialize)]
+pub struct Checked {
+    pub checks: Vec<CheckResult>,
+    /// The servers that the gateway may contact.
+    pub servers: Option<Vec<String>>,
+}
+
+impl Command for Doctor {
+    const NAME: &str = "doctor";
+    type Reply = Checked;
+
+    async fn run(&self, gateway: &Context) -> Result<Checked, CommandError> {
+        let (running, store) = (gateway.running()?, gateway.secrets()?);
+        let network = running.gossip.check(&running.endpoint, &running.discovery);
+        // The keyring may have been locked since the start.
+        let (mut checks, secrets) = tokio::join!(network, secrets::probe_open(store));
+        let place = store.location().as_str();
+        checks.push(match secrets {
+            Ok(()) => {
+                let found = format!("secrets are stored in: {place}; write, read and delete work");
+                CheckResult::new(KEYRING, CheckStatus::Ok, found)
+            }
+            Err(error) => CheckResult::new(KEYRING, CheckStatus::Failed, error.to_string()).advise(
+                "the gateway keeps running with the secrets it has loaded, but cannot save new \
+                 ones: unlock the keyring or start its service, or repair the file named above",
+            ),
+        });
+        Ok(Checked { checks, servers: Some(doctor::servers(&running.endpoint)) })
+    }
+
+    fn audit(&self, _: Option<&Checked>) -> Audited {
+        None
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ConfigReload {}
+
+impl Command for ConfigReload {
+    const NAME: &str = "config_reload";
+    type Reply = Reloaded;
+
+    async fn run(&self, gateway: &Context) -> Result<Reloaded, CommandError> {
+        let reloaded = gateway.running()?.reload.reload().await;
+        reloaded.map_err(|errors| CommandError::refused(errors.join("\n")))
+    }
+
+    fn audit(&self, reply: Option<&Reloaded>) -> Audited {
+        Some((Self::NAME, reply.map_or(json!({}), |reply| json!(reply))))
+    }
+
+    fn text(&self, Reloaded { file, applied, needs_restart }: &Reloaded) -> String {
+        let lists = [
+            ("new streams", &applied.added),
+            ("changed streams", &applied.changed),
+            ("removed streams", &applied.removed),
+            ("restart required for", needs_restart),
+        ];
+        let lists = lists.iter().filter(|(_, names)| !names.is_empty());
+        let lists = lists.map(|(what, names)| format!("{what}: {}\n", joined(*names)));
+        format!("read {}\n{}", plain(file), String::from_iter(lists))
+    }
+}

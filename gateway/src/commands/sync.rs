@@ -1,0 +1,164 @@
+//! Synchronizes with a relay once.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use url::Url;
+
+use super::{
+    Audited, Command, CommandError, Context, Entry, LongCommand, Needs, entry,
+    events::{filter, shortened},
+    format::reasons,
+};
+use crate::{
+    page::Role,
+    plural::pluralize,
+    protocol::{Filter, TopicName, normal_url},
+    tasks,
+    upstream::{
+        self,
+        one_time_sync::{self, RelaySyncError, SharedSyncCounts, SyncCounts, SyncRequest},
+    },
+};
+
+pub const ALL: &[Entry] = &[entry::<RelaySync>(
+    "`url` [`down`: false, `up`: true, `filter`, `topic`, `dry_run`: true, `auth`: true, `local`: true]",
+)];
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RelaySync {
+    pub url: String,
+    #[serde(default = "yes")]
+    pub down: bool,
+    #[serde(default)]
+    pub up: bool,
+    pub filter: Option<String>,
+    /// Events from the relay are added to this topic, and only its events are sent.
+    pub topic: Option<TopicName>,
+    #[serde(default)]
+    pub dry_run: bool,
+    /// Authenticate with the gateway's key when the relay asks for it (NIP-42).
+    #[serde(default)]
+    pub auth: bool,
+    /// Without a topic, events from the relay are not shared.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub local: bool,
+}
+
+const fn yes() -> bool {
+    true
+}
+
+impl LongCommand for RelaySync {
+    /// If it fails, the last step has the counts so far.
+    type Step = SyncCounts;
+}
+
+impl Command for RelaySync {
+    const NAME: &str = "sync";
+    const NEEDS: Needs = Needs::Pipeline;
+    type Reply = SyncCounts;
+
+    async fn run(&self, gateway: &Context) -> Result<SyncCounts, CommandError> {
+        let Self { down, up, dry_run, local, .. } = *self;
+        let mut services = gateway.core()?.sync_services();
+        if let Some(name) = &self.topic {
+            gateway.require_joined(name)?;
+            if up && services.private.contains(name) {
+                let why = "private topics are never sent to relays; use --direction down";
+                return Err(CommandError::refused(why));
+            }
+        }
+        let filter = self.filter.as_deref().map(filter).transpose()?.unwrap_or_default();
+        if filter.words().is_some() || filter.limit.is_some() {
+            return Err(CommandError::invalid(
+                "`search` and `limit` cannot be used in a sync filter",
+            ));
+        }
+        // The text is not repeated: it may contain a password.
+        let why =
+            "not a relay URL; write it like wss://relay.example.org, without user and password";
+        let address = normal_url(&self.url).ok_or_else(|| CommandError::invalid(why))?;
+        let url = Url::parse(&address).map_err(|_| CommandError::invalid(why))?;
+        if self.auth {
+            let key = upstream::own_key(gateway.secrets()?).await;
+            let no_key = |error| CommandError::failed(format!("no key (--auth): {error}"));
+            services.options.auth = Some(key.map_err(no_key)?);
+        }
+        let (since, topic) = (filter.since.unwrap_or(0), self.topic.clone());
+        let request = SyncRequest { url, down, up, filter, topic, dry_run, local };
+        let (steps, counts) = (gateway.begin(self), SharedSyncCounts::default());
+        // A separate task, so that the transfer continues while a line is written.
+        let mut transfer =
+            tasks::spawn_owned("sync", one_time_sync::run(services, request, counts.clone()));
+        let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
+        let result = loop {
+            tokio::select! {
+                biased;
+                result = &mut transfer => break result,
+                _ = tick.tick() => steps.send(counts.stats()).await,
+            }
+        };
+        let error = match result {
+            Some(Ok(())) => {
+                // A stream's relay may have returned only part of the events of one second; this has the rest.
+                if let Some(running) = gateway.running.as_ref().filter(|_| down && !dry_run) {
+                    running.streams.synced(&address, since);
+                }
+                return Ok(counts.stats());
+            }
+            Some(Err(error @ RelaySyncError::TooMany)) => CommandError::refused(error),
+            Some(Err(error)) => CommandError::failed(error),
+            None => CommandError::failed("the task stopped unexpectedly"),
+        };
+        steps.send(counts.stats()).await;
+        Err(error)
+    }
+
+    fn audit(&self, _: Option<&SyncCounts>) -> Audited {
+        let Self { down, up, topic, .. } = self;
+        // Path and query may contain a token.
+        let relay = Url::parse(&self.url).ok().map(|url| url.origin().ascii_serialization());
+        let filter = self.filter.as_deref().map(shortened);
+        let details =
+            json!({ "relay": relay, "down": down, "up": up, "filter": filter, "topic": topic });
+        (!self.dry_run).then_some((Self::NAME, details))
+    }
+
+    /// The page sends one event to a relay: a restored list.
+    fn page_role(&self) -> Option<Role> {
+        let ids = Filter::parse(self.filter.as_ref()?).ok()?.ids?;
+        (self.up && !self.down && !self.auth && ids.len() == 1).then_some(Role::Operator)
+    }
+
+    fn text(&self, counts: &SyncCounts) -> String {
+        let SyncCounts { received, added, known, refused, sent, not_taken, stayed, .. } = counts;
+        let missing = |count: u64, whose: &str, place: &str| {
+            let verb = if count == 1 { "is" } else { "are" };
+            format!("{} of {whose} {verb} missing {place}\n", pluralize(count, "event", "events"))
+        };
+        let mut text = String::new();
+        if self.down && self.dry_run {
+            text += &missing(counts.missing_here, "the relay", "here");
+        } else if self.down {
+            text +=
+                &format!("{received} received: {added} new, {known} known, {refused} refused\n");
+            text += &reasons(&counts.reasons);
+            if counts.cut_seconds > 0 {
+                let seconds = pluralize(counts.cut_seconds, "second", "seconds");
+                text += &format!("the relay returned only part of the events of {seconds}\n");
+            }
+        }
+        if self.up && self.dry_run {
+            text += &missing(counts.missing_there, "this gateway", "there");
+        } else if self.up {
+            text += &format!("{sent} sent, {not_taken} rejected by the relay, {stayed} withheld\n");
+            text += &reasons(&counts.reasons_there);
+        }
+        text
+    }
+}

@@ -1,0 +1,134 @@
+//! Commands that show, pause and resume streams.
+
+mod follow;
+mod text;
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+pub(super) use text::table_of;
+
+use super::{Audited, Command, CommandError, Context, Entry, entry};
+use crate::{
+    page::Role,
+    pipeline::DroppedEvent,
+    upstream::{StreamError, StreamReport, config::UpstreamConfig},
+};
+
+pub const ALL: &[Entry] = &[
+    entry::<UpstreamList>(""),
+    entry::<UpstreamShow>("`name`"),
+    entry::<UpstreamPause>("`name`"),
+    entry::<UpstreamResume>("`name`"),
+];
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct UpstreamList {}
+
+#[derive(Serialize, Deserialize)]
+pub struct StreamList {
+    upstreams: Vec<StreamReport>,
+}
+
+impl Command for UpstreamList {
+    const NAME: &str = "upstream_list";
+    type Reply = StreamList;
+
+    async fn run(&self, gateway: &Context) -> Result<StreamList, CommandError> {
+        Ok(StreamList { upstreams: gateway.running()?.streams.status() })
+    }
+
+    fn audit(&self, _: Option<&StreamList>) -> Audited {
+        None
+    }
+
+    fn text(&self, reply: &StreamList) -> String {
+        match reply.upstreams.as_slice() {
+            [] => "no streams; add an [[upstream]] to the configuration\n".to_owned(),
+            streams => table_of(streams),
+        }
+    }
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UpstreamShow {
+    /// The stream's name in the configuration
+    name: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct StreamDetails {
+    #[serde(flatten)]
+    report: StreamReport,
+    config: UpstreamConfig,
+    /// Events that its relays have rejected recently.
+    dropped: Vec<DroppedEvent>,
+}
+
+impl Command for UpstreamShow {
+    const NAME: &str = "upstream_show";
+    type Reply = StreamDetails;
+
+    async fn run(&self, gateway: &Context) -> Result<StreamDetails, CommandError> {
+        let (streams, name) = (&gateway.running()?.streams, &self.name);
+        let (config, report) =
+            streams.show(name).ok_or_else(|| StreamError::Unknown(name.clone()))?;
+        let dropped = streams.dropped(name).await.map_err(CommandError::failed)?;
+        Ok(StreamDetails { report, config: (*config).clone(), dropped })
+    }
+
+    fn audit(&self, _: Option<&StreamDetails>) -> Audited {
+        None
+    }
+
+    fn text(&self, reply: &StreamDetails) -> String {
+        text::details(reply)
+    }
+}
+
+pub type UpstreamPause = SetPaused<true>;
+pub type UpstreamResume = SetPaused<false>;
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetPaused<const PAUSE: bool> {
+    /// The stream's name in the configuration
+    name: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Paused {
+    name: String,
+    was_paused: bool,
+}
+
+impl<const PAUSE: bool> Command for SetPaused<PAUSE> {
+    const NAME: &str = if PAUSE { "upstream_pause" } else { "upstream_resume" };
+    type Reply = Paused;
+
+    async fn run(&self, gateway: &Context) -> Result<Paused, CommandError> {
+        let (streams, name) = (&gateway.running()?.streams, self.name.clone());
+        let was_paused =
+            if PAUSE { streams.pause(&name).await? } else { streams.resume(&name).await? };
+        Ok(Paused { name, was_paused })
+    }
+
+    fn audit(&self, _: Option<&Paused>) -> Audited {
+        Some((Self::NAME, json!(self)))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, Paused { name, was_paused }: &Paused) -> String {
+        match (PAUSE, was_paused) {
+            (true, true) => format!("{name} was already paused\n"),
+            (true, false) => format!("paused {name}\n"),
+            (false, true) => format!("resumed {name}\n"),
+            (false, false) => format!("{name} was not paused\n"),
+        }
+    }
+}

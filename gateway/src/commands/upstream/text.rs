@@ -1,0 +1,171 @@
+//! Formats streams for the terminal.
+
+use std::fmt::Display;
+
+use super::{StreamDetails, follow};
+use crate::{
+    clock::unix_now,
+    commands::format::{ago, duration, fields, joined, plain, table},
+    upstream::{ConfiguredRelayStatus, StreamReport},
+};
+
+/// Maximum length of a relay's problem in a table.
+const MAX_PROBLEM_CHARS: usize = 100;
+
+pub fn table_of(streams: &[StreamReport]) -> String {
+    let row = |stream: &StreamReport| {
+        let (status, relays) = (&stream.status, &stream.status.relays);
+        let connected = relays.iter().filter(|relay| relay.down.connected_since.is_some()).count();
+        let refused = status.refused.values().sum();
+        let mut row = vec![stream.name.clone(), plain(status.direction)];
+        row.push(format!("{connected} of {}", relays.len()));
+        row.extend([status.received, status.new, refused, status.sent, status.waiting].map(plain));
+        row.push(match relays.iter().find_map(problem) {
+            Some(problem) => format!("{}; a relay is {problem}", state(stream)),
+            None => state(stream),
+        });
+        row
+    };
+    let names = [
+        "UPSTREAM",
+        "DIRECTION",
+        "CONNECTED",
+        "RECEIVED",
+        "NEW",
+        "REFUSED",
+        "SENT",
+        "WAITING",
+        "STATE",
+    ];
+    table(&names, &Vec::from_iter(streams.iter().map(row)))
+}
+
+fn with_reason(state: impl Display, reason: Option<&str>) -> String {
+    reason.map_or_else(|| state.to_string(), |reason| format!("{state}: {reason}"))
+}
+
+fn state(stream: &StreamReport) -> String {
+    with_reason(&stream.state, stream.reason.as_deref().or(stream.status.trouble.as_deref()))
+}
+
+/// The first problem of a relay, shortened. `upstream show` has all problems in full.
+fn problem(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> Option<String> {
+    let up = up.as_ref().and_then(|up| Some(format!("{}: {}", up.state, up.reason.as_ref()?)));
+    let problem =
+        up.or_else(|| Some(format!("{}: {}", plain(down.state), down.error.as_ref()?)))?;
+    Some(match problem.char_indices().nth(MAX_PROBLEM_CHARS) {
+        Some((end, _)) => format!("{}…", &problem[..end]),
+        None => problem,
+    })
+}
+
+fn counts(counts: impl IntoIterator<Item = (impl Display, impl Display)>) -> String {
+    joined(counts.into_iter().map(|(what, count)| format!("{what} {count}")))
+}
+
+pub fn details(StreamDetails { report, config, dropped }: &StreamDetails) -> String {
+    let status = &report.status;
+    let age = duration(unix_now().saturating_sub(report.since));
+    let plugins = config.plugins.as_ref().map(joined);
+    let rows = [
+        ("name", report.name.clone()),
+        ("state", format!("{}, for {age}", state(report))),
+        ("direction", plain(status.direction)),
+        ("filter", plain(&config.filter)),
+        ("topics", joined(&config.topics)),
+        ("plugins", plugins.unwrap_or_else(|| "all whose scope includes it".to_owned())),
+        ("key", plain(&status.key)),
+        ("received", plain(status.received)),
+        ("new", plain(status.new)),
+        ("known", plain(status.known)),
+        ("refused", counts(&status.refused)),
+        ("sent", plain(status.sent)),
+        ("waiting", format!("{}, for {}", status.waiting, duration(status.lag_s))),
+    ];
+    let followed = status.follow.as_ref().map(follow::followed).unwrap_or_default();
+    let mut parts = vec![fields(10, rows) + &followed];
+    parts.extend(status.relays.iter().map(relay_lines));
+    let rows = Vec::from_iter(dropped.iter().map(|event| {
+        vec![ago(Some(event.at)), event.id.to_string(), event.url.to_string(), event.reason.clone()]
+    }));
+    if !rows.is_empty() {
+        parts.push(table(&["REJECTED", "EVENT", "RELAY", "REASON"], &rows));
+    }
+    parts.join("\n")
+}
+
+fn relay_lines(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> String {
+    let mut rows = vec![
+        ("state", with_reason(plain(down.state), down.error.as_deref())),
+        ("connected", ago(down.connected_since)),
+        ("last event", ago(down.last_event_at)),
+        ("received", plain(down.received)),
+        ("new", plain(down.new)),
+        ("known", plain(down.known)),
+        ("refused", counts(&down.refused)),
+    ];
+    rows.extend(down.notice.clone().map(|notice| ("notice", notice)));
+    let backfill = &down.catch_up;
+    if let Some(way) = &backfill.way {
+        let (done, parts, fetched) = (backfill.done, backfill.parts, backfill.fetched);
+        rows.push(("backfill", format!("{done} of {parts} complete ({way}), {fetched} events")));
+    }
+    if backfill.crowded_at.is_some() {
+        let last = ago(backfill.crowded_at);
+        let what = format!("returned only part of the events of one second, last {last}");
+        rows.push(("incomplete", what));
+    }
+    rows.extend(backfill.trouble.clone().map(|problem| ("problem", problem)));
+    let mut invalid = vec![
+        ("mismatched", down.mismatched),
+        ("unasked", down.unasked),
+        ("malformed", down.malformed),
+    ];
+    invalid.retain(|(_, count)| *count > 0);
+    if !invalid.is_empty() {
+        rows.push(("invalid", counts(invalid)));
+    }
+    if let Some(up) = up {
+        rows.extend([
+            ("up", with_reason(&up.state, up.reason.as_deref())),
+            ("sent", format!("{}, duplicates {}", up.sent, up.known)),
+            ("rejected", counts(&up.refused)),
+            ("waiting", format!("{}, for {}", up.waiting, duration(up.lag_s))),
+        ]);
+    }
+    let rows = rows.into_iter().map(|(name, value)| (format!("  {name}"), value));
+    format!("{}\n{}", down.url, fields(12, rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_details_show_how_long_a_state_has_lasted() {
+        let stream = json!({
+            "name": "s", "state": "running", "since": unix_now() - 320, "config": { "name": "s" }, "dropped": [],
+        });
+        let text = details(&serde_json::from_value(stream).unwrap());
+        assert!(text.contains("state      running, for 5 min\n"), "{text}");
+    }
+
+    #[test]
+    fn the_table_shows_the_first_problem_of_a_relay() {
+        let state = |relays: Value| {
+            let stream = json!({ "name": "s", "state": "running", "since": 0, "relays": relays });
+            let table = table_of(&[serde_json::from_value(stream).unwrap()]);
+            table[table.find("running").unwrap()..].trim_end().to_owned()
+        };
+        let live = json!({ "state": "live" });
+        assert_eq!(state(json!([live])), "running");
+        let away = json!({ "state": "away", "error": "HTTP 503" });
+        assert_eq!(state(json!([live, away])), "running; a relay is away: HTTP 503");
+        let up = json!({ "state": "paused", "reason": "no ".repeat(100) });
+        let paused = state(json!([{ "state": "live", "up": up }]));
+        assert!(paused.starts_with("running; a relay is paused: no no "), "{paused}");
+        assert_eq!(paused.chars().count(), "running; a relay is ".len() + MAX_PROBLEM_CHARS + 1);
+    }
+}

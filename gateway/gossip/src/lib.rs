@@ -167,7 +167,7 @@ impl Gossip {
             key: key.clone(),
             configured: addresses,
             remembered: hints.clone(),
-            links: links.clone(),
+            connection_tracker: links.clone(),
         };
         let stack = StackHandle::new(plan.build().await?, links.clone());
         let id = stack.endpoint().id();
@@ -249,7 +249,7 @@ impl Gossip {
             dht: dht.clone(),
             local,
             peers: start.peers,
-            links: links.clone(),
+            connection_tracker: links.clone(),
             hints,
             max_event_bytes,
             max_roster_age_s: start.sync.max_roster_age_s,
@@ -263,7 +263,7 @@ impl Gossip {
         };
         let health = launcher.health.clone();
         tasks.spawn("watch", supervisor.clone().run(tasks.token().clone()));
-        let (publisher, lanes) = LogPublisher::new(
+        let (publisher, queues) = LogPublisher::new(
             start.reader,
             start.ingest.subscribe_ephemeral(),
             start.private.clone(),
@@ -275,7 +275,7 @@ impl Gossip {
         let reconnector = Reconnector {
             stack: stack.clone(),
             registry: registry.clone(),
-            links: links.clone(),
+            connection_tracker: links.clone(),
             join_retries: launcher.join_retries.clone(),
         };
         tasks.spawn("lost neighbors", reconnector.run(tasks.token().clone()));
@@ -284,13 +284,13 @@ impl Gossip {
             private_registry,
             known,
             stack: stack.clone(),
-            links: links.clone(),
+            connection_tracker: links.clone(),
             secrets: start.secrets,
             registry,
             joined: start.joined,
             private: start.private,
             store: start.kept,
-            lanes,
+            queues,
             visits: start.visits,
             visit_policy: start.visit_policy,
             asking: tokio::sync::Mutex::default(),

@@ -36,7 +36,7 @@ pub struct LogPublisher {
     head: watch::Receiver<Seq>,
     ephemerals: broadcast::Receiver<EphemeralEvent>,
     changes: mpsc::Receiver<PublisherCommand>,
-    lanes: BTreeMap<TopicName, TopicQueue>,
+    queues: BTreeMap<TopicName, TopicQueue>,
     cursor: Seq,
     private: PrivateTopics,
     metrics: Arc<Metrics>,
@@ -106,7 +106,7 @@ impl LogPublisher {
         private: PrivateTopics,
         metrics: Arc<Metrics>,
     ) -> (Self, PublisherHandle) {
-        let (lanes, changes) = mpsc::channel(COMMAND_QUEUE_LEN);
+        let (commands, changes) = mpsc::channel(COMMAND_QUEUE_LEN);
         // `run` waits on this same receiver, so that a commit in between wakes it.
         let mut head = reader.head();
         let cursor = *head.borrow_and_update();
@@ -115,19 +115,19 @@ impl LogPublisher {
             head,
             ephemerals,
             changes,
-            lanes: BTreeMap::new(),
+            queues: BTreeMap::new(),
             cursor,
             private,
             metrics,
         };
-        (publisher, PublisherHandle(lanes))
+        (publisher, PublisherHandle(commands))
     }
 
     /// Follows the log until shutdown.
     pub async fn run(mut self, token: CancellationToken) {
         let mut passing_ended = false;
         loop {
-            let is_behind = self.lanes.values().any(|lane| lane.behind.is_some());
+            let is_behind = self.queues.values().any(|topic_queue| topic_queue.behind.is_some());
             tokio::select! {
                 () = token.cancelled() => return,
                 changed = self.head.changed() => {
@@ -155,7 +155,7 @@ impl LogPublisher {
                 let swarm = swarm_name(&topic);
                 let name = topic.clone();
                 let way_out = self.private.way_out(&topic);
-                let lane = TopicQueue {
+                let topic_queue = TopicQueue {
                     topic,
                     swarm,
                     way_out,
@@ -164,9 +164,9 @@ impl LogPublisher {
                     lonely: None,
                     behind: None,
                 };
-                self.lanes.insert(name, lane);
+                self.queues.insert(name, topic_queue);
             }
-            None => drop(self.lanes.remove(&topic)),
+            None => drop(self.queues.remove(&topic)),
         }
         // The caller may have been cancelled.
         let _ = done.send(());
@@ -189,11 +189,11 @@ impl LogPublisher {
             };
             let now = unix_now();
             for entry in &entries {
-                if let Some(lane) = entry.topic.as_ref().and_then(|t| self.lanes.get_mut(t))
-                    && lane.behind.is_none()
-                    && !lane.offer(entry, now)
+                if let Some(topic_queue) = entry.topic.as_ref().and_then(|t| self.queues.get_mut(t))
+                    && topic_queue.behind.is_none()
+                    && !topic_queue.offer(entry, now)
                 {
-                    lane.behind = Some(entry.seq - 1);
+                    topic_queue.behind = Some(entry.seq - 1);
                 }
             }
             // An empty result means that all events up to the head were removed again.
@@ -204,27 +204,27 @@ impl LogPublisher {
     /// Reads the log for the topics that fell behind and have room again.
     async fn catch_up(&mut self) {
         let now = unix_now();
-        for lane in self.lanes.values_mut() {
-            let is_alone = lane.is_alone();
+        for topic_queue in self.queues.values_mut() {
+            let is_alone = topic_queue.is_alone();
             // One page per topic and turn, so that a large backlog does not hold up the other topics.
-            let Some(at) = lane.behind else { continue };
+            let Some(at) = topic_queue.behind else { continue };
             if is_alone {
-                lane.behind = None;
+                topic_queue.behind = None;
                 continue;
             }
-            if lane.queue.capacity() < lane.queue.max_capacity() / 2 {
+            if topic_queue.queue.capacity() < topic_queue.queue.max_capacity() / 2 {
                 continue;
             }
             let entries = match self.reader.log_after(at, PAGE).await {
                 Ok(entries) => entries,
                 Err(error) => {
-                    tracing::warn!(%error, topic = %lane.topic, "cannot read the event log");
+                    tracing::warn!(%error, topic = %topic_queue.topic, "cannot read the event log");
                     continue;
                 }
             };
             // Entries beyond the common cursor are queued together with those of the other topics.
             let mut due = entries.iter().take_while(|entry| entry.seq <= self.cursor);
-            lane.behind = match due.find(|entry| !lane.offer(entry, now)) {
+            topic_queue.behind = match due.find(|entry| !topic_queue.offer(entry, now)) {
                 Some(full) => Some(full.seq - 1),
                 None => {
                     let reached = entries.last().map_or(self.cursor, |entry| entry.seq);
@@ -238,15 +238,19 @@ impl LogPublisher {
     fn publish_ephemeral(&self, ephemerals: &EphemeralEvent) {
         let now = unix_now();
         for topic in ephemerals.topics.iter() {
-            let Some(lane) = self.lanes.get(topic) else { continue };
+            let Some(topic_queue) = self.queues.get(topic) else { continue };
             if ephemerals.origin.topic() == Some(topic)
-                || lane.withholds(&ephemerals.event, ephemerals.reach.audience, now)
+                || topic_queue.withholds(&ephemerals.event, ephemerals.reach.audience, now)
             {
                 continue;
             }
             if ephemerals.event.json().len() > MAX_GOSSIP_BYTES {
                 self.dropped("ephemeral too long");
-            } else if lane.queue.try_send(lane.outgoing(ephemerals.event.shared(), true)).is_err() {
+            } else if topic_queue
+                .queue
+                .try_send(topic_queue.outgoing(ephemerals.event.shared(), true))
+                .is_err()
+            {
                 self.dropped("ephemeral, queue full");
             }
         }

@@ -144,7 +144,7 @@ async fn add_to_endpoints(client: &SharedDht, stack: &StackHandle, published: Pu
         {
             // Dropped before waiting, so that the old endpoint can close.
             let endpoint = stacks.borrow_and_update().endpoint.clone();
-            endpoint::add_dht(&endpoint, stack.links(), client.clone(), published);
+            endpoint::add_dht(&endpoint, stack.connection_tracker(), client.clone(), published);
         }
         if stacks.changed().await.is_err() {
             return;

@@ -32,7 +32,7 @@ struct Attempt {
     started_at: Instant,
     /// What the method chose from, as the beginning of the status text.
     chosen_from: String,
-    asked: BTreeSet<EndpointId>,
+    requested: BTreeSet<EndpointId>,
     /// Peers of failed attempts. Dialing them may still succeed.
     earlier: BTreeSet<EndpointId>,
     /// It has failed, and no peer was asked since.
@@ -43,7 +43,7 @@ impl Attempt {
     /// Counts the asked peers that are neighbors now.
     fn count_connected(&self, neighbors: &[EndpointId]) -> usize {
         let is_asked =
-            |peer: &&EndpointId| self.asked.contains(*peer) || self.earlier.contains(*peer);
+            |peer: &&EndpointId| self.requested.contains(*peer) || self.earlier.contains(*peer);
         neighbors.iter().filter(is_asked).count()
     }
 }
@@ -57,13 +57,13 @@ impl JoinAttempts {
     /// Records which peers the method asks to join, and what it chose from. A round that finds no peer to ask
     /// ends at once. It is reported only if it is the first, or while there are no neighbors; otherwise the
     /// previous result stays, which tells how the neighbors were found.
-    pub fn record_join(&mut self, state: &TopicState, chosen_from: &str, asked: &[EndpointId]) {
+    pub fn record_join(&mut self, state: &TopicState, chosen_from: &str, requested: &[EndpointId]) {
         let started_at = Instant::now();
         if let Some(attempt) = self.in_flight.as_mut().filter(|attempt| !attempt.given_up) {
             chosen_from.clone_into(&mut attempt.chosen_from);
-            let room = MAX_TRACKED_PEERS.saturating_sub(attempt.asked.len());
-            attempt.asked.extend(asked.iter().take(room));
-        } else if asked.is_empty() {
+            let room = MAX_TRACKED_PEERS.saturating_sub(attempt.requested.len());
+            attempt.requested.extend(requested.iter().take(room));
+        } else if requested.is_empty() {
             if !self.has_reported || state.neighbors().is_empty() {
                 self.report(state, started_at, Ok(format!("{chosen_from}asked no peers")));
             }
@@ -71,13 +71,14 @@ impl JoinAttempts {
             state.begin(self.step);
             let mut earlier = BTreeSet::new();
             if let Some(before) = self.in_flight.take() {
-                earlier
-                    .extend(before.asked.into_iter().chain(before.earlier).take(MAX_TRACKED_PEERS));
+                earlier.extend(
+                    before.requested.into_iter().chain(before.earlier).take(MAX_TRACKED_PEERS),
+                );
             }
-            let asked = asked.iter().copied().take(MAX_TRACKED_PEERS).collect();
+            let requested = requested.iter().copied().take(MAX_TRACKED_PEERS).collect();
             let chosen_from = chosen_from.to_owned();
             self.in_flight =
-                Some(Attempt { started_at, chosen_from, asked, earlier, given_up: false });
+                Some(Attempt { started_at, chosen_from, requested, earlier, given_up: false });
         }
     }
 
@@ -109,8 +110,8 @@ impl JoinAttempts {
                 changed = count.changed() => if changed.is_err() { pending().await },
             }
         };
-        let (started_at, asked) = (attempt.started_at, attempt.asked.len());
-        let text = format!("{}asked {asked}", attempt.chosen_from);
+        let (started_at, requested) = (attempt.started_at, attempt.requested.len());
+        let text = format!("{}asked {requested}", attempt.chosen_from);
         let result = match (connected, attempt.given_up) {
             (0, _) => Err(format!("{text}, none connected within {} ms", self.limit.as_millis())),
             (connected, false) => Ok(format!("{text}, {connected} connected")),

@@ -162,7 +162,7 @@ pub struct Joiner<'a> {
 impl Joiner<'_> {
     /// Joins the peers that discovery finds, and neighbors that ask for it. Never returns.
     pub async fn run(&self, found: &mut mpsc::Receiver<Vec<EndpointId>>) -> Infallible {
-        let mut asked = PendingJoins::new(self.me);
+        let mut pending_joins = PendingJoins::new(self.me);
         let mut requests = self.stack.join_requests().subscribe();
         let mut check = interval(CHECK_INTERVAL);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -170,7 +170,7 @@ impl Joiner<'_> {
         loop {
             tokio::select! {
                 Some(peers) = found.recv() => {
-                    asked.ask(&peers, Instant::now());
+                    pending_joins.ask(&peers, Instant::now());
                     self.join(peers).await;
                 }
                 request = requests.recv() => {
@@ -182,13 +182,13 @@ impl Joiner<'_> {
                         self.join(vec![peer]).await;
                     }
                 }
-                _ = check.tick(), if !asked.is_empty() => {
+                _ = check.tick(), if !pending_joins.is_empty() => {
                     let neighbors = self.state.neighbors();
-                    for peer in asked.overdue(&neighbors, Instant::now()) {
+                    for peer in pending_joins.overdue(&neighbors, Instant::now()) {
                         let (topic, needed) = (self.state.name().clone(), neighbors.is_empty());
                         let _ = self.retries.try_send(Unanswered { topic, peer, needed });
                     }
-                    connected = self.request_joins(&asked, &connected);
+                    connected = self.request_joins(&pending_joins, &connected);
                 }
             }
         }
@@ -196,10 +196,14 @@ impl Joiner<'_> {
 
     /// Sends join requests to the peers that have not answered, although they were `connected` at the last
     /// check. Returns those that are connected now.
-    fn request_joins(&self, asked: &PendingJoins, connected: &[EndpointId]) -> Vec<EndpointId> {
+    fn request_joins(
+        &self,
+        pending_joins: &PendingJoins,
+        connected: &[EndpointId],
+    ) -> Vec<EndpointId> {
         let mut now = Vec::new();
-        for peer in asked.since.keys() {
-            if let Some(connection) = self.stack.links().gossip_connection(peer) {
+        for peer in pending_joins.since.keys() {
+            if let Some(connection) = self.stack.connection_tracker().gossip_connection(peer) {
                 if connected.contains(peer) {
                     join_requests::send(&connection, self.topic);
                 }
@@ -314,11 +318,12 @@ mod tests {
         let (low, high) = (id(1).min(id(2)), id(1).max(id(2)));
         let start = Instant::now();
         let waits = [(low, high), (high, low)].map(|(me, peer)| {
-            let mut asked = PendingJoins::new(me);
-            asked.ask(&[peer], start);
+            let mut pending_joins = PendingJoins::new(me);
+            pending_joins.ask(&[peer], start);
             // A repeated request does not extend the deadline.
-            asked.ask(&[peer], start + JOIN_TIMEOUT / 2);
-            (0..20).find(|s| !asked.overdue(&[], start + Duration::from_secs(*s)).is_empty())
+            pending_joins.ask(&[peer], start + JOIN_TIMEOUT / 2);
+            (0..20)
+                .find(|s| !pending_joins.overdue(&[], start + Duration::from_secs(*s)).is_empty())
         });
         assert_eq!(waits, [Some(2), Some(7)]);
     }
@@ -327,21 +332,21 @@ mod tests {
     fn joins_are_retried_only_while_neighbors_are_few() {
         let start = Instant::now();
         let late = start + Duration::from_secs(60);
-        let asked = || {
-            let mut asked = PendingJoins::new(id(1));
-            asked.ask(&[id(2), id(3)], start);
-            asked
+        let pending_joins = || {
+            let mut pending_joins = PendingJoins::new(id(1));
+            pending_joins.ask(&[id(2), id(3)], start);
+            pending_joins
         };
         let sorted = |mut ids: Vec<EndpointId>| {
             ids.sort_unstable();
             ids
         };
-        assert_eq!(sorted(asked().overdue(&[], late)), sorted(vec![id(2), id(3)]));
-        assert_eq!(asked().overdue(&[id(2)], late), [id(3)], "the other peer has answered");
+        assert_eq!(sorted(pending_joins().overdue(&[], late)), sorted(vec![id(2), id(3)]));
+        assert_eq!(pending_joins().overdue(&[id(2)], late), [id(3)], "the other peer has answered");
         let enough: Vec<_> = (10..10 + LOW_NEIGHBORS as u8).map(id).collect();
-        let mut asked = asked();
-        assert_eq!(asked.overdue(&enough, late), []);
-        assert!(asked.is_empty(), "overdue joins are removed");
+        let mut pending_joins = pending_joins();
+        assert_eq!(pending_joins.overdue(&enough, late), []);
+        assert!(pending_joins.is_empty(), "overdue joins are removed");
         assert!(
             must_reconnect(true, false)
                 && !must_reconnect(true, true)

@@ -38,7 +38,7 @@ const MAX_CONCURRENT_DIALS: usize = 32;
 pub struct Reconnector {
     pub stack: Arc<StackHandle>,
     pub registry: Arc<TopicRegistry>,
-    pub links: ConnectionTracker,
+    pub connection_tracker: ConnectionTracker,
     /// Unanswered joins to retry.
     pub join_retries: mpsc::Sender<Unanswered>,
 }
@@ -78,7 +78,7 @@ impl Reconnector {
     fn lost(&self) -> BTreeMap<EndpointId, Vec<TopicHandle>> {
         let mut lost: BTreeMap<_, Vec<TopicHandle>> = BTreeMap::new();
         for (state, join) in self.registry.handles() {
-            for peer in state.lost(|peer| self.links.is_lost(peer)) {
+            for peer in state.lost(|peer| self.connection_tracker.is_lost(peer)) {
                 lost.entry(peer).or_default().push((state.clone(), join.clone()));
             }
         }
@@ -88,7 +88,7 @@ impl Reconnector {
     /// Connects to a peer, and makes the topics join it.
     async fn reconnect(&self, peer: EndpointId, topics: Vec<TopicHandle>) {
         // Another topic may have reconnected already.
-        let is_reached = self.links.path(&peer).is_some()
+        let is_reached = self.connection_tracker.path(&peer).is_some()
             || join_retry::connect(&self.stack, peer, DIAL_TIMEOUT).await.is_some();
         if !is_reached {
             return;

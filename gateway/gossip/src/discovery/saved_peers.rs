@@ -46,7 +46,7 @@ const ADDRESSES: usize = 8;
 pub struct SavedPeers {
     store: Arc<dyn PeerStore>,
     state: Arc<TopicState>,
-    links: ConnectionTracker,
+    connection_tracker: ConnectionTracker,
     /// Addresses for iroh's lookup, shared by all topics.
     hints: MemoryLookup,
     known: Mutex<Vec<SavedPeer>>,
@@ -56,10 +56,10 @@ impl SavedPeers {
     pub fn new(
         store: Arc<dyn PeerStore>,
         state: Arc<TopicState>,
-        links: ConnectionTracker,
+        connection_tracker: ConnectionTracker,
         hints: MemoryLookup,
     ) -> Self {
-        Self { store, state, links, hints, known: Mutex::default() }
+        Self { store, state, connection_tracker, hints, known: Mutex::default() }
     }
 
     /// Loads the peers of earlier runs, and gives iroh their addresses.
@@ -108,7 +108,7 @@ impl SavedPeers {
             seen.retain(|id, _| sources.iter().any(|(neighbor, _)| neighbor == id));
             for (id, found_by) in sources {
                 let seen = seen.entry(id).or_insert_with(Seen::new);
-                let addresses = self.links.addresses(&id);
+                let addresses = self.connection_tracker.addresses(&id);
                 if !seen.is_due(&addresses) || !self.belongs(peer_id(&id)) {
                     continue;
                 }
@@ -204,7 +204,7 @@ pub struct DialHistory(HashMap<EndpointId, FailedDial>);
 
 struct FailedDial {
     since: Instant,
-    asked: Instant,
+    dialed_at: Instant,
     counted: bool,
 }
 
@@ -223,8 +223,8 @@ impl DialHistory {
     pub fn record(&mut self, peers: &[EndpointId]) {
         let now = Instant::now();
         for peer in peers {
-            let new = FailedDial { since: now, asked: now, counted: false };
-            self.0.entry(*peer).or_insert(new).asked = now;
+            let new = FailedDial { since: now, dialed_at: now, counted: false };
+            self.0.entry(*peer).or_insert(new).dialed_at = now;
         }
     }
 
@@ -249,7 +249,7 @@ impl DialHistory {
 impl FailedDial {
     fn is_due(&self, now: Instant) -> bool {
         let pause = (now.duration_since(self.since) / BACKOFF_DIVISOR).min(MAX_BACKOFF);
-        now.duration_since(self.asked) >= pause
+        now.duration_since(self.dialed_at) >= pause
     }
 }
 
@@ -372,8 +372,8 @@ mod tests {
         asked.record(&[id(1), id(2)]);
         assert_eq!(asked.0.len(), 2);
         let ago = |seconds| Instant::now().checked_sub(Duration::from_secs(seconds)).unwrap();
-        asked.0.insert(id(1), FailedDial { since: ago(60), asked: ago(3), counted: false });
-        asked.0.insert(id(2), FailedDial { since: ago(60), asked: ago(4), counted: false });
+        asked.0.insert(id(1), FailedDial { since: ago(60), dialed_at: ago(3), counted: false });
+        asked.0.insert(id(2), FailedDial { since: ago(60), dialed_at: ago(4), counted: false });
         assert_eq!(asked.due(all(), &[id(3)]), [id(2)]);
         let mut missed = asked.take_failed();
         missed.sort();

@@ -51,7 +51,7 @@ struct PendingFetch {
     last_hop: EndpointId,
     ids: Vec<EventId>,
     attempts: usize,
-    asked: BTreeMap<EndpointId, u32>,
+    request_counts: BTreeMap<EndpointId, u32>,
     /// Peers that violated the protocol or have no more of these events.
     distrusted: HashSet<EndpointId>,
     /// Single events that a peer is not asked for again, for example after an invalid copy.
@@ -64,7 +64,7 @@ impl PendingFetch {
             last_hop,
             ids,
             attempts: 0,
-            asked: BTreeMap::from([(last_hop, 0)]),
+            request_counts: BTreeMap::from([(last_hop, 0)]),
             distrusted: HashSet::new(),
             doubted: HashSet::new(),
         }
@@ -77,9 +77,10 @@ impl PendingFetch {
         is_free: impl Fn(&EndpointId) -> bool,
     ) -> Provider {
         for neighbor in neighbors {
-            self.asked.entry(*neighbor).or_insert(0);
+            self.request_counts.entry(*neighbor).or_insert(0);
         }
-        let trusted = || self.asked.iter().filter(|(peer, _)| !self.distrusted.contains(*peer));
+        let trusted =
+            || self.request_counts.iter().filter(|(peer, _)| !self.distrusted.contains(*peer));
         let least = trusted()
             .filter(|(peer, _)| is_free(peer))
             .min_by_key(|(peer, times)| (**times, **peer != self.last_hop));
@@ -303,7 +304,7 @@ impl Schedule {
     fn launch(&mut self, mut pull: PendingFetch, peer: EndpointId, is_first: bool) -> FetchRequest {
         *if is_first { &mut self.first } else { &mut self.later } += 1;
         *self.busy.entry(peer).or_insert(0) += 1;
-        *pull.asked.entry(peer).or_insert(0) += 1;
+        *pull.request_counts.entry(peer).or_insert(0) += 1;
         pull.attempts += 1;
         let (settled, refused) = (HashSet::new(), Vec::new());
         FetchRequest { pull, peer, is_first, is_answered: false, settled, refused }

@@ -51,7 +51,7 @@ struct TrackedConnections {
 
 #[derive(Debug, Default)]
 struct Peer {
-    links: Vec<WeakConnectionHandle>,
+    handles: Vec<WeakConnectionHandle>,
     /// Its last connection was lost, and there has been none since.
     went_silent: bool,
 }
@@ -90,7 +90,7 @@ impl ConnectionTracker {
 
     /// All open connections.
     pub fn connections(&self) -> Vec<Connection> {
-        self.lock().peers.values().flat_map(|peer| &peer.links).filter_map(open).collect()
+        self.lock().peers.values().flat_map(|peer| &peer.handles).filter_map(open).collect()
     }
 
     /// The newest gossip connection with a peer.
@@ -105,8 +105,8 @@ impl ConnectionTracker {
 
     /// The path of the newest open connection; `None` if there is none.
     pub fn path(&self, peer: &EndpointId) -> Option<Path> {
-        let links = self.of(peer);
-        links.iter().rev().filter_map(open).find_map(|connection| {
+        let handles = self.of(peer);
+        handles.iter().rev().filter_map(open).find_map(|connection| {
             let paths = connection.paths();
             let path = paths.iter().find(|path| path.is_selected()).or_else(|| paths.iter().next());
             let path = path?;
@@ -122,8 +122,8 @@ impl ConnectionTracker {
 
     /// The peer's addresses over all open connections, without duplicates, direct ones first.
     pub fn addresses(&self, peer: &EndpointId) -> Vec<TransportAddr> {
-        let links = self.of(peer);
-        let mut addresses: Vec<_> = links
+        let handles = self.of(peer);
+        let mut addresses: Vec<_> = handles
             .iter()
             .filter_map(open)
             .flat_map(|connection| {
@@ -148,21 +148,21 @@ impl ConnectionTracker {
         }
         let peer = peers.entry(id).or_default();
         peer.went_silent = false;
-        peer.links.retain(|link| open(link).is_some());
-        if peer.links.len() >= CONNECTIONS {
+        peer.handles.retain(|link| open(link).is_some());
+        if peer.handles.len() >= CONNECTIONS {
             // An untracked connection could block gossip unnoticed.
-            open(&peer.links.remove(0)).inspect(|oldest| oldest.close(0_u32.into(), b"not used"));
+            open(&peer.handles.remove(0)).inspect(|oldest| oldest.close(0_u32.into(), b"not used"));
         }
         let link = connection.weak_handle();
         ends.push(
             link.closed().map(move |end| (id, end.and_then(|end| was_lost(&end.reason)))).boxed(),
         );
-        peer.links.push(link);
+        peer.handles.push(link);
         self.opened.notify_one();
     }
 
     fn of(&self, peer: &EndpointId) -> Vec<WeakConnectionHandle> {
-        self.lock().peers.get(peer).map(|peer| peer.links.clone()).unwrap_or_default()
+        self.lock().peers.get(peer).map(|peer| peer.handles.clone()).unwrap_or_default()
     }
 
     fn lock(&self) -> MutexGuard<'_, TrackedConnections> {
@@ -172,7 +172,7 @@ impl ConnectionTracker {
 
 impl Peer {
     fn is_connected(&self) -> bool {
-        self.links.iter().any(|link| open(link).is_some())
+        self.handles.iter().any(|link| open(link).is_some())
     }
 }
 
@@ -221,11 +221,11 @@ mod tests {
 
     const ALPN: &[u8] = b"test";
 
-    async fn endpoint(links: ConnectionTracker) -> Endpoint {
+    async fn endpoint(tracker: ConnectionTracker) -> Endpoint {
         Endpoint::builder(presets::Minimal)
             .relay_mode(RelayMode::Disabled)
             .alpns(vec![ALPN.to_vec()])
-            .hooks(links)
+            .hooks(tracker)
             .clear_ip_transports()
             .bind_addr("127.0.0.1:0")
             .unwrap()
@@ -236,22 +236,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_timeout_of_an_old_connection_does_not_mean_a_lost_peer() {
-        let links = ConnectionTracker::default();
+        let tracker = ConnectionTracker::default();
         let (here, there) =
-            (endpoint(links.clone()).await, endpoint(ConnectionTracker::default()).await);
+            (endpoint(tracker.clone()).await, endpoint(ConnectionTracker::default()).await);
         let peer = there.id();
         let address = EndpointAddr::new(peer).with_ip_addr(there.bound_sockets()[0]);
         let accept = async { there.accept().await.unwrap().await.unwrap() };
         let (connection, _accepted) = tokio::join!(here.connect(address, ALPN), accept);
         let times_out = || {
             let end = std::future::ready((peer, Some(true)));
-            links.lock().ends.push(end.boxed());
+            tracker.lock().ends.push(end.boxed());
         };
         times_out();
-        assert!(!links.is_lost(&peer));
+        assert!(!tracker.is_lost(&peer));
         connection.unwrap().close(0_u32.into(), b"");
-        assert!(!links.is_lost(&peer), "we closed the other one ourselves");
+        assert!(!tracker.is_lost(&peer), "we closed the other one ourselves");
         times_out();
-        assert!(links.is_lost(&peer));
+        assert!(tracker.is_lost(&peer));
     }
 }

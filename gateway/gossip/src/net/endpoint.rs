@@ -44,7 +44,7 @@ pub async fn bind(
     discovery: &DiscoveryConfig,
     key: SecretKey,
     configured: MemoryLookup,
-    links: ConnectionTracker,
+    connection_tracker: ConnectionTracker,
 ) -> Result<Endpoint, GossipError> {
     let transport = QuicTransportConfig::builder()
         .max_idle_timeout(Some(VarInt::from_u32(config.idle_timeout_s * 1_000).into()))
@@ -59,7 +59,7 @@ pub async fn bind(
         .secret_key(key)
         .relay_mode(relay_mode(&config.iroh_relays)?)
         .transport_config(transport)
-        .hooks(links.clone())
+        .hooks(connection_tracker.clone())
         // `PortMapping` does this with more protocols.
         .portmapper_config(PortmapperConfig::Disabled)
         .clear_ip_transports();
@@ -89,8 +89,8 @@ pub async fn bind(
     if let Some(url) = pkarr_relay {
         let filter = Published::of(config, discovery).filter();
         let publisher = PkarrPublisher::builder(url.clone()).addr_filter(filter);
-        add(&endpoint, &links, "pkarr relay", publisher);
-        add(&endpoint, &links, "pkarr relay", PkarrResolver::builder(url));
+        add(&endpoint, &connection_tracker, "pkarr relay", publisher);
+        add(&endpoint, &connection_tracker, "pkarr relay", PkarrResolver::builder(url));
     }
     Ok(endpoint)
 }
@@ -102,16 +102,16 @@ pub fn add_hints(endpoint: &Endpoint, hints: MemoryLookup) {
     }
 }
 
-/// Adds the address lookup in the Mainline DHT. `links` are those of the endpoint.
+/// Adds the address lookup in the Mainline DHT. `connection_tracker` is that of the endpoint.
 pub fn add_dht(
     endpoint: &Endpoint,
-    links: &ConnectionTracker,
+    connection_tracker: &ConnectionTracker,
     dht: SharedDht,
     published: Published,
 ) {
     add(
         endpoint,
-        links,
+        connection_tracker,
         "Mainline DHT",
         DhtLookup::new(dht, endpoint.secret_key().clone(), published.filter()),
     );
@@ -121,13 +121,13 @@ pub fn add_dht(
 /// runs without it.
 fn add(
     endpoint: &Endpoint,
-    links: &ConnectionTracker,
+    connection_tracker: &ConnectionTracker,
     name: &str,
     builder: impl AddressLookupBuilder,
 ) {
     let Ok(lookups) = endpoint.address_lookup() else { return };
     match builder.into_address_lookup(endpoint) {
-        Ok(lookup) => lookups.add(ThrottledLookup::new(lookup, links.clone())),
+        Ok(lookup) => lookups.add(ThrottledLookup::new(lookup, connection_tracker.clone())),
         Err(error) => tracing::warn!(%error, "cannot look addresses up by {name}"),
     }
 }
@@ -238,19 +238,20 @@ mod tests {
 
     #[tokio::test]
     async fn address_lookups_are_throttled_for_lost_neighbors() {
-        let (links, lookup) = (ConnectionTracker::default(), Counting::default());
+        let (connection_tracker, lookup) = (ConnectionTracker::default(), Counting::default());
         let config = on((Ipv4Addr::LOCALHOST, 0).into());
         let (discovery, key) = (DiscoveryConfig::default(), SecretKey::generate());
-        let bound = bind(&config, &discovery, key, MemoryLookup::new(), links.clone()).await;
+        let bound =
+            bind(&config, &discovery, key, MemoryLookup::new(), connection_tracker.clone()).await;
         let endpoint = bound.unwrap();
-        add(&endpoint, &links, "test", lookup.clone());
+        add(&endpoint, &connection_tracker, "test", lookup.clone());
         let peer = SecretKey::generate().public();
         let asked = || {
             (0..3).for_each(|_| drop(endpoint.address_lookup().unwrap().resolve(peer)));
             lookup.0.swap(0, Ordering::Relaxed)
         };
         assert_eq!(asked(), 3);
-        links.mark_lost(peer);
+        connection_tracker.mark_lost(peer);
         assert_eq!(asked(), 1);
         endpoint.close().await;
     }

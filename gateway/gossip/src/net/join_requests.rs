@@ -49,14 +49,14 @@ impl JoinRequests {
     }
 
     /// Reads the requests on all gossip connections, until shutdown.
-    pub async fn listen(self, links: ConnectionTracker, token: CancellationToken) {
+    pub async fn listen(self, tracker: ConnectionTracker, token: CancellationToken) {
         let (mut known, mut readers) = (HashSet::new(), FuturesUnordered::new());
         loop {
             tokio::select! {
                 () = token.cancelled() => return,
                 Some(id) = readers.next(), if !readers.is_empty() => drop(known.remove(&id)),
-                () = links.opened() => {
-                    let mut new = links.connections();
+                () = tracker.opened() => {
+                    let mut new = tracker.connections();
                     new.retain(|new| new.alpn() == iroh_gossip::ALPN && known.insert(new.stable_id()));
                     readers.extend(new.into_iter().map(|connection| self.read(connection)));
                 }

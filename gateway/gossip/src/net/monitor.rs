@@ -113,7 +113,7 @@ impl NetworkMonitor {
     fn changed(&mut self, what: &str) {
         tracing::info!("{what}; searching for peers");
         (self.changed_at, self.probed_at) = (Some(Instant::now()), None);
-        probe(&self.stack.links().connections());
+        probe(&self.stack.connection_tracker().connections());
         self.stack.network_changed();
         self.topics.each(|topic| topic.state.search.restart());
     }
@@ -151,8 +151,8 @@ impl NetworkMonitor {
 
     /// Returns whether it has closed a connection as lost.
     fn check(&mut self) -> bool {
-        let links = self.stack.links().clone();
-        let connections = links.connections();
+        let tracker = self.stack.connection_tracker().clone();
+        let connections = tracker.connections();
         let now = self.sample(&connections);
         let topics = self.topics.handles();
         let neighbors: HashSet<_> =
@@ -191,7 +191,7 @@ impl NetworkMonitor {
                         && other.heard_at == now
                 });
             if is_replaced || is_cut_off(connection) || lost.contains(&own.peer) {
-                links.close_as_lost(connection);
+                tracker.close_as_lost(connection);
                 has_closed = true;
             } else if connection.alpn() == iroh_gossip::ALPN {
                 if now - own.used_at >= UNUSED_AFTER {

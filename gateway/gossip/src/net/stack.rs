@@ -49,26 +49,26 @@ pub struct IrohStack {
 /// The current stack, for all tasks that open connections or join topics.
 pub struct StackHandle {
     stack: watch::Sender<IrohStack>,
-    links: ConnectionTracker,
+    connection_tracker: ConnectionTracker,
     join_requests: JoinRequests,
     network_changes: watch::Sender<()>,
     ticks: watch::Sender<()>,
 }
 
 impl StackHandle {
-    pub fn new(stack: IrohStack, links: ConnectionTracker) -> Arc<Self> {
+    pub fn new(stack: IrohStack, connection_tracker: ConnectionTracker) -> Arc<Self> {
         let (join_requests, network_changes, ticks) = Default::default();
         Arc::new(Self {
             stack: watch::Sender::new(stack),
-            links,
+            connection_tracker,
             join_requests,
             network_changes,
             ticks,
         })
     }
 
-    pub const fn links(&self) -> &ConnectionTracker {
-        &self.links
+    pub const fn connection_tracker(&self) -> &ConnectionTracker {
+        &self.connection_tracker
     }
 
     pub const fn join_requests(&self) -> &JoinRequests {
@@ -117,7 +117,7 @@ pub struct StackBuilder {
     pub configured: MemoryLookup,
     /// Addresses of saved peers, which change at run time.
     pub remembered: MemoryLookup,
-    pub links: ConnectionTracker,
+    pub connection_tracker: ConnectionTracker,
 }
 
 impl StackBuilder {
@@ -157,8 +157,14 @@ impl StackBuilder {
 
     async fn open(&self, config: &EndpointConfig) -> Result<Endpoint, GossipError> {
         let (key, configured) = (self.key.clone(), self.configured.clone());
-        let endpoint =
-            endpoint::bind(config, &self.discovery, key, configured, self.links.clone()).await?;
+        let endpoint = endpoint::bind(
+            config,
+            &self.discovery,
+            key,
+            configured,
+            self.connection_tracker.clone(),
+        )
+        .await?;
         endpoint::add_hints(&endpoint, self.remembered.clone());
         Ok(endpoint)
     }

@@ -20,13 +20,13 @@ use crate::discovery::rounds;
 #[derive(Debug)]
 pub struct ThrottledLookup<L> {
     lookup: L,
-    links: ConnectionTracker,
-    asked: Mutex<LookupHistory>,
+    connection_tracker: ConnectionTracker,
+    history: Mutex<LookupHistory>,
 }
 
 impl<L> ThrottledLookup<L> {
-    pub fn new(lookup: L, links: ConnectionTracker) -> Self {
-        Self { lookup, links, asked: Mutex::default() }
+    pub fn new(lookup: L, connection_tracker: ConnectionTracker) -> Self {
+        Self { lookup, connection_tracker, history: Mutex::default() }
     }
 }
 
@@ -36,9 +36,9 @@ impl<L: AddressLookup> AddressLookup for ThrottledLookup<L> {
     }
 
     fn resolve(&self, peer: EndpointId) -> Option<BoxStream<'static, Result<Item, Error>>> {
-        if self.links.is_lost(&peer) {
-            let mut asked = self.asked.lock();
-            if !asked.try_acquire(peer, Instant::now()) {
+        if self.connection_tracker.is_lost(&peer) {
+            let mut history = self.history.lock();
+            if !history.try_acquire(peer, Instant::now()) {
                 return None;
             }
         }
@@ -72,12 +72,12 @@ mod tests {
     #[test]
     fn lookups_of_a_lost_neighbor_have_a_minimum_interval() {
         let [one, two] = [1, 2].map(|seed| SecretKey::from_bytes(&[seed; 32]).public());
-        let (start, mut asked) = (Instant::now(), LookupHistory::default());
+        let (start, mut history) = (Instant::now(), LookupHistory::default());
         let pause = rounds::next_round_delay(1, Duration::ZERO);
-        assert!(asked.try_acquire(one, start));
-        assert!(!asked.try_acquire(one, start + pause / 2));
-        assert!(asked.try_acquire(two, start + pause / 2));
-        assert!(asked.try_acquire(one, start + pause));
-        assert_eq!(asked.0.len(), 2);
+        assert!(history.try_acquire(one, start));
+        assert!(!history.try_acquire(one, start + pause / 2));
+        assert!(history.try_acquire(two, start + pause / 2));
+        assert!(history.try_acquire(one, start + pause));
+        assert_eq!(history.0.len(), 2);
     }
 }

@@ -81,7 +81,7 @@ impl GossipWatchdog {
         let (mut flows, mut suspects) = (HashMap::<usize, Flow>::new(), Suspects::default());
         let (mut ticks, mut stalled, mut closed) = (0, 0, Vec::new());
         while token.run_until_cancelled(self.stack.next_tick()).await.is_some() {
-            let mut connections = self.stack.links().connections();
+            let mut connections = self.stack.connection_tracker().connections();
             connections.retain(|connection| connection.alpn() == iroh_gossip::ALPN);
             flows = (connections.iter().map(|connection| {
                 let id = connection.stable_id();
@@ -93,7 +93,7 @@ impl GossipWatchdog {
             let has_run = std::mem::replace(&mut ticks, now) != now;
             if let Some(peer) = suspects.record(&std::mem::take(&mut closed), has_run) {
                 tracing::warn!(peer = %peer.fmt_short(), "peer blocked gossip again; banned for 10 minutes");
-                self.stack.links().ban_from_gossip(peer, BAN_TIME);
+                self.stack.connection_tracker().ban_from_gossip(peer, BAN_TIME);
             }
             stalled = if has_run || (flows.is_empty() && stalled == 0) { 0 } else { stalled + 1 };
             if stalled == 1 {
@@ -122,7 +122,7 @@ impl GossipWatchdog {
         let peer = connection.remote_id();
         tracing::warn!(peer = %peer.fmt_short(), "gossip is blocked; disconnecting the likely cause");
         self.metrics.blocking_peers.inc();
-        self.stack.links().close_as_lost(connection);
+        self.stack.connection_tracker().close_as_lost(connection);
         peer
     }
 }

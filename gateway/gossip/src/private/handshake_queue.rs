@@ -11,13 +11,13 @@ const MAX_PENDING: usize = MAX_MEMBERS + 64;
 /// Peers with a pending or running handshake, each at most once.
 pub struct HandshakeQueue {
     me: EndpointId,
-    waiting: VecDeque<EndpointId>,
+    pending: VecDeque<EndpointId>,
     stages: HashMap<EndpointId, Stage>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Waiting,
+    Pending,
     Meeting,
     /// In a handshake that began before the newest change, so another one follows.
     MeetingAndOnceMore,
@@ -25,7 +25,7 @@ enum Stage {
 
 impl HandshakeQueue {
     pub fn new(me: EndpointId) -> Self {
-        Self { me, waiting: VecDeque::new(), stages: HashMap::new() }
+        Self { me, pending: VecDeque::new(), stages: HashMap::new() }
     }
 
     /// Queues handshakes, except with peers that have a pending or running one.
@@ -43,7 +43,7 @@ impl HandshakeQueue {
         for peer in peers {
             match self.stages.get_mut(&peer) {
                 None => self.enqueue(peer),
-                Some(Stage::Waiting) => {}
+                Some(Stage::Pending) => {}
                 Some(stage) => *stage = Stage::MeetingAndOnceMore,
             }
         }
@@ -51,7 +51,7 @@ impl HandshakeQueue {
 
     /// Returns the next peer for a handshake.
     pub fn next(&mut self) -> Option<EndpointId> {
-        let peer = self.waiting.pop_front()?;
+        let peer = self.pending.pop_front()?;
         self.stages.insert(peer, Stage::Meeting);
         Some(peer)
     }
@@ -64,13 +64,13 @@ impl HandshakeQueue {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending.is_empty()
     }
 
     fn enqueue(&mut self, peer: EndpointId) {
-        if peer != self.me && self.waiting.len() < MAX_PENDING {
-            self.stages.insert(peer, Stage::Waiting);
-            self.waiting.push_back(peer);
+        if peer != self.me && self.pending.len() < MAX_PENDING {
+            self.stages.insert(peer, Stage::Pending);
+            self.pending.push_back(peer);
         }
     }
 }
@@ -112,6 +112,6 @@ mod tests {
             SecretKey::from_bytes(&seed).public()
         });
         inbound.push_update(many);
-        assert_eq!((inbound.waiting.len(), inbound.stages.len()), (MAX_PENDING, MAX_PENDING));
+        assert_eq!((inbound.pending.len(), inbound.stages.len()), (MAX_PENDING, MAX_PENDING));
     }
 }

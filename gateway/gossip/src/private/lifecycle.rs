@@ -374,7 +374,7 @@ impl Membership {
         }
         let (swarm, queue) = self.launcher.join_private(&private_topic, first);
         // Do this before anything can be committed for the topic, because the log is read from here on.
-        self.lanes.open(name, queue, swarm.state.count()).await;
+        self.queues.open(name, queue, swarm.state.count()).await;
         self.private_registry.insert(&private_topic);
         self.failed.joined(swarm.state.name());
         self.registry.insert(swarm);
@@ -386,7 +386,7 @@ impl Membership {
         let mut peers = vec![Peer { id: self.me(), addresses }];
         let neighbors = self.registry.get(name).map(|swarm| swarm.state.neighbors());
         for id in neighbors.unwrap_or_default().into_iter().take(INVITE_PEERS) {
-            let path = self.links.path(&id).filter(|path| path.path == "direct");
+            let path = self.connection_tracker.path(&id).filter(|path| path.path == "direct");
             let addresses = path.and_then(|path| path.address.parse().ok()).into_iter().collect();
             peers.push(Peer { id: MemberId(*id.as_bytes()), addresses });
         }

@@ -62,7 +62,7 @@ impl World {
         let now = self.instant();
         let here = &mut self.nodes[node];
         let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
-        for peer in here.asked.overdue(&neighbors, now) {
+        for peer in here.pending_joins.overdue(&neighbors, now) {
             if self.rules.retries_joins
                 && self.nodes[node].retry_backoff.try_acquire(peer, now, &mut self.random)
             {
@@ -209,7 +209,7 @@ impl World {
 
     fn join(&mut self, node: usize, peers: Vec<EndpointId>) {
         let now = self.instant();
-        self.nodes[node].asked.ask(&peers, now);
+        self.nodes[node].pending_joins.ask(&peers, now);
         self.gossip(node, InEvent::Command(TOPIC, Command::Join(peers)));
     }
 
@@ -265,7 +265,7 @@ impl World {
         let since = self.instant();
         let here = &mut self.nodes[node];
         here.events.insert(event.id, (*event).clone());
-        here.waiting.push(Outgoing {
+        here.outgoing.push(Outgoing {
             event,
             is_ephemeral: false,
             way_out: WayOut::PublicTopic,
@@ -283,11 +283,11 @@ impl World {
                 return;
             }
             if here.send_queue.is_empty() {
-                if here.waiting.is_empty() {
+                if here.outgoing.is_empty() {
                     return;
                 }
-                let max = here.waiting.len().min(send_queue::QUEUE);
-                let batch = here.waiting.drain(..max).collect();
+                let max = here.outgoing.len().min(send_queue::QUEUE);
+                let batch = here.outgoing.drain(..max).collect();
                 here.send_queue.add(batch, MAX_GOSSIP_BYTES, now, unix, |_| {});
                 continue;
             }

@@ -22,12 +22,12 @@ impl World {
     }
 
     fn parts(&self, counts: impl Fn(&Self, usize, usize) -> bool) -> usize {
-        let mut links = vec![Vec::new(); self.nodes.len()];
+        let mut edges = vec![Vec::new(); self.nodes.len()];
         for (node, here) in self.living() {
             for peer in here.neighbors.iter().map(|peer| self.index[peer]) {
                 if self.nodes[peer].alive && counts(self, node, peer) {
-                    links[node].push(peer);
-                    links[peer].push(node);
+                    edges[node].push(peer);
+                    edges[peer].push(node);
                 }
             }
         }
@@ -37,7 +37,7 @@ impl World {
             parts += 1;
             let mut reached = vec![first];
             while let Some(node) = reached.pop() {
-                reached.extend(links[node].iter().filter(|peer| left.remove(peer)));
+                reached.extend(edges[node].iter().filter(|peer| left.remove(peer)));
             }
         }
         parts

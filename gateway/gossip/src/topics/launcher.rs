@@ -49,7 +49,7 @@ pub struct TopicLauncher {
     pub dht: Option<DhtHandle>,
     pub local: Option<LocalPeers>,
     pub peers: Arc<dyn PeerStore>,
-    pub links: ConnectionTracker,
+    pub connection_tracker: ConnectionTracker,
     /// Addresses of saved peers, for iroh's address lookup.
     pub hints: MemoryLookup,
     pub max_event_bytes: usize,
@@ -148,11 +148,12 @@ impl TopicLauncher {
         state: &Arc<TopicState>,
         join: &mpsc::Sender<Vec<EndpointId>>,
     ) -> SavedPeerMethod {
-        let (peers, links, hints) = (self.peers.clone(), self.links.clone(), self.hints.clone());
+        let (peers, connection_tracker, hints) =
+            (self.peers.clone(), self.connection_tracker.clone(), self.hints.clone());
         SavedPeerMethod {
             id: self.id,
             config: self.config.clone(),
-            remembered: SavedPeers::new(peers, state.clone(), links, hints),
+            remembered: SavedPeers::new(peers, state.clone(), connection_tracker, hints),
             state: state.clone(),
             join: join.clone(),
         }

@@ -166,13 +166,13 @@ pub struct Membership {
     /// Known addresses of peers, in addition to the address lookups.
     pub(crate) known: MemoryLookup,
     pub(crate) stack: Arc<StackHandle>,
-    pub(crate) links: ConnectionTracker,
+    pub(crate) connection_tracker: ConnectionTracker,
     pub(crate) secrets: Arc<dyn SecretStore>,
     pub(crate) registry: Arc<TopicRegistry>,
     pub(crate) joined: JoinedTopics,
     pub(crate) private: PrivateTopics,
     pub(crate) store: Arc<dyn TopicStore>,
-    pub(crate) lanes: PublisherHandle,
+    pub(crate) queues: PublisherHandle,
     pub(crate) visits: VisitRules,
     pub(crate) visit_policy: Arc<dyn VisitPolicy>,
     /// The policy is asked one question at a time, because there may be many visitors.
@@ -382,7 +382,7 @@ impl Membership {
         if !swarm.tasks.stop(STOP_TIMEOUT).await {
             tracing::warn!(topic = %name, "some tasks of the topic did not stop in time");
         }
-        self.lanes.close(name.clone()).await;
+        self.queues.close(name.clone()).await;
         swarm.state.remove_metrics();
         tracing::info!(topic = %name, "left a topic");
     }
@@ -405,7 +405,7 @@ impl Membership {
     async fn enter(&self, name: TopicName, how: JoinSource, joined_at: u64) {
         let (swarm, queue) = self.launcher.join(&name, how, joined_at);
         // Before any event of the topic can be committed, because the publisher follows the log from here on.
-        self.lanes.open(name.clone(), queue, swarm.state.count()).await;
+        self.queues.open(name.clone(), queue, swarm.state.count()).await;
         swarm.state.measure_delays();
         self.failed.joined(swarm.state.name());
         self.registry.insert(swarm);

@@ -106,7 +106,7 @@ struct TopicStateInner {
     /// Why subscribing failed the last time.
     failure: Option<String>,
     /// The swarms of a private topic's epochs, each with its neighbors.
-    swarms: BTreeMap<u64, BTreeSet<EndpointId>>,
+    epoch_neighbors: BTreeMap<u64, BTreeSet<EndpointId>>,
     syncs: usize,
     rotations: usize,
     neighbors: BTreeSet<EndpointId>,
@@ -117,7 +117,7 @@ struct TopicStateInner {
     /// Former neighbors.
     lost: LostNeighbors,
     /// Discovery methods that have started. Some may not have finished an attempt yet.
-    begun: BTreeSet<DiscoveryMethod>,
+    started_methods: BTreeSet<DiscoveryMethod>,
     steps: BTreeMap<DiscoveryMethod, MethodStatus>,
     /// How many neighbors each method found.
     found_counts: BTreeMap<FoundBy, u64>,
@@ -186,13 +186,13 @@ impl TopicState {
                 seen.sources.clone(),
                 seen.subscribed,
                 seen.failure.clone(),
-                seen.begun.clone(),
+                seen.started_methods.clone(),
                 seen.steps.clone(),
             )
         });
         let mut known = self.known();
         match seen {
-            Some((neighbors, sources, subscribed, failure, begun, steps)) => {
+            Some((neighbors, sources, subscribed, failure, started_methods, steps)) => {
                 for id in &neighbors {
                     let source = sources.get(id).copied().unwrap_or(FoundBy::Incoming);
                     known.sources.entry(*id).or_insert(source);
@@ -200,17 +200,17 @@ impl TopicState {
                 if known.sources.len() > MAX_SOURCES {
                     known.sources = sources;
                 }
-                known.swarms.insert(number, neighbors);
-                if known.swarms.keys().next_back() == Some(&number) {
+                known.epoch_neighbors.insert(number, neighbors);
+                if known.epoch_neighbors.keys().next_back() == Some(&number) {
                     known.subscribed = subscribed;
                     known.failure = failure;
-                    known.begun.extend(begun);
+                    known.started_methods.extend(started_methods);
                     known.steps.extend(steps);
                 }
             }
-            None => drop(known.swarms.remove(&number)),
+            None => drop(known.epoch_neighbors.remove(&number)),
         }
-        let all: BTreeSet<_> = known.swarms.values().flatten().copied().collect();
+        let all: BTreeSet<_> = known.epoch_neighbors.values().flatten().copied().collect();
         if known.first_neighbor.is_none() && !all.is_empty() {
             known.first_neighbor = Some(self.joining_since.elapsed());
         }
@@ -411,7 +411,7 @@ impl TopicState {
 
     /// Records that a discovery method has started. [`Self::step`] records its results.
     pub fn begin(&self, step: DiscoveryMethod) {
-        self.known().begun.insert(step);
+        self.known().started_methods.insert(step);
     }
 
     /// Records the result of an attempt of a discovery method.
@@ -494,8 +494,8 @@ impl TopicState {
 impl TopicStateInner {
     fn phase(&self, joining_since: Instant) -> TopicPhase {
         let cut_off = self.left_alone.is_some_and(|at| at.elapsed() < MAX_DISCONNECTED_TIME);
-        let has_searched =
-            !self.steps.is_empty() && self.begun.iter().all(|step| self.steps.contains_key(step));
+        let has_searched = !self.steps.is_empty()
+            && self.started_methods.iter().all(|step| self.steps.contains_key(step));
         match () {
             () if self.failure.is_some() => TopicPhase::Failed,
             () if !self.subscribed => TopicPhase::Starting,

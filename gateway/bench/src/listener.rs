@@ -31,12 +31,12 @@ pub struct Listener {
     stream: Stream,
     quick_ack: bool,
     /// An incomplete frame.
-    begun: Vec<u8>,
+    partial_frame: Vec<u8>,
 }
 
 impl Listener {
     pub fn new(stream: Stream, quick_ack: bool) -> Self {
-        Self { stream, quick_ack, begun: Vec::new() }
+        Self { stream, quick_ack, partial_frame: Vec::new() }
     }
 
     /// Reads into the buffer and passes on each text message. If a message has several frames, only the first
@@ -57,10 +57,10 @@ impl Listener {
         let mut read = ReadBuf::new(buffer);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut read))?;
         let read = read.filled();
-        if read.is_empty() || self.begun.len() > MAX_FRAME_BYTES {
+        if read.is_empty() || self.partial_frame.len() > MAX_FRAME_BYTES {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        let mut before = std::mem::take(&mut self.begun);
+        let mut before = std::mem::take(&mut self.partial_frame);
         let mut rest = if before.is_empty() {
             read
         } else {
@@ -76,7 +76,7 @@ impl Listener {
                 _ => {}
             }
         }
-        self.begun.extend_from_slice(rest);
+        self.partial_frame.extend_from_slice(rest);
         Poll::Ready(Ok(()))
     }
 

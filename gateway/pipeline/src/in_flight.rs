@@ -23,12 +23,12 @@ pub const MAX_IN_FLIGHT: usize = MAX_IMPORTS_IN_FLIGHT + MAX_OTHERS_IN_FLIGHT;
 type Key = u64;
 
 /// Boxed to keep entries small: few events have a second copy in flight.
-type Waiting = HashMap<Key, Option<Box<VecDeque<oneshot::Sender<ProcessingPermit>>>>>;
+type Waiters = HashMap<Key, Option<Box<VecDeque<oneshot::Sender<ProcessingPermit>>>>>;
 
 /// The events in flight. One entry per event.
 #[derive(Clone, Default)]
 pub struct InFlightEvents {
-    waiting: Arc<Mutex<Waiting>>,
+    waiters: Arc<Mutex<Waiters>>,
     keys: RandomState,
 }
 
@@ -53,10 +53,10 @@ impl InFlightEvents {
     /// Returns the permit if no other copy of this event is in flight.
     pub fn try_acquire(&self, event: &Event) -> Option<ProcessingPermit> {
         let key = self.key(event);
-        let mut waiting = self.waiting.lock();
-        let Entry::Vacant(free) = waiting.entry(key) else { return None };
+        let mut waiters = self.waiters.lock();
+        let Entry::Vacant(free) = waiters.entry(key) else { return None };
         free.insert(None);
-        drop(waiting);
+        drop(waiters);
         Some(self.turn(key))
     }
 
@@ -64,8 +64,8 @@ impl InFlightEvents {
     pub async fn acquire(&self, event: &Event) -> ProcessingPermit {
         let key = self.key(event);
         let wait = {
-            let mut waiting = self.waiting.lock();
-            match waiting.entry(key) {
+            let mut waiters = self.waiters.lock();
+            match waiters.entry(key) {
                 Entry::Vacant(free) => {
                     free.insert(None);
                     None
@@ -97,8 +97,8 @@ impl Drop for ProcessingPermit {
         let Some(inflight) = self.inflight.take() else { return };
         loop {
             let next = {
-                let mut waiting = inflight.waiting.lock();
-                let Entry::Occupied(mut taken) = waiting.entry(self.key) else { return };
+                let mut waiters = inflight.waiters.lock();
+                let Entry::Occupied(mut taken) = waiters.entry(self.key) else { return };
                 match taken.get_mut().as_mut().and_then(|queue| queue.pop_front()) {
                     Some(next) => next,
                     None => {
@@ -135,8 +135,8 @@ mod tests {
         let mut second = Box::pin(inflight.acquire(&event));
         let mut gone = Box::pin(inflight.acquire(&event));
         let mut third = Box::pin(inflight.acquire(&event));
-        for waiting in [&mut second, &mut gone, &mut third] {
-            assert!(waiting.now_or_never().is_none());
+        for waiter in [&mut second, &mut gone, &mut third] {
+            assert!(waiter.now_or_never().is_none());
         }
         drop(gone);
         drop(first);
@@ -144,6 +144,6 @@ mod tests {
         assert!((&mut third).now_or_never().is_none());
         drop(turn);
         drop(third.now_or_never().unwrap());
-        assert!(inflight.waiting.lock().is_empty());
+        assert!(inflight.waiters.lock().is_empty());
     }
 }

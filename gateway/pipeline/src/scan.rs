@@ -88,13 +88,13 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Scan {
     items: mpsc::Receiver<ScanItem>,
-    waiting: Arc<AtomicUsize>,
+    pending_bytes: Arc<AtomicUsize>,
 }
 
 /// The sending end, on a reader thread.
 pub struct ScanSender {
     items: mpsc::Sender<ScanItem>,
-    waiting: Arc<AtomicUsize>,
+    pending_bytes: Arc<AtomicUsize>,
     started: Instant,
     /// Total time spent waiting for the client.
     waited: Cell<Duration>,
@@ -121,11 +121,11 @@ impl Scan {
     #[allow(clippy::new_ret_no_self, reason = "creates both ends, like a channel")]
     pub fn new() -> (ScanSender, Self) {
         let (sender, items) = mpsc::channel(MAX_WAITING);
-        let waiting = Arc::new(AtomicUsize::new(0));
+        let pending_bytes = Arc::new(AtomicUsize::new(0));
         let started = Instant::now();
         let sender = ScanSender {
             items: sender,
-            waiting: waiting.clone(),
+            pending_bytes: pending_bytes.clone(),
             started,
             waited: Cell::default(),
             paused: Cell::default(),
@@ -133,7 +133,7 @@ impl Scan {
             checks: Cell::default(),
             sharing: None,
         };
-        (sender, Self { items, waiting })
+        (sender, Self { items, pending_bytes })
     }
 
     /// A scan that could not start.
@@ -147,7 +147,7 @@ impl Scan {
     pub async fn next(&mut self) -> Option<ScanItem> {
         let item = self.items.recv().await?;
         if let ScanItem::Events(events) = &item {
-            self.waiting.fetch_sub(size(events), Ordering::Relaxed);
+            self.pending_bytes.fetch_sub(size(events), Ordering::Relaxed);
         }
         Some(item)
     }
@@ -179,10 +179,10 @@ impl ScanSender {
         if events.is_empty() {
             return Ok(());
         }
-        while self.waiting.load(Ordering::Relaxed) > MAX_WAITING_BYTES {
+        while self.pending_bytes.load(Ordering::Relaxed) > MAX_WAITING_BYTES {
             self.wait()?;
         }
-        self.waiting.fetch_add(size(&events), Ordering::Relaxed);
+        self.pending_bytes.fetch_add(size(&events), Ordering::Relaxed);
         let sent = self.send(ScanItem::Events(events));
         self.batch.borrow_mut().last = Instant::now();
         sent

@@ -212,7 +212,7 @@ pub(super) struct DiscardQueue(Arc<Queue>);
 
 #[derive(Default)]
 struct Queue {
-    waiting: Mutex<Vec<Refused>>,
+    pending: Mutex<Vec<Refused>>,
     /// A writer command to record them is queued.
     ordered: AtomicBool,
 }
@@ -228,11 +228,11 @@ impl DiscardQueue {
     ) {
         let queue = &self.0;
         {
-            let mut waiting = queue.waiting.lock();
-            if waiting.len() + topics.len() > QUEUE_LEN {
+            let mut pending = queue.pending.lock();
+            if pending.len() + topics.len() > QUEUE_LEN {
                 return;
             }
-            waiting.extend(topics.map(|(topic, is_private)| Refused {
+            pending.extend(topics.map(|(topic, is_private)| Refused {
                 topic,
                 part: TopicPart::of(event.kind),
                 created_at: event.created_at,
@@ -246,9 +246,9 @@ impl DiscardQueue {
         let taken = queue.clone();
         let change = Box::new(move |connection: &Connection, changed: &ChangeTracker| {
             taken.ordered.store(false, Ordering::Release);
-            let waiting = std::mem::take(&mut *taken.waiting.lock());
+            let pending = std::mem::take(&mut *taken.pending.lock());
             let mut topics = NameIds::topics();
-            for refused in waiting {
+            for refused in pending {
                 let Refused { topic, part, created_at, id, cause } = refused;
                 let topic = topics.get_or_insert(connection, topic.as_str())?;
                 insert(connection, changed, topic, part, created_at, &id, cause)?;

@@ -241,28 +241,28 @@ impl Stamp {
 #[derive(Debug, Default)]
 pub struct ChangeDetector {
     taken: Option<Stamp>,
-    waiting: Option<(Stamp, Instant)>,
+    pending: Option<(Stamp, Instant)>,
 }
 
 impl ChangeDetector {
     pub const fn taken(stamp: Stamp) -> Self {
-        Self { taken: Some(stamp), waiting: None }
+        Self { taken: Some(stamp), pending: None }
     }
 
     /// Returns whether there is a complete change: the files were moved there, `at_once` is set, or nothing
     /// has changed for [`SETTLE_TIME`]. The caller accepts the change with [`Self::take`].
     pub fn is_ready(&mut self, stamp: &Stamp, at_once: bool, now: Instant) -> bool {
         if self.taken.as_ref() == Some(stamp) {
-            self.waiting = None;
+            self.pending = None;
             return false;
         }
         if at_once || stamp.is_whole(self.taken.as_ref()) {
             return true;
         }
-        match &self.waiting {
-            Some((waiting, since)) if waiting == stamp => now.duration_since(*since) >= SETTLE_TIME,
+        match &self.pending {
+            Some((pending, since)) if pending == stamp => now.duration_since(*since) >= SETTLE_TIME,
             _ => {
-                self.waiting = Some((stamp.clone(), now));
+                self.pending = Some((stamp.clone(), now));
                 false
             }
         }

@@ -87,7 +87,7 @@ pub struct QueueLimits {
     sources: Mutex<HashMap<SenderKey, usize>>,
     started_at: Instant,
     /// Time of the unanswered request, in milliseconds since `started_at`; 0 if there is none.
-    asked_at: AtomicU64,
+    requested_at: AtomicU64,
 }
 
 /// Permit for one waiting event. Released when dropped.
@@ -105,7 +105,7 @@ impl QueueLimits {
             all,
             sources: Mutex::default(),
             started_at: Instant::now(),
-            asked_at: AtomicU64::new(0),
+            requested_at: AtomicU64::new(0),
         })
     }
 
@@ -135,13 +135,13 @@ impl QueueLimits {
     /// Records that the program has got a request, or has answered.
     pub fn set_in_flight(&self, in_flight: bool) {
         let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.asked_at.store(if in_flight { now.max(1) } else { 0 }, Ordering::Relaxed);
+        self.requested_at.store(if in_flight { now.max(1) } else { 0 }, Ordering::Relaxed);
     }
 
     fn is_slow(&self) -> bool {
-        let asked_at = self.asked_at.load(Ordering::Relaxed);
-        let since = self.started_at.elapsed().saturating_sub(Duration::from_millis(asked_at));
-        asked_at != 0 && since > SLOW_AFTER
+        let requested_at = self.requested_at.load(Ordering::Relaxed);
+        let since = self.started_at.elapsed().saturating_sub(Duration::from_millis(requested_at));
+        requested_at != 0 && since > SLOW_AFTER
     }
 }
 

@@ -12,7 +12,7 @@ use crate::rate_limits::LongQuery;
 /// Unanswered COUNT requests of a connection.
 #[derive(Default)]
 pub(super) struct Counting {
-    waiting: VecDeque<Waiting>,
+    pending: VecDeque<PendingCount>,
     /// A separate task: others wait for it, so it must finish even while the client does not read.
     running: Option<(Arc<str>, OwnedTask<Answer>)>,
     /// Of the running request.
@@ -20,7 +20,7 @@ pub(super) struct Counting {
 }
 
 /// A queued COUNT request.
-struct Waiting {
+struct PendingCount {
     id: Arc<str>,
     filters: Vec<Filter>,
     /// Its permit among the long queries of the address; `None` for programs on this machine.
@@ -75,8 +75,8 @@ impl Session {
         }
         let of_personal = self.refusal_of_personal(&filters).await.flatten();
         let refusal_if_empty = self.refusal_if_empty(&filters).or(of_personal);
-        let waiting = Waiting { refusal_if_empty, id, filters, query };
-        self.counting.get_or_insert_default().waiting.push_back(waiting);
+        let pending = PendingCount { refusal_if_empty, id, filters, query };
+        self.counting.get_or_insert_default().pending.push_back(pending);
         Ok(())
     }
 
@@ -84,15 +84,15 @@ impl Session {
         if let Some(reason) = self.refusal_to_read(filters) {
             return Some(reason);
         }
-        let waiting = self.counting.as_ref().map(|counting| &counting.waiting);
+        let pending = self.counting.as_ref().map(|counting| &counting.pending);
         let max = self.relay.config.max_subscriptions;
-        if waiting.is_some_and(|waiting| waiting.len() >= max) {
+        if pending.is_some_and(|pending| pending.len() >= max) {
             let text = format!("more than {max} counts at once; wait for their answers");
             return Some(Reason::new(Prefix::RateLimited, text));
         }
-        let waiting = waiting.into_iter().flatten().flat_map(|one| &one.filters);
+        let pending = pending.into_iter().flatten().flat_map(|one| &one.filters);
         let (max, setting) = self.max_filter_values();
-        let values: usize = waiting.chain(filters).map(Filter::values).sum();
+        let values: usize = pending.chain(filters).map(Filter::values).sum();
         (values > max).then(|| {
             let text = format!(
                 "more than {max} ids, authors, kinds and tag values in all counts ({setting})"
@@ -106,7 +106,8 @@ impl Session {
         if counting.running.is_some() {
             return;
         }
-        let Some(Waiting { id, filters, query, refusal_if_empty }) = counting.waiting.pop_front()
+        let Some(PendingCount { id, filters, query, refusal_if_empty }) =
+            counting.pending.pop_front()
         else {
             self.counting = None;
             return;

@@ -139,7 +139,7 @@ async fn open(
         visit,
         feed,
         open: HashMap::new(),
-        waiting: VecDeque::new(),
+        pending_scans: VecDeque::new(),
         scanning: None,
         behind: VecDeque::new(),
         catching_up: None,
@@ -172,7 +172,7 @@ struct Session {
     feed: Feed,
     open: HashMap<Arc<str>, Subscription>,
     /// Subscriptions whose stored events are not read yet, in the order of their REQs.
-    waiting: VecDeque<Arc<str>>,
+    pending_scans: VecDeque<Arc<str>>,
     scanning: Option<Scanning>,
     /// Live subscriptions that must catch up from the log first.
     behind: VecDeque<Lagged>,
@@ -196,7 +196,7 @@ struct Subscription {
     /// Until it is live for the first time: where the ephemeral events since its REQ begin.
     ephemerals_after: Option<EphemeralPosition>,
     /// Counts this subscription and its filters for the client's address.
-    _held: Option<[CountPermit; 2]>,
+    _permits: Option<[CountPermit; 2]>,
 }
 
 /// A finished event in flight, which is answered with OK.
@@ -312,9 +312,9 @@ impl Session {
 
     /// Stops direct delivery. If it left a frame unfinished, the returned future writes the rest.
     fn reclaim_writes(&mut self) -> Option<BoxFuture<'_, Result<(), ClientGone>>> {
-        let begun = self.feed.reclaim_writes();
+        let unsent = self.feed.reclaim_writes();
         let Self { out, .. } = self;
-        (!begun.is_empty()).then(|| async move { out.finish(&begun).await }.boxed())
+        (!unsent.is_empty()).then(|| async move { out.finish(&unsent).await }.boxed())
     }
 
     /// Waits for whatever happens first.

@@ -120,14 +120,14 @@ fn permits(ids: usize) -> u32 {
 pub(super) struct Reconciliations {
     open: HashMap<Arc<str>, State>,
     /// Those with a message to answer, in order.
-    waiting: VecDeque<Arc<str>>,
+    pending: VecDeque<Arc<str>>,
     /// A separate task: it must finish while the client does not read, because others wait for its permits.
     running: Option<(Arc<str>, OwnedTask<Answer>)>,
 }
 
 enum State {
     /// NEG-OPEN was received.
-    Asked {
+    Opened {
         filters: Vec<Filter>,
         message: Vec<u8>,
         /// Its permit among the long queries of the address.
@@ -195,7 +195,7 @@ impl Reconciliations {
 
     fn forget(&mut self, id: &Arc<str>) {
         self.open.remove(id);
-        self.waiting.retain(|waiting| waiting != id);
+        self.pending.retain(|pending_id| pending_id != id);
         if self.running.as_ref().is_some_and(|(running, _)| running == id) {
             self.running = None;
         }
@@ -227,8 +227,8 @@ impl Session {
             self.challenge().await?;
         }
         let negentropies = self.negentropies.get_or_insert_default();
-        negentropies.open.insert(id.clone(), State::Asked { filters, message, query });
-        negentropies.waiting.push_back(id);
+        negentropies.open.insert(id.clone(), State::Opened { filters, message, query });
+        negentropies.pending.push_back(id);
         Ok(())
     }
 
@@ -267,7 +267,7 @@ impl Session {
             return self.send(client_message::neg_error(&id, &reason)).await;
         };
         negentropies.open.insert(id.clone(), State::Continued { set, message });
-        negentropies.waiting.push_back(id);
+        negentropies.pending.push_back(id);
         Ok(())
     }
 
@@ -285,11 +285,11 @@ impl Session {
         if negentropies.running.is_some() {
             return;
         }
-        let Some(id) = negentropies.waiting.pop_front() else { return };
+        let Some(id) = negentropies.pending.pop_front() else { return };
         let Some(state) = negentropies.open.get_mut(&id) else { return };
         let turns = self.relay.syncs.turns.clone();
         let running = match std::mem::replace(state, State::Running) {
-            State::Asked { filters, message, query } => {
+            State::Opened { filters, message, query } => {
                 let (reader, scope) = (self.relay.reader.clone(), self.scope.clone());
                 let viewer = self.viewer.load_full();
                 let capacity = self.relay.syncs.capacity_for(self.rates.as_deref());

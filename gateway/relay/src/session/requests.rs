@@ -68,10 +68,10 @@ impl Session {
         };
         let (interest, generation) = (Arc::new(interest), self.generation);
         let ephemerals_after = Some(self.feed.ephemeral_position());
-        let subscription = Subscription { interest, generation, ephemerals_after, _held: held };
+        let subscription = Subscription { interest, generation, ephemerals_after, _permits: held };
         self.open.insert(id.clone(), subscription);
         self.gauges.subscriptions(1);
-        self.waiting.push_back(id);
+        self.pending_scans.push_back(id);
         Ok(())
     }
 
@@ -81,7 +81,7 @@ impl Session {
         }
         self.gauges.subscriptions(-1);
         self.feed.close(id);
-        self.waiting.retain(|waiting| waiting != id);
+        self.pending_scans.retain(|pending_id| pending_id != id);
         if self.scanning.as_ref().is_some_and(|scanning| scanning.subscription == *id) {
             self.scanning = None;
         }
@@ -91,7 +91,7 @@ impl Session {
         if self.scanning.is_some() {
             return;
         }
-        let Some(id) = self.waiting.pop_front() else { return };
+        let Some(id) = self.pending_scans.pop_front() else { return };
         let Some(subscription) = self.open.get(&id) else { return };
         let interest = &subscription.interest;
         let (filters, scope) = (interest.filters.clone(), interest.scope.clone());

@@ -73,47 +73,47 @@ pub enum DirectWriteResult {
 #[derive(Debug)]
 pub(super) struct DeliveryQueue {
     direct: Option<Box<dyn DirectWriter>>,
-    waiting: Mutex<Waiting>,
+    pending: Mutex<PendingDeliveries>,
     ready: Notify,
     /// The registry is about to wake the connection.
     marked: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingDeliveries {
     news: FeedBatch,
     bytes: usize,
     /// Direct writes are allowed, because the connection's task is idle until it calls
     /// [`Feed::reclaim_writes`].
     resting: bool,
     /// The unsent rest of a direct write.
-    begun: Vec<u8>,
+    unsent: Vec<u8>,
 }
 
 impl DeliveryQueue {
     pub fn new(direct: Option<Box<dyn DirectWriter>>) -> Self {
         Self {
             direct,
-            waiting: Mutex::default(),
+            pending: Mutex::default(),
             ready: Notify::new(),
             marked: AtomicBool::new(false),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock()
+    fn lock(&self) -> MutexGuard<'_, PendingDeliveries> {
+        self.pending.lock()
     }
 
     /// Returns false if the queue is full. After the last delivery, call [`Self::wake`] or
     /// [`Self::send_or_wake`].
     pub fn push(&self, delivery: Delivery, bytes: usize) -> bool {
-        let mut waiting = self.lock();
-        let count = waiting.news.deliveries.len();
-        if count >= MAX_WAITING || (count > 0 && waiting.bytes + bytes > MAX_WAITING_BYTES) {
+        let mut pending = self.lock();
+        let count = pending.news.deliveries.len();
+        if count >= MAX_WAITING || (count > 0 && pending.bytes + bytes > MAX_WAITING_BYTES) {
             return false;
         }
-        waiting.bytes += bytes;
-        waiting.news.deliveries.push_back(delivery);
+        pending.bytes += bytes;
+        pending.news.deliveries.push_back(delivery);
         true
     }
 
@@ -145,19 +145,19 @@ impl DeliveryQueue {
     /// Returns false if the connection's task must be woken.
     fn send(&self) -> bool {
         let Some(direct) = &self.direct else { return false };
-        let mut waiting = self.lock();
-        if !waiting.resting || waiting.bytes > MAX_DIRECT || !waiting.news.lagged.is_empty() {
+        let mut pending = self.lock();
+        if !pending.resting || pending.bytes > MAX_DIRECT || !pending.news.lagged.is_empty() {
             return false;
         }
-        let sent = direct.send(&waiting.news.deliveries);
+        let sent = direct.send(&pending.news.deliveries);
         if matches!(sent, DirectWriteResult::Nothing) {
             return false;
         }
         // Idle connections keep no buffer.
-        waiting.news.deliveries = VecDeque::new();
-        waiting.bytes = 0;
+        pending.news.deliveries = VecDeque::new();
+        pending.bytes = 0;
         if let DirectWriteResult::UpTo(rest) = sent {
-            (waiting.resting, waiting.begun) = (false, rest);
+            (pending.resting, pending.unsent) = (false, rest);
             return false;
         }
         self.marked.store(false, Ordering::Relaxed);
@@ -165,26 +165,26 @@ impl DeliveryQueue {
     }
 
     fn allow_direct_writes(&self) {
-        let mut waiting = self.lock();
+        let mut pending = self.lock();
         // Pending deliveries may be for a closed subscription, which only the connection's task knows.
-        waiting.resting = waiting.news.is_empty();
+        pending.resting = pending.news.is_empty();
     }
 
     fn reclaim_writes(&self) -> Vec<u8> {
-        let mut waiting = self.lock();
-        waiting.resting = false;
-        std::mem::take(&mut waiting.begun)
+        let mut pending = self.lock();
+        pending.resting = false;
+        std::mem::take(&mut pending.unsent)
     }
 
     fn take(&self) -> Option<FeedBatch> {
-        let mut waiting = self.lock();
-        if waiting.news.is_empty() && waiting.begun.is_empty() {
+        let mut pending = self.lock();
+        if pending.news.is_empty() && pending.unsent.is_empty() {
             return None;
         }
-        waiting.bytes = 0;
+        pending.bytes = 0;
         // Direct writes must not overtake these deliveries.
-        waiting.resting = false;
-        Some(std::mem::take(&mut waiting.news))
+        pending.resting = false;
+        Some(std::mem::take(&mut pending.news))
     }
 }
 

@@ -140,7 +140,7 @@ struct WalFile {
     methods: sqlite3_io_methods,
     file: *const sqlite3_io_methods,
     commit: Arc<AtomicU64>,
-    held: PendingFrames,
+    frames: PendingFrames,
 }
 
 /// Writes all buffered frames, then calls the file's own method.
@@ -183,9 +183,9 @@ impl WalFile {
                 xFileSize: Some(Self::size),
                 ..*(*file).pMethods
             };
-            let (commit, held) =
+            let (commit, frames) =
                 (commit.clone(), PendingFrames { page, ..PendingFrames::default() });
-            let log = Self { methods, file: (*file).pMethods, commit, held };
+            let log = Self { methods, file: (*file).pMethods, commit, frames };
             (*file).pMethods = Box::into_raw(Box::new(log)).cast();
         }
     }
@@ -196,7 +196,7 @@ impl WalFile {
     unsafe fn of<'a>(file: *mut sqlite3_file) -> &'a mut Self {
         // SAFETY: the methods are the first field of a `WalFile`, which lives until the file is closed.
         let log = unsafe { &mut *(*file).pMethods.cast::<Self>().cast_mut() };
-        log.held.belongs_to(log.commit.load(Ordering::Relaxed));
+        log.frames.belongs_to(log.commit.load(Ordering::Relaxed));
         log
     }
 
@@ -207,9 +207,9 @@ impl WalFile {
     unsafe fn settled<'a>(file: *mut sqlite3_file) -> Result<&'a mut Self, c_int> {
         // SAFETY: the caller guarantees what `of` requires.
         let log = unsafe { Self::of(file) };
-        let Self { held, file: methods, .. } = log;
+        let Self { frames, file: methods, .. } = log;
         // SAFETY: these are the file's own methods, and the bytes are valid during the call.
-        let code = held.put(|bytes, at| unsafe { put(*methods, file, bytes, at) });
+        let code = frames.put(|bytes, at| unsafe { put(*methods, file, bytes, at) });
         if code == SQLITE_OK { Ok(log) } else { Err(code) }
     }
 
@@ -221,9 +221,9 @@ impl WalFile {
     ) -> c_int {
         // SAFETY: SQLite passes `count` bytes, which are valid during the call.
         unsafe {
-            let Self { held, file: methods, .. } = Self::of(file);
+            let Self { frames, file: methods, .. } = Self::of(file);
             let bytes = slice::from_raw_parts(bytes.cast(), usize::try_from(count).unwrap_or(0));
-            held.write(bytes, at, |bytes, at| put(*methods, file, bytes, at))
+            frames.write(bytes, at, |bytes, at| put(*methods, file, bytes, at))
         }
     }
 
@@ -302,16 +302,16 @@ mod tests {
 
     #[test]
     fn a_commit_is_one_write_except_for_overwrites() {
-        let mut held = PendingFrames { page: 512, ..PendingFrames::default() };
+        let mut frames = PendingFrames { page: 512, ..PendingFrames::default() };
         let mut written = Vec::new();
         let mut write = |commit, bytes: &[u8], at| {
-            held.belongs_to(commit);
+            frames.belongs_to(commit);
             written.clear();
             let put = |bytes: &[u8], at| {
                 written.push((at, bytes.len()));
                 SQLITE_OK
             };
-            assert_eq!(held.write(bytes, at, put), SQLITE_OK);
+            assert_eq!(frames.write(bytes, at, put), SQLITE_OK);
             written.clone()
         };
         let page = [1; 512];
@@ -343,12 +343,12 @@ mod tests {
 
     #[test]
     fn a_large_commit_is_written_in_pieces() {
-        let mut held = PendingFrames { page: 4_096, ..PendingFrames::default() };
-        held.belongs_to(1);
+        let mut frames = PendingFrames { page: 4_096, ..PendingFrames::default() };
+        frames.belongs_to(1);
         let (mut at, mut max) = (32, 0);
         for _ in 0..1_000 {
             for bytes in [&header(0)[..], &[0; 4_096]] {
-                let code = held.write(bytes, at, |bytes, _| {
+                let code = frames.write(bytes, at, |bytes, _| {
                     max = max.max(bytes.len());
                     SQLITE_OK
                 });
@@ -361,10 +361,10 @@ mod tests {
 
     #[test]
     fn a_write_error_fails_the_commit() {
-        let mut held = PendingFrames { page: 512, ..PendingFrames::default() };
-        held.belongs_to(1);
-        assert_eq!(held.write(&header(3), 32, |_, _| ffi::SQLITE_FULL), SQLITE_OK);
-        assert_eq!(held.write(&[0; 512], 56, |_, _| ffi::SQLITE_FULL), ffi::SQLITE_FULL);
+        let mut frames = PendingFrames { page: 512, ..PendingFrames::default() };
+        frames.belongs_to(1);
+        assert_eq!(frames.write(&header(3), 32, |_, _| ffi::SQLITE_FULL), SQLITE_OK);
+        assert_eq!(frames.write(&[0; 512], 56, |_, _| ffi::SQLITE_FULL), ffi::SQLITE_FULL);
     }
 
     fn open(path: &Path) -> Connection {

@@ -65,16 +65,16 @@ pub trait TimeSharing: Send {
 }
 
 /// Limit on batches that the client has not read yet.
-const MAX_WAITING: usize = 1_024;
+const MAX_PENDING: usize = 1_024;
 /// Limit on bytes that the client has not read yet.
-const MAX_WAITING_BYTES: usize = 16 << 20;
+const MAX_PENDING_BYTES: usize = 16 << 20;
 /// Limits of a batch. The last event may exceed the byte limit.
 const BATCH: usize = 64;
 const BATCH_BYTES: usize = 64 << 10;
 /// How long an event waits for others in its batch. Each batch wakes the receiver.
 const BATCH_WAIT: Duration = Duration::from_micros(500);
 /// Calls of [`ScanSender::check`] per clock read.
-const CHECKS_PER_LOOK: u32 = 64;
+const CHECKS_PER_CLOCK_READ: u32 = 64;
 /// Total time that a reader thread waits for the client before it cancels the scan.
 const READER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same while other queries need the thread, so that clients that do not read do not delay others.
@@ -120,7 +120,7 @@ pub struct ScanStopped;
 impl Scan {
     #[allow(clippy::new_ret_no_self, reason = "creates both ends, like a channel")]
     pub fn new() -> (ScanSender, Self) {
-        let (sender, items) = mpsc::channel(MAX_WAITING);
+        let (sender, items) = mpsc::channel(MAX_PENDING);
         let pending_bytes = Arc::new(AtomicUsize::new(0));
         let started = Instant::now();
         let sender = ScanSender {
@@ -179,7 +179,7 @@ impl ScanSender {
         if events.is_empty() {
             return Ok(());
         }
-        while self.pending_bytes.load(Ordering::Relaxed) > MAX_WAITING_BYTES {
+        while self.pending_bytes.load(Ordering::Relaxed) > MAX_PENDING_BYTES {
             self.wait()?;
         }
         self.pending_bytes.fetch_add(size(&events), Ordering::Relaxed);
@@ -223,7 +223,7 @@ impl ScanSender {
     pub fn check(&self) -> Result<(), ScanStopped> {
         let checks = self.checks.get();
         self.checks.set(checks.wrapping_add(1));
-        if !checks.is_multiple_of(CHECKS_PER_LOOK) {
+        if !checks.is_multiple_of(CHECKS_PER_CLOCK_READ) {
             return Ok(());
         }
         if self.items.is_closed() {
@@ -258,7 +258,7 @@ impl ScanSender {
     }
 
     fn wait(&self) -> Result<(), ScanStopped> {
-        const NAP: Duration = Duration::from_millis(2);
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
         if self.items.is_closed() {
             return Err(ScanStopped);
         }
@@ -272,7 +272,7 @@ impl ScanSender {
         }
         let since = Instant::now();
         let mut nap = || {
-            thread::sleep(NAP);
+            thread::sleep(POLL_INTERVAL);
             self.waited.set(self.waited.get() + since.elapsed());
         };
         match &self.sharing {

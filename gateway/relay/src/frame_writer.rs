@@ -92,12 +92,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
     /// Reads and discards what the client still sends, for a short time. Closing with unread data would
     /// reset the connection, and the client would not see the close reason.
     pub async fn linger(&mut self) {
-        const LONGEST: Duration = Duration::from_secs(2);
-        const MOST: u64 = 8 << 20;
-        let mut rest = tokio::io::AsyncReadExt::take(self.socket.get_mut().inner(), MOST);
+        const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+        const MAX_DRAINED_BYTES: u64 = 8 << 20;
+        let mut rest =
+            tokio::io::AsyncReadExt::take(self.socket.get_mut().inner(), MAX_DRAINED_BYTES);
         let mut nowhere = tokio::io::sink();
         let dropped = tokio::io::copy(&mut rest, &mut nowhere);
-        let _ = tokio::time::timeout(LONGEST, dropped).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, dropped).await;
     }
 
     async fn write_if_full(&mut self) -> Result<(), ClientGone> {
@@ -159,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
     /// The gateway's and the client's end of a stream with a buffer of `room` bytes.
     async fn connected(room: usize) -> (FrameWriter<DuplexStream>, WebSocketStream<DuplexStream>) {
@@ -168,7 +169,7 @@ mod tests {
             WebSocketStream::from_raw_socket(Metered::new(here, &[], 1_000), Role::Server, None)
                 .await;
         let there = WebSocketStream::from_raw_socket(there, Role::Client, None).await;
-        (FrameWriter::new(here, PATIENCE), there)
+        (FrameWriter::new(here, WRITE_TIMEOUT), there)
     }
 
     #[tokio::test(start_paused = true)]
@@ -179,7 +180,11 @@ mod tests {
         out.flush().await.unwrap();
         assert_eq!(begun.elapsed(), Duration::ZERO, "it fits the buffers");
         assert!(out.text(&"x".repeat(WRITE)).await.is_err());
-        assert!((PATIENCE..PATIENCE * 2).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+        assert!(
+            (WRITE_TIMEOUT..WRITE_TIMEOUT * 2).contains(&begun.elapsed()),
+            "{:?}",
+            begun.elapsed()
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -189,7 +194,7 @@ mod tests {
         let begun = Instant::now();
         let reading = async {
             for text in &texts {
-                tokio::time::sleep(PATIENCE - Duration::from_secs(1)).await;
+                tokio::time::sleep(WRITE_TIMEOUT - Duration::from_secs(1)).await;
                 assert_eq!(client.next().await.unwrap().unwrap(), Message::text(text));
             }
         };
@@ -200,6 +205,6 @@ mod tests {
             out.flush().await.unwrap();
         };
         tokio::join!(reading, writing);
-        assert!(begun.elapsed() > PATIENCE * 10, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() > WRITE_TIMEOUT * 10, "{:?}", begun.elapsed());
     }
 }

@@ -16,7 +16,7 @@ use crate::topics::state::TopicState;
 /// Pending events.
 const QUEUE: usize = 2_048;
 /// How long a fetch waits for room for one event.
-const WAIT: Duration = Duration::from_secs(1);
+const ENQUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Events from a reconciliation are rebroadcast only up to this age, in seconds, because gossip does not
 /// carry history.
 const NEWS_S: u64 = 600;
@@ -61,7 +61,7 @@ impl Rebroadcaster {
     pub async fn send(&self, event: Arc<Event>) {
         let Some(queue) = &self.queue else { return };
         // A closed queue means that the topic has ended. That is no loss.
-        if timeout(WAIT, queue.send(to_outgoing(event))).await.is_err() {
+        if timeout(ENQUEUE_TIMEOUT, queue.send(to_outgoing(event))).await.is_err() {
             self.state.frame_dropped(FULL);
         }
     }

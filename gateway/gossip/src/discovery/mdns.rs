@@ -25,7 +25,7 @@ const MAX_SEEN: usize = 256;
 const QUERY_INTERVAL: Duration = Duration::from_secs(20);
 /// The same after a start or a change, so that there are neighbors within a second, and for how long.
 const FIRST_QUERY_INTERVAL: Duration = Duration::from_millis(500);
-const FIRST_QUERIES_PERIOD: Duration = Duration::from_secs(20);
+const FIRST_QUERIES_DURATION: Duration = Duration::from_secs(20);
 /// Delay before another attempt to open the sockets.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -96,7 +96,7 @@ async fn listen(id: EndpointId, service: &str, lookup: &Restartable, seen: &Seen
             lookup.replace(Some(mdns));
             let first_queries = async {
                 let _querying = builder(FIRST_QUERY_INTERVAL).advertise(false).build(id);
-                sleep(FIRST_QUERIES_PERIOD).await;
+                sleep(FIRST_QUERIES_DURATION).await;
             };
             let listening = async {
                 while let Some(event) = events.next().await {

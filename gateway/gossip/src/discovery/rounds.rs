@@ -21,7 +21,7 @@ const DELAY_ENOUGH: Duration = Duration::from_secs(30);
 
 /// Rounds are frequent up to this time, because two gateways that start together search before either has
 /// published a record.
-const FREQUENT_ROUNDS_PERIOD: Duration = Duration::from_secs(4);
+const FREQUENT_ROUNDS_DURATION: Duration = Duration::from_secs(4);
 /// Rounds become rarer after this time without neighbors, because most empty topics stay empty.
 const RARE_ROUNDS_AFTER: Duration = Duration::from_secs(300);
 /// Methods that use the DHT back off after this time without neighbors, up to [`MAX_DELAY`]. Newcomers still
@@ -41,7 +41,7 @@ const EXPLORE_ONE_IN: u32 = 8;
 /// The delay until the next round, without jitter; shorter with fewer neighbors.
 pub fn next_round_delay(neighbors: usize, alone_for: Duration) -> Duration {
     match neighbors {
-        0 if alone_for < FREQUENT_ROUNDS_PERIOD => FIRST_ALONE_DELAY,
+        0 if alone_for < FREQUENT_ROUNDS_DURATION => FIRST_ALONE_DELAY,
         0 if alone_for > RARE_ROUNDS_AFTER => LONG_ALONE_DELAY,
         0 => ALONE_DELAY,
         _ if neighbors < LOW_NEIGHBORS => DELAY_LOW,
@@ -196,7 +196,7 @@ mod tests {
         let just = Duration::ZERO;
         let pauses = [0, 1, LOW_NEIGHBORS].map(|neighbors| next_round_delay(neighbors, just));
         assert!(pauses.is_sorted() && pauses[0] < Duration::from_secs(1), "{pauses:?}");
-        let alone = [just, FREQUENT_ROUNDS_PERIOD, RARE_ROUNDS_AFTER * 2]
+        let alone = [just, FREQUENT_ROUNDS_DURATION, RARE_ROUNDS_AFTER * 2]
             .map(|alone_for| next_round_delay(0, alone_for));
         assert!(alone.is_sorted() && alone[0] < alone[2], "{alone:?}");
     }

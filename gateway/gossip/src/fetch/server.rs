@@ -54,7 +54,7 @@ const CHUNK_TAKEN: usize = 64;
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// How long the response to a fetch waits for events that are not here yet. We forward announcements before
 /// we have fetched the events ourselves.
-const WAIT: Duration = Duration::from_secs(1);
+const MISSING_EVENTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks while waiting. They read the recent log in memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a waiting response may read the store, if the log in memory does not go back far enough.
@@ -448,7 +448,7 @@ impl Shared {
         mut head: watch::Receiver<Seq>,
         mut seen: Seq,
     ) -> Result<(), WireError> {
-        let deadline = Instant::now() + WAIT;
+        let deadline = Instant::now() + MISSING_EVENTS_TIMEOUT;
         let mut reads_left = MAX_STORE_READS;
         loop {
             let missing: HashSet<_> =

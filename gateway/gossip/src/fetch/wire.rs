@@ -14,7 +14,7 @@ pub const MAX_TAKEN: usize = 1_000;
 pub const ANSWER_BYTES: usize = 8 << 20;
 
 /// Events that are too large are skipped up to this size. Beyond it, the response is abandoned.
-const LONGEST_SKIPPED: usize = 32 << 20;
+const MAX_SKIPPED_BYTES: usize = 32 << 20;
 
 /// Request type: send announced events. The response may wait for events that are still on their way.
 pub const FETCH: u8 = 0x01;
@@ -208,7 +208,7 @@ pub async fn read_event(
         return Ok(None);
     }
     if bytes > max {
-        if bytes > LONGEST_SKIPPED {
+        if bytes > MAX_SKIPPED_BYTES {
             return Err(WireError::TooLong(bytes));
         }
         let mut event = stream.take(length.into());

@@ -21,7 +21,7 @@ use super::{
 };
 
 /// How often the first packet of a connection is repeated.
-const REPEAT: Duration = Duration::from_secs(1);
+const RETRANSMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl World {
     /// Passes an event to the state machine of a node, and carries out the results.
@@ -108,7 +108,7 @@ impl World {
             let conn = self.open(node, peer);
             self.plan(node, latency * 2, SimEvent::Dialed { peer, conn });
         } else if self.now < since + IDLE {
-            self.plan(node, REPEAT, SimEvent::Dial { peer, since });
+            self.plan(node, RETRANSMIT_INTERVAL, SimEvent::Dial { peer, since });
         } else {
             self.nodes[node].dialing.remove(&peer);
             // If another connection is in use, a failed dial has no effect.

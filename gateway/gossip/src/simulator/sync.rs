@@ -13,9 +13,9 @@ use super::{event::SimEvent, world::World};
 use crate::sync::{schedule::SessionOutcome, wire::MAX_MESSAGE};
 
 /// The same as `MIN_SESSION_INTERVAL` in `sync/responder.rs`.
-const PAUSE: Duration = Duration::from_millis(500);
+const MIN_SESSION_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of a peer that does not answer.
-const GIVEN_UP: Duration = Duration::from_secs(10);
+const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     /// The loop of `TopicSync::run`.
@@ -50,8 +50,11 @@ impl World {
             self.nodes[node].plans.ended(&peer, SessionOutcome::Failed, now, &mut self.random);
             return;
         }
-        let after =
-            if self.answers(node, there) { self.links.latency(node, there) * 3 } else { GIVEN_UP };
+        let after = if self.answers(node, there) {
+            self.links.latency(node, there) * 3
+        } else {
+            PEER_TIMEOUT
+        };
         self.plan(node, after, SimEvent::Greets { peer: there });
     }
 
@@ -61,7 +64,7 @@ impl World {
         let latency = self.links.latency(node, peer);
         let answers = self.answers(node, peer);
         let there = &mut self.nodes[peer];
-        if !answers || !there.turns.try_respond(there.id, me, PAUSE, now) {
+        if !answers || !there.turns.try_respond(there.id, me, MIN_SESSION_INTERVAL, now) {
             self.plan(node, latency, SimEvent::Led { peer, need: None });
             return;
         }

@@ -35,7 +35,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// A gossip-only neighbor is tried again after this time.
 const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// At least one in this many reconciliations covers the whole topic.
-const FULL_SYNC_EVERY: u32 = 10;
+const SYNCS_PER_FULL_SYNC: u32 = 10;
 
 /// Exponential backoff for repeated events.
 #[derive(Default)]
@@ -183,7 +183,7 @@ impl SyncSchedule {
         // Triggers that arrive from here on are not lost.
         plan.due = now + interval;
         plan.count += 1;
-        let deep = std::mem::take(&mut plan.deep) || plan.count % FULL_SYNC_EVERY == 0;
+        let deep = std::mem::take(&mut plan.deep) || plan.count % SYNCS_PER_FULL_SYNC == 0;
         Some((*peer, deep))
     }
 

@@ -23,7 +23,7 @@ use crate::package::{
 };
 
 /// Interval between scans.
-const PERIOD: Duration = Duration::from_millis(500);
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A request to scan the directory now.
 pub struct RescanRequest {
@@ -79,7 +79,7 @@ impl Watcher {
             misplaced.insert(path.to_owned(), None);
         });
         loop {
-            let request = match requests.recv_timeout(PERIOD) {
+            let request = match requests.recv_timeout(SCAN_INTERVAL) {
                 Ok(request) => Some(request),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,

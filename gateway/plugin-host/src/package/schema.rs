@@ -24,7 +24,7 @@ const MAX_PATTERN_BYTES: usize = 256;
 const PATTERN_PROGRAM_BYTES: usize = 32 * 1024;
 
 /// Maximum number of errors reported at once, and length of their text in bytes: it quotes the schema.
-const MAX_TOLD: usize = 5;
+const MAX_ERRORS: usize = 5;
 const MAX_ERROR_BYTES: usize = 2_048;
 
 /// Keywords that do not affect validation.
@@ -141,7 +141,7 @@ impl Schema {
     pub fn check(&self, config: &Value) -> Result<(), SchemaError> {
         let mut mistakes = Vec::new();
         self.0.check(config, &Place::Root("config"), &mut mistakes);
-        mistakes.truncate(MAX_TOLD);
+        mistakes.truncate(MAX_ERRORS);
         if mistakes.is_empty() { Ok(()) } else { Err(SchemaError(mistakes.join("; "))) }
     }
 }
@@ -282,7 +282,7 @@ fn object(value: &Value) -> Option<&Map<String, Value>> {
 
 impl Node {
     fn check(&self, value: &Value, place: &Place<'_>, mistakes: &mut Vec<String>) {
-        if mistakes.len() >= MAX_TOLD {
+        if mistakes.len() >= MAX_ERRORS {
             return;
         }
         let mut want = |what: fmt::Arguments<'_>| mistakes.push(format!("{place}: want {what}"));
@@ -465,9 +465,9 @@ mod tests {
             assert_eq!(checked(blocklist(), config), Err(told.to_owned()));
         }
         let many = json!({"words": [0, 1, 2, 3, 4, 5, 6, 7]});
-        assert_eq!(checked(blocklist(), many).unwrap_err().matches("want").count(), MAX_TOLD);
+        assert_eq!(checked(blocklist(), many).unwrap_err().matches("want").count(), MAX_ERRORS);
         let many = json!({"required": ["a", "b", "c", "d", "e", "f", "g"]});
-        assert_eq!(checked(many, json!({})).unwrap_err().matches("missing").count(), MAX_TOLD);
+        assert_eq!(checked(many, json!({})).unwrap_err().matches("missing").count(), MAX_ERRORS);
     }
 
     #[test]

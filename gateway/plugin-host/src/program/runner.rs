@@ -29,7 +29,7 @@ use crate::{
 const MIN_RUNNING_TIME: Duration = Duration::from_millis(300);
 
 /// Maximum time that an event may wait for its turn, unless it is imported.
-const LONGEST_WAIT: Duration = Duration::from_secs(30);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long queued events are still evaluated after the shutdown was announced.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -147,7 +147,7 @@ impl Runner {
         asked: &ProgramRequest,
     ) -> ProgramAnswer {
         let (health, started_at) = (&asked.health, Instant::now());
-        if asked.since.elapsed() > LONGEST_WAIT && !asked.place.may_wait_long() {
+        if asked.since.elapsed() > QUEUE_TIMEOUT && !asked.place.may_wait_long() {
             self.busy.inc();
             return ProgramAnswer::Busy;
         }

@@ -27,15 +27,15 @@ const MAX_RESPONSE: usize = 128 * 1024;
 /// How long to wait for the client's next message.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a reconciliation waits for capacity.
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The total capacity, in sets of the maximum size.
-const LARGEST_SETS: usize = 4;
+const CAPACITY_IN_SETS: usize = 4;
 /// One remote address may use the total capacity divided by this.
 const SHARE: usize = 2;
 /// Ids per semaphore permit. An id takes 40 bytes.
-const IDS_A_PERMIT: usize = 100;
+const IDS_PER_PERMIT: usize = 100;
 /// Minimum of the total capacity, in ids.
-const LEAST_ROOM: usize = 100_000;
+const MIN_CAPACITY: usize = 100_000;
 
 /// Limits shared by the reconciliations of all connections.
 pub struct ReconciliationLimits {
@@ -50,7 +50,7 @@ pub struct ReconciliationLimits {
 
 impl ReconciliationLimits {
     pub fn new(max: usize) -> Self {
-        let room = permits(LARGEST_SETS.saturating_mul(max).max(LEAST_ROOM)) as usize;
+        let room = permits(CAPACITY_IN_SETS.saturating_mul(max).max(MIN_CAPACITY)) as usize;
         let turns = thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
         Self {
             max,
@@ -88,7 +88,7 @@ impl IdCapacity {
                 all: self.all.acquire_many_owned(permits(ids)).await?,
             })
         };
-        match timeout(LONGEST_WAIT, take).await {
+        match timeout(CAPACITY_TIMEOUT, take).await {
             Ok(Ok(room)) => Ok(room),
             _ => Err(at_capacity()),
         }
@@ -112,7 +112,7 @@ impl IdPermit {
 }
 
 fn permits(ids: usize) -> u32 {
-    u32::try_from(ids.div_ceil(IDS_A_PERMIT).max(1)).unwrap_or(u32::MAX)
+    u32::try_from(ids.div_ceil(IDS_PER_PERMIT).max(1)).unwrap_or(u32::MAX)
 }
 
 /// The reconciliations of a connection.

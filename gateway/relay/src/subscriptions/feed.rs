@@ -18,9 +18,9 @@ use tokio::sync::Notify;
 use super::{EphemeralPosition, Interest, Subscriptions};
 
 /// Maximum pending deliveries per connection.
-const MAX_WAITING: usize = 1_024;
+const MAX_PENDING: usize = 1_024;
 /// Maximum pending JSON per connection, in bytes.
-const MAX_WAITING_BYTES: usize = 4 << 20;
+const MAX_PENDING_BYTES: usize = 4 << 20;
 /// Maximum size of one direct write, in bytes of JSON.
 const MAX_DIRECT: usize = 64 << 10;
 
@@ -109,7 +109,7 @@ impl DeliveryQueue {
     pub fn push(&self, delivery: Delivery, bytes: usize) -> bool {
         let mut pending = self.lock();
         let count = pending.news.deliveries.len();
-        if count >= MAX_WAITING || (count > 0 && pending.bytes + bytes > MAX_WAITING_BYTES) {
+        if count >= MAX_PENDING || (count > 0 && pending.bytes + bytes > MAX_PENDING_BYTES) {
             return false;
         }
         pending.bytes += bytes;

@@ -19,7 +19,7 @@ use crate::{memory::MemoryIndex, open};
 pub(super) const ANY_MESSAGE: &str =
     "SELECT 1 FROM events INDEXED BY events_by_kind WHERE kind IN (4, 1059)";
 /// Candidates that are checked beyond a limit, to find out whether it cut the result (NIP-67).
-const LOOK_FURTHER: u64 = 64;
+const LOOKAHEAD: u64 = 64;
 
 /// Runs the filters on one snapshot and reports its log position.
 pub(crate) fn scan(
@@ -108,7 +108,7 @@ pub(super) fn run(
             }
         }
         if left == 0 {
-            let few = RowLimit::new(stop, LOOK_FURTHER);
+            let few = RowLimit::new(stop, LOOKAHEAD);
             completeness = match matches.next(&few, |_| Ok(())) {
                 Ok(None) => completeness,
                 // With several filters, another one may send that event.

@@ -20,7 +20,7 @@ const MAX_LAG: Duration = Duration::from_millis(400);
 /// lag.
 const MIN_ENTRIES_BEHIND: Seq = 2_048;
 /// Maximum wait before each group, so that a stalled index cannot stop the writer.
-const LONGEST_WAIT: Duration = Duration::from_millis(250);
+const MAX_WAIT: Duration = Duration::from_millis(250);
 /// Limit on marks, and their minimum distance in time.
 const MARKS: usize = 64;
 const MIN_MARK_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,7 +58,7 @@ impl Lag {
             return;
         }
         let is_too_long = |state: &mut State| state.is_too_long(Instant::now());
-        self.moved.wait_while_for(&mut state, is_too_long, LONGEST_WAIT);
+        self.moved.wait_while_for(&mut state, is_too_long, MAX_WAIT);
         tracing::debug!(waited = ?started_at.elapsed(), "the writer waited for the search index");
     }
 
@@ -188,7 +188,7 @@ mod tests {
         assert!(would_hold());
         let started_at = Instant::now();
         lag.throttle_writer();
-        assert!(started_at.elapsed() >= LONGEST_WAIT);
+        assert!(started_at.elapsed() >= MAX_WAIT);
         // Too few entries.
         lag.reached(2 * FAR - MIN_ENTRIES_BEHIND + 1, 2 * FAR);
         assert!(!would_hold());

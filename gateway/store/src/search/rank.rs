@@ -8,7 +8,7 @@ use super::PooledConnection;
 /// How many of the newest matches are ranked together at first. More are read only if the other conditions of
 /// a filter leave too few of them.
 const FIRST_CHUNK: usize = 4_096;
-const LARGEST_CHUNK: usize = 65_536;
+const MAX_CHUNK: usize = 65_536;
 
 /// The parts of the index, each for more than a hundred thousand log entries.
 pub(crate) const PARTS: &str = "SELECT part FROM parts ORDER BY part";
@@ -110,7 +110,7 @@ impl Candidates {
                 }
             }
         }
-        self.chunk = (self.chunk * 4).min(LARGEST_CHUNK);
+        self.chunk = (self.chunk * 4).min(MAX_CHUNK);
         if self.ranked {
             // The best match has the lowest rank. Among equal ones, the newest comes first.
             found.sort_unstable_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));

@@ -13,7 +13,7 @@ const BURST: u64 = 2_048;
 /// After the burst, one new event is admitted for this many removed rows.
 const ROWS_PER_EVENT: u64 = 4;
 /// If nothing is removed for this long, some events are admitted anyway.
-const LONGEST_WAIT: Duration = Duration::from_secs(1);
+const MAX_WAIT: Duration = Duration::from_secs(1);
 const EVENTS_AFTER_TIMEOUT: u64 = 128;
 
 /// Shared by the pipeline workers and the maintenance thread.
@@ -43,11 +43,7 @@ impl Backpressure {
         let mut state = self.state.lock();
         if state.allowance == Some(0) {
             state.is_flood = true;
-            self.changed.wait_while_for(
-                &mut state,
-                |state| state.allowance == Some(0),
-                LONGEST_WAIT,
-            );
+            self.changed.wait_while_for(&mut state, |state| state.allowance == Some(0), MAX_WAIT);
         }
         state.allowance =
             state.allowance.map(|left| left.checked_sub(1).unwrap_or(EVENTS_AFTER_TIMEOUT));
@@ -104,7 +100,7 @@ mod tests {
         assert!(!pressure.is_flood());
         let started = Instant::now();
         pressure.admit();
-        assert!(pressure.is_flood() && started.elapsed() >= LONGEST_WAIT);
+        assert!(pressure.is_flood() && started.elapsed() >= MAX_WAIT);
     }
 
     #[test]

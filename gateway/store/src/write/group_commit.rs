@@ -21,8 +21,8 @@ const MAX_IMPORT_GROUP_TIME: Duration = Duration::from_millis(250);
 /// A commit waits for events in flight about as long as a core takes to verify half of them, within these
 /// limits. If no event arrives, it waits only for the minimum, because the events in flight may be refused.
 const WAIT_PER_EVENT: Duration = Duration::from_micros(12);
-const SHORTEST_WAIT: Duration = Duration::from_millis(5);
-const LONGEST_WAIT: Duration = Duration::from_millis(50);
+const MIN_WAIT: Duration = Duration::from_millis(5);
+const MAX_WAIT: Duration = Duration::from_millis(50);
 /// Interval between commits while many events arrive, mostly from peers and relays. A group of [`FULL_GROUP`]
 /// writes is committed earlier.
 const MIN_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
@@ -85,7 +85,7 @@ impl GroupCommit {
                 Err(_) => {
                     let end = if group.len() < in_flight / 2 {
                         let end = started_at + longest_wait(in_flight);
-                        end.min(Instant::now() + SHORTEST_WAIT)
+                        end.min(Instant::now() + MIN_WAIT)
                     } else if group.len() < FULL_GROUP {
                         not_before
                     } else {
@@ -121,7 +121,7 @@ impl GroupCommit {
         if group.len() >= max || now >= end || !last.is_imported() {
             return None;
         }
-        queue.recv_deadline(end.min(now + SHORTEST_WAIT)).ok()
+        queue.recv_deadline(end.min(now + MIN_WAIT)).ok()
     }
 
     /// How long the next small group waits after this one.
@@ -153,7 +153,7 @@ impl GroupCommit {
 /// How long a commit may wait for this many events in flight.
 fn longest_wait(in_flight: usize) -> Duration {
     let wait = WAIT_PER_EVENT.saturating_mul(u32::try_from(in_flight).unwrap_or(u32::MAX));
-    wait.clamp(SHORTEST_WAIT, LONGEST_WAIT)
+    wait.clamp(MIN_WAIT, MAX_WAIT)
 }
 
 impl WriteCommand {
@@ -202,9 +202,9 @@ mod tests {
 
     #[test]
     fn a_commit_waits_longer_for_more_events_in_flight() {
-        assert_eq!([0, 1, 256].map(longest_wait), [SHORTEST_WAIT; 3]);
+        assert_eq!([0, 1, 256].map(longest_wait), [MIN_WAIT; 3]);
         assert_eq!(longest_wait(1_000), Duration::from_millis(12));
-        assert_eq!([100_000, usize::MAX].map(longest_wait), [LONGEST_WAIT; 2]);
+        assert_eq!([100_000, usize::MAX].map(longest_wait), [MAX_WAIT; 2]);
     }
 
     fn write(in_flight: usize) -> WriteCommand {
@@ -246,7 +246,7 @@ mod tests {
         // Many are in flight but none arrive: waits only for the minimum.
         let started_at = Instant::now();
         assert_eq!(group(write(4_096)), 1);
-        assert!(started_at.elapsed() >= SHORTEST_WAIT);
+        assert!(started_at.elapsed() >= MIN_WAIT);
         // Takes all that are queued, up to the limit.
         for _ in 0..MAX_GROUP + 10 {
             send.send(write(1)).unwrap();

@@ -40,7 +40,7 @@ pub struct ShapeReport {
 
 /// The results of a group.
 #[derive(Default)]
-struct Asked {
+struct GroupResults {
     events: u64,
     latencies: Latencies,
 }
@@ -57,20 +57,22 @@ pub async fn measure(
 ) -> Result<QueryReport, BenchError> {
     let opening = (0..connections).map(|_| target.open(phase, Use::Traffic, None));
     let sockets = try_join_all(opening).await?;
-    let asked: Vec<RefCell<Asked>> = groups.iter().map(|_| RefCell::default()).collect();
+    let results: Vec<RefCell<GroupResults>> = groups.iter().map(|_| RefCell::default()).collect();
     let turns = Cell::new(0);
     let start = Instant::now() + duration / 10;
     let end = start + duration;
     try_join_all(
-        sockets.into_iter().map(|socket| ask(socket, groups, &asked, &turns, start..end, progress)),
+        sockets
+            .into_iter()
+            .map(|socket| ask(socket, groups, &results, &turns, start..end, progress)),
     )
     .await?;
     let seconds = start.elapsed().as_secs_f64();
     let mut all = Latencies::default();
     let (mut requests, mut events) = (0, 0);
     let mut shapes = Vec::new();
-    for ((name, _), asked) in groups.iter().zip(asked) {
-        let Asked { events: found, latencies } = asked.into_inner();
+    for ((name, _), results) in groups.iter().zip(results) {
+        let GroupResults { events: found, latencies } = results.into_inner();
         requests += latencies.count() as u64;
         events += found;
         all.extend(&latencies);
@@ -97,7 +99,7 @@ pub async fn measure(
 async fn ask(
     mut socket: Socket,
     groups: &[Group],
-    asked: &[RefCell<Asked>],
+    results: &[RefCell<GroupResults>],
     turns: &Cell<usize>,
     time: std::ops::Range<Instant>,
     progress: &Progress,
@@ -118,9 +120,9 @@ async fn ask(
         let events = socket.ask(req).await?;
         let done = Instant::now();
         if sent >= time.start {
-            let mut asked = asked[group].borrow_mut();
-            asked.events += events;
-            asked.latencies.record(done - sent);
+            let mut results = results[group].borrow_mut();
+            results.events += events;
+            results.latencies.record(done - sent);
             progress.add(1);
         }
         // It is sent together with the next REQ.

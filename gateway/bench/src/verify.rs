@@ -72,11 +72,11 @@ fn on_all_cores(events: &[Event]) -> io::Result<(f64, usize)> {
     let mut threads = Vec::with_capacity(cores);
     for n in 0..cores {
         let (round, begin) = (events.to_vec(), begin.clone());
-        let (told, result) = crossbeam_channel::bounded(1);
+        let (reply, result) = crossbeam_channel::bounded(1);
         tasks::thread(format!("verify-{n}"), move || {
             begin.wait();
             let verified = round.into_iter().try_for_each(|e| VerifiedEvent::verify(e).map(drop));
-            let _ = told.send(verified.map_err(io::Error::other));
+            let _ = reply.send(verified.map_err(io::Error::other));
         })?;
         threads.push(result);
     }

@@ -138,14 +138,14 @@ impl ProtocolHandler for DirectoryServer {
 /// Asks all neighbors which topics they list.
 pub async fn discover(endpoint: &Endpoint, topics: &TopicRegistry) -> Directory {
     let neighbors: BTreeSet<_> = topics.handles().iter().flat_map(|(t, _)| t.neighbors()).collect();
-    let asked = neighbors.len();
+    let queried = neighbors.len();
     let answers = stream::iter(neighbors).map(|peer| timeout(TIMEOUT, ask(endpoint, peer)));
     let answers: Vec<_> = answers.buffer_unordered(CONCURRENT).collect().await;
     let answers: Vec<_> = answers.into_iter().flatten().flatten().collect();
     let is_joined = |name: &TopicName| {
         topics.get(name).is_some_and(|topic| topic.state.private_topic().is_none())
     };
-    Directory { answered: answers.len(), topics: merge(answers, is_joined), neighbors: asked }
+    Directory { answered: answers.len(), topics: merge(answers, is_joined), neighbors: queried }
 }
 
 async fn ask(endpoint: &Endpoint, peer: EndpointId) -> Option<Vec<Listing>> {

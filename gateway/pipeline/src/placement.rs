@@ -279,7 +279,7 @@ impl Placing<'_> {
         let is_fixed = self.names_private_topics() && !self.is_from_relay()
             || matches!(way.target, Target::Shared(_));
         let mut topics = match &self.plugins.route {
-            Some(route) if !is_fixed => routing.ours(route),
+            Some(route) if !is_fixed => routing.joined_among(route),
             _ if self.is_resolved() && matches!(way.target, Target::Routed(_)) => Vec::new(),
             _ => way.topics.clone(),
         };
@@ -298,7 +298,7 @@ impl Placing<'_> {
         // Requests follow their targets. So does a new version, unless it is only for private topics.
         if !way.target.is_decided() && (is_request || !is_for_private && !is_barred) {
             let affected = related.affected.iter().flat_map(|target| &target.topics);
-            extend(&mut topics, routing.ours(affected).into_iter().filter(is_allowed));
+            extend(&mut topics, routing.joined_among(affected).into_iter().filter(is_allowed));
         }
         // A held event was not private, or it would not have been held.
         let is_private = private.are_all_private(&topics)

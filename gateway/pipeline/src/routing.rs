@@ -52,7 +52,7 @@ impl Routing {
         let routes = self.routes.load();
         let by_rule =
             routes.rules.iter().filter(|(filter, _)| filter.matches(event)).flat_map(|(_, to)| to);
-        let mut topics = self.ours(by_rule);
+        let mut topics = self.joined_among(by_rule);
         if kinds::barred_from_public_topics(event, now).is_some() {
             topics.retain(|topic| self.private.contains(topic));
             return topics;
@@ -66,7 +66,7 @@ impl Routing {
         if !topics.is_empty() && !routes.tagged_also_default {
             return topics.into_iter().collect();
         }
-        self.ours(topics.iter().chain(&routes.default))
+        self.joined_among(topics.iter().chain(&routes.default))
     }
 
     /// Why the event stays local unless its sender names a topic, whatever the sender.
@@ -94,7 +94,10 @@ impl Routing {
     }
 
     /// The given topics that are joined or private here, each once.
-    pub fn ours<'a>(&self, topics: impl IntoIterator<Item = &'a TopicName>) -> Vec<TopicName> {
+    pub fn joined_among<'a>(
+        &self,
+        topics: impl IntoIterator<Item = &'a TopicName>,
+    ) -> Vec<TopicName> {
         let joined = self.joined.all();
         let topics: BTreeSet<_> = topics
             .into_iter()

@@ -59,7 +59,7 @@ impl Target {
             Self::Shared(topic) => vec![topic.clone()],
             Self::Released(topics)
             | Self::Marked(Placement { topics, .. })
-            | Self::Approved(Placement { topics, .. }) => routing.ours(topics),
+            | Self::Approved(Placement { topics, .. }) => routing.joined_among(topics),
         }
     }
 

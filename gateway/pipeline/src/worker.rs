@@ -324,8 +324,8 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
         deciding.obstacle = Some(Obstacle::Banned);
     }
     let topics = &deciding.placed.wanted.topics;
-    let ours = shared.routing.ours(topics);
-    if !topics.iter().all(|topic| ours.contains(topic)) {
+    let joined = shared.routing.joined_among(topics);
+    if !topics.iter().all(|topic| joined.contains(topic)) {
         let reason = Reason::error("this gateway has left the topic");
         deciding.answer(Answer::verified(Cause::Routing, reason));
         return None;

@@ -101,7 +101,7 @@ mod tests {
         for whole in ["{}", r#"{"kinds":[1,5,62]}"#, r#"{"since":5}"#] {
             assert_eq!(deletion_filter(&filter(whole)), None, "{whole}");
         }
-        for (narrow, asked) in [
+        for (narrow, expected) in [
             (r#"{"kinds":[1],"limit":5,"until":9}"#, r#"{"kinds":[5,62]}"#.to_owned()),
             (r#"{"kinds":[1,5],"since":7}"#, r#"{"kinds":[5,62],"since":7}"#.to_owned()),
             (r##"{"#t":["cats"]}"##, r#"{"kinds":[5,62]}"#.to_owned()),
@@ -110,7 +110,7 @@ mod tests {
                 format!(r##"{{"kinds":[5],"#e":["{}"]}}"##, "a".repeat(64)),
             ),
         ] {
-            assert_eq!(deletion_filter(&filter(narrow)), Some(filter(&asked)), "{narrow}");
+            assert_eq!(deletion_filter(&filter(narrow)), Some(filter(&expected)), "{narrow}");
         }
     }
 }

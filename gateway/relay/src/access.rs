@@ -115,27 +115,27 @@ mod tests {
             pubkeys: vec![a],
         };
         let access = Access::new(&config, moderation.clone());
-        let asked = |keys: &[PublicKey], action| {
+        let refusal = |keys: &[PublicKey], action| {
             access.refusal(&viewer(keys), action).map(|reason| reason.prefix)
         };
         use Action::{Read, Write};
-        assert_eq!(asked(&[], Read), Some(Prefix::AuthRequired));
-        assert_eq!(asked(&[], Write), Some(Prefix::AuthRequired));
-        assert_eq!(asked(&[b], Read), None);
-        assert_eq!(asked(&[b], Write), Some(Prefix::Restricted));
-        assert_eq!(asked(&[a], Write), None);
-        assert_eq!(asked(&[b, a], Write), None, "one permitted key is enough");
+        assert_eq!(refusal(&[], Read), Some(Prefix::AuthRequired));
+        assert_eq!(refusal(&[], Write), Some(Prefix::AuthRequired));
+        assert_eq!(refusal(&[b], Read), None);
+        assert_eq!(refusal(&[b], Write), Some(Prefix::Restricted));
+        assert_eq!(refusal(&[a], Write), None);
+        assert_eq!(refusal(&[b, a], Write), None, "one permitted key is enough");
 
         let put = |list, key: PublicKey| Change {
             put: vec![(list, key.to_string(), String::new())],
             ..Change::default()
         };
         moderation.change(put(RuleList::AllowedPubkeys, c)).await.unwrap();
-        assert_eq!(asked(&[c], Write), None);
+        assert_eq!(refusal(&[c], Write), None);
         moderation.change(put(RuleList::BannedPubkeys, a)).await.unwrap();
-        assert_eq!(asked(&[a], Write), Some(Prefix::Restricted), "a ban overrides the list");
-        assert_eq!(asked(&[a], Read), Some(Prefix::Restricted));
-        assert_eq!(asked(&[a, b], Read), None);
+        assert_eq!(refusal(&[a], Write), Some(Prefix::Restricted), "a ban overrides the list");
+        assert_eq!(refusal(&[a], Read), Some(Prefix::Restricted));
+        assert_eq!(refusal(&[a, b], Read), None);
 
         let vanish = Author::new(2).sign(1, kinds::VANISH, &[&["relay", "ALL_RELAYS"]], "");
         assert_eq!(access.refusal_to_publish(&viewer(&[]), &vanish), None);

@@ -175,15 +175,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_never_reads_times_out() {
         let (mut out, _client) = connected(WRITE).await;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         out.text(&"x".repeat(WRITE / 2)).await.unwrap();
         out.flush().await.unwrap();
-        assert_eq!(begun.elapsed(), Duration::ZERO, "it fits the buffers");
+        assert_eq!(started_at.elapsed(), Duration::ZERO, "it fits the buffers");
         assert!(out.text(&"x".repeat(WRITE)).await.is_err());
         assert!(
-            (WRITE_TIMEOUT..WRITE_TIMEOUT * 2).contains(&begun.elapsed()),
+            (WRITE_TIMEOUT..WRITE_TIMEOUT * 2).contains(&started_at.elapsed()),
             "{:?}",
-            begun.elapsed()
+            started_at.elapsed()
         );
     }
 
@@ -191,7 +191,7 @@ mod tests {
     async fn a_slow_client_is_served() {
         let (mut out, mut client) = connected(4_096).await;
         let texts: Vec<String> = (0..40).map(|n| format!("{n} {}", "x".repeat(4_000))).collect();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let reading = async {
             for text in &texts {
                 tokio::time::sleep(WRITE_TIMEOUT - Duration::from_secs(1)).await;
@@ -205,6 +205,6 @@ mod tests {
             out.flush().await.unwrap();
         };
         tokio::join!(reading, writing);
-        assert!(begun.elapsed() > WRITE_TIMEOUT * 10, "{:?}", begun.elapsed());
+        assert!(started_at.elapsed() > WRITE_TIMEOUT * 10, "{:?}", started_at.elapsed());
     }
 }

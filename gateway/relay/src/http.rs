@@ -101,8 +101,8 @@ pub(super) async fn answer(
     let scope = match place {
         RelayRoute::Health => return health(&relay),
         RelayRoute::UnknownTopic(name) => {
-            let asked = name.clone().filter(|_| trusted && is_upgrade(&request));
-            match (visit(&relay, asked).await, name) {
+            let requested = name.clone().filter(|_| trusted && is_upgrade(&request));
+            match (visit(&relay, requested).await, name) {
                 (Ok(scope), _) => scope,
                 // Browsers do not tell a page why a websocket failed, so it gets one that refuses everything.
                 (Err(_), Some(name)) if request.headers().contains_key(ORIGIN) => {

@@ -218,7 +218,8 @@ pub struct CountPermit {
 impl CountPermit {
     /// `None` if the total would exceed `max`; 0 is unlimited.
     fn take(address: Arc<Address>, counter: Counter, count: u32, max: u32) -> Option<Self> {
-        let add = |held: u32| held.checked_add(count).filter(|held| max == 0 || *held <= max);
+        let add =
+            |current: u32| current.checked_add(count).filter(|current| max == 0 || *current <= max);
         let counted = address.counter(counter);
         counted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(Self { address, counter, count })
@@ -307,8 +308,8 @@ impl ClientRateLimits {
     /// When too many of the address are unanswered.
     pub fn long_query(&self) -> Result<LongQuery, RateLimited> {
         let address = self.connection.address.clone();
-        let held = CountPermit::take(address, Counter::LongQueries, 1, MAX_LONG_QUERIES);
-        held.map(LongQuery).ok_or_else(|| {
+        let permit = CountPermit::take(address, Counter::LongQueries, 1, MAX_LONG_QUERIES);
+        permit.map(LongQuery).ok_or_else(|| {
             let text = format!(
                 "at most {MAX_LONG_QUERIES} pending COUNT and NEG-OPEN requests per address"
             );
@@ -361,8 +362,8 @@ mod tests {
         let rates = RateLimits::new(none());
         let client = rates.connect(ip("203.0.113.7")).unwrap();
         assert_eq!(ephemerals(&client, 1 << 20), 10_000);
-        let held: Vec<_> = (0..5_000).map(|_| client.subscribe(50).unwrap()).collect();
-        assert_eq!(held.len(), 5_000);
+        let permits: Vec<_> = (0..5_000).map(|_| client.subscribe(50).unwrap()).collect();
+        assert_eq!(permits.len(), 5_000);
         assert!((0..5_000).all(|_| client.event().is_ok()));
         assert!((0..5_000).all(|_| rates.request(ip("203.0.113.7")).is_ok()));
     }
@@ -445,10 +446,10 @@ mod tests {
         drop(turn);
         assert!(b.turn().now_or_never().is_some());
 
-        let waiting: Vec<_> = (2..MAX_LONG_QUERIES).map(|_| one.long_query().unwrap()).collect();
+        let pending: Vec<_> = (2..MAX_LONG_QUERIES).map(|_| one.long_query().unwrap()).collect();
         let refused = two.long_query().err().unwrap().reason.to_string();
         assert!(refused.starts_with("rate-limited: "), "{refused}");
-        drop(waiting);
+        drop(pending);
         assert!(two.long_query().is_ok());
     }
 

@@ -348,11 +348,11 @@ async fn calls_time_out_at_the_limit() {
     let world = World::new();
     let mut worker = world.opening(StoreChoice::File).file().await.unwrap();
     worker.limit = Duration::from_millis(300);
-    let (release, held) = std::sync::mpsc::sync_channel::<()>(0);
+    let (release, blocked) = std::sync::mpsc::sync_channel::<()>(0);
     let error = worker
         .call(move |_| {
             // Ends with the test, at the latest.
-            let _ = held.recv();
+            let _ = blocked.recv();
             Ok(())
         })
         .await

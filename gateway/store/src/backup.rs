@@ -338,7 +338,7 @@ fn can_read(file: &Path) -> io::Result<()> {
 /// Accepts a database if this version knows all of its migrations: it may be older, but not newer.
 fn check_version(file: &Path, source: &Connection) -> Result<(), BackupError> {
     let not_one = |why: String| BackupError::NotOne { path: file.to_owned(), why };
-    let ours: BTreeMap<i64, Vec<u8>> = super::open::migrations()
+    let known: BTreeMap<i64, Vec<u8>> = super::open::migrations()
         .iter()
         .map(|migration| (migration.version, migration.checksum.to_vec()))
         .collect();
@@ -354,7 +354,7 @@ fn check_version(file: &Path, source: &Connection) -> Result<(), BackupError> {
         return Err(not_one("its database is empty".to_owned()));
     }
     for (version, checksum) in applied {
-        if ours.get(&version) != Some(&checksum) {
+        if known.get(&version) != Some(&checksum) {
             return Err(BackupError::OtherVersion { path: file.to_owned(), version });
         }
     }

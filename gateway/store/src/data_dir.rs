@@ -113,9 +113,9 @@ impl DataDir {
             .write(true)
             .open(path.join("lock"))
             .map_err(unusable)?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut tried = lock.try_lock();
-        while matches!(tried, Err(TryLockError::WouldBlock)) && begun.elapsed() < max_wait {
+        while matches!(tried, Err(TryLockError::WouldBlock)) && started_at.elapsed() < max_wait {
             thread::sleep(LOCK_RETRY_INTERVAL);
             tried = lock.try_lock();
         }

@@ -275,8 +275,8 @@ pub(super) fn find(
     )?;
     let mut found = Vec::new();
     for id in ids {
-        let asked = params![&id.0[..8], id.0, topic, visible_causes(is_private)];
-        let at: Option<i64> = statement.query_row(asked, |row| row.get(0)).optional()?;
+        let parameters = params![&id.0[..8], id.0, topic, visible_causes(is_private)];
+        let at: Option<i64> = statement.query_row(parameters, |row| row.get(0)).optional()?;
         found.extend(at.map(|at| (at.cast_unsigned(), *id)));
     }
     Ok(found)
@@ -370,8 +370,8 @@ pub(super) fn forget_evicted(
              ORDER BY topic, part, created_at, id LIMIT ?7",
         )?;
         let (number, part, at, id) = after;
-        let asked = params![number, part, at, id.0, evicted, topic, CHUNK.cast_signed()];
-        let rows = next.query_map(asked, |row| {
+        let parameters = params![number, part, at, id.0, evicted, topic, CHUNK.cast_signed()];
+        let rows = next.query_map(parameters, |row| {
             Ok((row.get(0)?, row.get(1)?, row.get(2)?, EventId(row.get(3)?)))
         })?;
         let keys: Vec<Key> = rows.collect::<rusqlite::Result<_>>()?;
@@ -445,8 +445,8 @@ fn forget_refused(
     while let Some((topic, part, at, id)) = *after
         && started_at.elapsed() < MAX_STEP_TIME
     {
-        let asked = params![topic, part, at, id.0, STEP.cast_signed()];
-        let rows = next.query_map(asked, |row| {
+        let parameters = params![topic, part, at, id.0, STEP.cast_signed()];
+        let rows = next.query_map(parameters, |row| {
             let key = (row.get(0)?, row.get(1)?, row.get(2)?, EventId(row.get(3)?));
             Ok((key, row.get::<_, i64>(4)?))
         })?;

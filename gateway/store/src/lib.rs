@@ -172,7 +172,7 @@ impl Store {
         let failing = Arc::new(Failing::default());
         let disk = disk(&sqlite::log_of(&write), durability, on_disk.clone());
         let disk = disk.map_err(|e| OpenError::system(&path, &e))?;
-        let (queue, waiting) = crossbeam_channel::bounded(WRITE_QUEUE);
+        let (queue, commands) = crossbeam_channel::bounded(WRITE_QUEUE);
         let thread = {
             let shared = write::writer::Shared {
                 recent_log: recent_log.clone(),
@@ -182,7 +182,7 @@ impl Store {
                 batch_log_writes: config.batch_log_writes,
             };
             tasks::thread("store-writer", move || {
-                write::writer::run(write, &disk, space, &waiting, &shared);
+                write::writer::run(write, &disk, space, &commands, &shared);
             })
         };
         let thread = thread.map_err(|e| OpenError::system(&path, &e))?;
@@ -358,7 +358,7 @@ impl EventWriter for Store {
             return Ok(Presence::Unknown);
         }
         let (presence, position) = match self.recent_presence(&event.id, topics) {
-            Some(held) => held,
+            Some(recent) => recent,
             None => self.readers.with_own_connection(|connection| {
                 read::presence::presence(connection, &self.memory, event, topics)
             })?,

@@ -92,8 +92,8 @@ impl DhtHandle {
 
     /// Waits for the client. `None` at shutdown.
     pub async fn ready(&mut self, token: &CancellationToken) -> Option<SharedDht> {
-        let waiting = self.client.wait_for(Result::is_ok);
-        token.run_until_cancelled(waiting).await?.ok().and_then(|found| found.clone().ok())
+        let ready = self.client.wait_for(Result::is_ok);
+        token.run_until_cancelled(ready).await?.ok().and_then(|found| found.clone().ok())
     }
 }
 

@@ -82,9 +82,9 @@ impl Discovery {
                 continue;
             }
             if self.has_few()
-                && let Some(asked) = self.join_known(&peers, FoundBy::Configured)
+                && let Some(requested) = self.join_known(&peers, FoundBy::Configured)
             {
-                asking.record_join(&self.state, "", &asked);
+                asking.record_join(&self.state, "", &requested);
             }
             // The gateway of a link may be gone for good.
             let delay = if self.configured.is_empty() {
@@ -104,9 +104,9 @@ impl Discovery {
         loop {
             let peers = local.borrow_and_update().clone().unwrap_or_default();
             if self.has_few()
-                && let Some(asked) = self.join_known(peers.iter(), FoundBy::Mdns)
+                && let Some(requested) = self.join_known(peers.iter(), FoundBy::Mdns)
             {
-                asking.record_join(&self.state, &format!("found {}, ", peers.len()), &asked);
+                asking.record_join(&self.state, &format!("found {}, ", peers.len()), &requested);
             }
             let delay =
                 if peers.is_empty() { rounds::backed_off_delay } else { rounds::next_round_delay };

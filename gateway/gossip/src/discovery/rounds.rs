@@ -80,8 +80,8 @@ impl RoundStatus {
         let rank = |id: &EndpointId| {
             Sha256::new().chain_update(id.as_bytes()).chain_update(minute.to_be_bytes()).finalize()
         };
-        let ours = rank(&me);
-        let is_elected = neighbors.iter().all(|neighbor| ours < rank(neighbor));
+        let local_rank = rank(&me);
+        let is_elected = neighbors.iter().all(|neighbor| local_rank < rank(neighbor));
         Self { neighbors: neighbors.len(), unchanged_for, is_elected }
     }
 

@@ -47,27 +47,27 @@ impl SavedPeerMethod {
             state.step(DiscoveryMethod::Remembered, started_at, Err(error.to_string()));
             has_reported = true;
         }
-        let mut asked = DialHistory::default();
+        let mut history = DialHistory::default();
         let limit = Duration::from_millis(self.config.timeout_ms);
         let mut asking = JoinAttempts::new(DiscoveryMethod::Remembered, limit);
         let mut restarts = state.search.restarts();
         loop {
             if std::mem::replace(&mut restarts, state.search.restarts()) != restarts {
-                asked.end_backoff();
+                history.end_backoff();
             }
             let neighbors = state.neighbors();
             if state.live_neighbors().len() < rounds::LOW_NEIGHBORS {
-                let due = asked.due(remembered.candidates(), &neighbors);
+                let due = history.due(remembered.candidates(), &neighbors);
                 // Later, an empty list only means that all were asked a short while ago.
                 if (!due.is_empty() || !has_reported)
                     && let Some(due) =
                         request_join(self.id, state, &self.join, due, FoundBy::Remembered)
                 {
                     has_reported = true;
-                    asked.record(&due);
+                    history.record(&due);
                     asking.record_join(state, "", &due);
                 }
-                remembered.record_failures(asked.take_failed()).await;
+                remembered.record_failures(history.take_failed()).await;
             }
             let next = wait_for_next_round(state, rounds::backed_off_delay, self.config.jitter_ms);
             asking.wait_recording(state, next).await;

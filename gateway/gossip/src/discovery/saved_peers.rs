@@ -365,24 +365,24 @@ mod tests {
 
     #[test]
     fn absent_peers_are_asked_less_and_less_often() {
-        let mut asked = DialHistory::default();
+        let mut history = DialHistory::default();
         let all = || vec![id(1), id(2), id(3)];
-        assert_eq!(asked.due(all(), &[id(3)]), [id(1), id(2)]);
-        assert!(asked.0.is_empty(), "the topic may have no room for them");
-        asked.record(&[id(1), id(2)]);
-        assert_eq!(asked.0.len(), 2);
+        assert_eq!(history.due(all(), &[id(3)]), [id(1), id(2)]);
+        assert!(history.0.is_empty(), "the topic may have no room for them");
+        history.record(&[id(1), id(2)]);
+        assert_eq!(history.0.len(), 2);
         let ago = |seconds| Instant::now().checked_sub(Duration::from_secs(seconds)).unwrap();
-        asked.0.insert(id(1), FailedDial { since: ago(60), dialed_at: ago(3), counted: false });
-        asked.0.insert(id(2), FailedDial { since: ago(60), dialed_at: ago(4), counted: false });
-        assert_eq!(asked.due(all(), &[id(3)]), [id(2)]);
-        let mut missed = asked.take_failed();
+        history.0.insert(id(1), FailedDial { since: ago(60), dialed_at: ago(3), counted: false });
+        history.0.insert(id(2), FailedDial { since: ago(60), dialed_at: ago(4), counted: false });
+        assert_eq!(history.due(all(), &[id(3)]), [id(2)]);
+        let mut missed = history.take_failed();
         missed.sort();
         let mut both = vec![id(1), id(2)];
         both.sort();
         assert_eq!(missed, both);
-        assert!(asked.take_failed().is_empty(), "each is counted once");
+        assert!(history.take_failed().is_empty(), "each is counted once");
         // A peer that came back starts again without delay.
-        assert!(asked.due(all(), &[id(1), id(2)]).contains(&id(3)));
-        assert_eq!(asked.due(vec![id(1)], &[]), [id(1)]);
+        assert!(history.due(all(), &[id(1), id(2)]).contains(&id(3)));
+        assert_eq!(history.due(vec![id(1)], &[]), [id(1)]);
     }
 }

@@ -49,7 +49,7 @@ pub struct OutboundConnection {
 
 /// A connection in use. If we opened it, dropping the guard stops serving the peer's requests on it.
 #[derive(Clone)]
-struct Held {
+struct PooledConnection {
     connection: Connection,
     since: Instant,
     _over: Option<Arc<DropGuard>>,
@@ -71,7 +71,7 @@ impl<C> Default for Dialled<C> {
 }
 
 struct PoolState {
-    line: Line<Held>,
+    line: Line<PooledConnection>,
     used: Instant,
 }
 
@@ -110,18 +110,18 @@ impl ConnectionPool {
                 },
             }
         };
-        let is_open = |held: &Held| {
-            held.connection.close_reason().is_none()
-                && self.find_inbound(&peer).is_none_or(|(_, at)| at < held.since + REPLACED_AFTER)
+        let is_open = |pooled: &PooledConnection| {
+            pooled.connection.close_reason().is_none()
+                && self.find_inbound(&peer).is_none_or(|(_, at)| at < pooled.since + REPLACED_AFTER)
         };
-        connect_shared(&line, is_open, dial).await.map(|held| held.connection)
+        connect_shared(&line, is_open, dial).await.map(|pooled| pooled.connection)
     }
 
     /// A peer that has moved connects to us while we still dial its old address.
-    async fn wait_for_inbound(&self, peer: &EndpointId) -> Held {
+    async fn wait_for_inbound(&self, peer: &EndpointId) -> PooledConnection {
         loop {
             if let Some((connection, since)) = self.find_inbound(peer) {
-                return Held { connection, since, _over: None };
+                return PooledConnection { connection, since, _over: None };
             }
             tokio::time::sleep(INBOUND_CHECK_INTERVAL).await;
         }
@@ -132,18 +132,18 @@ impl ConnectionPool {
         self.inbound.lock().get(peer).and_then(|(connection, at)| Some((open(connection)?, *at)))
     }
 
-    fn listen(&self, connection: Connection) -> Held {
+    fn listen(&self, connection: Connection) -> PooledConnection {
         let over = CancellationToken::new();
         let opened = OutboundConnection { connection: connection.clone(), over: over.clone() };
         let listened = self.opened.try_send(opened).is_ok();
-        Held {
+        PooledConnection {
             connection,
             since: Instant::now(),
             _over: listened.then(|| Arc::new(over.drop_guard())),
         }
     }
 
-    fn line(&self, peer: EndpointId) -> Line<Held> {
+    fn line(&self, peer: EndpointId) -> Line<PooledConnection> {
         let mut kept = self.kept.lock();
         if kept.len() >= MAX_IDLE && !kept.contains_key(&peer) {
             // Requests in flight are not interrupted: a connection closes when its last user drops it.

@@ -177,15 +177,17 @@ mod tests {
 
     #[tokio::test]
     async fn only_requested_events_can_be_reported_as_discarded() {
-        let asked = EventId([1; 32]);
+        let requested = EventId([1; 32]);
         let answer = async |gone: Vec<(u64, EventId)>| {
             let mut bytes = Vec::new();
             wire::write_end(&mut bytes, &ResponseEnd { cut: false, gone }).await.unwrap();
-            next(&mut &bytes[..], &mut HashSet::from([asked]), 10_000).await
+            next(&mut &bytes[..], &mut HashSet::from([requested]), 10_000).await
         };
-        assert!(matches!(answer(vec![(1, asked)]).await, Ok(ResponseItem::End(rest)) if !rest.cut));
+        assert!(
+            matches!(answer(vec![(1, requested)]).await, Ok(ResponseItem::End(rest)) if !rest.cut)
+        );
         assert!(matches!(answer(vec![(1, EventId([2; 32]))]).await, Err(WireError::NotAsked)));
-        let twice = vec![(1, asked), (1, asked)];
+        let twice = vec![(1, requested), (1, requested)];
         assert!(matches!(answer(twice).await, Err(WireError::TooMany)));
     }
 }

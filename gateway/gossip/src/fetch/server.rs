@@ -259,8 +259,8 @@ impl Shared {
         let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
             .await
             .map_err(|_| timeout_error())??;
-        let is_ours = self.joined.contains(topic.as_str());
-        self.request(from, kind, &topic, is_ours, send, receive).await?;
+        let is_joined = self.joined.contains(topic.as_str());
+        self.request(from, kind, &topic, is_joined, send, receive).await?;
         Ok(Served::Yes)
     }
 
@@ -315,22 +315,24 @@ impl Shared {
         (peer, turns): (EndpointId, &RequestSlots),
         kind: u8,
         topic: &TopicName,
-        is_ours: bool,
+        is_joined: bool,
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
         match kind {
             // Reconciliation has its own timeouts.
-            wire::RECONCILE => self.sync_context.respond(peer, topic, is_ours, send, receive).await,
+            wire::RECONCILE => {
+                self.sync_context.respond(peer, topic, is_joined, send, receive).await
+            }
             wire::HINT => {
-                if is_ours {
+                if is_joined {
                     self.sync_context.hinted(peer, topic);
                 }
                 Ok(())
             }
             kind => {
                 let turns = if kind == wire::TAKE { &turns.takes } else { &turns.fetches };
-                let answer = self.answer((peer, turns), kind, topic, is_ours, send, receive);
+                let answer = self.answer((peer, turns), kind, topic, is_joined, send, receive);
                 timeout(REQUEST_TIMEOUT, answer).await.unwrap_or_else(|_| Err(timeout_error()))
             }
         }
@@ -342,7 +344,7 @@ impl Shared {
         (peer, turns): (EndpointId, &Semaphore),
         kind: u8,
         topic: &TopicName,
-        is_ours: bool,
+        is_joined: bool,
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
@@ -353,11 +355,11 @@ impl Shared {
         // Looking up missing events has a cost, too.
         self.trust.record_bytes(peer, TransferDirection::Out, ids.len() * ID_COST);
         let mut rest = ResponseEnd::default();
-        if taken && !is_ours && self.sync_context.recently_left(topic) {
+        if taken && !is_joined && self.sync_context.recently_left(topic) {
             // We offered these events before we left. An empty response would look like a violation.
             return Err(WireError::Io(io::ErrorKind::NotConnected.into()));
         }
-        if is_ours {
+        if is_joined {
             let pause = self.trust.throttle_delay(peer, TransferDirection::Out);
             tokio::time::sleep(pause.min(MAX_BACKOFF)).await;
             let room = if pause > MAX_BACKOFF { 0 } else { ANSWER_BYTES };

@@ -246,13 +246,13 @@ mod tests {
         let endpoint = bound.unwrap();
         add(&endpoint, &connection_tracker, "test", lookup.clone());
         let peer = SecretKey::generate().public();
-        let asked = || {
+        let lookups = || {
             (0..3).for_each(|_| drop(endpoint.address_lookup().unwrap().resolve(peer)));
             lookup.0.swap(0, Ordering::Relaxed)
         };
-        assert_eq!(asked(), 3);
+        assert_eq!(lookups(), 3);
         connection_tracker.mark_lost(peer);
-        assert_eq!(asked(), 1);
+        assert_eq!(lookups(), 1);
         endpoint.close().await;
     }
 

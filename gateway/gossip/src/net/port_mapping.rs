@@ -163,13 +163,13 @@ mod tests {
         // A single wrong report does not count.
         let observations =
             [None, Some(old), Some(old), Some(new), Some(old), None, Some(new), Some(new)];
-        let asked = |forwarded: Option<SocketAddr>| {
+        let requests = |forwarded: Option<SocketAddr>| {
             let mut seen = ExternalAddress::default();
             observations.map(|now| seen.has_changed(now, forwarded))
         };
         let forwarded = Some(SocketAddr::from((old, 4_433)));
-        assert_eq!(asked(forwarded), [false, false, false, false, false, false, false, true]);
+        assert_eq!(requests(forwarded), [false, false, false, false, false, false, false, true]);
         let nearer = Some(SocketAddr::from(([192, 168, 1, 2], 4_433)));
-        assert_eq!((asked(nearer), asked(None)), ([false; 8], [false; 8]));
+        assert_eq!((requests(nearer), requests(None)), ([false; 8], [false; 8]));
     }
 }

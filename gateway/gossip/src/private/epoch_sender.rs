@@ -209,8 +209,8 @@ mod tests {
         topic_output.detach();
         assert!(topic_output.run(&sender).now_or_never().is_none());
         for (number, ended) in [(3, SendError::Closed), (4, SendError::Wedged)] {
-            let told = async { tells(number, ended) };
-            assert_eq!(tokio::join!(topic_output.run(&sender), told).0, ended);
+            let reported = async { tells(number, ended) };
+            assert_eq!(tokio::join!(topic_output.run(&sender), reported).0, ended);
         }
         endpoint.close().await;
     }

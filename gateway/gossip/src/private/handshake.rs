@@ -147,9 +147,9 @@ struct Handshake<'a> {
 
 impl Handshake<'_> {
     /// Updates both sides to the same roster, and lets both prove that they have its secret.
-    async fn run(&mut self, theirs: Position) -> Result<(), HandshakeError> {
-        let behind = self.private_topic.is_behind(&theirs);
-        let met = Input::Met { peer: self.peer, position: theirs };
+    async fn run(&mut self, remote: Position) -> Result<(), HandshakeError> {
+        let behind = self.private_topic.is_behind(&remote);
+        let met = Input::Met { peer: self.peer, position: remote };
         let mut common = None;
         for output in self.private_topic.step(met).await? {
             match output {

@@ -163,7 +163,7 @@ impl World {
         let id = self.nodes[peer].id;
         self.nodes[node].silent.remove(&id);
         let state = self.nodes[node].peers.entry(peer);
-        let mut waiting = Vec::new();
+        let mut queued = Vec::new();
         match state.or_insert_with(|| Peer::Pending(Vec::new())) {
             Peer::Active { conn: active, others } => {
                 others.push(std::mem::replace(active, conn));
@@ -172,11 +172,11 @@ impl World {
                 if let Peer::Pending(queue) =
                     std::mem::replace(pending, Peer::Active { conn, others: Vec::new() })
                 {
-                    waiting = queue;
+                    queued = queue;
                 }
             }
         }
-        for message in waiting {
+        for message in queued {
             self.transmit(node, peer, conn, message);
         }
     }

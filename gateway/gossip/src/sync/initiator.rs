@@ -115,14 +115,14 @@ impl SyncContext {
         let opened = request::open(&topic_sync.state, connection).await;
         let (send, receive) = opened.map_err(SyncError::Broken)?;
         let mut talk = InitiatorSession { sync_context: self, gained, send, receive };
-        let ours = self.state(topic_sync.topic());
+        let local = self.state(topic_sync.topic());
         let spans = self.spans(topic_sync.topic());
         talk.send
             .write_all(&encode_opening(RECONCILE, topic_sync.topic()))
             .await
             .map_err(broken)?;
-        talk.write(&Frame::Hello { state: ours, spans }).await?;
-        let (theirs, other) = match talk.read().await? {
+        talk.write(&Frame::Hello { state: local, spans }).await?;
+        let (remote, other) = match talk.read().await? {
             Frame::Hello { state, spans } => (state, spans),
             Frame::NotNow => return Err(SyncError::NotNow),
             _ => return Err(violation("no hello frame")),
@@ -131,7 +131,7 @@ impl SyncContext {
         topic_sync.state.set_supports_sync(peer, true);
         let mut report = SessionReport::default();
         let mut whole = true;
-        if topic_sync.is_unchanged(peer, ours, theirs) {
+        if topic_sync.is_unchanged(peer, local, remote) {
             report.unchanged = true;
             let _ = talk.send.finish();
             return Ok(report);
@@ -152,7 +152,7 @@ impl SyncContext {
         }
         let _ = talk.send.finish();
         if whole && report.pulled.lost == 0 {
-            topic_sync.mark_in_sync(peer, ours, theirs);
+            topic_sync.mark_in_sync(peer, local, remote);
         }
         Ok(report)
     }

@@ -48,13 +48,13 @@ mod tests {
     fn each_peer_has_its_own_permits_and_dropping_releases_them() {
         let places = PeerLimiter::new(2);
         let peers: Vec<_> = (0..100).map(|_| iroh::SecretKey::generate().public()).collect();
-        let held = [places.try_acquire(peers[0]), places.try_acquire(peers[0])];
-        assert!(held.iter().all(Option::is_some));
+        let permits = [places.try_acquire(peers[0]), places.try_acquire(peers[0])];
+        assert!(permits.iter().all(Option::is_some));
         // Many other peers do not displace one that holds permits.
         peers[1..].iter().for_each(|peer| assert!(places.try_acquire(*peer).is_some()));
         assert!(places.try_acquire(peers[0]).is_none());
         assert!(places.peers.lock().len() <= MAX_TRACKED_PEERS);
-        drop(held);
+        drop(permits);
         assert!(places.try_acquire(peers[0]).is_some());
     }
 }

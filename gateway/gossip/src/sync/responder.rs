@@ -48,11 +48,11 @@ struct Agreement {
 }
 
 impl Agreement {
-    fn new(ours: &[Span; 3], theirs: &[Span; 3]) -> Self {
+    fn new(local: &[Span; 3], remote: &[Span; 3]) -> Self {
         let unreached = std::array::from_fn(|part| {
-            let (ours, theirs) = (ours[part], theirs[part]);
-            let from = ours.from.max(theirs.from);
-            (from <= ours.until.min(theirs.until)).then_some(from)
+            let (local, remote) = (local[part], remote[part]);
+            let from = local.from.max(remote.from);
+            (from <= local.until.min(remote.until)).then_some(from)
         });
         Self { unreached, differs: false }
     }
@@ -91,11 +91,11 @@ impl SyncContext {
         &self,
         peer: EndpointId,
         topic: &TopicName,
-        is_ours: bool,
+        is_joined: bool,
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
-        let topic_sync = self.topic(topic).filter(|_| is_ours);
+        let topic_sync = self.topic(topic).filter(|_| is_joined);
         let mut talk = ResponderSession { sync_context: self, send, receive };
         let Frame::Hello { state, spans } = talk.read().await? else {
             return Err(WireError::Malformed("no hello frame"));
@@ -187,13 +187,13 @@ impl ResponderSession<'_> {
         &mut self,
         topic_sync: &TopicSyncState,
         peer: EndpointId,
-        (their_state, theirs): ([u8; 16], [Span; 3]),
+        (remote_state, remote): ([u8; 16], [Span; 3]),
         gained: &ReceivedCounter<'_>,
     ) -> Result<FetchTotals, SyncError> {
         let spans = self.sync_context.spans(topic_sync.topic());
         let state = self.sync_context.state(topic_sync.topic());
         self.write(&Frame::Hello { state, spans }).await?;
-        let mut agreement = Agreement::new(&spans, &theirs);
+        let mut agreement = Agreement::new(&spans, &remote);
         let mut sum = FetchTotals::default();
         let mut range: Option<Range> = None;
         let mut ranges = 0;
@@ -203,10 +203,10 @@ impl ResponderSession<'_> {
                 Frame::Open { part, span, message } => {
                     ranges += 1;
                     let number = usize::from(part.number());
-                    let both = spans.get(number).zip(theirs.get(number));
-                    let inside = both.is_some_and(|(ours, theirs)| {
-                        span.from >= ours.from.max(theirs.from)
-                            && span.until <= ours.until.min(theirs.until)
+                    let both = spans.get(number).zip(remote.get(number));
+                    let inside = both.is_some_and(|(local, remote)| {
+                        span.from >= local.from.max(remote.from)
+                            && span.until <= local.until.min(remote.until)
                     });
                     if ranges > RANGES || !inside || !follows(range.as_ref(), part, span) {
                         return Err(violation("unexpected range"));
@@ -251,7 +251,7 @@ impl ResponderSession<'_> {
         }
         // Otherwise each side would compare everything once more after every change.
         if agreement.is_complete() && topic_sync.state.neighbors().contains(&peer) {
-            topic_sync.mark_in_sync(peer, state, their_state);
+            topic_sync.mark_in_sync(peer, state, remote_state);
         }
         Ok(sum)
     }
@@ -344,9 +344,9 @@ mod tests {
     #[test]
     fn both_sides_are_equal_if_the_ranges_cover_everything_without_difference() {
         let span = |from, until| Span { from, until };
-        let (ours, theirs) = ([span(0, 9), span(0, 9), span(4, 9)], [span(0, 9); 3]);
+        let (local, remote) = ([span(0, 9), span(0, 9), span(4, 9)], [span(0, 9); 3]);
         let compared = |ranges: &[(TopicPart, u64, bool)]| {
-            let mut agreement = Agreement::new(&ours, &theirs);
+            let mut agreement = Agreement::new(&local, &remote);
             ranges.iter().for_each(|(part, from, equal)| agreement.compared(*part, *from, *equal));
             agreement.is_complete()
         };

@@ -204,8 +204,8 @@ impl SyncSchedule {
     /// Returns when the next reconciliation or hint is due.
     pub fn wake(&self) -> Option<Instant> {
         let has_room = self.has_room();
-        let waiting = self.plans.values().filter(|plan| has_room && !plan.running);
-        let compare = waiting.map(|plan| plan.due);
+        let pending = self.plans.values().filter(|plan| has_room && !plan.running);
+        let compare = pending.map(|plan| plan.due);
         compare.chain(self.plans.values().filter_map(|plan| plan.hint)).min()
     }
 

@@ -244,20 +244,19 @@ impl TopicSyncState {
     }
 
     /// Records that both sides have the same events in these states.
-    pub fn mark_in_sync(&self, peer: EndpointId, ours: [u8; 16], theirs: [u8; 16]) {
+    pub fn mark_in_sync(&self, peer: EndpointId, local: [u8; 16], remote: [u8; 16]) {
         let mut kept = self.kept();
         if kept.equal.len() >= PEERS {
             kept.equal.clear();
         }
-        kept.equal.insert(peer, InSyncMark { at: Instant::now(), states: (ours, theirs) });
+        kept.equal.insert(peer, InSyncMark { at: Instant::now(), states: (local, remote) });
     }
 
     /// Whether neither side has changed since both had the same events.
-    pub fn is_unchanged(&self, peer: EndpointId, ours: [u8; 16], theirs: [u8; 16]) -> bool {
-        self.kept()
-            .equal
-            .get(&peer)
-            .is_some_and(|equal| equal.states == (ours, theirs) && equal.at.elapsed() < IN_SYNC_TTL)
+    pub fn is_unchanged(&self, peer: EndpointId, local: [u8; 16], remote: [u8; 16]) -> bool {
+        self.kept().equal.get(&peer).is_some_and(|equal| {
+            equal.states == (local, remote) && equal.at.elapsed() < IN_SYNC_TTL
+        })
     }
 
     /// Watches the next reconciliation with each of these neighbors. `None` if too many clients watch.

@@ -443,8 +443,8 @@ impl Membership {
         if self.visited() >= self.visits.max {
             return Err(TopicError::TooManyVisits);
         }
-        let (policy, asked) = (self.visit_policy.clone(), name.clone());
-        match tasks::blocking(move || policy.may_visit(&asked)).await {
+        let (policy, requested) = (self.visit_policy.clone(), name.clone());
+        match tasks::blocking(move || policy.may_visit(&requested)).await {
             Ok(true) => Ok(()),
             _ => Err(TopicError::NotForVisits(name.clone())),
         }

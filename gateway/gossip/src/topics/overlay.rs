@@ -136,17 +136,17 @@ mod tests {
 
     #[test]
     fn shuffles_of_hosts_with_many_addresses_fit_into_a_message() {
-        let ours = traffic(membership(), broadcast()).longest_message;
+        let tuned = traffic(membership(), broadcast()).longest_message;
         let default = traffic(HyparviewConfig::default(), broadcast()).longest_message;
-        assert!(ours <= GOSSIP_MESSAGE && default > GOSSIP_MESSAGE, "{ours}, {default}");
+        assert!(tuned <= GOSSIP_MESSAGE && default > GOSSIP_MESSAGE, "{tuned}, {default}");
     }
 
     #[test]
     fn slow_links_cause_fewer_copies_than_with_the_default_timeouts() {
-        let ours = traffic(membership(), broadcast()).copies;
+        let tuned = traffic(membership(), broadcast()).copies;
         let graft_timeout_2 = PlumtreeConfig::default().graft_timeout_2;
         let default =
             traffic(membership(), PlumtreeConfig { graft_timeout_2, ..broadcast() }).copies;
-        assert!(ours * 10 < default * 9, "{ours}, {default}");
+        assert!(tuned * 10 < default * 9, "{tuned}, {default}");
     }
 }

@@ -234,13 +234,13 @@ impl PolicyWorker for ChainWorker {
             }
             let scope = &slot.entry.applies_to.topics;
             let in_scope = |topic: &&TopicName| scope.is_empty() || scope.contains(topic);
-            let asked: Vec<_> = left.iter().filter(in_scope).cloned().collect();
+            let scoped_topics: Vec<_> = left.iter().filter(in_scope).cloned().collect();
             let lowered = lowered.get_or_insert_with(|| LoweredEvent::new(event, context.origin));
-            let verdict = slot.ask(lowered, context, &asked, &mut budget);
+            let verdict = slot.ask(lowered, context, &scoped_topics, &mut budget);
             let stays = match slot.entry.enforced(verdict, event) {
                 Some(Verdict::Accept) => continue,
                 Some(Verdict::Route(to)) if to_topics => {
-                    left.retain(|topic| !asked.contains(topic) || to.contains(topic));
+                    left.retain(|topic| !scoped_topics.contains(topic) || to.contains(topic));
                     if !left.is_empty() {
                         continue;
                     }
@@ -258,7 +258,7 @@ impl PolicyWorker for ChainWorker {
                 None if slot.entry.on_failure == OnFailure::Pass => continue,
                 None => Withheld::Because(progress::failed(&slot.entry)),
             };
-            left.retain(|topic| !asked.contains(topic));
+            left.retain(|topic| !scoped_topics.contains(topic));
             if left.is_empty() || !to_topics {
                 self.rejecting = Some(slot.entry.id.clone());
                 return Err(stays);

@@ -119,7 +119,7 @@ impl KvTable {
         ttl: Option<u64>,
         now: u64,
     ) -> Result<bool, KvError> {
-        self.set_if(|held| held == expected, key, value, ttl, now)
+        self.set_if(|current| current == expected, key, value, ttl, now)
     }
 
     fn set_if(
@@ -372,12 +372,12 @@ mod tests {
         let count = || {
             for _ in 0..2_000 {
                 loop {
-                    let held = table.get("n", 0);
-                    let next = held.as_deref().map_or(0, |held| {
-                        u64::from_be_bytes(held.try_into().expect("eight bytes"))
+                    let current = table.get("n", 0);
+                    let next = current.as_deref().map_or(0, |current| {
+                        u64::from_be_bytes(current.try_into().expect("eight bytes"))
                     }) + 1;
                     let next = next.to_be_bytes().to_vec();
-                    if table.compare_and_set("n", held.as_deref(), next, None, 0).unwrap() {
+                    if table.compare_and_set("n", current.as_deref(), next, None, 0).unwrap() {
                         break;
                     }
                 }

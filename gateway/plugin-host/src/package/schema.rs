@@ -437,7 +437,7 @@ mod tests {
 
     #[test]
     fn errors_name_their_position() {
-        for (config, told) in [
+        for (config, expected) in [
             (json!({"words": ["ab", 3]}), "config.words[1]: want a string"),
             (json!({"words": ["a"]}), "config.words[0]: want at least 2 characters"),
             (json!({}), "config.words: missing"),
@@ -462,7 +462,7 @@ mod tests {
                 "config.mode: want one of \"any\", \"all\"; config.words: want an array",
             ),
         ] {
-            assert_eq!(checked(blocklist(), config), Err(told.to_owned()));
+            assert_eq!(checked(blocklist(), config), Err(expected.to_owned()));
         }
         let many = json!({"words": [0, 1, 2, 3, 4, 5, 6, 7]});
         assert_eq!(checked(blocklist(), many).unwrap_err().matches("want").count(), MAX_ERRORS);

@@ -95,8 +95,8 @@ impl RequestQueue {
     async fn next(&mut self) -> Option<ProgramRequest> {
         tokio::select! {
             biased;
-            Some(asked) = self.events.recv() => Some(asked),
-            Some(asked) = self.imports.recv() => Some(asked),
+            Some(program_request) = self.events.recv() => Some(program_request),
+            Some(program_request) = self.imports.recv() => Some(program_request),
             else => None,
         }
     }
@@ -105,8 +105,8 @@ impl RequestQueue {
     fn end(self) {
         for mut queue in [self.events, self.imports] {
             queue.close();
-            while let Ok(asked) = queue.try_recv() {
-                asked.respond(ProgramAnswer::Stopping);
+            while let Ok(program_request) = queue.try_recv() {
+                program_request.respond(ProgramAnswer::Stopping);
             }
         }
     }
@@ -138,8 +138,8 @@ impl Program {
             return callback(ProgramAnswer::Busy);
         };
         let (health, since) = (Arc::clone(health), Instant::now());
-        let asked = ProgramRequest { health, request, id, since, callback, place };
-        if let Err(refused) = queue.try_send(asked) {
+        let program_request = ProgramRequest { health, request, id, since, callback, place };
+        if let Err(refused) = queue.try_send(program_request) {
             // The queue has space for all admitted requests, so its thread has ended.
             refused.into_inner().respond(ProgramAnswer::Stopping);
         }
@@ -201,10 +201,10 @@ impl Programs {
         };
         let (queue, events) = mpsc::channel(queue_limits::EVENTS);
         let (imports, imported) = mpsc::channel(MAX_IMPORTS_IN_FLIGHT);
-        let waiting = RequestQueue { events, imports: imported };
+        let request_queue = RequestQueue { events, imports: imported };
         let (started, start) = crossbeam_channel::bounded(1);
         let name = format!("program-{}", manifest.id);
-        let thread = tasks::thread(name, move || runner.run(waiting, &started))?;
+        let thread = tasks::thread(name, move || runner.run(request_queue, &started))?;
         let mut threads = self.threads.lock();
         threads.retain(|thread| !thread.is_finished());
         threads.push(thread);

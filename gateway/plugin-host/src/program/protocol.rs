@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    fn asked(origin: &Origin) -> Value {
+    fn request_for(origin: &Origin) -> Value {
         let event =
             Author::new(1).sign(1_700_000_000, 1, &[&["t", "a\nb"]], "line\u{2028} \"one\"\ntwo");
         let context =
@@ -140,7 +140,7 @@ mod tests {
                 "wss://example.com",
             ),
         ] {
-            let value = asked(&origin);
+            let value = request_for(&origin);
             assert_eq!((&value["sourceType"], &value["sourceInfo"]), (&json!(kind), &json!(info)));
             assert!(value.get("authed").is_none());
         }

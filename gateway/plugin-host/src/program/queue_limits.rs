@@ -123,11 +123,11 @@ impl QueueLimits {
             (true, SenderKey::Upstream(_)) => OF_A_STREAM,
         };
         let mut sources = self.sources.lock();
-        let waiting = sources.get(&source).copied().unwrap_or(0);
-        if waiting >= max {
+        let pending = sources.get(&source).copied().unwrap_or(0);
+        if pending >= max {
             return None;
         }
-        sources.insert(source.clone(), waiting + 1);
+        sources.insert(source.clone(), pending + 1);
         drop(sources);
         Some(QueuePermit { _permits: permits, source, room: Arc::clone(self) })
     }
@@ -155,9 +155,9 @@ impl QueuePermit {
 impl Drop for QueuePermit {
     fn drop(&mut self) {
         let mut sources = self.room.sources.lock();
-        if let Some(waiting) = sources.get_mut(&self.source) {
-            *waiting -= 1;
-            if *waiting == 0 {
+        if let Some(pending) = sources.get_mut(&self.source) {
+            *pending -= 1;
+            if *pending == 0 {
                 sources.remove(&self.source);
             }
         }

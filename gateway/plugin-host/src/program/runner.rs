@@ -73,11 +73,11 @@ impl Runner {
     /// Reports to `started` whether the program runs.
     pub fn run(
         self,
-        waiting: RequestQueue,
+        queue: RequestQueue,
         started: &crossbeam_channel::Sender<Result<(), CallError>>,
     ) {
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime.block_on(self.serve(waiting, started)),
+            Ok(runtime) => runtime.block_on(self.serve(queue, started)),
             Err(error) => {
                 let _ = started.send(Err(CallError::Program(format!("no runtime: {error}"))));
             }
@@ -86,7 +86,7 @@ impl Runner {
 
     async fn serve(
         self,
-        mut waiting: RequestQueue,
+        mut queue: RequestQueue,
         started: &crossbeam_channel::Sender<Result<(), CallError>>,
     ) {
         let mut live_process = match self.start() {
@@ -105,8 +105,8 @@ impl Runner {
         loop {
             let next = async {
                 match &mut live_process {
-                    Some(live_process) => live_process.listen_while(waiting.next()).await,
-                    None => Ok(waiting.next().await),
+                    Some(live_process) => live_process.listen_while(queue.next()).await,
+                    None => Ok(queue.next().await),
                 }
             };
             let next = tokio::select! {
@@ -114,8 +114,8 @@ impl Runner {
                 () = &mut over => break,
                 next = next => next,
             };
-            let asked = match next {
-                Ok(Some(asked)) => asked,
+            let request = match next {
+                Ok(Some(request)) => request,
                 Ok(None) => break,
                 Err(failure) => {
                     // No event was lost. The next one starts a new process.
@@ -127,14 +127,14 @@ impl Runner {
             let reply = tokio::select! {
                 biased;
                 () = &mut over => {
-                    asked.respond(ProgramAnswer::Stopping);
+                    request.respond(ProgramAnswer::Stopping);
                     break;
                 }
-                reply = self.answer(&mut live_process, &asked) => reply,
+                reply = self.answer(&mut live_process, &request) => reply,
             };
-            asked.respond(reply);
+            request.respond(reply);
         }
-        waiting.end();
+        queue.end();
         self.process.set(None);
         if let Some(live_process) = live_process {
             live_process.retire().await;
@@ -144,10 +144,10 @@ impl Runner {
     async fn answer(
         &self,
         live_process: &mut Option<ProgramProcess>,
-        asked: &ProgramRequest,
+        request: &ProgramRequest,
     ) -> ProgramAnswer {
-        let (health, started_at) = (&asked.health, Instant::now());
-        if asked.since.elapsed() > QUEUE_TIMEOUT && !asked.place.may_wait_long() {
+        let (health, started_at) = (&request.health, Instant::now());
+        if request.since.elapsed() > QUEUE_TIMEOUT && !request.place.may_wait_long() {
             self.busy.inc();
             return ProgramAnswer::Busy;
         }
@@ -156,7 +156,7 @@ impl Runner {
             return ProgramAnswer::Failed;
         };
         self.room.set_in_flight(true);
-        let answer = self.ask(live_process, asked).await;
+        let answer = self.ask(live_process, request).await;
         self.room.set_in_flight(false);
         let elapsed = started_at.elapsed();
         health.record_duration(elapsed);
@@ -180,13 +180,13 @@ impl Runner {
     async fn ask(
         &self,
         live_process: &mut Option<ProgramProcess>,
-        asked: &ProgramRequest,
+        request: &ProgramRequest,
     ) -> Result<super::Verdict, CallError> {
         let live_process = match live_process {
             Some(live_process) => live_process,
             None => live_process.insert(self.start()?),
         };
-        live_process.ask(&asked.request, &asked.id, self.time_ms).await
+        live_process.ask(&request.request, &request.id, self.time_ms).await
     }
 
     fn start(&self) -> Result<ProgramProcess, CallError> {

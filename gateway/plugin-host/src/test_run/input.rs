@@ -108,7 +108,7 @@ fn one(text: &str, world: World) -> Result<TestCase, String> {
         Some(_) => read::<Line>(value)?,
         None => Line { event: value, ..Line::default() },
     };
-    line.asked()
+    line.into_case()
 }
 
 fn read<T: for<'de> Deserialize<'de>>(value: Value) -> Result<T, String> {
@@ -144,7 +144,7 @@ const DETAILS: [&str; 7] =
     ["direction", "origin", "from", "topics", "authenticated", "address", "at"];
 
 impl Line {
-    fn asked(self) -> Result<TestCase, String> {
+    fn into_case(self) -> Result<TestCase, String> {
         let event = event(self.event)?;
         let received_at = self.at.unwrap_or(event.created_at);
         let topic = || TopicName::new(&self.from).map_err(|error| format!("from: {error}"));
@@ -256,14 +256,14 @@ mod tests {
     fn missing_fields_are_filled_in() {
         let text = "{\"content\":\"a\"}\n\n{\"event\":{\"kind\":7,\"created_at\":5},\"at\":9,\
                     \"origin\":\"gossip\",\"from\":\"cats\",\"topics\":[\"cats\"]}";
-        let asked = parse(text, World::EventFilter).unwrap();
-        assert_eq!(asked.iter().map(|asked| asked.line).collect::<Vec<_>>(), [1, 3]);
-        let TestQuestion::Event { event, arrival } = &asked[1].question else { panic!() };
+        let cases = parse(text, World::EventFilter).unwrap();
+        assert_eq!(cases.iter().map(|case| case.line).collect::<Vec<_>>(), [1, 3]);
+        let TestQuestion::Event { event, arrival } = &cases[1].question else { panic!() };
         assert_eq!((event.kind, event.created_at, arrival.received_at), (7, 5, 9));
         assert_eq!(arrival.origin.kind(), "gossip");
-        assert_eq!(asked[1].now, 9);
+        assert_eq!(cases[1].now, 9);
         assert_eq!(compute_id(event), event.id);
-        assert_ne!(asked[0].name, asked[1].name);
+        assert_ne!(cases[0].name, cases[1].name);
     }
 
     #[test]

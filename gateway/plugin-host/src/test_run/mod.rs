@@ -229,9 +229,9 @@ mod tests {
         )
     }
 
-    fn told(trial: &mut TestRun, text: &str) -> Vec<String> {
-        let asked = parse(text, trial.manifest().world).unwrap();
-        asked.iter().map(|asked| trial.ask(&asked.question).outcome.to_string()).collect()
+    fn outcomes(trial: &mut TestRun, text: &str) -> Vec<String> {
+        let cases = parse(text, trial.manifest().world).unwrap();
+        cases.iter().map(|case| trial.ask(&case.question).outcome.to_string()).collect()
     }
 
     #[test]
@@ -251,9 +251,9 @@ mod tests {
             {"kind":1,"content":"loop"}
             {"kind":1,"content":"reject:again"}
         "#;
-        let told = told(&mut trial, text);
+        let outcomes = outcomes(&mut trial, text);
         assert_eq!(
-            told[..5],
+            outcomes[..5],
             [
                 "accept",
                 "not-asked",
@@ -262,7 +262,7 @@ mod tests {
                 "reject blocked: topics [\"cats\"] stay",
             ]
         );
-        assert_eq!(told[5..], ["failed it ran longer than 40 ms", "reject blocked: again"]);
+        assert_eq!(outcomes[5..], ["failed it ran longer than 40 ms", "reject blocked: again"]);
     }
 
     #[test]
@@ -271,7 +271,7 @@ mod tests {
         let mut topics = trial("fixtures-topics/fixtures-topics.wasm", &manifest_of_topics);
         let text = "{\"kind\":1,\"content\":\"to:cats\"}\n{\"kind\":1}\n{\"visit\":\"open\"}\n\
                     {\"visit\":\"shut\"}\n{\"visit\":\"panic\"}";
-        let said = told(&mut topics, text);
+        let said = outcomes(&mut topics, text);
         assert_eq!(said[..4], ["route cats", "accept", "accept", "reject"]);
         assert!(said[4].starts_with("failed it trapped: "), "{said:?}");
 
@@ -280,7 +280,7 @@ mod tests {
         let mut rotation = trial("rotate-by-age/rotate-by-age.wasm", &manifest);
         let text = "{\"topic\":\"t\",\"since\":10,\"now\":20}\n{\"topic\":\"t\",\"since\":10,\
                     \"now\":200,\"members\":[{\"id\":\"gone\",\"since\":1}]}";
-        assert_eq!(told(&mut rotation, text), ["keep", "rotate grace 600 s, without gone"]);
+        assert_eq!(outcomes(&mut rotation, text), ["keep", "rotate grace 600 s, without gone"]);
         assert_eq!(rotation.manifest().world, World::SecretRotation);
     }
 }

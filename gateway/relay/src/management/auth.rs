@@ -45,7 +45,7 @@ pub(super) fn event(authorization: Option<&HeaderValue>) -> Result<Event, &'stat
 /// Checks everything except the signature. `now` is in Unix seconds.
 pub(super) fn check(
     event: &Event,
-    asked: &SignedRequest<'_>,
+    signed_request: &SignedRequest<'_>,
     now: u64,
 ) -> Result<(), &'static str> {
     if event.kind != kinds::HTTP_AUTH {
@@ -54,13 +54,13 @@ pub(super) fn check(
     if event.created_at.abs_diff(now) > WINDOW_S {
         return Err("created_at is more than 60 seconds from now");
     }
-    if !event.tag_values("u").next().is_some_and(|url| is_own_url(url, asked)) {
+    if !event.tag_values("u").next().is_some_and(|url| is_own_url(url, signed_request)) {
         return Err("the u tag is not the URL of this relay (relay.url)");
     }
     if event.tag_values("method").next() != Some("POST") {
         return Err("the method tag is not POST");
     }
-    let hash: [u8; 32] = Sha256::digest(asked.body).into();
+    let hash: [u8; 32] = Sha256::digest(signed_request.body).into();
     if event.tag_values("payload").next() != Some(hex::encode(&hash).as_str()) {
         return Err("the payload tag is not the SHA-256 of the request's body in hexadecimal");
     }
@@ -69,16 +69,16 @@ pub(super) fn check(
 
 /// Whether the URL is that of this relay. NIP-98 asks for the request's URL and NIP-86 for the relay's, so
 /// HTTP and websocket schemes are both accepted.
-fn is_own_url(text: &str, asked: &SignedRequest<'_>) -> bool {
+fn is_own_url(text: &str, signed_request: &SignedRequest<'_>) -> bool {
     let websocket = match text.split_once("://") {
         Some(("http" | "ws", rest)) => format!("ws://{rest}"),
         Some(("https" | "wss", rest)) => format!("wss://{rest}"),
         _ => return false,
     };
     let Ok(url) = Url::parse(&websocket) else { return false };
-    asked.own.contains(&websocket)
-        && (url.path() == "/" || asked.paths.contains(&url.path()))
-        && url.query() == asked.query
+    signed_request.own.contains(&websocket)
+        && (url.path() == "/" || signed_request.paths.contains(&url.path()))
+        && url.query() == signed_request.query
         && url.fragment().is_none()
         && url.username().is_empty()
         && url.password().is_none()
@@ -127,8 +127,8 @@ mod tests {
         query: Option<&str>,
     ) -> Result<(), &'static str> {
         let own = OwnUrls::new(["wss://relay.example.org", "ws://127.0.0.1:4869"]);
-        let asked = SignedRequest { query, paths: &["/relay"], body: BODY, own: &own };
-        check(&Author::new(1).sign(at, kind, tags, ""), &asked, NOW)
+        let signed_request = SignedRequest { query, paths: &["/relay"], body: BODY, own: &own };
+        check(&Author::new(1).sign(at, kind, tags, ""), &signed_request, NOW)
     }
 
     fn payload() -> String {

@@ -71,8 +71,8 @@ pub(super) async fn answer(
     };
     let urls: Vec<_> = relay.config.urls().filter_map(|url| Url::parse(url).ok()).collect();
     let paths = &Vec::from_iter(urls.iter().map(Url::path));
-    let asked = SignedRequest { query: query.as_deref(), paths, body: &body, own: &own };
-    let admin = match management.admin(authorization.as_ref(), &asked).await {
+    let signed_request = SignedRequest { query: query.as_deref(), paths, body: &body, own: &own };
+    let admin = match management.admin(authorization.as_ref(), &signed_request).await {
         Ok(admin) => admin,
         Err((code, why)) => return failure(code, &why),
     };
@@ -104,12 +104,12 @@ impl Management {
     async fn admin(
         &self,
         authorization: Option<&HeaderValue>,
-        asked: &SignedRequest<'_>,
+        signed_request: &SignedRequest<'_>,
     ) -> Result<PublicKey, (StatusCode, String)> {
         let unauthorized = |why: &str| (StatusCode::UNAUTHORIZED, why.to_owned());
         let event = auth::event(authorization).map_err(unauthorized)?;
         let now = unix_now();
-        auth::check(&event, asked, now).map_err(unauthorized)?;
+        auth::check(&event, signed_request, now).map_err(unauthorized)?;
         if event.created_at < self.started {
             return Err(unauthorized("the event was signed before this relay started; sign again"));
         }

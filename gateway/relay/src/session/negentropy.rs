@@ -496,19 +496,19 @@ mod tests {
             let turns = turns.clone();
             async move { tasks::blocking_with_permit(&turns, || ()).await }
         };
-        let held = turns.clone().acquire_owned().await.unwrap();
+        let permit = turns.clone().acquire_owned().await.unwrap();
         let frozen = tasks::spawn_owned("reconciliation", work());
         tokio::time::sleep(Duration::from_millis(50)).await;
-        drop(held);
+        drop(permit);
         let other = timeout(Duration::from_secs(10), work()).await;
         assert!(other.expect("a permit is free").is_ok());
         assert!(frozen.await.unwrap().is_ok());
         // A client that left does not stay in the queue.
-        let held = turns.clone().acquire_owned().await.unwrap();
+        let permit = turns.clone().acquire_owned().await.unwrap();
         let left = tasks::spawn_owned("reconciliation", work());
         tokio::time::sleep(Duration::from_millis(50)).await;
         drop(left);
-        drop(held);
+        drop(permit);
         let other = timeout(Duration::from_secs(10), work()).await;
         assert!(other.is_ok());
     }

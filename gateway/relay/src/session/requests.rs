@@ -43,12 +43,12 @@ impl Session {
             let reason = Reason::new(Prefix::RateLimited, text);
             return self.send(client_message::closed(&id, &reason)).await;
         }
-        let held = match self.rates.as_ref().map(|rates| rates.subscribe(filters.len())) {
+        let permits = match self.rates.as_ref().map(|rates| rates.subscribe(filters.len())) {
             Some(Err(limited)) => {
                 let reason = self.refuse_or_close(limited)?;
                 return self.send(client_message::closed(&id, &reason)).await;
             }
-            Some(Ok(held)) => Some(held),
+            Some(Ok(permits)) => Some(permits),
             None => None,
         };
         let config = &self.relay.config;
@@ -68,7 +68,8 @@ impl Session {
         };
         let (interest, generation) = (Arc::new(interest), self.generation);
         let ephemerals_after = Some(self.feed.ephemeral_position());
-        let subscription = Subscription { interest, generation, ephemerals_after, _permits: held };
+        let subscription =
+            Subscription { interest, generation, ephemerals_after, _permits: permits };
         self.open.insert(id.clone(), subscription);
         self.gauges.subscriptions(1);
         self.pending_scans.push_back(id);

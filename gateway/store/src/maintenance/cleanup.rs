@@ -33,7 +33,7 @@ const TOMBSTONE_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
 impl Maintenance {
     pub(super) fn clean_up(&mut self) -> Result<(), StoreError> {
-        let held = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
+        let stored = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
         let mut removed = self.memory.removed();
         if self.tombstones_checked.is_none_or(|at| at.elapsed() >= TOMBSTONE_CHECK_INTERVAL) {
             self.writes.backpressure.release();
@@ -42,14 +42,14 @@ impl Maintenance {
             // Also count removals of earlier runs: there are at most as many authors as events.
             let count = "SELECT count(*) FROM authors";
             let authors: i64 = self.database.query_row(count, [], |row| row.get(0))?;
-            removed = removed.max(authors.unsigned_abs().saturating_sub(held));
+            removed = removed.max(authors.unsigned_abs().saturating_sub(stored));
         }
-        if removed < held / 2 + MIN_REMOVED {
+        if removed < stored / 2 + MIN_REMOVED {
             return Ok(());
         }
         let authors = self.remove_unused_authors()?;
         self.writes.backpressure.release();
-        self.rebuild_memory(held)?;
+        self.rebuild_memory(stored)?;
         tracing::debug!(authors, "cleaned up after removed events");
         Ok(())
     }
@@ -91,19 +91,19 @@ impl Maintenance {
         Ok(removed)
     }
 
-    fn rebuild_memory(&self, held: u64) -> Result<(), StoreError> {
+    fn rebuild_memory(&self, stored: u64) -> Result<(), StoreError> {
         // The writer starts the rebuild. Everything that it committed before is then in the database, and it
         // adds later events itself.
-        let begun: Arc<Mutex<Option<Rebuilding>>> = Arc::default();
-        let (begin, memory) = (begun.clone(), self.memory.clone());
+        let started: Arc<Mutex<Option<Rebuilding>>> = Arc::default();
+        let (begin, memory) = (started.clone(), self.memory.clone());
         let begin = move |_: &Connection, _: &ChangeTracker| {
-            let mut begun = begin.lock();
-            *begun = Some(memory.begin_rebuild(held));
+            let mut started = begin.lock();
+            *started = Some(memory.begin_rebuild(stored));
             Ok(0)
         };
         self.writes.send_and_wait(|answer| WriteCommand::Run(Box::new(begin), answer))?;
-        let begun = begun.lock().take();
-        if let Some(rebuilding) = begun {
+        let started = started.lock().take();
+        if let Some(rebuilding) = started {
             let connection = open::reader(&self.data_dir.join("gateway.db"))?;
             self.memory.load(&connection, &rebuilding, || self.is_stopped())?;
         }

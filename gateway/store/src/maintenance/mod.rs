@@ -240,8 +240,8 @@ impl Maintenance {
     fn measure(&mut self) -> Result<(), StoreError> {
         self.measure_files()?;
         if self.measured.is_none_or(|measured| measured.elapsed() > MEASURE_INTERVAL) {
-            let held = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
-            set(&self.metrics.events_held, held);
+            let stored = totals::total(&self.database, WHOLE_STORE, |_| true)?.events;
+            set(&self.metrics.events_held, stored);
             let max = discarded::MAX_PER_TOPIC;
             let gone = discarded::trim(&self.database, &self.writes, max)?;
             set(&self.metrics.events_gone, gone);

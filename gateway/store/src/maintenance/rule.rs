@@ -102,6 +102,6 @@ pub(crate) const OLDEST_OF_KIND_IN_TOPIC: &str = "SELECT memberships.created_at,
      ORDER BY memberships.created_at";
 
 /// Whether more than a tenth of a limit is free, so that older events can be accepted again.
-pub(super) const fn leaves_room(held: u64, max: u64) -> bool {
-    held < max - max / 10
+pub(super) const fn leaves_room(stored: u64, max: u64) -> bool {
+    stored < max - max / 10
 }

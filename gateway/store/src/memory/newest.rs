@@ -48,10 +48,10 @@ impl Pairs {
             return;
         }
         let kinds = self.authors.entry(author).or_default();
-        match kinds.binary_search_by_key(&kind, |held| held.kind) {
+        match kinds.binary_search_by_key(&kind, |stats| stats.kind) {
             Ok(at) => {
-                if let Some(held) = kinds.get_mut(at) {
-                    held.add(newest, count);
+                if let Some(stats) = kinds.get_mut(at) {
+                    stats.add(newest, count);
                 }
             }
             Err(at) => {
@@ -162,7 +162,7 @@ impl Bounds<'_> {
     pub fn of_each(&self, author: u32, kinds: &[u16], mut take: impl FnMut(u16, Bound)) {
         let known = self.0.pairs.authors.get(&author).map_or(&[][..], Vec::as_slice);
         for kind in kinds {
-            let at = known.binary_search_by_key(kind, |held| held.kind).ok();
+            let at = known.binary_search_by_key(kind, |stats| stats.kind).ok();
             take(*kind, bound(self.knows_authors(), at.and_then(|at| known.get(at))));
         }
     }
@@ -170,8 +170,8 @@ impl Bounds<'_> {
     /// The same for every kind of which the author has events. Valid only if [`Self::knows_authors`] returns
     /// true.
     pub fn of_all(&self, author: u32, mut take: impl FnMut(u16, Bound)) {
-        for held in self.0.pairs.authors.get(&author).into_iter().flatten() {
-            take(held.kind, bound(self.knows_authors(), Some(held)));
+        for stats in self.0.pairs.authors.get(&author).into_iter().flatten() {
+            take(stats.kind, bound(self.knows_authors(), Some(stats)));
         }
     }
 
@@ -180,10 +180,10 @@ impl Bounds<'_> {
     }
 }
 
-fn bound(is_known: bool, held: Option<&PairStats>) -> Bound {
-    match held {
+fn bound(is_known: bool, stats: Option<&PairStats>) -> Bound {
+    match stats {
         _ if !is_known => Bound::Unknown,
-        Some(held) => Bound::Held { newest: held.newest, count: u64::from(held.count) },
+        Some(stats) => Bound::Held { newest: stats.newest, count: u64::from(stats.count) },
         None => Bound::Nothing,
     }
 }
@@ -264,9 +264,9 @@ mod tests {
         assert_eq!(newest.read().total(), None);
         newest.finish_rebuild();
         assert_eq!(bounds(&newest, 1), [(1, Bound::Nothing), (7, Bound::Nothing)]);
-        let held = Bound::Held { newest: 20, count: 4 };
-        assert_eq!(bounds(&newest, 2), [(1, held), (7, Bound::Nothing)]);
-        assert_eq!((newest.read().total(), newest.read().of_kind(1)), (Some(4), held));
+        let expected = Bound::Held { newest: 20, count: 4 };
+        assert_eq!(bounds(&newest, 2), [(1, expected), (7, Bound::Nothing)]);
+        assert_eq!((newest.read().total(), newest.read().of_kind(1)), (Some(4), expected));
     }
 
     #[test]

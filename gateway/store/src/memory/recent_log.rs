@@ -257,8 +257,8 @@ mod tests {
     /// The topics in which the event is found; `None` if it is not found.
     fn topics(recent_log: &RecentLog, event: &Event) -> Option<Vec<&'static str>> {
         let guard = recent_log.read_guard();
-        let held = guard.find(&event.id)?;
-        let is_in = |name: &&str| held.is_in(&TopicName::new(name).unwrap());
+        let cached = guard.find(&event.id)?;
+        let is_in = |name: &&str| cached.is_in(&TopicName::new(name).unwrap());
         Some(["x", "y", "z"].into_iter().filter(is_in).collect())
     }
 
@@ -297,9 +297,9 @@ mod tests {
                 }
             });
             loop {
-                let told = *others.borrow_and_update();
-                assert!(*first.borrow_and_update() >= told);
-                if told == events.len() as Seq {
+                let notified = *others.borrow_and_update();
+                assert!(*first.borrow_and_update() >= notified);
+                if notified == events.len() as Seq {
                     break;
                 }
             }

@@ -156,11 +156,11 @@ pub(crate) fn missing(
     let Some(topic) = topic_number(connection, topic)? else { return Ok(ids) };
     let mut missing = Vec::new();
     for id in ids {
-        let held = match place_of(connection, &id)? {
+        let is_stored = match place_of(connection, &id)? {
             Some(place) => is_member(connection, topic, place.created_at, place.row)?,
             None => false,
         };
-        if !held {
+        if !is_stored {
             missing.push(id);
         }
     }

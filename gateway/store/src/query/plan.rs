@@ -217,9 +217,9 @@ impl<'q> Planner<'q> {
         let total = bounds.total();
         let mut add = |key, bound| match bound {
             Bound::Nothing => {}
-            Bound::Held { newest, count: held } => {
+            Bound::Held { newest, count: stored } => {
                 list.push((key, newest));
-                count += held;
+                count += stored;
             }
             Bound::Unknown => {
                 list.push((key, i64::MAX));

@@ -116,11 +116,11 @@ impl<'q> RowFilter<'q> {
     ) -> Result<Option<T>, StoreError> {
         for n in &self.probes {
             let Some(tag) = self.conditions.tags.get(*n) else { continue };
-            let mut held = false;
+            let mut is_tagged = false;
             for key in &tag.keys {
-                held = held || self.tagged.exists([*key, place.created_at, place.row])?;
+                is_tagged = is_tagged || self.tagged.exists([*key, place.created_at, place.row])?;
             }
-            if !held {
+            if !is_tagged {
                 return Ok(None);
             }
         }

@@ -48,6 +48,6 @@ impl<'q> SecondIndexScan<'q> {
             }
             self.credit -= i64::try_from(self.second.len()).unwrap_or(i64::MAX);
         }
-        Ok(Some(self.second.binary_search_by(|held| place.cmp(held)).is_ok()))
+        Ok(Some(self.second.binary_search_by(|entry| place.cmp(entry)).is_ok()))
     }
 }

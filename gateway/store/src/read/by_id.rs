@@ -30,9 +30,9 @@ impl Store {
         for ids in ids.chunks(LOOKUP_BATCH) {
             let guard = self.recent_log.read_guard();
             for id in ids {
-                match guard.find(id).filter(|held| held.is_in(&topic)) {
-                    Some(held) if is_private || held.is_public() => {
-                        found.push((held.row(), held.event().clone()));
+                match guard.find(id).filter(|cached| cached.is_in(&topic)) {
+                    Some(cached) if is_private || cached.is_public() => {
+                        found.push((cached.row(), cached.event().clone()));
                     }
                     Some(_) => {}
                     None if self.may_hold(id) => unclear.push(*id),
@@ -59,7 +59,7 @@ impl Store {
         for ids in ids.chunks(LOOKUP_BATCH) {
             let guard = self.recent_log.read_guard();
             for id in ids {
-                if guard.find(id).is_some_and(|held| held.is_in(&topic)) {
+                if guard.find(id).is_some_and(|cached| cached.is_in(&topic)) {
                     continue;
                 }
                 if self.may_hold(id) { &mut unclear } else { &mut missing }.push(*id);
@@ -135,10 +135,10 @@ impl Store {
         topics: &[TopicName],
     ) -> Option<(Presence, Seq)> {
         let guard = self.recent_log.read_guard();
-        let held = guard.find(id)?;
-        let is_known = topics.iter().all(|topic| held.is_in(topic));
+        let cached = guard.find(id)?;
+        let is_known = topics.iter().all(|topic| cached.is_in(topic));
         let presence = if is_known { Presence::Known } else { Presence::KnownElsewhere };
-        Some((presence, held.row()))
+        Some((presence, cached.row()))
     }
 
     /// Returns false only if neither the event nor a tombstone of it is stored.

@@ -393,7 +393,7 @@ mod tests {
                 .add(&(first..=until).map(entry).collect::<Vec<_>>(), until, count >= BULK)
                 .unwrap();
         };
-        let asked = |index: &Index, sql: &str| -> i64 {
+        let query_number = |index: &Index, sql: &str| -> i64 {
             index.connection.query_row(sql, [], |row| row.get(0)).unwrap()
         };
         // Page ids as documented in FTS5's file format.
@@ -403,11 +403,11 @@ mod tests {
         for _ in 0..20 {
             add(&mut index, BULK);
         }
-        assert_eq!(asked(&index, segments), 21);
-        assert_eq!(asked(&index, found), 10 + 20 * BULK as i64);
+        assert_eq!(query_number(&index, segments), 21);
+        assert_eq!(query_number(&index, found), 10 + 20 * BULK as i64);
         add(&mut index, 10);
-        assert!(asked(&index, segments) <= 4, "{}", asked(&index, segments));
-        assert_eq!(asked(&index, found), 20 + 20 * BULK as i64);
+        assert!(query_number(&index, segments) <= 4, "{}", query_number(&index, segments));
+        assert_eq!(query_number(&index, found), 20 + 20 * BULK as i64);
     }
 
     fn entries(first: Seq, count: u64, words: &str) -> Vec<LogEntry> {

@@ -94,8 +94,9 @@ impl Search {
 
     fn lend(&self) -> rusqlite::Result<PooledConnection> {
         // Right after the start, the index may not be open yet. Callers are on reader threads and may block.
-        let begun = Instant::now();
-        while self.0.generation.load(Ordering::Acquire) == 0 && begun.elapsed() < OPEN_TIMEOUT {
+        let started_at = Instant::now();
+        while self.0.generation.load(Ordering::Acquire) == 0 && started_at.elapsed() < OPEN_TIMEOUT
+        {
             std::thread::sleep(Duration::from_millis(2));
         }
         let generation = self.0.generation.load(Ordering::Acquire);

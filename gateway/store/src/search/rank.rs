@@ -92,8 +92,8 @@ impl Candidates {
                     false
                 }
             };
-            let asked = PartQuery { connection, part: *part, question, ranked: self.ranked };
-            match asked.read(self.below, wanted, goes_on, &mut found) {
+            let part_query = PartQuery { connection, part: *part, question, ranked: self.ranked };
+            match part_query.read(self.below, wanted, goes_on, &mut found) {
                 Ok(()) => {}
                 // The part was dropped meanwhile, because all its events were removed.
                 Err(error) if error.to_string().contains("no such table") => {}

@@ -350,7 +350,7 @@ fn older_version(
     author: u32,
     identifier: &str,
 ) -> rusqlite::Result<PreviousVersion> {
-    let held = connection
+    let stored = connection
         .prepare_cached(
             "SELECT row, created_at, id FROM events \
              WHERE author = ?1 AND kind = ?2 AND identifier = ?3",
@@ -363,7 +363,7 @@ fn older_version(
             ))
         })
         .optional()?;
-    Ok(match held {
+    Ok(match stored {
         None => PreviousVersion::None,
         Some((row, created_at, id)) => {
             let replaces = event.created_at > created_at

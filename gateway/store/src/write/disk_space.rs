@@ -204,17 +204,17 @@ impl DiskSpace {
             #[allow(clippy::disallowed_methods, reason = "not a database: the reserve file")]
             let file =
                 OpenOptions::new().create(true).truncate(false).write(true).open(&self.file)?;
-            let held = file.metadata()?.len();
-            if held >= self.reserve {
+            let reserved = file.metadata()?.len();
+            if reserved >= self.reserve {
                 file.set_len(self.reserve)?;
                 return Ok(true);
             }
             let free = space(&self.folder).1.saturating_sub(SLACK);
-            let size = self.reserve.min(held.saturating_add(free));
-            if size > held
-                && let Err(error) = allocate(&file, held, size)
+            let size = self.reserve.min(reserved.saturating_add(free));
+            if size > reserved
+                && let Err(error) = allocate(&file, reserved, size)
             {
-                file.set_len(held)?;
+                file.set_len(reserved)?;
                 return Err(error);
             }
             Ok(size == self.reserve)

@@ -178,15 +178,15 @@ pub(crate) fn remove_older_version(
     identifier: &str,
     until: u64,
 ) -> rusqlite::Result<()> {
-    let held: Option<i64> = connection
+    let stored_row: Option<i64> = connection
         .prepare_cached(
             "SELECT row FROM events WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) \
              AND kind = ?2 AND identifier = ?3 AND created_at <= ?4",
         )?
         .query_row(params![key.0, kind, identifier, until.cast_signed()], |found| found.get(0))
         .optional()?;
-    if let Some(held) = held {
-        remove_row(connection, changed, held, DiscardReason::Deleted)?;
+    if let Some(stored_row) = stored_row {
+        remove_row(connection, changed, stored_row, DiscardReason::Deleted)?;
     }
     Ok(())
 }

@@ -15,9 +15,9 @@ use crate::private::{
 impl Epochs {
     /// Whether a peer at this position has newer rosters.
     pub fn is_behind(&self, position: &Position) -> bool {
-        let theirs = (position.place, position.hash);
+        let remote = (position.place, position.hash);
         position.hash != RosterHash::NONE
-            && self.chain.as_ref().is_none_or(|chain| is_newer(theirs, chain.position()))
+            && self.chain.as_ref().is_none_or(|chain| is_newer(remote, chain.position()))
     }
 
     pub(super) fn on_peer(
@@ -32,8 +32,8 @@ impl Epochs {
             changed = self.admit(admission, Source::Holder);
         }
         let fresh = position.hash == RosterHash::NONE;
-        let theirs = (position.place, position.hash);
-        let behind = !fresh && is_newer(theirs, own);
+        let remote = (position.place, position.hash);
+        let behind = !fresh && is_newer(remote, own);
         if !self.is_member(peer) {
             // A peer that is ahead may have become a member since our newest roster. It gets nothing from us,
             // but may hand over to us.
@@ -42,7 +42,7 @@ impl Epochs {
             }
             return changed;
         }
-        if fresh || is_newer(own, theirs) {
+        if fresh || is_newer(own, remote) {
             out.push(self.hand_over(peer, position));
         } else if !behind && !self.admissions.is_empty() {
             let admissions = self.admissions.values().copied().collect();
@@ -102,12 +102,12 @@ impl Epochs {
     fn checked(&self, peer: MemberId, handover: Handover) -> Result<(Chain, EpochSecret), Refusal> {
         let Handover { headers, roster, secret, .. } = handover;
         // Cheap checks come first, because a peer may send old rosters as often as it likes.
-        let theirs = (roster.header.place, roster.header.hash(&self.topic));
+        let remote = (roster.header.place, roster.header.hash(&self.topic));
         match &self.chain {
-            Some(chain) if !is_newer(theirs, chain.position()) => {
+            Some(chain) if !is_newer(remote, chain.position()) => {
                 return Err(Refusal::NotNewer(peer));
             }
-            None if theirs.0 < self.place() => return Err(Refusal::NotNewer(peer)),
+            None if remote.0 < self.place() => return Err(Refusal::NotNewer(peer)),
             _ => {}
         }
         let roster = roster.verify(&self.topic).map_err(|_| Refusal::Forged(peer))?;

@@ -442,9 +442,9 @@ impl World {
         for at in &remaining {
             let node = &self.nodes[*at];
             assert_eq!(node.hostile, None, "{at} came back");
-            let (theirs, ours) = (node.epochs.place(), head.place());
+            let (actual, expected) = (node.epochs.place(), head.place());
             let same = node.epochs.roster().map(Roster::hash) == Some(head.hash());
-            assert!(same, "seed {}: {at} is at {theirs:?}, the admin at {ours:?}", self.seed);
+            assert!(same, "seed {}: {at} is at {actual:?}, the admin at {expected:?}", self.seed);
             assert_eq!(
                 node.epochs.reads(),
                 [epoch_id(head)],
@@ -452,15 +452,15 @@ impl World {
             );
         }
         // All members have all events that any of them published.
-        let theirs: BTreeSet<u32> = self
+        let published: BTreeSet<u32> = self
             .authors
             .iter()
             .filter(|(_, author)| members.contains(&id(**author)))
             .map(|(event, _)| *event)
             .collect();
         for at in &remaining {
-            let lacking = theirs.difference(&self.nodes[*at].events).count();
-            assert_eq!(lacking, 0, "of {} events at {at}", theirs.len());
+            let lacking = published.difference(&self.nodes[*at].events).count();
+            assert_eq!(lacking, 0, "of {} events at {at}", published.len());
         }
         // No excluded member has a secret that is newer than the last roster that lists it.
         let links: Vec<_> = chain.whole().into_iter().chain([*head.header()]).collect();

@@ -10,6 +10,7 @@ mod negentropy;
 mod publish;
 mod rate_limits;
 mod receive;
+mod reconciliation_limits;
 mod refusals;
 mod requests;
 
@@ -54,7 +55,7 @@ use count::{Counted, Counting};
 use negentropy::{Reconciled, Reconciliations};
 use publish::Published;
 
-pub use negentropy::ReconciliationLimits;
+pub use reconciliation_limits::ReconciliationLimits;
 
 /// Events in flight per connection, and their size in bytes. At either limit the session stops reading.
 const MAX_IN_FLIGHT: usize = 1_024;

@@ -27,6 +27,7 @@ mod review_queue;
 mod search;
 mod sites;
 pub mod sqlite;
+mod start;
 mod tables;
 mod tag_keys;
 mod totals;
@@ -37,17 +38,15 @@ mod tests;
 
 use std::{
     collections::HashMap,
-    io,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, OnceLock},
     thread::JoinHandle,
 };
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    Audience, Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, MAX_IN_FLIGHT,
-    Origin, Placement, Presence, PrivateTopics, Related, Removal, Scan, Scope, Seq, Span,
-    StoreError, TopicIds, Viewer, Write,
+    Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, Origin, Placement, Presence,
+    PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds, Viewer, Write,
     metrics::Metrics,
     review::{PendingReview, Queued},
 };
@@ -67,22 +66,25 @@ pub use tables::{
     peers::PeerTable, plugin_kv::forget_plugin, upstream::UpstreamTables,
 };
 
-use config::Durability;
 use maintenance::{Checkpointing, Maintenance, MaintenanceHandle, RetentionFilter};
 use memory::{Loading, MemoryIndex, recent_log::RecentLog};
-use read::{long_query_throttle::LongQueryThrottle, pool::Readers, reader_pool::TimeSlice};
-use search::{IndexerConfig, IndexerHandle};
+use read::{pool::Readers, reader_pool::TimeSlice};
+use search::IndexerHandle;
 use totals::WHOLE_STORE;
 use write::{
-    disk_space::DiskSpace,
-    last_event::LastEvents,
     outage::Failing,
     queue::{WriteCommand, WriteQueue},
-    wal_sync::{DurableSeq, WalSync},
+    wal_sync::DurableSeq,
 };
 
-/// Length of the writer's queue. All events in flight fit into it, so that no pipeline worker blocks.
-const WRITE_QUEUE: usize = MAX_IN_FLIGHT;
+// `tests` imports these with `super::*`.
+#[cfg(test)]
+use {
+    config::Durability,
+    nostr_gateway_pipeline::Audience,
+    std::{io, path::Path},
+    write::wal_sync::WalSync,
+};
 
 /// The event store. [`Store::close`] stops its threads.
 pub struct Store {
@@ -124,115 +126,6 @@ impl Background {
 }
 
 impl Store {
-    /// Opens `gateway.db` in the data directory, creating or migrating it.
-    ///
-    /// # Errors
-    /// When the directory or the file cannot be read or written, or the file is not a database of this
-    /// program, or is from a newer version.
-    pub async fn open(
-        data_dir: &Path,
-        config: &StorageConfig,
-        metrics: Arc<Metrics>,
-    ) -> Result<Self, OpenError> {
-        Self::open_on(data_dir, config, metrics, WalSync::open).await
-    }
-
-    async fn open_on(
-        data_dir: &Path,
-        config: &StorageConfig,
-        metrics: Arc<Metrics>,
-        disk: impl FnOnce(&Path, Durability, DurableSeq) -> io::Result<WalSync>,
-    ) -> Result<Self, OpenError> {
-        let path = data_dir.join("gateway.db");
-        let on_disk = DurableSeq::default();
-        let space = DiskSpace::open(&path, on_disk.clone());
-        let stored_at_start = open::migrate(&path).await?;
-        let durability = config.durability;
-        let connections = {
-            let path = path.clone();
-            tasks::blocking(move || connections::open(&path))
-        };
-        let (write, read) = connections.await.map_err(|e| OpenError::system(&path, &e))??;
-        let instance = if config.search {
-            Some(search::switch_on(&write))
-        } else {
-            search::switch_off(&write, data_dir).err().map(Err)
-        };
-        let instance = instance.transpose().map_err(|e| OpenError::sqlite(&path, &e))?;
-        let head = open::head(&read[0]).map_err(|e| OpenError::sqlite(&path, &e))?;
-        LastEvents::load(&read[0], &metrics).map_err(|e| OpenError::sqlite(&path, &e))?;
-        metrics.events_held.set(i64::try_from(stored_at_start).unwrap_or(i64::MAX));
-        let recent_log = Arc::new(RecentLog::new(head));
-        let memory = Arc::new(MemoryIndex::default());
-        let has_private = read[0].prepare(audience::ANY_PRIVATE).and_then(|mut any| any.exists([]));
-        if has_private.map_err(|e| OpenError::sqlite(&path, &e))? {
-            memory.note_audience(Audience::Private);
-        }
-        let rebuilding = memory.begin_rebuild(stored_at_start);
-        let failing = Arc::new(Failing::default());
-        let disk = disk(&sqlite::log_of(&write), durability, on_disk.clone());
-        let disk = disk.map_err(|e| OpenError::system(&path, &e))?;
-        let (queue, commands) = crossbeam_channel::bounded(WRITE_QUEUE);
-        let thread = {
-            let shared = write::writer::Shared {
-                recent_log: recent_log.clone(),
-                memory: memory.clone(),
-                failing: failing.clone(),
-                metrics: metrics.clone(),
-                batch_log_writes: config.batch_log_writes,
-            };
-            tasks::thread("store-writer", move || {
-                write::writer::run(write, &disk, space, &commands, &shared);
-            })
-        };
-        let thread = thread.map_err(|e| OpenError::system(&path, &e))?;
-        let query_throttle = LongQueryThrottle::default();
-        let readers = Readers::start(&path, read, &query_throttle);
-        let readers = readers.map_err(|e| OpenError::system(&path, &e))?;
-        let writes = Arc::new(WriteQueue::new(queue, thread));
-        let mut background = Background::default();
-        let loading = Loading::start(&path, memory.clone(), rebuilding);
-        background.loading = Some(loading.map_err(|e| OpenError::system(&path, &e))?);
-        let checkpointing = maintenance::start_checkpoints(
-            &path,
-            durability,
-            on_disk.clone(),
-            recent_log.clone(),
-            query_throttle,
-            metrics.clone(),
-        );
-        background.checkpointing = Some(checkpointing.map_err(|e| OpenError::system(&path, &e))?);
-        if let Some(instance) = instance {
-            let follow = IndexerConfig {
-                database: path.clone(),
-                data_dir: data_dir.to_owned(),
-                instance,
-                recent_log: recent_log.clone(),
-                writes: writes.clone(),
-                metrics: metrics.clone(),
-            };
-            let indexer = follow.start().map_err(|e| OpenError::system(&path, &e))?;
-            let _ = memory.search.set(indexer.search.clone());
-            background.indexer = Some(indexer);
-        }
-        Ok(Self {
-            readers,
-            recent_log,
-            memory,
-            writes,
-            failing,
-            on_disk,
-            stored_at_start,
-            retention_filter: RetentionFilter::default(),
-            refusals: discarded::DiscardQueue::default(),
-            private: OnceLock::new(),
-            background: Mutex::new(background),
-            data_dir: data_dir.to_owned(),
-            config: config.clone(),
-            metrics,
-        })
-    }
-
     /// Sets which topics are private. If one becomes public, its earlier events stay hidden there.
     pub fn set_private_topics(&self, private: PrivateTopics) {
         let _ = self.private.set(private);

@@ -1,0 +1,145 @@
+//! Starts the store: opens the database, and starts the writer, the readers and the background threads.
+
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, OnceLock},
+};
+
+use nostr_gateway_pipeline::{Audience, MAX_IN_FLIGHT, metrics::Metrics};
+use nostr_gateway_sys::tasks;
+use parking_lot::Mutex;
+
+use crate::{
+    Background, OpenError, StorageConfig, Store, audience,
+    config::Durability,
+    connections, discarded,
+    maintenance::{self, RetentionFilter},
+    memory::{Loading, MemoryIndex, recent_log::RecentLog},
+    open,
+    read::{long_query_throttle::LongQueryThrottle, pool::Readers},
+    search::{self, IndexerConfig},
+    sqlite,
+    write::{
+        self,
+        disk_space::DiskSpace,
+        last_event::LastEvents,
+        outage::Failing,
+        queue::WriteQueue,
+        wal_sync::{DurableSeq, WalSync},
+    },
+};
+
+/// Length of the writer's queue. All events in flight fit into it, so that no pipeline worker blocks.
+const WRITE_QUEUE: usize = MAX_IN_FLIGHT;
+
+impl Store {
+    /// Opens `gateway.db` in the data directory, creating or migrating it.
+    ///
+    /// # Errors
+    /// When the directory or the file cannot be read or written, or the file is not a database of this
+    /// program, or is from a newer version.
+    pub async fn open(
+        data_dir: &Path,
+        config: &StorageConfig,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, OpenError> {
+        Self::open_on(data_dir, config, metrics, WalSync::open).await
+    }
+
+    pub(super) async fn open_on(
+        data_dir: &Path,
+        config: &StorageConfig,
+        metrics: Arc<Metrics>,
+        disk: impl FnOnce(&Path, Durability, DurableSeq) -> io::Result<WalSync>,
+    ) -> Result<Self, OpenError> {
+        let path = data_dir.join("gateway.db");
+        let on_disk = DurableSeq::default();
+        let space = DiskSpace::open(&path, on_disk.clone());
+        let stored_at_start = open::migrate(&path).await?;
+        let durability = config.durability;
+        let connections = {
+            let path = path.clone();
+            tasks::blocking(move || connections::open(&path))
+        };
+        let (write, read) = connections.await.map_err(|e| OpenError::system(&path, &e))??;
+        let instance = if config.search {
+            Some(search::switch_on(&write))
+        } else {
+            search::switch_off(&write, data_dir).err().map(Err)
+        };
+        let instance = instance.transpose().map_err(|e| OpenError::sqlite(&path, &e))?;
+        let head = open::head(&read[0]).map_err(|e| OpenError::sqlite(&path, &e))?;
+        LastEvents::load(&read[0], &metrics).map_err(|e| OpenError::sqlite(&path, &e))?;
+        metrics.events_held.set(i64::try_from(stored_at_start).unwrap_or(i64::MAX));
+        let recent_log = Arc::new(RecentLog::new(head));
+        let memory = Arc::new(MemoryIndex::default());
+        let has_private = read[0].prepare(audience::ANY_PRIVATE).and_then(|mut any| any.exists([]));
+        if has_private.map_err(|e| OpenError::sqlite(&path, &e))? {
+            memory.note_audience(Audience::Private);
+        }
+        let rebuilding = memory.begin_rebuild(stored_at_start);
+        let failing = Arc::new(Failing::default());
+        let disk = disk(&sqlite::log_of(&write), durability, on_disk.clone());
+        let disk = disk.map_err(|e| OpenError::system(&path, &e))?;
+        let (queue, commands) = crossbeam_channel::bounded(WRITE_QUEUE);
+        let thread = {
+            let shared = write::writer::Shared {
+                recent_log: recent_log.clone(),
+                memory: memory.clone(),
+                failing: failing.clone(),
+                metrics: metrics.clone(),
+                batch_log_writes: config.batch_log_writes,
+            };
+            tasks::thread("store-writer", move || {
+                write::writer::run(write, &disk, space, &commands, &shared);
+            })
+        };
+        let thread = thread.map_err(|e| OpenError::system(&path, &e))?;
+        let query_throttle = LongQueryThrottle::default();
+        let readers = Readers::start(&path, read, &query_throttle);
+        let readers = readers.map_err(|e| OpenError::system(&path, &e))?;
+        let writes = Arc::new(WriteQueue::new(queue, thread));
+        let mut background = Background::default();
+        let loading = Loading::start(&path, memory.clone(), rebuilding);
+        background.loading = Some(loading.map_err(|e| OpenError::system(&path, &e))?);
+        let checkpointing = maintenance::start_checkpoints(
+            &path,
+            durability,
+            on_disk.clone(),
+            recent_log.clone(),
+            query_throttle,
+            metrics.clone(),
+        );
+        background.checkpointing = Some(checkpointing.map_err(|e| OpenError::system(&path, &e))?);
+        if let Some(instance) = instance {
+            let follow = IndexerConfig {
+                database: path.clone(),
+                data_dir: data_dir.to_owned(),
+                instance,
+                recent_log: recent_log.clone(),
+                writes: writes.clone(),
+                metrics: metrics.clone(),
+            };
+            let indexer = follow.start().map_err(|e| OpenError::system(&path, &e))?;
+            let _ = memory.search.set(indexer.search.clone());
+            background.indexer = Some(indexer);
+        }
+        Ok(Self {
+            readers,
+            recent_log,
+            memory,
+            writes,
+            failing,
+            on_disk,
+            stored_at_start,
+            retention_filter: RetentionFilter::default(),
+            refusals: discarded::DiscardQueue::default(),
+            private: OnceLock::new(),
+            background: Mutex::new(background),
+            data_dir: data_dir.to_owned(),
+            config: config.clone(),
+            metrics,
+        })
+    }
+}

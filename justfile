@@ -35,10 +35,14 @@ scenarios *FILTER:
 faults ROUNDS="200":
     FAULT_ROUNDS={{ROUNDS}} cargo test --workspace --test faults -- --nocapture
 
-# Looks for inputs that break a parser, guided by coverage: `just fuzz event 600`
+# Not `--cfg fuzzing`: dependencies react to it, and noq-proto then needs another feature.
+# Looks for inputs that break a parser: `just fuzz event 600`. Needs cargo-fuzz
 fuzz PARSER SECONDS="60":
-    RUSTC_WORKSPACE_WRAPPER="{{justfile_directory()}}/gateway/fuzz/rustc" FUZZ_SECONDS={{SECONDS}} \
-        cargo test --workspace --lib parsers::{{PARSER}} -- --exact --nocapture
+    cp Cargo.lock gateway/fuzz/
+    package=$(ls gateway/*/corpus/{{PARSER}}.txt) && FUZZ_PARSER={{PARSER}} RUSTFLAGS="--cfg fuzz_checks" \
+        cargo fuzz run --fuzz-dir gateway/fuzz --target-dir "$CI_TARGET/fuzz" --sanitizer none --no-cfg-fuzzing \
+        --features "$(echo "$package" | cut -d/ -f2)" parser gateway/fuzz/inputs/{{PARSER}} -- \
+        -max_total_time={{SECONDS}} -max_len=65536 -len_control=0 -timeout=10 -rss_limit_mb=2048
 
 # Client libraries against the gateway: nostr-tools, NDK, nostr-sdk; `just clients ndk` runs one
 clients *LIBRARY:

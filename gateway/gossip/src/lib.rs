@@ -12,7 +12,7 @@ mod discovery;
 pub mod doctor;
 mod error;
 mod fetch;
-#[cfg(test)]
+#[cfg(any(test, fuzz_checks))]
 mod fuzz;
 pub mod inbox;
 mod net;
@@ -441,8 +441,8 @@ fn signing_key(key: &SecretKey) -> SigningKey {
     SigningKey::from_bytes(&Zeroizing::new(key.to_bytes()))
 }
 
-#[cfg(test)]
-nostr_gateway_fuzz::parsers! {
+#[cfg(any(test, fuzz_checks))]
+nostr_gateway_protocol::parsers! {
     fetch: crate::fuzz::fetch,
     record: crate::fuzz::record,
     sync: crate::fuzz::sync,

@@ -7,7 +7,7 @@
 
 mod chain;
 pub mod config;
-#[cfg(test)]
+#[cfg(any(test, fuzz_checks))]
 mod fuzz;
 mod host_services;
 mod kv;
@@ -37,8 +37,8 @@ pub fn dir(config: &config::PluginsConfig, data_dir: &Path) -> (PathBuf, bool) {
     (if is_named { config.dir.clone() } else { data_dir.join("plugins") }, is_named)
 }
 
-#[cfg(test)]
-nostr_gateway_fuzz::parsers! {
+#[cfg(any(test, fuzz_checks))]
+nostr_gateway_protocol::parsers! {
     manifest: crate::fuzz::manifest,
     program: crate::program::fuzz::program,
 }

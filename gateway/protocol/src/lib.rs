@@ -7,6 +7,9 @@ pub mod frame;
 #[cfg(any(test, feature = "test-utils"))]
 #[allow(clippy::unwrap_used, reason = "test code fails loudly")]
 pub mod fuzz;
+#[cfg(any(test, feature = "test-utils"))]
+#[allow(clippy::unwrap_used, reason = "test code fails loudly")]
+pub mod fuzz_corpus;
 pub mod hex;
 pub mod hyperloglog;
 pub mod id_set;
@@ -31,21 +34,18 @@ pub mod test_events;
 pub mod topic;
 pub mod topic_link;
 
-// `just fuzz` instruments this package, so every test program with it needs the callbacks.
 pub use event::{
     Event, EventError, EventId, PublicKey, Tag, VerifiedEvent, Verifier, VerifyError, compute_id,
 };
 pub use filter::{Filter, FilterError};
 pub use network::{Network, is_global};
-#[cfg(feature = "test-utils")]
-use nostr_gateway_fuzz as _;
 pub use reason::{Prefix, Reason};
 pub use relay_url::{OwnUrls, normal_url};
 pub use search::Search;
 pub use topic::{TopicName, TopicNameError};
 
-#[cfg(test)]
-nostr_gateway_fuzz::parsers! {
+#[cfg(any(test, fuzz_checks))]
+crate::parsers! {
     address: crate::fuzz::address,
     event: crate::fuzz::event,
     filter: crate::fuzz::filter,

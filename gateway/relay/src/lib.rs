@@ -149,8 +149,8 @@ pub struct ListenError {
     pub hint: &'static str,
 }
 
-#[cfg(test)]
-nostr_gateway_fuzz::parsers! {
+#[cfg(any(test, fuzz_checks))]
+nostr_gateway_protocol::parsers! {
     forwarded: crate::management::fuzz::forwarded,
     management: crate::management::fuzz::management,
 }

@@ -27,8 +27,8 @@ pub use publish::ok_message;
 pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};
 pub use streams::{Applied, StartStreams, StreamError, StreamReport, Streams};
 
-#[cfg(test)]
-nostr_gateway_fuzz::parsers! {
+#[cfg(any(test, fuzz_checks))]
+nostr_gateway_protocol::parsers! {
     relay_address: crate::client::fuzz::relay_address,
     relay_document: crate::client::fuzz::relay_document,
 }

@@ -5,7 +5,7 @@
 //! in its scope wait for it. The chain continues with the event afterwards.
 
 mod files;
-#[cfg(test)]
+#[cfg(any(test, fuzz_checks))]
 pub mod fuzz;
 mod launch;
 mod lines;

@@ -1,7 +1,7 @@
 //! HTTP API with which operators manage the relay (NIP-86): bans, permissions, name and description.
 
 mod auth;
-#[cfg(test)]
+#[cfg(any(test, fuzz_checks))]
 pub mod fuzz;
 mod methods;
 mod params;

@@ -17,7 +17,7 @@ mod auth;
 mod connect;
 mod counting_stream;
 mod error;
-#[cfg(test)]
+#[cfg(any(test, fuzz_checks))]
 pub mod fuzz;
 mod negentropy;
 mod nip11;

@@ -22,16 +22,15 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    AuthorStats, Context, Decision, Direction, KvChange, KvPair, KvStore, Lookup, LookupBudget,
-    LookupError, Origin, PeerId, Policy, PolicyWorker, StoreError, StreamScopes, Viewer,
-    VisitPolicy, Withheld,
+    AuthorStats, Context, Decision, Direction, Lookup, LookupBudget, LookupError, Origin, PeerId,
+    Policy, PolicyWorker, StoreError, Viewer, VisitPolicy, Withheld,
     metrics::{Metrics, PluginIdLabels},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName, VerifiedEvent};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-use super::{HostServices, Kv, PluginChain, PluginState};
+use super::{HostServices, PluginChain, PluginState};
 
 const FIXTURES: &[u8] = include_bytes!("../../../../plugins/fixtures/fixtures.wasm");
 const BLOCKLIST: &[u8] = include_bytes!("../../../../plugins/blocklist/blocklist.wasm");
@@ -98,86 +97,7 @@ fn services() -> HostServices {
     // Needs a global subscriber. `tracing` determines only once whether a callsite is enabled; if a thread
     // without a log does that first, the line is missing in the log of another thread.
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry());
-    let metrics = Arc::new(Metrics::default());
-    HostServices {
-        owners: Default::default(),
-        kv: Kv::start(Arc::new(Forgetful), Arc::clone(&metrics)).unwrap(),
-        metrics,
-        lookup: Arc::new(Empty),
-        budget: Duration::from_secs(60),
-        scopes: StreamScopes::default(),
-    }
-}
-
-/// Stores nothing.
-struct Forgetful;
-
-impl KvStore for Forgetful {
-    fn load(&self, _plugin: &str) -> Result<Vec<KvPair>, StoreError> {
-        Ok(Vec::new())
-    }
-
-    fn save(&self, _changes: Vec<KvChange>) -> Result<(), StoreError> {
-        Ok(())
-    }
-}
-
-/// A store without events.
-struct Empty;
-
-impl Lookup for Empty {
-    fn author(
-        &self,
-        _: &PublicKey,
-        _: u32,
-        cost: &mut LookupBudget,
-    ) -> Result<AuthorStats, LookupError> {
-        cost.spend(1)?;
-        Ok(AuthorStats::default())
-    }
-
-    fn count_matching(
-        &self,
-        _: &[PublicKey],
-        _: &[u16],
-        _: u64,
-        _: u32,
-        cost: &mut LookupBudget,
-    ) -> Result<u32, LookupError> {
-        cost.spend(1)?;
-        Ok(0)
-    }
-
-    fn follows(
-        &self,
-        _: &PublicKey,
-        _: usize,
-        cost: &mut LookupBudget,
-    ) -> Result<Vec<PublicKey>, LookupError> {
-        cost.spend(1)?;
-        Ok(Vec::new())
-    }
-
-    fn is_followed(
-        &self,
-        _: &PublicKey,
-        _: &PublicKey,
-        cost: &mut LookupBudget,
-    ) -> Result<bool, LookupError> {
-        cost.spend(1)?;
-        Ok(false)
-    }
-
-    fn newest_tags(
-        &self,
-        _: &PublicKey,
-        _: u16,
-        _: usize,
-        cost: &mut LookupBudget,
-    ) -> Result<Vec<Vec<String>>, LookupError> {
-        cost.spend(1)?;
-        Ok(Vec::new())
-    }
+    HostServices { budget: Duration::from_secs(60), ..HostServices::none().unwrap() }
 }
 
 /// The names of the topics that an event may go out to.

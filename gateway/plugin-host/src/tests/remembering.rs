@@ -54,7 +54,12 @@ fn the_manifest_sets_the_quota() {
 }
 
 /// A store in which every author has 70 events and follows one.
-struct Full;
+struct Full {
+    is_slow: bool,
+}
+
+const FAST: Full = Full { is_slow: false };
+const SLOW: Full = Full { is_slow: true };
 
 impl Lookup for Full {
     fn author(
@@ -63,6 +68,13 @@ impl Lookup for Full {
         max: u32,
         cost: &mut LookupBudget,
     ) -> Result<AuthorStats, LookupError> {
+        if self.is_slow {
+            loop {
+                // Reading the rows takes longer than the time limit.
+                thread::sleep(Duration::from_millis(5));
+                cost.spend(64)?;
+            }
+        }
         cost.spend(70)?;
         Ok(AuthorStats { events: max.min(70), profile: true, follows: false })
     }
@@ -75,6 +87,10 @@ impl Lookup for Full {
         max: u32,
         cost: &mut LookupBudget,
     ) -> Result<u32, LookupError> {
+        if self.is_slow {
+            thread::sleep(Duration::from_millis(200));
+            return Ok(1);
+        }
         cost.spend(1)?;
         assert_eq!((kinds, since), (&[1, 7][..], 1_000));
         Ok(max.min(u32::try_from(authors.len()).unwrap() * 70))
@@ -123,7 +139,7 @@ fn with(lookup: impl Lookup) -> Loaded {
 
 #[test]
 fn a_plugin_queries_the_store() {
-    let mut plugins = with(Full);
+    let mut plugins = with(FAST);
     let other = "ee".repeat(32);
     assert_eq!(
         plugins.answer(&format!("author {AUTHOR}")),
@@ -154,7 +170,7 @@ fn a_plugin_queries_the_store() {
 
 #[test]
 fn queries_of_a_call_are_limited() {
-    let mut plugins = with(Full);
+    let mut plugins = with(FAST);
     for _ in 0..2 {
         // 71 times 70 rows fit into 5000. The next call has a new quota.
         let answer = plugins.answer(&format!("asks {AUTHOR} 100"));
@@ -162,67 +178,9 @@ fn queries_of_a_call_are_limited() {
     }
 }
 
-/// A very slow store.
-struct Slow;
-
-impl Lookup for Slow {
-    fn author(
-        &self,
-        _: &PublicKey,
-        _: u32,
-        cost: &mut LookupBudget,
-    ) -> Result<AuthorStats, LookupError> {
-        loop {
-            // Reading the rows takes longer than the time limit.
-            thread::sleep(Duration::from_millis(5));
-            cost.spend(64)?;
-        }
-    }
-
-    fn count_matching(
-        &self,
-        _: &[PublicKey],
-        _: &[u16],
-        _: u64,
-        _: u32,
-        _: &mut LookupBudget,
-    ) -> Result<u32, LookupError> {
-        thread::sleep(Duration::from_millis(200));
-        Ok(1)
-    }
-
-    fn follows(
-        &self,
-        _: &PublicKey,
-        _: usize,
-        _: &mut LookupBudget,
-    ) -> Result<Vec<PublicKey>, LookupError> {
-        Ok(Vec::new())
-    }
-
-    fn is_followed(
-        &self,
-        _: &PublicKey,
-        _: &PublicKey,
-        _: &mut LookupBudget,
-    ) -> Result<bool, LookupError> {
-        Ok(false)
-    }
-
-    fn newest_tags(
-        &self,
-        _: &PublicKey,
-        _: u16,
-        _: usize,
-        _: &mut LookupBudget,
-    ) -> Result<Vec<Vec<String>>, LookupError> {
-        Ok(Vec::new())
-    }
-}
-
 #[test]
 fn slow_queries_use_up_the_time_of_the_call() {
-    let mut plugins = with(Slow);
+    let mut plugins = with(SLOW);
     let started_at = Instant::now();
     let answer = plugins.answer(&format!("asks {AUTHOR} 50"));
     assert_eq!(answer, "blocked: 0 answered, 50 refused");
@@ -234,7 +192,7 @@ fn slow_queries_use_up_the_time_of_the_call() {
 fn query_time_counts_as_call_time() {
     let mut plugins = Plugins::new()
         .store_fixture("a", "limits.time_ms = 100\n")
-        .load_with(HostServices { lookup: Arc::new(Slow), ..services() });
+        .load_with(HostServices { lookup: Arc::new(SLOW), ..services() });
     let log = logged(|| assert_eq!(plugins.answer("count  1 1 1"), "error: plugin a failed"));
     assert!(log.contains("it ran longer than 100 ms"), "{log}");
 }

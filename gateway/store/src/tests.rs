@@ -30,7 +30,7 @@ fn topic(name: &str) -> TopicName {
     TopicName::new(name).unwrap()
 }
 
-fn client() -> Origin {
+pub(crate) fn client() -> Origin {
     Origin::Client { connection: 1, address: [127, 0, 0, 1].into(), viewer: Arc::default() }
 }
 
@@ -71,19 +71,40 @@ async fn try_to_write(
         (true, _) => Audience::Private,
     };
     let (done, outcome) = oneshot::channel();
-    let write = Write {
-        event: event.clone(),
-        placement: Placement::new(audience, topics.iter().map(|name| topic(name)).collect()),
-        in_flight: 1,
-        is_known: true,
-        hold: None,
-        vanish: event.kind == kinds::VANISH,
-        origin,
-        done: Box::new(move |result| drop(done.send(result))),
-    };
+    let placement = Placement::new(audience, topics.iter().map(|name| topic(name)).collect());
+    let done = Box::new(move |result: Result<WriteOutcome, StoreError>| drop(done.send(result)));
+    let vanish = event.kind == kinds::VANISH;
+    let write = Write { vanish, ..Write::direct(event.clone(), placement, origin, done) };
     let store = store.clone();
     tasks::blocking(move || store.write(write)).await.unwrap().unwrap();
     outcome.await.unwrap()
+}
+
+/// Queues public events without waiting in between, and returns their outcomes.
+pub(crate) async fn write_all(
+    store: &Arc<Store>,
+    events: Vec<VerifiedEvent>,
+    topics: &[&str],
+) -> Vec<WriteOutcome> {
+    let (store, topics) = (store.clone(), Vec::from_iter(topics.iter().map(|name| topic(name))));
+    let outcomes = tasks::blocking(move || {
+        let write = |event: VerifiedEvent| {
+            let (done, outcome) = oneshot::channel();
+            let done =
+                Box::new(move |result: Result<WriteOutcome, StoreError>| drop(done.send(result)));
+            let vanish = event.kind == kinds::VANISH;
+            let placement = Placement::new(Audience::Public, topics.clone());
+            let write = Write::direct(event, placement, client(), done);
+            store.write(Write { vanish, in_flight: 0, ..write }).unwrap();
+            outcome
+        };
+        events.into_iter().map(write).collect::<Vec<_>>()
+    });
+    let mut written = Vec::new();
+    for outcome in outcomes.await.unwrap() {
+        written.push(outcome.await.unwrap().unwrap());
+    }
+    written
 }
 
 async fn related(store: &Arc<Store>, event: &VerifiedEvent) -> Related {
@@ -101,7 +122,15 @@ fn viewer(keys: &[u8], trusted: bool, private: &PrivateTopics) -> Viewer {
     Viewer::new(if trusted { Role::Program } else { Role::Remote }, keys, private)
 }
 
-async fn query(store: &Store, filters: &[&str], scope: Scope) -> (Vec<Event>, Seq) {
+pub(crate) async fn query(store: &Store, filters: &[&str], scope: Scope) -> (Vec<Event>, Seq) {
+    try_to_query(store, filters, scope).await.unwrap()
+}
+
+pub(crate) async fn try_to_query(
+    store: &Store,
+    filters: &[&str],
+    scope: Scope,
+) -> Result<(Vec<Event>, Seq), StoreError> {
     let filters = filters.iter().map(|filter| Filter::parse(filter).unwrap()).collect();
     let mut scan = store.scan(filters, scope, Arc::default());
     let mut events = Vec::new();
@@ -110,8 +139,8 @@ async fn query(store: &Store, filters: &[&str], scope: Scope) -> (Vec<Event>, Se
             ScanItem::Events(texts) => {
                 events.extend(texts.iter().map(|json| Event::parse(json).unwrap()));
             }
-            ScanItem::End { at, .. } => return (events, at),
-            ScanItem::Failed(error) => panic!("{error}"),
+            ScanItem::End { at, .. } => return Ok((events, at)),
+            ScanItem::Failed(error) => return Err(error),
         }
     }
 }

@@ -7,15 +7,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{
-    Audience, EventReader, EventWriter, Origin, Placement, Presence, ScanItem, Scope, Write,
-    WriteOutcome,
-};
+use nostr_gateway_pipeline::{EventReader, EventWriter, Presence, Scope, WriteOutcome};
 use nostr_gateway_protocol::{Event, Filter, TopicName, VerifiedEvent, kinds, test_events::Author};
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::Store;
+use crate::{
+    Store,
+    tests::{query, write_all},
+};
 
 struct Bench {
     dir: tempfile::TempDir,
@@ -57,32 +57,8 @@ impl Bench {
     }
 
     async fn write_to(&self, events: Vec<VerifiedEvent>, topics: &[&str]) {
-        let topics: Vec<_> = topics.iter().map(|name| TopicName::new(name).unwrap()).collect();
-        let store = self.store.clone();
-        let outcomes = tasks::blocking(move || {
-            let write = |event: VerifiedEvent| {
-                let (done, outcome) = oneshot::channel();
-                let write = Write {
-                    placement: Placement::new(Audience::Public, topics.clone()),
-                    is_known: true,
-                    hold: None,
-                    vanish: event.kind == kinds::VANISH,
-                    in_flight: 0,
-                    event,
-                    origin: Origin::Client {
-                        connection: 1,
-                        address: [127, 0, 0, 1].into(),
-                        viewer: Arc::default(),
-                    },
-                    done: Box::new(move |result| drop(done.send(result))),
-                };
-                store.write(write).unwrap();
-                outcome
-            };
-            events.into_iter().map(write).collect::<Vec<_>>()
-        });
-        for outcome in outcomes.await.unwrap() {
-            assert!(matches!(outcome.await.unwrap().unwrap(), WriteOutcome::New(_)));
+        for outcome in write_all(&self.store, events, topics).await {
+            assert!(matches!(outcome, WriteOutcome::New(_)));
         }
     }
 
@@ -91,18 +67,7 @@ impl Bench {
     }
 
     async fn held(&self) -> Vec<Event> {
-        let filters = vec![Filter::parse("{}").unwrap()];
-        let mut scan = self.store.scan(filters, Scope::All, Arc::default());
-        let mut events = Vec::new();
-        loop {
-            match scan.next().await.unwrap() {
-                ScanItem::Events(texts) => {
-                    events.extend(texts.iter().map(|json| Event::parse(json).unwrap()));
-                }
-                ScanItem::End { .. } => return events,
-                ScanItem::Failed(error) => panic!("{error}"),
-            }
-        }
+        query(&self.store, &["{}"], Scope::All).await.0
     }
 
     /// Kind and age in hours of the stored events, newest first.

@@ -7,15 +7,16 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Audience, EventReader, EventWriter, Origin, Placement, ScanItem, Scope, StoreError, Write,
-    metrics::Metrics,
+    Audience, EventReader, EventWriter, Placement, Scope, StoreError, Write, metrics::Metrics,
 };
-use nostr_gateway_protocol::{Event, Filter, VerifiedEvent, kinds, test_events::Author};
+use nostr_gateway_protocol::{Event, VerifiedEvent, test_events::Author};
 use nostr_gateway_sys::tasks;
-use tokio::sync::oneshot;
 
 use super::*;
-use crate::{StorageConfig, Store};
+use crate::{
+    StorageConfig, Store,
+    tests::{client, try_to_query, write_all},
+};
 
 async fn open_with(dir: &Path, config: StorageConfig) -> Arc<Store> {
     Arc::new(Store::open(dir, &config, Arc::new(Metrics::default())).await.unwrap())
@@ -27,32 +28,7 @@ async fn open(dir: &tempfile::TempDir) -> Arc<Store> {
 
 /// Commits the events and waits for all of them.
 async fn write(store: &Arc<Store>, events: &[VerifiedEvent]) {
-    let (store, events) = (store.clone(), events.to_vec());
-    let outcomes = tasks::blocking(move || {
-        let write = |event: VerifiedEvent| {
-            let (done, outcome) = oneshot::channel();
-            let write = Write {
-                placement: Placement::new(Audience::Public, Vec::new()),
-                is_known: true,
-                hold: None,
-                vanish: event.kind == kinds::VANISH,
-                in_flight: 0,
-                event,
-                origin: Origin::Client {
-                    connection: 1,
-                    address: [127, 0, 0, 1].into(),
-                    viewer: Arc::default(),
-                },
-                done: Box::new(move |result| drop(done.send(result))),
-            };
-            store.write(write).unwrap();
-            outcome
-        };
-        events.into_iter().map(write).collect::<Vec<_>>()
-    });
-    for outcome in outcomes.await.unwrap() {
-        outcome.await.unwrap().unwrap();
-    }
+    write_all(store, events.to_vec(), &[]).await;
 }
 
 /// Waits until everything committed is indexed.
@@ -67,18 +43,7 @@ async fn indexed(store: &Store) {
 }
 
 async fn scan(store: &Store, filter: &str) -> Result<Vec<Event>, StoreError> {
-    let filters = vec![Filter::parse(filter).unwrap()];
-    let mut scan = store.scan(filters, Scope::All, Arc::default());
-    let mut events = Vec::new();
-    loop {
-        match scan.next().await.unwrap() {
-            ScanItem::Events(texts) => {
-                events.extend(texts.iter().map(|json| Event::parse(json).unwrap()));
-            }
-            ScanItem::End { .. } => return Ok(events),
-            ScanItem::Failed(error) => return Err(error),
-        }
-    }
+    Ok(try_to_query(store, &[filter], Scope::All).await?.0)
 }
 
 /// The contents of the matching events, best first.
@@ -370,20 +335,9 @@ async fn longest_lag_beside_replacing(store: &Arc<Store>, round: u64) -> Duratio
         let store = store.clone();
         tasks::thread("publishing", move || {
             for n in round * EVENTS..(round + 1) * EVENTS {
-                let write = Write {
-                    placement: Placement::new(Audience::Public, Vec::new()),
-                    is_known: true,
-                    hold: None,
-                    vanish: false,
-                    in_flight: 4_096,
-                    event: event(n),
-                    origin: Origin::Client {
-                        connection: 1,
-                        address: [127, 0, 0, 1].into(),
-                        viewer: Arc::default(),
-                    },
-                    done: Box::new(|_| ()),
-                };
+                let placement = Placement::new(Audience::Public, Vec::new());
+                let write = Write::direct(event(n), placement, client(), Box::new(|_| ()));
+                let write = Write { in_flight: 4_096, ..write };
                 // Blocks while the writer's queue is full, which is the usual state here.
                 store.write(write).unwrap();
             }

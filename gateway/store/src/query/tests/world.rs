@@ -16,7 +16,7 @@ use nostr_gateway_protocol::{
 };
 use rusqlite::Connection;
 
-use crate::{StorageConfig, Store, open};
+use crate::{StorageConfig, Store, open, tests::client};
 
 /// A small random generator, so that a failure can be reproduced from its seed.
 pub(super) struct Dice(pub u64);
@@ -138,38 +138,27 @@ pub(super) fn write(
 ) {
     let (done, outcome) = crossbeam_channel::bounded(1);
     let topics: Vec<_> = topics.iter().map(|name| topic(name)).collect();
-    let write = Write {
-        in_flight: 1,
-        placement: Placement::new(
-            if private.are_all_private(&topics) { Audience::Private } else { Audience::Public },
-            topics,
-        ),
-        event: event.clone(),
-        is_known: true,
-        hold: None,
-        vanish: false,
-        origin: match event.kind {
-            // An event from a topic stays in it, whatever it deletes.
-            kinds::DELETION => Origin::Gossip { topic: topic("x"), peer: PeerId([0; 32]) },
-            _ => Origin::Client {
-                connection: 1,
-                address: [127, 0, 0, 1].into(),
-                viewer: Arc::default(),
-            },
-        },
-        done: Box::new(move |result| done.send(result).unwrap()),
+    let audience =
+        if private.are_all_private(&topics) { Audience::Private } else { Audience::Public };
+    let origin = match event.kind {
+        // An event from a topic stays in it, whatever it deletes.
+        kinds::DELETION => Origin::Gossip { topic: topic("x"), peer: PeerId([0; 32]) },
+        _ => client(),
     };
+    let placement = Placement::new(audience, topics);
+    let write = Write::direct(
+        event.clone(),
+        placement,
+        origin,
+        Box::new(move |result| done.send(result).unwrap()),
+    );
     store.write(write).unwrap();
     outcome.recv().unwrap().unwrap();
 }
 
 impl World {
     pub fn new(shape: &'static Shape, dice: &mut Dice) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let metrics = Arc::new(Metrics::default());
-        let store =
-            runtime.block_on(Store::open(dir.path(), &StorageConfig::default(), metrics)).unwrap();
+        let (dir, store) = empty_store();
         let authors: Vec<_> = (0..shape.authors).map(|_| PublicKey(dice.bytes())).collect();
         let long = "long ".repeat(40);
         let mut values = vec!["a".into(), "b".into(), String::new(), "q\"\\".into()];

@@ -8,8 +8,7 @@ mod world;
 use std::{
     cell::{Cell, RefCell},
     cmp::Reverse,
-    collections::{HashMap, HashSet},
-    ops::Range,
+    collections::HashSet,
     sync::Arc,
     thread,
     time::Instant,
@@ -17,9 +16,7 @@ use std::{
 
 use nostr_gateway_pipeline::{Count, IdSet, PrivateTopics, Scope, StoreError, Viewer};
 use nostr_gateway_protocol::{
-    Event, Filter, VerifiedEvent, client_message,
-    search::{Search, Term},
-    test_events::Author,
+    Event, Filter, VerifiedEvent, client_message, search::Search, test_events::Author,
 };
 use rusqlite::Connection;
 
@@ -28,7 +25,7 @@ use super::{
     limits::{QueryEnd, ScanBudget, TimeAndRowLimit},
     matches::{Matches, Wanted},
 };
-use crate::{memory::MemoryIndex, open, search};
+use crate::{memory::MemoryIndex, open};
 use world::{Dice, Held, SHAPES, World, empty_store, topic, write};
 
 impl World {
@@ -53,10 +50,14 @@ impl World {
                 }
             }
         };
-        let says = |held: &Held| filter.words().is_none_or(|search| says(&held.event, search));
+        let phrases = filter.words().map(phrases);
         self.held
             .iter()
-            .filter(|held| filter.matches(&held.event) && in_scope(held) && says(held))
+            .filter(|held| {
+                filter.matches(&held.event)
+                    && in_scope(held)
+                    && phrases.as_ref().is_none_or(|phrases| has_words(held, phrases))
+            })
             .map(|held| &held.event)
             .filter(|event| {
                 !event.is_expired(1_000_000_000) && (!is_message(event) || viewer.is_party(event))
@@ -64,10 +65,10 @@ impl World {
             .collect()
     }
 
-    fn try_cases(&self, seed: u64, cases: Range<u64>) {
+    fn try_cases(&self, seed: u64) {
         let connection = self.connection();
         let forgetful = MemoryIndex::default();
-        for case in cases {
+        for case in 0..cases() {
             let mut dice = Dice(seed ^ case << 20);
             let mut filters: Vec<_> =
                 (0..=dice.roll(8).saturating_sub(5)).map(|_| self.filter(&mut dice)).collect();
@@ -118,22 +119,23 @@ impl World {
             // order.
             let all = Filter { limit: None, ..filters[0].clone() };
             let (ranked, _) = asked.scan(&[all])?;
-            let place: HashMap<_, _> = ranked.iter().zip(0..).collect();
-            same("search", &place.len(), &ranked.len())?;
-            let mut by_age: Vec<_> =
-                ranked.iter().map(|json| Event::parse(json).unwrap()).collect();
-            by_age.sort_by_key(|event| (Reverse(event.created_at), event.id));
-            let ids = |event: &Event| event.id;
-            let expected: Vec<_> = found[0].iter().map(|event| ids(event)).collect();
-            same("search", &by_age.iter().map(ids).collect(), &expected)?;
-            found[0].sort_by_key(|event| place[event.json()]);
+            let mut sorted = ranked.clone();
+            sorted.sort_unstable();
+            found[0].sort_unstable_by(|a, b| a.json().cmp(b.json()));
+            let expected: Vec<_> = found[0].iter().map(|event| event.json().clone()).collect();
+            same("search", &sorted, &expected)?;
+            let by_rank: Vec<_> =
+                ranked.iter().map(|json| found[0][sorted.binary_search(json).unwrap()]).collect();
+            found[0] = by_rank;
         }
 
+        // One filter finds no event twice, and hashing is slow in a debug build.
+        let is_single = filters.len() == 1;
         let (mut expected, mut seen, mut cut) = (Vec::new(), HashSet::new(), false);
         for (filter, found) in filters.iter().zip(&found) {
             let limit = filter.limit.map_or(usize::MAX, |l| usize::try_from(l).unwrap());
             cut |= found.len() > limit;
-            let taken = found.iter().take(limit).filter(|event| seen.insert(event.id));
+            let taken = found.iter().take(limit).filter(|event| is_single || seen.insert(event.id));
             expected.extend(taken.map(|event| event.json().clone()));
         }
         let (sent, complete) = asked.scan(filters)?;
@@ -149,11 +151,15 @@ impl World {
         }
 
         let failed = |error: StoreError| error.to_string();
-        let all: HashSet<_> = found.iter().flatten().map(|event| event.id).collect();
+        let all = if is_single {
+            found[0].len()
+        } else {
+            found.iter().flatten().map(|event| event.id).collect::<HashSet<_>>().len()
+        };
         let counted =
             super::count::run(connection, memory, filters, scope, viewer, scan_budget, &stop)
                 .map_err(failed)?;
-        same("count", &counted.count, &(all.len() as u64))?;
+        same("count", &counted.count, &(all as u64))?;
 
         let limit = filters[0].limit.map_or(usize::MAX, |l| usize::try_from(l).unwrap());
         let mut expected: Vec<_> =
@@ -172,8 +178,9 @@ impl World {
             IdSet::TooMany if expected.len() > max => Ok(()),
             IdSet::TooMany => Err("too many ids".into()),
             IdSet::All(mut ids) => {
-                ids.sort_unstable();
-                expected.sort_unstable();
+                // Both usually have this order already.
+                ids.sort_unstable_by_key(|&(created_at, id)| (Reverse(created_at), id));
+                expected.sort_unstable_by_key(|&(created_at, id)| (Reverse(created_at), id));
                 same("ids", &ids, &expected)
             }
         }
@@ -209,22 +216,20 @@ impl Asked<'_> {
     }
 }
 
-/// Whether an event contains the words of a search, in sequence for a phrase.
-fn says(event: &Event, search: &Search) -> bool {
-    let mut text = String::new();
-    search::words(event, &mut text);
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let has = |term: &Term| {
-        let asked: Vec<&str> = term.words.split(' ').collect();
-        words.windows(asked.len()).any(|some| {
-            some.iter().zip(&asked).enumerate().all(|(n, (word, asked))| {
-                word == asked || term.prefix && n + 1 == some.len() && word.starts_with(asked)
-            })
-        })
-    };
-    let mut terms = search.terms().iter().filter(|term| !term.words.is_empty());
-    search.terms().iter().any(|term| !term.words.is_empty() && !term.excluded)
-        && terms.all(|term| has(term) != term.excluded)
+/// The terms of a search as they occur in [`Held::words`], and whether each is excluded.
+fn phrases(search: &Search) -> Vec<(String, bool)> {
+    let mut phrases = Vec::new();
+    for term in search.terms().iter().filter(|term| !term.words.is_empty()) {
+        let end = if term.prefix { "" } else { " " };
+        phrases.push((format!(" {}{end}", term.words), term.excluded));
+    }
+    phrases
+}
+
+/// Whether an event matches a search, which needs a term that is not excluded.
+fn has_words(held: &Held, phrases: &[(String, bool)]) -> bool {
+    phrases.iter().any(|(_, excluded)| !*excluded)
+        && phrases.iter().all(|(text, excluded)| held.words.contains(text.as_str()) != *excluded)
 }
 
 /// Limits so small that every plan is abandoned midway, even in a small store.
@@ -255,30 +260,11 @@ fn cases() -> u64 {
 #[test]
 fn the_planner_returns_the_same_events_as_a_naive_filter() {
     const SEED: u64 = 20_240_325;
-    // One thread per core, because the stores' own threads have little to do. Each store's cases are split in
-    // half, so that all cores finish at about the same time.
-    let halves = SHAPES.iter().zip(SEED..).flat_map(|(shape, seed)| {
-        let half = cases() / 2;
-        [0..half, half..cases()].map(|cases| (shape, seed, cases))
-    });
-    let next = Arc::new(parking_lot::Mutex::new(halves));
-    let threads: Vec<_> = (0..thread::available_parallelism().map_or(2, usize::from))
-        .map(|_| {
-            let next = next.clone();
-            #[allow(clippy::disallowed_methods, reason = "a test that uses all cores")]
-            thread::spawn(move || {
-                loop {
-                    let Some((shape, seed, cases)) = next.lock().next() else { return };
-                    World::new(shape, &mut Dice(seed)).try_cases(seed, cases);
-                }
-            })
-        })
-        .collect();
-    for thread in threads {
-        if let Err(panic) = thread.join() {
-            std::panic::resume_unwind(panic);
+    thread::scope(|scope| {
+        for (shape, seed) in SHAPES.iter().zip(SEED..) {
+            scope.spawn(move || World::new(shape, &mut Dice(seed)).try_cases(seed));
         }
-    }
+    });
 }
 
 /// NIP-45 requires this.

@@ -104,6 +104,8 @@ pub(super) struct Held {
     pub event: VerifiedEvent,
     pub topics: BTreeSet<&'static str>,
     pub private: bool,
+    /// Its searchable words, with a space before and after each.
+    pub words: String,
 }
 
 pub(super) struct World {
@@ -230,7 +232,10 @@ impl World {
             .map(|id| {
                 let (event, mut topics) = written.remove(&EventId(id.unwrap())).unwrap();
                 let public = topics.remove("") || topics.contains("x");
-                Held { event, topics, private: !public }
+                let mut text = String::new();
+                crate::search::words(&event, &mut text);
+                let words = format!(" {} ", Vec::from_iter(text.split_whitespace()).join(" "));
+                Held { event, topics, private: !public, words }
             })
             .collect();
         self.held.sort_by_key(|held| (Reverse(held.event.created_at), held.event.id));

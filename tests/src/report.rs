@@ -1,10 +1,33 @@
-//! Command line and output (table, JSON) shared by the benchmark programs.
+//! Results of `measure`: percentiles, rows, and their output as a table or JSON.
 
-use std::{fmt::Write as _, panic::AssertUnwindSafe, path::PathBuf, process::ExitCode};
+use std::fmt::Write as _;
 
-use clap::{Args, ValueEnum, builder::EnumValueParser};
-use futures_util::FutureExt;
 use serde_json::{Map, Value, json};
+
+/// Sorted measured values.
+pub struct Samples(Vec<f64>);
+
+impl Samples {
+    pub fn of(values: impl IntoIterator<Item = f64>) -> Self {
+        let mut values: Vec<f64> = values.into_iter().collect();
+        values.sort_by(f64::total_cmp);
+        Self(values)
+    }
+
+    /// Returns a percentile, or NaN without values; `share` is between 0 and 1.
+    pub fn percentile(&self, share: f64) -> f64 {
+        let Some(last) = self.0.len().checked_sub(1) else { return f64::NAN };
+        self.0[(last as f64 * share).round() as usize]
+    }
+
+    pub fn median(&self) -> f64 {
+        self.percentile(0.5)
+    }
+
+    pub fn max(&self) -> f64 {
+        self.percentile(1.0)
+    }
+}
 
 /// One line of the results table.
 pub struct Row {
@@ -53,6 +76,12 @@ impl Row {
     }
 }
 
+impl From<Row> for Vec<Row> {
+    fn from(row: Row) -> Self {
+        vec![row]
+    }
+}
+
 pub fn table(rows: &[Row]) -> String {
     rows.iter().map(Row::text).collect()
 }
@@ -74,87 +103,4 @@ pub fn json(rows: &[Row], quick: bool) -> Value {
         .collect();
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     json!({"quick": quick, "cores": cores, "rows": rows})
-}
-
-/// Command line arguments of every benchmark program. `N` names its measurements.
-#[derive(Args)]
-pub struct BenchArgs<N: ValueEnum + Copy + Send + Sync + 'static> {
-    /// Gateway binary; the default is the one beside this program
-    #[arg(long)]
-    gateway: Option<PathBuf>,
-    /// Measurements to run
-    #[arg(long, value_delimiter = ',', value_parser = EnumValueParser::<N>::new())]
-    only: Vec<N>,
-    /// Smoke test: a few seconds and events each, without comparison with the goals
-    #[arg(long)]
-    pub quick: bool,
-    /// Write the results as JSON to this file; - prints them instead of the table
-    #[arg(long)]
-    json: Option<PathBuf>,
-}
-
-impl<N: ValueEnum + Copy + Send + Sync + 'static> BenchArgs<N> {
-    /// Path of the gateway binary.
-    ///
-    /// # Errors
-    /// If it does not exist.
-    pub fn gateway(&self) -> anyhow::Result<PathBuf> {
-        program(self.gateway.clone(), &["nostr-gateway-under-test", "nostr-gateway"])
-    }
-
-    /// Runs the measurements one after the other. Prints each result at once to stderr, and all of them at
-    /// the end: as a table, also written as JSON to a file, or with `-` as JSON only. Quick runs do not
-    /// compare with goals. The exit code is nonzero if a measurement failed.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
-    pub async fn run(
-        self,
-        title: impl Fn(N) -> &'static str,
-        run: impl AsyncFn(N) -> Vec<Row>,
-    ) -> anyhow::Result<ExitCode> {
-        let names = if self.only.is_empty() { N::value_variants() } else { self.only.as_slice() };
-        let mut done: Vec<Row> = Vec::new();
-        for name in names.iter().copied() {
-            eprintln!("{} …", title(name));
-            // A failed measurement panics; the others continue.
-            let measured = AssertUnwindSafe(run(name)).catch_unwind().await;
-            let mut rows = measured.unwrap_or_else(|cause| {
-                let text = cause.downcast_ref::<String>().map(String::as_str);
-                let text = text.or_else(|| cause.downcast_ref::<&str>().copied());
-                vec![Row::failed(title(name), text.unwrap_or("see above"))]
-            });
-            for row in &mut rows {
-                row.met = row.met.filter(|_| !self.quick);
-                eprint!("{}", row.text());
-            }
-            done.extend(rows);
-        }
-        let json = serde_json::to_string_pretty(&json(&done, self.quick))?;
-        match self.json {
-            Some(path) if path.as_os_str() == "-" => println!("{json}"),
-            Some(path) => {
-                std::fs::write(path, json)?;
-                print!("{}", table(&done));
-            }
-            None => print!("{}", table(&done)),
-        }
-        let failed = done.iter().any(|row| row.failure.is_some());
-        Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
-    }
-}
-
-/// The given path, or the first of these programs beside the running one.
-///
-/// # Errors
-/// If none exists.
-pub fn program(given: Option<PathBuf>, names: &[&str]) -> anyhow::Result<PathBuf> {
-    if let Some(path) = given {
-        return Ok(path);
-    }
-    let here = std::env::current_exe()?;
-    let found = names.iter().map(|name| here.with_file_name(name)).find(|path| path.exists());
-    found.ok_or_else(|| {
-        anyhow::anyhow!("{} not found beside {}; build it first", names[0], here.display())
-    })
 }

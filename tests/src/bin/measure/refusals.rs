@@ -1,15 +1,7 @@
-//! Benchmark of the refusal log: the publish rate of other clients during a flood of refused events, with and
-//! without recording. `docs/benchmarks.md` describes the measurement.
-
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "a failure ends only its own measurement"
-)]
+//! Measures the publish rate of other clients during a flood of refused events, with and without the refusal
+//! log.
 
 use std::{
-    path::Path,
-    process::ExitCode,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -17,38 +9,24 @@ use std::{
     time::Duration,
 };
 
-use clap::{Parser, ValueEnum};
 use futures_util::{SinkExt, StreamExt, future::join_all};
 use nostr_gateway_tests::{
-    GatewayBuilder, events,
+    events,
     load::{self, Notes},
     poll_until,
-    report::{BenchArgs, Row},
+    report::{Row, Samples},
 };
 use nostr_sdk::Keys;
 use tokio::{net::TcpStream, time::Instant};
 use tokio_tungstenite::tungstenite::Message;
+
+use crate::setup::Setup;
 
 const REFUSALS_PER_S: usize = 10_000;
 /// The flood is sent in this many parts per second.
 const TICKS_PER_S: u32 = 100;
 const MAX_REFUSALS: usize = 100_000;
 const PUBLISHERS: usize = 4;
-
-/// Measures the cost of recording refusals
-#[derive(Parser)]
-struct Arguments {
-    #[command(flatten)]
-    measuring: BenchArgs<Name>,
-    /// Pairs of runs, with and without recording
-    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u8).range(1..))]
-    pairs: u8,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-enum Name {
-    Flood,
-}
 
 /// The results of one gateway.
 struct Run {
@@ -58,36 +36,23 @@ struct Run {
     dropped: u64,
 }
 
-#[tokio::main]
-async fn main() -> anyhow::Result<ExitCode> {
-    let Arguments { measuring, pairs } = Arguments::parse();
-    let gateway = measuring.gateway()?;
-    let (pairs, notes, max) =
-        if measuring.quick { (1, 500, 1_000) } else { (pairs, 100_000, MAX_REFUSALS) };
-    measuring.run(|_| "flood", async |_| compare(&gateway, pairs, notes, max).await).await
-}
-
-async fn compare(gateway: &Path, pairs: u8, notes: usize, max: usize) -> Vec<Row> {
+pub async fn compare(setup: &Setup) -> Vec<Row> {
+    let (pairs, notes, max) = setup.or((setup.pairs, 100_000, MAX_REFUSALS), (1, 500, 1_000));
     let notes = Notes::sign(notes);
     let (mut on, mut off) = (Vec::new(), Vec::new());
     for pair in 0..pairs {
         // The order alternates, so that a drift of the machine's speed cancels out.
         for records in [pair % 2 == 0, pair % 2 != 0] {
-            let run = run(gateway, &notes, max, records).await;
+            let run = run(setup, &notes, max, records).await;
             eprintln!("recording {records}: {:.0} events/s", run.published_per_s);
             if records { on.push(run) } else { off.push(run) }
         }
     }
-    let sorted = |mut values: Vec<f64>| {
-        values.sort_by(f64::total_cmp);
-        values
-    };
-    let median = |runs: &[Run], figure: fn(&Run) -> f64| {
-        sorted(runs.iter().map(figure).collect())[runs.len() / 2]
-    };
+    let median =
+        |runs: &[Run], figure: fn(&Run) -> f64| Samples::of(runs.iter().map(figure)).median();
     let ratios = on.iter().zip(&off).map(|(on, off)| on.published_per_s / off.published_per_s);
-    let ratios = sorted(ratios.collect());
-    let (ratio, refused) = (ratios[ratios.len() / 2], median(&on, |run| run.refused_per_s));
+    let ratios = Samples::of(ratios);
+    let (ratio, refused) = (ratios.median(), median(&on, |run| run.refused_per_s));
     let kept = on.iter().map(|run| run.kept).min().unwrap();
     vec![
         Row::new("publishing during a flood", "ratio at least 0.95 at 10,000 refusals/s")
@@ -95,8 +60,8 @@ async fn compare(gateway: &Path, pairs: u8, notes: usize, max: usize) -> Vec<Row
             .figure("off events/s", median(&off, |run| run.published_per_s))
             .figure("on events/s", median(&on, |run| run.published_per_s))
             .figure("ratio", ratio)
-            .figure("lowest", ratios[0])
-            .figure("highest", ratios[ratios.len() - 1])
+            .figure("lowest", ratios.percentile(0.0))
+            .figure("highest", ratios.max())
             .met(ratio >= 0.95 && refused >= 0.98 * REFUSALS_PER_S as f64),
         Row::new("refusal log", "100,000 kept")
             .figure("kept", kept as f64)
@@ -105,10 +70,10 @@ async fn compare(gateway: &Path, pairs: u8, notes: usize, max: usize) -> Vec<Row
     ]
 }
 
-async fn run(gateway: &Path, notes: &Arc<Notes>, max: usize, records: bool) -> Run {
-    let gateway = GatewayBuilder::new(gateway.to_str().unwrap(), "A")
+async fn run(setup: &Setup, notes: &Arc<Notes>, max: usize, records: bool) -> Run {
+    let gateway = setup
+        .plain("A")
         .set("storage", "max_refusals", &if records { max } else { 0 }.to_string())
-        .env("RUST_LOG", "warn")
         .start()
         .await;
     // A ban is the cheapest refusal, so recording has its largest share in the cost.

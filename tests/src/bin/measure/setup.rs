@@ -1,16 +1,26 @@
-//! Starts gateways that form a swarm in one topic.
+//! Options, gateway configurations and helpers that the groups share.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    borrow::Borrow,
+    fs,
+    io::{BufWriter, Write},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
-use nostr_gateway_tests::{Gateway, GatewayBuilder, Namespace, Testnet};
-use tokio::time::Instant;
+use clap::Args;
+use nostr_gateway_tests::{Gateway, GatewayBuilder, Namespace, Testnet, events};
+use nostr_sdk::Event;
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
 
 pub const TOPIC: &str = "town";
 
 /// Time limit for gateways to connect; beyond it the measurement fails.
-const MEETING: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Additional time for the first reconciliations and for the swarm's topology to settle.
-const SETTLING: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Rate limits for clients over the network, to be disabled.
 const UNLIMITED: [&str; 5] = [
@@ -21,11 +31,37 @@ const UNLIMITED: [&str; 5] = [
     "events_per_minute_per_ip",
 ];
 
-/// Settings shared by all measurements.
+#[derive(Args)]
 pub struct Setup {
-    pub gateway: PathBuf,
-    pub dht_testnet: PathBuf,
+    /// Smoke test: a few seconds and events each, without comparison with the goals
+    #[arg(long)]
     pub quick: bool,
+    /// Gateway binary
+    #[arg(long, default_value_t = beside("nostr-gateway"))]
+    pub gateway: String,
+    /// topics: binary of the private DHT
+    #[arg(long, default_value_t = beside("dht-testnet"))]
+    pub dht_testnet: String,
+    /// plugins: folder of a plugin to measure in `call` and `alone`, instead of the built-in ones
+    #[arg(long)]
+    pub plugin: Option<PathBuf>,
+    /// refusals: pairs of runs, with and without recording
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u8).range(1..))]
+    pub pairs: u8,
+    /// scale: number of events, instead of each measurement's own
+    #[arg(long)]
+    pub events: Option<usize>,
+    /// scale: retention limit in `notes` and `wraps`
+    #[arg(long)]
+    pub max_events: Option<usize>,
+}
+
+/// Returns the path of a program beside this one. Prefers the build of this package.
+fn beside(name: &str) -> String {
+    let here = std::env::current_exe().unwrap();
+    let own = here.with_file_name(format!("{name}-under-test"));
+    let path = if own.exists() { own } else { here.with_file_name(name) };
+    path.display().to_string()
 }
 
 impl Setup {
@@ -34,15 +70,25 @@ impl Setup {
         if self.quick { quick } else { full }
     }
 
-    pub fn binary(&self) -> &str {
-        self.gateway.to_str().unwrap()
+    /// Returns the time after the last event was sent at which missing ones count as lost. It is generous in
+    /// quick runs, because they may share the machine.
+    pub fn delivery_timeout(&self, seconds: u64) -> Duration {
+        Duration::from_secs(self.or(seconds, 60))
     }
 
+    /// Configures a gateway without topics.
+    pub fn plain(&self, name: &str) -> GatewayBuilder {
+        GatewayBuilder::new(&self.gateway, name).env("RUST_LOG", "warn")
+    }
+
+    /// Configures a gateway that shares all events in the topic.
+    pub fn sharing(&self) -> GatewayBuilder {
+        self.builder("A").set("topics", "default", &format!("[{TOPIC:?}]"))
+    }
+
+    /// Configures a gateway in the topic, without peers.
     pub fn builder(&self, name: &str) -> GatewayBuilder {
-        let builder = GatewayBuilder::new(self.binary(), name)
-            .unset("endpoint", "idle_timeout_s")
-            .topics(&[TOPIC])
-            .env("RUST_LOG", "warn");
+        let builder = self.plain(name).unset("endpoint", "idle_timeout_s").topics(&[TOPIC]);
         // With network namespaces, clients are not local and would be limited.
         UNLIMITED.iter().fold(builder, |builder, rate| builder.set("rates", rate, "0"))
     }
@@ -81,9 +127,9 @@ impl Setup {
 /// Waits until each gateway has a neighbor and the swarm has settled.
 pub async fn settle(gateways: &[Gateway]) {
     for gateway in gateways {
-        gateway.wait_for_neighbors(TOPIC, 1, MEETING).await;
+        gateway.wait_for_neighbors(TOPIC, 1, JOIN_TIMEOUT).await;
     }
-    tokio::time::sleep(SETTLING).await;
+    sleep(SETTLE_TIME).await;
 }
 
 /// Number of events that a gateway has stored since it started.
@@ -91,30 +137,34 @@ pub async fn stored(gateway: &Gateway) -> u64 {
     gateway.metric(r#"nostr_gateway_events_total{outcome="stored""#).await
 }
 
-/// Waits until all gateways have stored `count` events. Returns the time since `from`.
-pub async fn all_have<'a>(
-    gateways: impl IntoIterator<Item = &'a Gateway>,
-    count: usize,
-    from: Instant,
-    pause: Duration,
-) -> Duration {
-    let mut left: Vec<_> = gateways.into_iter().collect();
+/// Waits until a gateway has stored `count` events since it started, and returns that moment.
+pub async fn has_stored(gateway: &Gateway, count: usize, interval: Duration) -> Instant {
     let end = Instant::now() + Duration::from_secs(180);
     loop {
-        let mut missing = Vec::new();
-        let mut held = Vec::new();
-        for gateway in left {
-            let has = stored(gateway).await;
-            if has < count as u64 {
-                held.push(has);
-                missing.push(gateway);
-            }
+        let stored = stored(gateway).await;
+        if stored >= count as u64 {
+            return Instant::now();
         }
-        if missing.is_empty() {
-            return from.elapsed();
-        }
-        assert!(Instant::now() < end, "of {count} events, some hold {held:?} only");
-        left = missing;
-        tokio::time::sleep(pause).await;
+        assert!(Instant::now() < end, "stored {stored} of {count} events");
+        sleep(interval).await;
     }
+}
+
+/// Writes events to a file in a temporary directory, which is deleted when the first value is dropped.
+pub fn events_file<E: Borrow<Event>>(all: impl IntoIterator<Item = E>) -> (TempDir, String) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("events.jsonl");
+    let mut file = BufWriter::new(fs::File::create(&path).unwrap());
+    for event in all {
+        writeln!(file, "{}", events::json(event.borrow())).unwrap();
+    }
+    file.flush().unwrap();
+    (dir, path.display().to_string())
+}
+
+/// Reads a field of the gateway's `/proc/PID/status`.
+pub fn status_kib(gateway: &Gateway, field: &str) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", gateway.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+    line.trim().trim_end_matches(" kB").parse().unwrap()
 }

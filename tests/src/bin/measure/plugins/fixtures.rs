@@ -5,40 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use data_encoding::HEXLOWER;
 use nostr_gateway_tests::{Gateway, GatewayBuilder, http};
 use sha2::{Digest, Sha256};
 
-/// Rate limits to disable.
-const UNLIMITED: [&str; 5] = [
-    "messages_per_s",
-    "bytes_per_s",
-    "messages_per_s_per_ip",
-    "bytes_per_s_per_ip",
-    "events_per_minute_per_ip",
-];
-
-/// Settings shared by all measurements.
-pub struct Setup {
-    pub gateway: PathBuf,
-    pub plugin: Option<PathBuf>,
-    pub quick: bool,
-}
-
-impl Setup {
-    /// Returns the first value in a full run, the second in a quick one.
-    pub fn or<T>(&self, full: T, quick: T) -> T {
-        if self.quick { quick } else { full }
-    }
-
-    /// A gateway without plugins.
-    pub fn builder(&self) -> GatewayBuilder {
-        let builder = GatewayBuilder::new(self.gateway.to_str().unwrap(), "A")
-            .topics(&["town"])
-            .set("topics", "default", r#"["town"]"#)
-            .env("RUST_LOG", "warn");
-        UNLIMITED.iter().fold(builder, |builder, rate| builder.set("rates", rate, "0"))
-    }
-}
+use crate::setup::Setup;
 
 fn plugins() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../plugins")
@@ -76,17 +47,13 @@ pub fn store_fixture(builder: &GatewayBuilder, id: &str, more: &str) {
 }
 
 /// Installs the shipped blocklist under this id, with entries that match no event.
-pub fn blocklist(builder: &GatewayBuilder, id: &str, authors: usize, words: usize) {
+pub fn blocklist(builder: &GatewayBuilder, id: &str) {
     let folder = builder.plugin_folder(id);
     let component = "blocklist.wasm";
     fs::copy(plugins().join("blocklist").join(component), folder.join(component)).unwrap();
-    let key = |n: usize| {
-        let digest: String =
-            Sha256::digest(n.to_be_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{digest:?}")
-    };
-    let authors: Vec<_> = (0..authors).map(key).collect();
-    let words: Vec<_> = (0..words).map(|n| format!("\"casino number {n}\"")).collect();
+    let key = |n: usize| format!("\"{}\"", HEXLOWER.encode(&Sha256::digest(n.to_be_bytes())));
+    let authors: Vec<_> = (0..1_000).map(key).collect();
+    let words: Vec<_> = (0..10).map(|n| format!("\"casino number {n}\"")).collect();
     let manifest = format!(
         "id = \"{id}\"\nversion = \"1.0.0\"\nworld = \"event-filter\"\nfile = \"{component}\"\n\
          capabilities = [\"log\", \"config\"]\noptional_capabilities = [\"lookup\"]\n\
@@ -97,8 +64,20 @@ pub fn blocklist(builder: &GatewayBuilder, id: &str, authors: usize, words: usiz
     fs::write(folder.join("plugin.toml"), manifest).unwrap();
 }
 
+/// Configures a gateway for each plugin that is measured alone. Returns them with the plugins' ids.
+pub fn single_plugins(setup: &Setup) -> Vec<(String, GatewayBuilder)> {
+    let first = setup.sharing();
+    if let Some(folder) = &setup.plugin {
+        return vec![(copied(&first, folder), first)];
+    }
+    let second = setup.sharing();
+    fixture(&first, "fixtures", "");
+    blocklist(&second, "blocklist");
+    vec![("fixtures".to_owned(), first), ("blocklist".to_owned(), second)]
+}
+
 /// Copies a plugin folder into the data directory. Returns the plugin's id.
-pub fn copied(builder: &GatewayBuilder, from: &Path) -> String {
+fn copied(builder: &GatewayBuilder, from: &Path) -> String {
     let manifest = fs::read_to_string(from.join("plugin.toml")).unwrap();
     let id = manifest.lines().find_map(|line| line.strip_prefix("id = ")).unwrap();
     let id = id.trim_matches('"').to_owned();

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use nostr_gateway_tests::{Gateway, events, report::Row};
+use nostr_gateway_tests::{Gateway, RawClient, events, report::Row};
 use nostr_sdk::Keys;
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    load::{self, Frames, Stop, Times, connect},
-    setup::{Setup, fixture, store_fixture},
+use super::{
+    fixtures::{fixture, store_fixture},
+    load::{self, Frames, Stop, connect},
 };
+use crate::setup::Setup;
 
 /// Notes per second that are outside the plugin's scope.
 const NOTES: f64 = 100.0;
@@ -34,7 +35,7 @@ pub async fn rows(setup: &Setup) -> Vec<Row> {
     let seconds = setup.or(6, 1);
     let scope = "[applies_to]\nkinds = [7]\n";
     let mut rows = Vec::new();
-    let builder = setup.builder();
+    let builder = setup.sharing();
     fixture(&builder, "bad", scope);
     let gateway = builder.start().await;
     rows.push(beside(&gateway, "nothing", None, "reject:well", seconds).await);
@@ -42,7 +43,7 @@ pub async fn rows(setup: &Setup) -> Vec<Row> {
         rows.push(beside(&gateway, what, Some(content), "reject:well", seconds).await);
     }
 
-    let builder = setup.builder();
+    let builder = setup.sharing();
     store_fixture(&builder, "bad", scope);
     let gateway = builder.start().await;
     let author = prolific(&gateway, setup.or(1_000, 50)).await;
@@ -75,11 +76,11 @@ async fn beside(gateway: &Gateway, what: &str, bad: Option<&str>, good: &str, se
         let (_, text) = load::one_by_one(&mut socket, &load::frame(7, good)).await;
         assert!(text.contains("blocked: "), "{text}");
     }
-    let times = Times::of(notes.await.unwrap());
+    let times = load::times(notes.await.unwrap());
     Row::new(format!("beside: {what}"), GOAL)
         .figure("p50 ms", times.percentile(0.5))
         .figure("p99 ms", times.percentile(0.99))
-        .figure("longest ms", times.longest())
+        .figure("longest ms", times.max())
         .figure("bad calls", calls)
         .figure("longest of them ms", longest.as_secs_f64() * 1e3)
 }
@@ -100,12 +101,10 @@ fn judge(rows: &mut [Row]) {
 /// Publishes many notes of one author, so that each lookup has the maximum cost.
 async fn prolific(gateway: &Gateway, notes: u64) -> String {
     let keys = Keys::generate();
-    let mut socket = connect(&gateway.url()).await;
+    let mut client = RawClient::connect(&gateway.url()).await;
     for n in 0..notes {
         let event = events::event(&keys, 1, &format!("note {n}"), &[], events::now() - n);
-        let frame = format!(r#"["EVENT",{}]"#, events::json(&event));
-        let (_, text) = load::one_by_one(&mut socket, &frame).await;
-        assert!(text.contains(",true"), "{text}");
+        client.publish_accepted(&event).await;
     }
     keys.public_key().to_hex()
 }

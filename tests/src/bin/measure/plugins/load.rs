@@ -9,23 +9,23 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{
-    SinkExt, StreamExt,
-    stream::{SplitSink, SplitStream},
-};
-use nostr_gateway_tests::events;
+use futures_util::{SinkExt, Stream, StreamExt};
+use nostr_gateway_tests::{events, report::Samples};
 use nostr_sdk::Keys;
 use tokio::{
     net::TcpStream,
-    sync::{Semaphore, mpsc},
+    sync::Semaphore,
     time::{Instant, sleep_until, timeout},
 };
-use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{Error, Message},
+};
 
 pub type Socket = WebSocketStream<TcpStream>;
 
 /// Timeout for answers; a gateway that is silent for longer fails the measurement.
-const SILENCE: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Signed events as EVENT messages, with their ids.
 #[derive(Clone)]
@@ -132,63 +132,34 @@ pub async fn steady(
     accepted: bool,
     stop: Stop,
 ) -> Vec<Answered> {
-    let (sink, stream) = connect(&url).await.split();
-    let (sent, notes) = mpsc::unbounded_channel();
-    let reading = tokio::spawn(answers(stream, notes, accepted));
-    send(sink, frames, rate, sent, stop).await;
-    reading.await.unwrap()
-}
-
-async fn send(
-    mut sink: SplitSink<Socket, Message>,
-    frames: Frames,
-    rate: f64,
-    sent: mpsc::UnboundedSender<(String, Instant)>,
-    stop: Stop,
-) {
-    let start = Instant::now();
-    for (n, (id, frame)) in frames.0.iter().enumerate() {
-        if stop.is_set() {
-            break;
-        }
-        sleep_until(start + Duration::from_secs_f64(n as f64 / rate)).await;
-        // Queued before the event is sent, so that the reader already knows it when the OK arrives.
-        sent.send((id.clone(), Instant::now())).unwrap();
-        sink.send(Message::text(frame.clone())).await.unwrap();
-    }
-    drop(sent);
-    // The socket closes when its other half is dropped.
-}
-
-async fn answers(
-    mut stream: SplitStream<Socket>,
-    mut notes: mpsc::UnboundedReceiver<(String, Instant)>,
-    wanted: bool,
-) -> Vec<Answered> {
-    let mut open: HashMap<String, Instant> = HashMap::new();
+    let mut socket = connect(&url).await;
+    let mut in_flight: HashMap<String, Instant> = HashMap::new();
     let mut done = Vec::new();
+    let started_at = Instant::now();
     loop {
-        if open.is_empty() {
-            match notes.recv().await {
-                Some((id, at)) => drop(open.insert(id, at)),
-                None => return done,
+        let next = done.len() + in_flight.len();
+        let is_sending = next < frames.len() && !stop.is_set();
+        let due = started_at + Duration::from_secs_f64(next as f64 / rate);
+        tokio::select! {
+            () = sleep_until(due), if is_sending => {
+                let (id, frame) = frames.0[next].clone();
+                in_flight.insert(id, Instant::now());
+                socket.send(Message::text(frame)).await.unwrap();
             }
+            text = next_text(&mut socket), if !in_flight.is_empty() => {
+                let (id, is_accepted) = parse_ok(&text).unwrap_or_else(|| panic!("{text}"));
+                assert_eq!(is_accepted, accepted, "{text}");
+                let at = in_flight.remove(id).expect("an answer to what was sent");
+                done.push(Answered { at, took: at.elapsed() });
+            }
+            else => return done,
         }
-        let text = next_text(&mut stream).await;
-        let now = Instant::now();
-        while let Ok((id, at)) = notes.try_recv() {
-            open.insert(id, at);
-        }
-        let (id, accepted) = parse_ok(&text).unwrap_or_else(|| panic!("{text}"));
-        assert_eq!(accepted, wanted, "{text}");
-        let at = open.remove(id).expect("an answer to what was sent");
-        done.push(Answered { at, took: now - at });
     }
 }
 
-async fn next_text(stream: &mut SplitStream<Socket>) -> String {
+async fn next_text<S: Stream<Item = Result<Message, Error>> + Unpin>(stream: &mut S) -> String {
     loop {
-        let message = timeout(SILENCE, stream.next()).await.expect("the gateway answers");
+        let message = timeout(REPLY_TIMEOUT, stream.next()).await.expect("the gateway answers");
         if let Message::Text(text) = message.expect("the gateway stays").unwrap() {
             return text.to_string();
         }
@@ -197,14 +168,10 @@ async fn next_text(stream: &mut SplitStream<Socket>) -> String {
 
 /// Publishes one event and waits for the answer. Returns the time it took, and its text.
 pub async fn one_by_one(socket: &mut Socket, frame: &str) -> (Duration, String) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     socket.send(Message::text(frame)).await.unwrap();
-    loop {
-        let message = timeout(SILENCE, socket.next()).await.expect("the gateway answers");
-        if let Message::Text(text) = message.expect("the gateway stays").unwrap() {
-            return (began.elapsed(), text.to_string());
-        }
-    }
+    let text = next_text(socket).await;
+    (started_at.elapsed(), text)
 }
 
 /// Signs an event and formats it as an EVENT message.
@@ -213,24 +180,7 @@ pub fn frame(kind: u16, content: &str) -> String {
     format!(r#"["EVENT",{}]"#, events::json(&event))
 }
 
-/// Sorted response times in milliseconds.
-pub struct Times(Vec<f64>);
-
-impl Times {
-    pub fn of(answers: impl IntoIterator<Item = Answered>) -> Self {
-        let mut times: Vec<_> =
-            answers.into_iter().map(|answer| answer.took.as_secs_f64() * 1e3).collect();
-        times.sort_by(f64::total_cmp);
-        Self(times)
-    }
-
-    /// A percentile; `share` is between 0 and 1.
-    pub fn percentile(&self, share: f64) -> f64 {
-        let Some(last) = self.0.len().checked_sub(1) else { return f64::NAN };
-        self.0[(last as f64 * share).round() as usize]
-    }
-
-    pub fn longest(&self) -> f64 {
-        self.percentile(1.0)
-    }
+/// Collects response times in milliseconds.
+pub fn times(answers: impl IntoIterator<Item = Answered>) -> Samples {
+    Samples::of(answers.into_iter().map(|answer| answer.took.as_secs_f64() * 1e3))
 }

@@ -1,65 +1,50 @@
-//! The measurements of the plugin benchmark.
+//! Measures plugins in a running gateway.
 
-use std::{fs, time::Duration};
+mod alone;
+mod fixtures;
+mod hostile;
+mod load;
+mod swap;
 
-use clap::ValueEnum;
-use nostr_gateway_tests::{Gateway, report::Row};
+use std::time::Duration;
+
+use nostr_gateway_tests::{
+    Gateway,
+    report::{Row, Samples},
+};
 use tokio::time::Instant;
 
+use self::{
+    fixtures::{Calls, blocklist, fixture, single_plugins},
+    load::{Frames, connect},
+};
 use crate::{
-    alone, hostile,
-    load::{self, Frames, connect},
-    setup::{Calls, Setup, blocklist, copied, fixture},
-    swap,
+    Measurement, named,
+    setup::{Setup, status_kib},
 };
 
-/// Measurements that can be selected on the command line.
-#[derive(Clone, Copy, ValueEnum)]
-pub enum Name {
-    Call,
-    Alone,
-    Chain,
-    Swap,
-    Traps,
-    Hostile,
-}
-
-impl Name {
-    pub const fn title(self) -> &'static str {
-        match self {
-            Self::Call => "a call in the running gateway",
-            Self::Alone => "calls alone, one core",
-            Self::Chain => "publishing through five plugins",
-            Self::Swap => "swaps under load",
-            Self::Traps => "1,000 traps",
-            Self::Hostile => "beside hostile plugins",
-        }
-    }
-}
-
-/// Runs one measurement and returns its rows.
-pub async fn run(name: Name, setup: &Setup) -> Vec<Row> {
-    match name {
-        Name::Call => call(setup).await,
-        Name::Alone => alone::rows(setup),
-        Name::Chain => chain(setup).await,
-        Name::Swap => swap::rows(setup).await,
-        Name::Traps => vec![traps(setup).await],
-        Name::Hostile => hostile::rows(setup).await,
-    }
+pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
+    vec![
+        named("call", call(setup)),
+        named("alone", async move { alone::rows(setup) }),
+        named("chain", chain(setup)),
+        named("swap", swap::rows(setup)),
+        named("traps", traps(setup)),
+        named("hostile", hostile::rows(setup)),
+    ]
 }
 
 /// Publishes all events over four connections. Returns events per second.
 async fn publish(gateway: &Gateway, frames: &Frames) -> f64 {
     const CLIENTS: usize = 4;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let clients: Vec<_> = (0..CLIENTS)
         .map(|n| tokio::spawn(load::flood(gateway.url(), frames.clone(), n, CLIENTS, 64)))
         .collect();
     for client in clients {
         client.await.unwrap();
     }
-    frames.len() as f64 / began.elapsed().as_secs_f64()
+    frames.len() as f64 / started_at.elapsed().as_secs_f64()
 }
 
 /// Reads call times from the gateway's metrics after publishing.
@@ -67,18 +52,7 @@ async fn call(setup: &Setup) -> Vec<Row> {
     let frames = Frames::sign(setup.or(50_000, 2_000), 1, None);
     let goal = "p50 ≤ 2 µs, p99 ≤ 6 µs";
     let mut rows = Vec::new();
-    let choices: &[&str] = match setup.plugin {
-        Some(_) => &["given"],
-        None => &["fixtures", "blocklist"],
-    };
-    for choice in choices {
-        let builder = setup.builder();
-        let mut id = (*choice).to_owned();
-        match (&setup.plugin, *choice) {
-            (Some(folder), _) => id = copied(&builder, folder),
-            (None, "fixtures") => drop(fixture(&builder, choice, "")),
-            (None, _) => blocklist(&builder, choice, 1_000, 10),
-        }
+    for (id, builder) in single_plugins(setup) {
         let gateway = builder.start().await;
         publish(&gateway, &frames).await;
         let calls = Calls::of(&gateway, &id).await;
@@ -103,22 +77,19 @@ async fn chain(setup: &Setup) -> Vec<Row> {
         // Rotate the order, because the first case may have an advantage.
         for turn in 0..rates.len() {
             let choice = (turn + round) % rates.len();
-            let builder = setup.builder();
+            let builder = setup.sharing();
             for n in 1..=5 {
                 match choice {
                     0 => {}
                     1 => drop(fixture(&builder, &format!("fixtures-{n}"), "")),
-                    _ => blocklist(&builder, &format!("blocklist-{n}"), 1_000, 10),
+                    _ => blocklist(&builder, &format!("blocklist-{n}")),
                 }
             }
             let gateway = builder.start().await;
             rates[choice].push(publish(&gateway, &frames).await);
         }
     }
-    let [without, small, lists] = rates.map(|mut rates| {
-        rates.sort_by(f64::total_cmp);
-        rates[rates.len() / 2]
-    });
+    let [without, small, lists] = rates.map(|rates| Samples::of(rates).median());
     let row = |name, with: f64| {
         let costs = (1.0 - with / without) * 100.0;
         Row::new(name, "costs ≤ 20 %")
@@ -134,7 +105,7 @@ async fn chain(setup: &Setup) -> Vec<Row> {
 }
 
 async fn traps(setup: &Setup) -> Row {
-    let builder = setup.builder();
+    let builder = setup.sharing();
     fixture(&builder, "a", "");
     let gateway = builder.start().await;
     let mut socket = connect(&gateway.url()).await;
@@ -153,18 +124,12 @@ async fn traps(setup: &Setup) -> Row {
     let times = setup.or(1_000, 50);
     // Warm up, so that caches and pools are filled.
     trap(times / 10).await;
-    let before = resident_kib(gateway.pid());
+    let before = status_kib(&gateway, "VmRSS:");
     let took = trap(times).await;
-    let after = resident_kib(gateway.pid());
+    let after = status_kib(&gateway, "VmRSS:");
     Row::new(format!("{times} traps"), "memory flat: less than 1 MiB more")
         .figure("resident before KiB", before)
         .figure("after KiB", after)
         .figure("mean ms until OK", took.as_secs_f64() * 1e3 / times as f64)
         .met(after <= before + 1_024.0)
-}
-
-fn resident_kib(pid: u32) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse().unwrap()
 }

@@ -5,14 +5,15 @@ use std::{fs, ops::Range, time::Duration};
 use nostr_gateway_tests::{
     Gateway,
     plugins::{other_component, replace},
-    report::Row,
+    report::{Row, Samples},
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    load::{self, Answered, Frames, Stop, Times},
-    setup::{Setup, fixture, fixture_manifest},
+use super::{
+    fixtures::{fixture, fixture_manifest},
+    load::{self, Answered, Frames, Stop},
 };
+use crate::setup::Setup;
 
 /// Events per second that the plugin rejects, and that it accepts and the store saves.
 const REFUSED: f64 = 400.0;
@@ -54,7 +55,7 @@ impl Kind {
 }
 
 pub async fn rows(setup: &Setup) -> Vec<Row> {
-    let builder = setup.builder();
+    let builder = setup.sharing();
     let manifest = fixture(&builder, "a", "[config]\nsay = \"version 0\"\n");
     let gateway = builder.start().await;
     let (swaps, quiet) = (setup.or(10_u32, 1), Duration::from_secs(setup.or(15, 3)));
@@ -68,9 +69,9 @@ pub async fn rows(setup: &Setup) -> Vec<Row> {
     let stored = tokio::spawn(load::steady(gateway.url(), stored, STORED, true, stop.clone()));
     // Skip the warm-up.
     sleep(Duration::from_secs(2)).await;
-    let began = Instant::now();
+    let started_at = Instant::now();
     sleep(quiet).await;
-    let quiet = began..Instant::now();
+    let quiet = started_at..Instant::now();
     // Write the same files outside the plugin folders first, because disk activity alone delays commits, too.
     let elsewhere = gateway.control_socket().with_file_name("elsewhere");
     fs::create_dir(&elsewhere).unwrap();
@@ -114,15 +115,15 @@ pub async fn rows(setup: &Setup) -> Vec<Row> {
         let without = Waits::within(&windows, &answers);
         rows.push(without.row(format!("{what}, no swap")));
         // The longest delay that no swap can have caused.
-        let mut longest = without.times.longest();
+        let mut longest = without.times.max();
         for (kind, spans) in &kinds {
             let waits = Waits::within(spans, &answers);
             let row = waits.row(format!("{what}, {}", kind.title(spans.len())));
             if *kind == Kind::FilesAlone {
-                longest = longest.max(waits.times.longest());
+                longest = longest.max(waits.times.max());
                 rows.push(row);
             } else {
-                let added = waits.times.longest() - longest;
+                let added = waits.times.max() - longest;
                 rows.push(row.figure("of that by swaps ms", added).met(added <= GOAL_MS));
             }
         }
@@ -132,7 +133,7 @@ pub async fn rows(setup: &Setup) -> Vec<Row> {
 
 /// Response times within some periods.
 struct Waits {
-    times: Times,
+    times: Samples,
     /// Median of the longest response time in each period. It separates the cost of a swap from occasional
     /// delays of a busy disk or machine.
     typical: f64,
@@ -144,10 +145,8 @@ impl Waits {
             let span = span.clone();
             answers.iter().filter(move |answer| span.contains(&answer.at)).copied()
         };
-        let mut longest: Vec<f64> =
-            spans.iter().map(|span| Times::of(of(span)).longest()).collect();
-        longest.sort_by(f64::total_cmp);
-        Self { times: Times::of(spans.iter().flat_map(of)), typical: longest[longest.len() / 2] }
+        let longest = Samples::of(spans.iter().map(|span| load::times(of(span)).max()));
+        Self { times: load::times(spans.iter().flat_map(of)), typical: longest.median() }
     }
 
     fn row(&self, name: String) -> Row {
@@ -155,7 +154,7 @@ impl Waits {
             .figure("p50 ms", self.times.percentile(0.5))
             .figure("p99 ms", self.times.percentile(0.99))
             .figure("longest of each ms, median", self.typical)
-            .figure("longest of all ms", self.times.longest())
+            .figure("longest of all ms", self.times.max())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Measures the backfill of a stream: time and bytes with NIP-77, event rate with paging.
 
+use nostr_gateway::protocol::{self, VerifiedEvent};
 use nostr_gateway_tests::{
     CountingProxy, ReferenceRelay, ScriptedRelay, events, realistic_events, report::Row,
     scripted::Script,
@@ -7,7 +8,8 @@ use nostr_gateway_tests::{
 use nostr_sdk::Event;
 use serde_json::json;
 
-use crate::setup::{Setup, TOPIC, file, has_stored, stream, verification_rate};
+use super::{POLL_INTERVAL, stream};
+use crate::setup::{Setup, TOPIC, events_file, has_stored};
 
 /// One of this many events is missing.
 const ONE_IN: usize = 100;
@@ -21,7 +23,7 @@ const GOAL_SHARE: f64 = 0.35;
 /// A gateway that lacks one percent of the events connects to a relay that has all.
 pub async fn negentropy(setup: &Setup) -> Vec<Row> {
     let all = realistic_events(setup.or(100_000, 2_000), events::now() - 3_600);
-    let (_dir, path) = file(&all);
+    let (_dir, path) = events_file(&all);
     let gateway = setup.builder("relay").start().await;
     gateway.command(&["import", &path, "--no-topics"]).await.assert_success();
     let of_gateway = from(setup, "another gateway", &gateway.url(), None, &all).await;
@@ -36,7 +38,7 @@ pub async fn negentropy(setup: &Setup) -> Vec<Row> {
 
 async fn from(
     setup: &Setup,
-    whom: &str,
+    source: &str,
     relay: &str,
     document: Option<serde_json::Value>,
     all: &[Event],
@@ -45,19 +47,19 @@ async fn from(
     let missing = all.iter().step_by(ONE_IN);
     let (count, bytes) = missing
         .fold((0, 0), |(count, bytes), event| (count + 1, bytes + events::json(event).len()));
-    let (_dir, path) = file(held);
+    let (_dir, path) = events_file(held);
     let mut gateway = setup.builder("bridge").start().await;
     gateway.command(&["import", &path, "--topic", TOPIC]).await.assert_success();
     assert!(gateway.interrupt().await.success());
     let front = CountingProxy::start(relay, document).await;
     let gateway =
         gateway.restart_with(|builder| builder.table(&stream(&front.url(), "down"))).await;
-    let done = has_stored(&gateway, count).await;
+    let done = has_stored(&gateway, count, POLL_INTERVAL).await;
     let seconds = (done - front.connected().expect("it is connected")).as_secs_f64();
     let (down, up) = front.bytes();
     let wire = down + up;
     let most = bytes as u64 * 3 / 2 + GOAL_BYTES;
-    Row::new(format!("{} events, {count} missing, from {whom}", all.len()), NIP77_GOAL)
+    Row::new(format!("{} events, {count} missing, from {source}", all.len()), NIP77_GOAL)
         .figure("complete after s", seconds)
         .figure("MB on the wire", wire as f64 / 1e6)
         .figure("MB missing", bytes as f64 / 1e6)
@@ -78,21 +80,32 @@ pub async fn paging(setup: &Setup) -> Vec<Row> {
     vec![of_scripted, of_independent]
 }
 
-async fn pages_of(setup: &Setup, whom: &str, relay: &str, all: &[Event], rate: f64) -> Row {
+async fn pages_of(setup: &Setup, source: &str, relay: &str, all: &[Event], rate: f64) -> Row {
     // Never announce NIP-77.
     let document = json!({"name": "front", "supported_nips": [1, 11]});
     let front = CountingProxy::start(relay, Some(document)).await;
     let table = stream(&front.url(), "down");
     let gateway = setup.builder("bridge").table(&table).start().await;
-    let done = has_stored(&gateway, all.len()).await;
+    let done = has_stored(&gateway, all.len(), POLL_INTERVAL).await;
     let seconds = (done - front.connected().expect("it is connected")).as_secs_f64();
     let reached = all.len() as f64 / seconds;
     Row::new(
-        format!("{} events by paging, from {whom}", all.len()),
+        format!("{} events by paging, from {source}", all.len()),
         "≥ 0.35 × one core's verifications",
     )
     .figure("events/s", reached)
     .figure("one core verifies/s", rate)
     .figure("share", reached / rate)
     .met(reached / rate >= GOAL_SHARE)
+}
+
+/// Events per second that one core verifies with the gateway's code, measured on this thread.
+fn verification_rate(all: &[Event]) -> f64 {
+    let parse = |event: &Event| protocol::Event::parse(&events::json(event)).unwrap();
+    let parsed: Vec<_> = all.iter().take(10_000).map(parse).collect();
+    let (count, started_at) = (parsed.len() as f64, std::time::Instant::now());
+    for event in parsed {
+        VerifiedEvent::verify(event).unwrap();
+    }
+    count / started_at.elapsed().as_secs_f64()
 }

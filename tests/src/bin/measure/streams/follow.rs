@@ -12,6 +12,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use tokio::time::{Instant, sleep};
 
+use super::POLL_INTERVAL;
 use crate::setup::{Setup, TOPIC, has_stored};
 
 const RELAYS: usize = 200;
@@ -23,7 +24,7 @@ const GOAL_BYTES: u64 = 100_000_000;
 /// CPU seconds, equal to one core for 10 s.
 const GOAL_CPU_S: f64 = 10.0;
 /// Time limit until all relays are connected; not a goal.
-const PATIENCE: Duration = Duration::from_secs(120);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for remaining work after the last connection.
 const SETTLE: Duration = Duration::from_secs(10);
 
@@ -55,7 +56,7 @@ pub async fn rows(setup: &Setup) -> Vec<Row> {
         .await;
     let started = Instant::now();
     all_connected(&relays, &gateway, 1).await;
-    has_stored(&gateway, notes + lists.len()).await;
+    has_stored(&gateway, notes + lists.len(), POLL_INTERVAL).await;
     let ready = started.elapsed();
     sleep(settle).await;
     let private = private_bytes(gateway.pid());
@@ -119,7 +120,7 @@ fn fill(relays: &[ScriptedRelay], me: &Keys) -> (Vec<Event>, usize) {
 
 /// Waits until every relay is connected and has been connected to at least `times` times.
 async fn all_connected(relays: &[ScriptedRelay], gateway: &Gateway, times: u64) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + CONNECT_TIMEOUT;
     loop {
         let missing = relays
             .iter()
@@ -132,12 +133,8 @@ async fn all_connected(relays: &[ScriptedRelay], gateway: &Gateway, times: u64) 
         assert!(
             Instant::now() < end,
             "{missing} relays are not connected: {}",
-            show(gateway).await
+            gateway.command(&["upstream", "show", "bench"]).await.stdout
         );
         sleep(Duration::from_millis(100)).await;
     }
-}
-
-async fn show(gateway: &Gateway) -> String {
-    gateway.command(&["upstream", "show", "bench"]).await.stdout
 }

@@ -5,32 +5,25 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use nostr_gateway_tests::{
     Gateway, Namespace, Network, Testnet,
-    load::{self, Latencies, Listener, Notes},
+    load::{self, Latencies, Notes},
     proc::{cpu_seconds, private_bytes},
-    report::Row,
+    report::{Row, Samples},
     trials::{self, Meetings, Outage},
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    rows::{count_udp, udp_bytes},
-    swarm::{Setup, TOPIC, settle},
-};
-
-const FIVE_SECONDS: Duration = Duration::from_secs(5);
-
-fn network() -> Network {
-    Network::available("topic-bench").expect("network namespaces (root)")
-}
+use super::{count_udp, listen, network, udp_bytes};
+use crate::setup::{Setup, TOPIC, settle};
 
 async fn libtorrent(network: &Network) -> (Testnet, Namespace) {
     let host = network.add("dht", 1, 1);
-    (Testnet::libtorrent(&host, "topic-bench").await.expect("libtorrent for Python"), host)
+    (Testnet::libtorrent(&host, "measure topics").await.expect("libtorrent for Python"), host)
 }
 
-/// The p50, p99 and maximum of sorted times, in seconds.
+/// The p50, p99 and maximum, in seconds.
 fn percentiles(times: &[Duration]) -> [f64; 3] {
-    [50, 99, 100].map(|percent| times[(times.len() * percent).div_ceil(100) - 1].as_secs_f64())
+    let times = Samples::of(times.iter().map(Duration::as_secs_f64));
+    [times.median(), times.percentile(0.99), times.max()]
 }
 
 fn with_times(row: Row, times: &[Duration]) -> Row {
@@ -38,12 +31,17 @@ fn with_times(row: Row, times: &[Duration]) -> Row {
     row.figure("p50 s", p50).figure("p99 s", p99).figure("max s", max)
 }
 
+/// A row with the goal that no time exceeds five seconds.
+fn within_five_seconds(name: String, goal: &'static str, times: &[Duration]) -> Row {
+    with_times(Row::new(name, goal), times).met(percentiles(times)[2] <= 5.0)
+}
+
 pub async fn meetings(setup: &Setup, blocked_levels: Option<u8>) -> Row {
     let network = network();
     let (dht, _host) = libtorrent(&network).await;
     let max_delay = Duration::from_secs(setup.or(30, 2));
     let meetings = Meetings { count: setup.or(100, 2), concurrent: 8, max_delay, blocked_levels };
-    let times = meetings.run(setup.binary(), &network, &dht).await;
+    let times = meetings.run(&setup.gateway, &network, &dht).await;
     let [p50, p99, max] = percentiles(&times);
     let row = match blocked_levels {
         None => Row::new("meetings in libtorrent's DHT", "p50 ≤ 1 s, p99 ≤ 5 s, max ≤ 10 s")
@@ -60,12 +58,15 @@ pub async fn restarts(setup: &Setup) -> Vec<Row> {
     let (dht, _host) = libtorrent(&internet).await;
     let count = setup.or(300, 3);
     let (by_dht, by_mdns) = tokio::join!(
-        trials::restarts(setup.binary(), &internet, Some(&dht), count),
-        trials::restarts(setup.binary(), &lan, None, count),
+        trials::restarts(&setup.gateway, &internet, Some(&dht), count),
+        trials::restarts(&setup.gateway, &lan, None, count),
     );
     let row = |(method, times): (&str, Vec<Duration>)| {
-        let row = Row::new(format!("{count} restarts, {method}"), "connected ≤ 5 s after each");
-        with_times(row, &times).met(times.iter().all(|time| *time <= FIVE_SECONDS))
+        within_five_seconds(
+            format!("{count} restarts, {method}"),
+            "connected ≤ 5 s after each",
+            &times,
+        )
     };
     [("DHT", by_dht), ("mDNS", by_mdns)].map(row).into()
 }
@@ -75,17 +76,15 @@ pub async fn outages(setup: &Setup) -> Vec<Row> {
     join_all(all.map(async |outage| {
         let mut times = Vec::new();
         for _ in 0..setup.or(10, 1) {
-            times.push(trials::outage(setup.binary(), &network(), outage).await);
+            times.push(trials::outage(&setup.gateway, &network(), outage).await);
         }
-        times.sort();
-        let row = Row::new(format!("outage: {outage:?}"), "complete ≤ 5 s after");
-        with_times(row, &times).met(times.iter().all(|time| *time <= FIVE_SECONDS))
+        within_five_seconds(format!("outage: {outage:?}"), "complete ≤ 5 s after", &times)
     }))
     .await
 }
 
 pub async fn unread(setup: &Setup) -> Row {
-    let stall = trials::unread_peer(setup.binary(), setup.or(1 << 20, 1 << 14)).await;
+    let stall = trials::unread_peer(&setup.gateway, setup.or(1 << 20, 1 << 14)).await;
     Row::new("a neighbor reads nothing", "others delayed ≤ 10 s")
         .figure("delayed s", stall.delayed_s as f64)
         .figure("missing", stall.missing as f64)
@@ -97,7 +96,7 @@ pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
     const RATE: usize = 5;
     let network = network();
     let dht_host = network.add("dht", 1, 1);
-    let dht = Testnet::in_namespace(setup.dht_testnet.to_str().unwrap(), &dht_host).await;
+    let dht = Testnet::in_namespace(&setup.dht_testnet, &dht_host).await;
     let host = |number: u8| Arc::new(network.add(&format!("h{number}"), number, 1));
     let hosts: Vec<_> = (2..2 + setup.or(count, 9)).map(host).collect();
     let mut gateways = Vec::new();
@@ -118,7 +117,7 @@ pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
             gateways.retain(|_| survives.next().unwrap());
         }
         let urls: Vec<_> = gateways.iter().map(|gateway| gateway.topic_url(TOPIC)).collect();
-        let listeners = join_all(urls.iter().map(|url| Listener::start(url, &notes))).await;
+        let listeners = listen(&gateways, &notes).await;
         let (cpu, from) = (gateways.iter().map(cpu_seconds).sum::<f64>(), Instant::now());
         let write = |n: usize| {
             load::write(

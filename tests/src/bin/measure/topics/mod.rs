@@ -1,11 +1,12 @@
-//! The measurements of the topic benchmark.
+//! Measures topics between gateways.
+
+mod internet;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use clap::ValueEnum;
 use futures_util::future::join_all;
 use nostr_gateway_tests::{
-    Namespace, Network, Testnet,
+    Gateway, Namespace, Network, Testnet,
     load::{self, Latencies, Listener, Notes},
     proc::{cpu_seconds, private_bytes},
     report::Row,
@@ -13,101 +14,70 @@ use nostr_gateway_tests::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    internet,
-    swarm::{Setup, TOPIC, all_have, settle, stored},
+    Measurement, named,
+    setup::{Setup, TOPIC, has_stored, settle, stored},
 };
 
-/// Interval for polling the number of stored events.
-const LOOK: Duration = Duration::from_millis(100);
-/// Events that take longer than this after the last one was sent count as lost.
-const ARRIVE: Duration = Duration::from_secs(3);
 /// Time after a freeze in which the other gateways may be slower.
 const GIVEN_UP: Duration = Duration::from_secs(6);
 
-/// Measurements that can be selected on the command line.
-#[derive(Clone, Copy, ValueEnum)]
-pub enum Name {
-    Latency,
-    Twenty,
-    Sustained,
-    Late,
-    Partition,
-    Frozen,
-    Memory,
-    Meetings,
-    Blocked,
-    Restarts,
-    Outages,
-    Unread,
-    Forty,
-    Crowd,
-    Idle,
+pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
+    vec![
+        named("latency", latency(setup)),
+        named(
+            "twenty",
+            steady(setup, setup.or(20, 6), "p99 ≤ 150 ms, nothing lost", f64::INFINITY, 150.0),
+        ),
+        named("sustained", sustained(setup)),
+        named("late", late(setup)),
+        named("partition", partition(setup)),
+        named("frozen", frozen(setup)),
+        named("memory", memory(setup)),
+        named("meetings", internet::meetings(setup, None)),
+        named("blocked", internet::meetings(setup, Some(2))),
+        named("restarts", internet::restarts(setup)),
+        named("outages", internet::outages(setup)),
+        named("unread", internet::unread(setup)),
+        named("forty", internet::crowd(setup, 40)),
+        named("crowd", internet::crowd(setup, 150)),
+        named("idle", internet::idle(setup)),
+    ]
 }
 
-impl Name {
-    pub const fn title(self) -> &'static str {
-        match self {
-            Self::Latency => "2 to 5 gateways, 100 events/s",
-            Self::Twenty => "20 gateways, 100 events/s",
-            Self::Sustained => "5 gateways, 2,000 events/s",
-            Self::Late => "late joiner",
-            Self::Partition => "partition, 3 | 3",
-            Self::Frozen => "frozen member",
-            Self::Memory => "50 topics, idle",
-            Self::Meetings => "meetings in libtorrent's DHT",
-            Self::Blocked => "meetings with blocked slots",
-            Self::Restarts => "restarts",
-            Self::Outages => "outages of the network",
-            Self::Unread => "a neighbor reads nothing",
-            Self::Forty => "40 gateways",
-            Self::Crowd => "150 gateways",
-            Self::Idle => "alone for an hour",
-        }
-    }
+fn network() -> Network {
+    Network::available("measure topics").expect("network namespaces (root)")
 }
 
-/// Runs one measurement and returns its rows.
-pub async fn run(name: Name, setup: &Setup) -> Vec<Row> {
-    match name {
-        Name::Latency => {
-            let mut rows = Vec::new();
-            for gateways in 2..=setup.or(5, 3) {
-                let goal = "p50 ≤ 3 ms, p99 ≤ 20 ms";
-                rows.push(steady(setup, gateways, goal, 3.0, 20.0).await);
-            }
-            rows
-        }
-        Name::Twenty => {
-            let goal = "p99 ≤ 150 ms, nothing lost";
-            vec![steady(setup, setup.or(20, 6), goal, f64::INFINITY, 150.0).await]
-        }
-        Name::Sustained => vec![sustained(setup).await],
-        Name::Late => vec![late(setup).await],
-        Name::Partition => vec![partition(setup).await],
-        Name::Frozen => vec![frozen(setup).await],
-        Name::Memory => vec![memory(setup).await],
-        Name::Meetings => vec![internet::meetings(setup, None).await],
-        Name::Blocked => vec![internet::meetings(setup, Some(2)).await],
-        Name::Restarts => internet::restarts(setup).await,
-        Name::Outages => internet::outages(setup).await,
-        Name::Unread => vec![internet::unread(setup).await],
-        Name::Forty => internet::crowd(setup, 40).await,
-        Name::Crowd => internet::crowd(setup, 150).await,
-        Name::Idle => vec![internet::idle(setup).await],
+/// Returns the time until all gateways have stored `count` events.
+async fn all_have(gateways: &[Gateway], count: usize) -> Duration {
+    let started_at = Instant::now();
+    for gateway in gateways {
+        has_stored(gateway, count, Duration::from_millis(100)).await;
     }
+    started_at.elapsed()
+}
+
+async fn listen(gateways: &[Gateway], notes: &Arc<Notes>) -> Vec<Listener> {
+    let urls: Vec<_> = gateways.iter().map(|gateway| gateway.topic_url(TOPIC)).collect();
+    join_all(urls.iter().map(|url| Listener::start(url, notes))).await
+}
+
+async fn latency(setup: &Setup) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for count in 2..=setup.or(5, 3) {
+        rows.push(steady(setup, count, "p50 ≤ 3 ms, p99 ≤ 20 ms", 3.0, 20.0).await);
+    }
+    rows
 }
 
 /// Measures the latency client → gateway → topic → gateway → client.
 async fn steady(setup: &Setup, count: usize, goal: &'static str, p50: f64, p99: f64) -> Row {
     let notes = Notes::sign(setup.or(1_000, 200));
     let gateways = setup.swarm(count).await;
-    let mut listeners = Vec::new();
-    for gateway in &gateways[1..] {
-        listeners.push(Listener::start(&gateway.topic_url(TOPIC), &notes).await);
-    }
+    let listeners = listen(&gateways[1..], &notes).await;
     let from = Instant::now();
     load::write(gateways[0].topic_url(TOPIC), notes.clone(), 0, 1, Some(100.0)).await;
-    load::wait_for_delivery(&listeners.iter().collect::<Vec<_>>(), ARRIVE).await;
+    load::wait_for_delivery(&listeners.iter().collect::<Vec<_>>(), setup.delivery_timeout(3)).await;
     let seen = Latencies::of(&listeners, from, Instant::now());
     let met = seen.percentile(0.5) <= p50 && seen.percentile(0.99) <= p99 && seen.missing == 0;
     Row::new(format!("{count} gateways, 100 events/s"), goal)
@@ -130,7 +100,7 @@ async fn sustained(setup: &Setup) -> Row {
     });
     join_all(writers).await;
     let took = from.elapsed();
-    let equal = all_have(&gateways, notes.count(), Instant::now(), LOOK).await;
+    let equal = all_have(&gateways, notes.count()).await;
     let cpu: f64 = gateways.iter().map(cpu_seconds).sum::<f64>() - before;
     let counts = join_all(gateways.iter().map(stored)).await;
     let exact = counts.iter().all(|count| *count == notes.count() as u64);
@@ -161,7 +131,7 @@ async fn late(setup: &Setup) -> Row {
     hosts.iter().for_each(|hosts| count_udp(&hosts[1]));
     let from = Instant::now();
     let b = builder.start().await;
-    let took = all_have([&b], notes.count(), from, Duration::from_millis(500)).await;
+    let took = has_stored(&b, notes.count(), Duration::from_millis(500)).await - from;
     let counted = b.metric("nostr_gateway_sync_bytes_total").await;
     let share = |bytes: u64| bytes as f64 / notes.bytes as f64;
     let wire = hosts.as_ref().map_or(counted, |hosts| udp_bytes(&hosts[1]));
@@ -176,9 +146,9 @@ async fn late(setup: &Setup) -> Row {
 
 async fn partition(setup: &Setup) -> Row {
     let seconds = setup.or(60, 10);
-    let network = Network::available("partition").expect("network namespaces (root)");
+    let network = network();
     let dht = network.add("dht", 1, 1);
-    let testnet = Testnet::in_namespace(setup.dht_testnet.to_str().unwrap(), &dht).await;
+    let testnet = Testnet::in_namespace(&setup.dht_testnet, &dht).await;
     let hosts: Vec<_> = (2..=7).map(|n| Arc::new(network.add(&format!("h{n}"), n, 1))).collect();
     let mut gateways = Vec::new();
     for host in &hosts {
@@ -198,7 +168,7 @@ async fn partition(setup: &Setup) -> Row {
     let apart = join_all(gateways.iter().map(stored)).await;
     assert!(apart.iter().all(|count| *count < notes.count() as u64), "no partition: {apart:?}");
     across.iter().for_each(|(one, two)| network.heal(one, two));
-    let equal = all_have(&gateways, notes.count(), Instant::now(), LOOK).await;
+    let equal = all_have(&gateways, notes.count()).await;
     Row::new(format!("partition of {seconds} s, 3 | 3"), "all equal ≤ 5 s after")
         .figure("equal after s", equal.as_secs_f64())
         .figure("events", notes.count() as f64)
@@ -207,16 +177,11 @@ async fn partition(setup: &Setup) -> Row {
 
 async fn frozen(setup: &Setup) -> Row {
     const BEFORE: u64 = 10;
-    /// Shorter than elsewhere, because no delays are expected by then.
-    const ARRIVE: Duration = Duration::from_secs(1);
     let seconds = setup.or(60, 12);
     let rate = 200;
     let notes = Notes::sign(rate * (BEFORE + seconds) as usize);
     let gateways = setup.swarm(5).await;
-    let mut listeners = Vec::new();
-    for gateway in &gateways[1..4] {
-        listeners.push(Listener::start(&gateway.topic_url(TOPIC), &notes).await);
-    }
+    let listeners = listen(&gateways[1..4], &notes).await;
     let from = Instant::now();
     let url = gateways[0].topic_url(TOPIC);
     let writer = tokio::spawn(load::write(url, notes.clone(), 0, 1, Some(rate as f64)));
@@ -224,14 +189,13 @@ async fn frozen(setup: &Setup) -> Row {
     let freezing = Instant::now();
     gateways[4].signal("STOP");
     writer.await.unwrap();
-    load::wait_for_delivery(&listeners.iter().collect::<Vec<_>>(), ARRIVE).await;
+    load::wait_for_delivery(&listeners.iter().collect::<Vec<_>>(), setup.delivery_timeout(1)).await;
     let between = |from, until| Latencies::of(&listeners, from, until);
     let before = between(from, freezing);
     let first = between(freezing, freezing + GIVEN_UP);
     let after = between(freezing + GIVEN_UP, Instant::now());
-    let thawed = Instant::now();
     gateways[4].signal("CONT");
-    let equal = all_have(&gateways, notes.count(), thawed, LOOK).await;
+    let equal = all_have(&gateways, notes.count()).await;
     let unharmed =
         after.missing == 0 && after.percentile(0.99) <= (2.0 * before.percentile(0.99)).max(20.0);
     Row::new(
@@ -249,7 +213,7 @@ async fn frozen(setup: &Setup) -> Row {
 async fn memory(setup: &Setup) -> Row {
     let names: Vec<String> = (0..setup.or(50, 5)).map(|n| format!("topic{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let testnet = Testnet::on_loopback(setup.dht_testnet.to_str().unwrap()).await;
+    let testnet = Testnet::on_loopback(&setup.dht_testnet).await;
     let mut gateways = Vec::new();
     for name in ["A", "B"] {
         gateways.push(setup.builder(name).topics(&names).dht(&testnet).start().await);
@@ -265,7 +229,7 @@ async fn memory(setup: &Setup) -> Row {
 }
 
 /// Starts counting a host's UDP traffic, IP headers included. Requests for metrics use TCP.
-pub fn count_udp(host: &Namespace) {
+fn count_udp(host: &Namespace) {
     let chain = |hook: &str| {
         format!(
             "chain {hook} {{ type filter hook {hook} priority 0; meta l4proto udp counter name wire; }}"
@@ -279,7 +243,7 @@ pub fn count_udp(host: &Namespace) {
 }
 
 /// Bytes counted since [`count_udp`].
-pub fn udp_bytes(host: &Namespace) -> u64 {
+fn udp_bytes(host: &Namespace) -> u64 {
     let output = host.command(Path::new("nft")).args(["list", "counters"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let (_, bytes) = text.split_once(" bytes ").unwrap_or_else(|| panic!("no counter: {text}"));

@@ -1,0 +1,142 @@
+//! Measures memory, disk space and startup time of a gateway with many events (Linux).
+
+use std::{fs, ops::Range, path::Path, process::Command, time::Duration};
+
+use nostr_gateway_tests::{
+    Child, Gateway, GatewayBuilder, events, free_port, http,
+    report::{Row, Samples},
+};
+use nostr_sdk::Keys;
+use rusqlite::{Connection, OpenFlags};
+use serde_json::Value;
+use tokio::{
+    net::TcpStream,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    Measurement, named,
+    setup::{Setup, events_file, status_kib},
+};
+
+/// Events in one import.
+const BATCH: usize = 1_000_000;
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
+const GIFT_WRAP: u16 = 1_059;
+
+pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
+    vec![
+        named("publish", publish(setup)),
+        named("notes", retention(setup, 1, 20_000_000, 100_000)),
+        named("wraps", retention(setup, GIFT_WRAP, 2_000_000, 1_000)),
+        named("start", start(setup)),
+    ]
+}
+
+async fn publish(setup: &Setup) -> Vec<Row> {
+    let count = setup.events.unwrap_or(setup.or(50_000, 300));
+    let gateway = setup.sharing().start().await;
+    let before = usage(&gateway, "at the start");
+    let mut command = Command::new(&setup.gateway);
+    command.args(["bench", &gateway.url(), "--only=publish", "--json=-"]);
+    command.args([format!("--events={count}"), format!("--pid={}", gateway.pid())]);
+    command.args(["--authors", setup.or("3000", "20")]);
+    command.arg("--cache").arg(gateway.config_file().parent().unwrap());
+    let mut bench = Child::spawn("bench", command);
+    assert!(bench.exit(COMMAND_TIMEOUT).await.success(), "{:?}", bench.stderr());
+    let report: Value = serde_json::from_str(&bench.stdout().join("\n")).unwrap();
+    let private = report["publish"]["server"]["private_bytes"].as_f64().unwrap();
+    let after = usage(&gateway, &format!("{count} published"));
+    sleep(Duration::from_secs(setup.or(10, 0))).await;
+    vec![before, after.figure("private MB in bench", private / 1e6), usage(&gateway, "idle")]
+}
+
+/// Imports into a running gateway that has a `max_events` limit.
+async fn retention(setup: &Setup, kind: u16, count: usize, max_events: usize) -> Vec<Row> {
+    let count = setup.events.unwrap_or(setup.or(count, 300));
+    let max_events = setup.max_events.unwrap_or(setup.or(max_events, 100));
+    let rule = format!("[[retention]]\nkinds = [1, {GIFT_WRAP}]\nmax_events = {max_events}");
+    let builder = setup.plain("A").table(&rule);
+    let gateway = builder.clone().start().await;
+    let oldest = events::now() - count as u64 / 100;
+    let mut rows = Vec::new();
+    for first in (0..count).step_by(BATCH) {
+        let end = count.min(first + BATCH);
+        // The result does not matter, because retention refuses events that it would remove at once.
+        import(&builder, kind, first..end, oldest).await;
+        eprintln!("imported {end}");
+        rows.push(usage(&gateway, &format!("{end} of kind {kind}")));
+        if first == 0 || end == count {
+            sleep(Duration::from_secs(setup.or(40, 0))).await;
+            rows.push(usage(&gateway, &format!("{end} of kind {kind}, idle")));
+        }
+    }
+    rows
+}
+
+/// Measures the time until the relay's port answers.
+async fn start(setup: &Setup) -> Row {
+    let count = setup.events.unwrap_or(setup.or(3_000_000, 300));
+    let address = format!("127.0.0.1:{}", free_port());
+    let builder = setup.plain("A").set("relay", "listen", &format!("{address:?}"));
+    let oldest = events::now() - count as u64 / 100;
+    for first in (0..count).step_by(BATCH) {
+        let is_stored = import(&builder, 1, first..count.min(first + BATCH), oldest).await;
+        assert!(is_stored, "not all events were stored");
+    }
+    let mut times = Vec::new();
+    for _ in 0..setup.or(5, 1) {
+        let started_at = Instant::now();
+        let mut gateway = builder.spawn();
+        while TcpStream::connect(&address).await.is_err() {
+            assert!(gateway.is_running(), "the gateway did not start");
+            sleep(Duration::from_millis(2)).await;
+        }
+        http::get(&address, "/").await;
+        times.push(started_at.elapsed().as_secs_f64());
+        gateway.signal("TERM");
+        gateway.exit(COMMAND_TIMEOUT).await;
+    }
+    let times = Samples::of(times);
+    Row::new(format!("start with {count} events"), "")
+        .figure("database MB", file_megabytes(&builder.data_dir().join("gateway.db")))
+        .figure("median s", times.median())
+        .figure("max s", times.max())
+}
+
+/// Imports notes by 3,000 authors, or gift wraps by a new key each, with 100 events per second of
+/// `created_at`. Returns whether all were stored.
+async fn import(builder: &GatewayBuilder, kind: u16, numbers: Range<usize>, oldest: u64) -> bool {
+    let sign = |n: usize| {
+        let author = if kind == GIFT_WRAP { n } else { n % 3_000 };
+        let keys = Keys::parse(&format!("{:064x}", author + 1)).unwrap();
+        // 10,007 texts of eight words each, out of 5,000.
+        let word = |at: usize| format!("word{}", (n % 10_007 * 8 + at).pow(3) % 1_000_003 % 5_000);
+        let text = (0..8).map(word).collect::<Vec<_>>().join(" ");
+        let tag = format!("tag{}", n % 50);
+        events::event(&keys, kind, &text, &[&["t", tag.as_str()]], oldest + n as u64 / 100)
+    };
+    // Signed before the import, to leave the processor to the gateway.
+    let (_dir, path) = events_file(numbers.map(sign));
+    let mut child = builder.spawn_command(&["import", &path, "--no-topics"]);
+    child.exit(COMMAND_TIMEOUT).await.success()
+}
+
+fn usage(gateway: &Gateway, name: &str) -> Row {
+    let path = gateway.data_dir().join("gateway.db");
+    let database = Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY).unwrap();
+    let count = |table: &str| {
+        let query = format!("SELECT count(*) FROM {table}");
+        database.query_row(&query, [], |row| row.get::<_, i64>(0)).unwrap() as f64
+    };
+    Row::new(name, "")
+        .figure("events", count("events"))
+        .figure("authors", count("authors"))
+        .figure("database MB", file_megabytes(&path))
+        .figure("search MB", file_megabytes(&path.with_file_name("search.db")))
+        .figure("anonymous MB", status_kib(gateway, "RssAnon:") * 1_024.0 / 1e6)
+}
+
+fn file_megabytes(path: &Path) -> f64 {
+    fs::metadata(path).map_or(0.0, |file| file.len() as f64 / 1e6)
+}

@@ -27,14 +27,14 @@ impl Testnet {
         Self::start(command).await
     }
 
-    /// Starts libtorrent nodes in a namespace. If the library is missing, reports that `scenario` was skipped.
-    pub async fn libtorrent(namespace: &Namespace, scenario: &str) -> Option<Self> {
+    /// Starts libtorrent nodes in a namespace. If the library is missing, reports that `purpose` needs it.
+    pub async fn libtorrent(namespace: &Namespace, purpose: &str) -> Option<Self> {
         let has_library = |python: &&str| {
             let output = Command::new(python).args(["-c", "import libtorrent"]).output();
             output.is_ok_and(|output| output.status.success())
         };
         let Some(python) = ["/usr/bin/python3", "python3"].into_iter().find(has_library) else {
-            crate::report(&format!("{scenario} did not run: libtorrent for Python is missing"));
+            crate::report(&format!("{purpose} needs libtorrent for Python"));
             return None;
         };
         let mut command = namespace.command(Path::new(python));

@@ -31,23 +31,9 @@ pub struct SessionBus {
 }
 
 impl Keyring {
-    /// Creates an empty home directory. If programs are missing, reports that `scenario` was skipped and
-    /// returns `None`; where they are required (in CI), it panics.
-    pub fn available(scenario: &str) -> Option<Self> {
-        let missing = ["dbus-daemon", "gnome-keyring-daemon"].into_iter().find(|program| {
-            let version = Command::new(program).arg("--version").output();
-            !version.is_ok_and(|output| output.status.success())
-        });
-        let Some(missing) = missing else {
-            let home = TempDir::with_prefix("nostr-gateway-keyring-").unwrap();
-            return Some(Self { home });
-        };
-        let required = ["CI", "NOSTR_GATEWAY_REQUIRE_KEYRING"]
-            .iter()
-            .any(|name| std::env::var(name).is_ok_and(|value| value == "true" || value == "1"));
-        assert!(!required, "{scenario} cannot run: {missing} is missing");
-        crate::report(&format!("{scenario} did not run: {missing} is missing"));
-        None
+    /// Creates an empty home directory. Sessions need D-Bus and gnome-keyring.
+    pub fn create() -> Self {
+        Self { home: TempDir::with_prefix("nostr-gateway-keyring-").unwrap() }
     }
 
     /// Starts a session with an unlocked keyring, which is created on first use.

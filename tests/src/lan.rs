@@ -1,6 +1,6 @@
 //! Local networks behind a NAT router, as at home.
 
-use std::{net::Ipv4Addr, process::Command};
+use std::net::Ipv4Addr;
 
 use crate::{
     Child, REPLY_TIMEOUT,
@@ -110,19 +110,14 @@ impl Lan {
     }
 
     /// Runs a NAT-PMP server on the router that forwards this UDP port on request, until the returned process
-    /// is dropped. Returns `None` and reports that `scenario` was skipped if Python is missing.
-    pub async fn forward_on_request(&self, port: u16, scenario: &str) -> Option<Child> {
-        let python = Command::new("python3").arg("--version").output();
-        if !python.is_ok_and(|out| out.status.success()) {
-            crate::report(&format!("{scenario} did not run: the command python3 is missing"));
-            return None;
-        }
+    /// is dropped. Needs Python.
+    pub async fn forward_on_request(&self, port: u16) -> Child {
         let mut command = self.router.command("python3".as_ref());
         command.args(["-c", include_str!("nat_pmp.py")]);
         command.arg(self.outside().to_string()).arg(port.to_string());
         let child = Child::spawn("NAT-PMP", command);
         child.stdout_line(REPLY_TIMEOUT, |line| line == "ready").await;
-        Some(child)
+        child
     }
 
     /// Blocks new UDP flows from this network to an outside address.

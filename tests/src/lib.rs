@@ -41,7 +41,7 @@ pub use reference_relay::{ReferenceRelay, free_port};
 pub use scripted::ScriptedRelay;
 pub use tls_proxy::TlsProxy;
 
-/// Prints a line that is visible without `--nocapture`: measurements and skipped scenarios.
+/// Prints a line that is visible without `--nocapture`, for measurements.
 pub fn report(line: &str) {
     use std::io::Write;
     // The test harness captures only `print!` and its relatives.

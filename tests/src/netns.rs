@@ -31,26 +31,16 @@ pub struct Namespace {
 }
 
 impl Network {
-    /// Creates a network. If namespaces are unavailable, reports that `scenario` was skipped and returns
-    /// `None`; where they are required (in CI), it panics.
-    pub fn available(scenario: &str) -> Option<Self> {
-        let missing = match Command::new("ip").args(["netns", "list"]).output() {
-            Err(_) => "the command ip is missing",
-            Ok(_) if !is_root() => "network namespaces need root",
-            Ok(_) if Command::new("nft").arg("--version").output().is_err() => {
-                "the command nft is missing"
-            }
-            Ok(_) => return Some(Self::create()),
-        };
-        let required = ["CI", "NOSTR_GATEWAY_REQUIRE_NETNS"]
-            .iter()
-            .any(|name| std::env::var(name).is_ok_and(|value| value == "true" || value == "1"));
-        assert!(!required, "{scenario} cannot run: {missing}");
-        crate::report(&format!("{scenario} did not run: {missing}"));
+    /// Creates a network for a measurement. If that is impossible here, reports why and returns `None`.
+    pub fn available(measurement: &str) -> Option<Self> {
+        let Some(missing) = missing_requirement() else { return Some(Self::create()) };
+        crate::report(&format!("{measurement} cannot be measured: {missing}"));
         None
     }
 
-    fn create() -> Self {
+    /// Creates a network. Needs root, `ip` and `nft`.
+    pub fn create() -> Self {
+        assert_eq!(missing_requirement(), None, "cannot create a network");
         let count = NETWORKS.fetch_add(1, Ordering::Relaxed);
         let process = std::process::id();
         // Interface names have at most 15 characters.
@@ -229,6 +219,17 @@ pub(crate) fn ip(arguments: &[&str]) {
     let output = Command::new("ip").args(arguments).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "ip {}: {errors}", arguments.join(" "));
+}
+
+fn missing_requirement() -> Option<&'static str> {
+    match Command::new("ip").args(["netns", "list"]).output() {
+        Err(_) => Some("the command ip is missing"),
+        Ok(_) if !is_root() => Some("network namespaces need root"),
+        Ok(_) if Command::new("nft").arg("--version").output().is_err() => {
+            Some("the command nft is missing")
+        }
+        Ok(_) => None,
+    }
 }
 
 /// Whether the effective user id is 0, according to `/proc`.

@@ -3,12 +3,10 @@
 
 use std::{fs, path::PathBuf, process::Command, time::Duration};
 
-use nostr_gateway_tests::{
-    Child, Gateway, GatewayBuilder, RawClient, events, http, poll_until, report,
-};
+use nostr_gateway_tests::{Child, Gateway, GatewayBuilder, RawClient, events, http, poll_until};
 use nostr_sdk::{Event, Keys};
 
-use crate::{GATEWAY, can_trace, tables};
+use crate::{GATEWAY, tables};
 
 /// Maintenance runs every few seconds.
 const SOON: Duration = Duration::from_secs(30);
@@ -115,10 +113,8 @@ async fn mend(mut strace: Child) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn events_are_rejected_during_disk_errors_only() {
-    if !can_trace("events_are_rejected_during_disk_errors_only") {
-        return;
-    }
     let builder = crate::gateway(GATEWAY, "errors");
     let data_dir = builder.data_dir();
     let gateway = builder.start().await;
@@ -137,10 +133,8 @@ async fn events_are_rejected_during_disk_errors_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn health_recovers_without_events_after_a_disk_error() {
-    if !can_trace("health_recovers_without_events_after_a_disk_error") {
-        return;
-    }
     let gateway = crate::gateway(GATEWAY, "healthy").start().await;
     let mut witness = Witness::new(&gateway).await;
     for error in ERRORS {
@@ -159,17 +153,13 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts the file system. Without permission, reports that `test` did not run and returns `None`.
-    fn mount(test: &str, builder: &GatewayBuilder) -> Option<Self> {
+    fn mount(builder: &GatewayBuilder) -> Self {
         let path = builder.data_dir();
         fs::create_dir_all(&path).unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=32m,mode=700", "tmpfs"]).arg(&path);
-        if mount.output().is_ok_and(|output| output.status.success()) {
-            return Some(Self { path, _builder: builder.clone() });
-        }
-        report(&format!("{test} did not run: mounting a file system needs root"));
-        None
+        assert!(mount.output().is_ok_and(|output| output.status.success()), "mounting needs root");
+        Self { path, _builder: builder.clone() }
     }
 
     fn remount(&self, option: &str) {
@@ -188,11 +178,11 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_full_disk_rejects_events_until_space_is_free() {
-    let test = "a_full_disk_rejects_events_until_space_is_free";
     let builder = crate::gateway(GATEWAY, "full");
     let data_dir = builder.data_dir();
-    let Some(disk) = SmallDisk::mount(test, &builder) else { return };
+    let disk = SmallDisk::mount(&builder);
     let mut gateway = builder.start().await;
     let mut witness = Witness::new(&gateway).await;
     witness.is_accepted().await;
@@ -213,11 +203,11 @@ async fn a_full_disk_rejects_events_until_space_is_free() {
 /// The kernel refuses to remount a file system read-only while files are open for writing, so this tests a
 /// start. [`ERRORS`] covers the running gateway.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_read_only_disk_is_reported_at_start() {
-    let test = "a_read_only_disk_is_reported_at_start";
     let builder = crate::gateway(GATEWAY, "read-only");
     let data_dir = builder.data_dir();
-    let Some(disk) = SmallDisk::mount(test, &builder) else { return };
+    let disk = SmallDisk::mount(&builder);
     let mut gateway = builder.clone().start().await;
     let mut witness = Witness::new(&gateway).await;
     witness.is_accepted().await;
@@ -230,10 +220,10 @@ async fn a_read_only_disk_is_reported_at_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn health_recovers_without_events_when_disk_space_is_free() {
     let builder = crate::gateway(GATEWAY, "room");
-    let test = "health_recovers_without_events_when_disk_space_is_free";
-    let Some(disk) = SmallDisk::mount(test, &builder) else { return };
+    let disk = SmallDisk::mount(&builder);
     let gateway = builder.start().await;
     Witness::new(&gateway).await.is_refused().await;
     disk.remount("size=200m");

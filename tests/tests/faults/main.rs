@@ -19,7 +19,7 @@ mod tables;
 mod town;
 mod trace;
 
-use std::{env, process::Command, time::SystemTime};
+use std::{env, time::SystemTime};
 
 use ledger::MAX_REACTIONS;
 use nostr_gateway_tests::{GatewayBuilder, report};
@@ -51,16 +51,4 @@ fn rounds(default: usize) -> usize {
 fn setting(name: &str) -> Option<u64> {
     let text = env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
-}
-
-/// Whether strace works here. If not, reports that `test` did not run, which fails CI.
-fn can_trace(test: &str) -> bool {
-    let traced = Command::new("strace").args(["-qq", "-o", "/dev/null", "true"]).output();
-    let missing = match traced {
-        Ok(output) if output.status.success() => return true,
-        Ok(_) => "strace may not trace",
-        Err(_) => "the command strace is missing",
-    };
-    report(&format!("{test} did not run: {missing}"));
-    false
 }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    GATEWAY, can_trace,
+    GATEWAY,
     clients::Author,
     gateway,
     image::{Disk, Flushes},
@@ -206,11 +206,9 @@ fn portions(rounds: usize) -> impl Iterator<Item = usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn accepted_events_survive_a_power_failure() {
     let test = "accepted_events_survive_a_power_failure";
-    if !can_trace(test) {
-        return;
-    }
     let (mut random, rounds, started) = (crate::random(test), rounds(ROUNDS), Instant::now());
     for count in portions(rounds) {
         let recording = record(&mut random, "").await;
@@ -231,11 +229,9 @@ async fn accepted_events_survive_a_power_failure() {
 
 /// After a failed flush, the gateway can still read data that the disk lacks.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
 async fn accepted_events_survive_failed_flushes() {
     let test = "accepted_events_survive_failed_flushes";
-    if !can_trace(test) {
-        return;
-    }
     let (mut random, rounds, started) = (crate::random(test), rounds(ROUNDS), Instant::now());
     for count in portions(rounds) {
         let every = random.within(15..60);

@@ -8,7 +8,7 @@ use nostr_sdk::Keys;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Error;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 const FORWARDED: &str = "X-Forwarded-For";
 
@@ -38,7 +38,6 @@ pub async fn document(gateway: &Gateway) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_public_listener_requires_an_access_policy() {
-    let _place = any().await;
     let open = builder().set("relay", "listen", r#""0.0.0.0:0""#);
     let mut child = open.spawn();
     let status = child.exit(Duration::from_secs(30)).await;
@@ -60,7 +59,6 @@ async fn a_public_listener_requires_an_access_policy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writing_can_be_limited_to_listed_keys() {
-    let _place = any().await;
     let (listed, other) = (Keys::generate(), Keys::generate());
     let gateway = with_access("open", "list", &[&listed]).start().await;
     let url = gateway.url();
@@ -90,7 +88,6 @@ async fn writing_can_be_limited_to_listed_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reading_can_require_authentication_or_listed_keys() {
-    let _place = any().await;
     let (listed, other) = (Keys::generate(), Keys::generate());
     for (read, others_may) in [("authenticated", true), ("list", false)] {
         let gateway = with_access(read, "authenticated", &[&listed]).start().await;
@@ -125,7 +122,6 @@ async fn reading_can_require_authentication_or_listed_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_addresses_count_only_from_trusted_proxies() {
-    let _place = any().await;
     let limit = |builder: GatewayBuilder| builder.set("rates", "connections_per_ip", "1");
     let gateway = limit(behind_a_proxy()).start().await;
     let url = gateway.url();
@@ -175,7 +171,6 @@ fn private_topic(reader: &Keys) -> String {
 /// Behind a local proxy all connections seem to be local. A forwarding header shows that they are not.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_connections_cannot_read_private_topics() {
-    let _place = any().await;
     let private = private_topic(&Keys::generate());
     for builder in [builder(), behind_a_proxy()] {
         let gateway = builder.table(&private).start().await;
@@ -201,7 +196,6 @@ async fn forwarded_connections_cannot_read_private_topics() {
 /// Connections from a trusted proxy without the header are not treated as local.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_without_forwarded_header_grants_no_trust() {
-    let _place = any().await;
     let private = private_topic(&Keys::generate());
     let gateway = behind_a_proxy().table(&private).start().await;
     let url = gateway.topic_url("family");
@@ -219,7 +213,6 @@ async fn a_proxy_without_forwarded_header_grants_no_trust() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proof_of_work_is_required_only_of_clients() {
-    let _place = any().await;
     let plain = GatewayBuilder::new(GATEWAY, "plain").topics(&[]).start().await;
     let keys = Keys::generate();
     let lazy = loop {
@@ -276,7 +269,6 @@ async fn proof_of_work_is_required_only_of_clients() {
 /// NIP-11, "Server Limitations": tests each limit at its boundary.
 #[tokio::test(flavor = "multi_thread")]
 async fn documented_limits_are_enforced_exactly() {
-    let _place = any().await;
     let gateway = builder()
         .set("relay", "max_message_bytes", "20000")
         .set("relay", "max_subscriptions", "5")

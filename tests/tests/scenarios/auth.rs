@@ -4,7 +4,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events};
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 async fn gateway() -> Gateway {
     GatewayBuilder::new(GATEWAY, "auth").topics(&["town"]).start().await
@@ -16,7 +16,6 @@ fn letter(from: &Keys, to: &Keys, content: &str) -> Event {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_challenge_precedes_the_refusal() {
-    let _place = any().await;
     let gateway = gateway().await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -55,7 +54,6 @@ async fn the_challenge_precedes_the_refusal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_authentication_names_the_reason() {
-    let _place = any().await;
     let gateway = gateway().await;
     let (url, keys, now) = (gateway.url(), Keys::generate(), events::now());
     let mut client = RawClient::connect(&url).await;
@@ -127,7 +125,6 @@ async fn failed_authentication_names_the_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_accepts_several_keys_up_to_a_limit() {
-    let _place = any().await;
     let gateway = gateway().await;
     let url = gateway.url();
     let (alice, bob, carol) = (Keys::generate(), Keys::generate(), Keys::generate());
@@ -169,7 +166,6 @@ async fn a_connection_accepts_several_keys_up_to_a_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn protected_events_require_authentication_as_the_author() {
-    let _place = any().await;
     let gateway = gateway().await;
     let url = gateway.url();
     let (alice, bob) = (Keys::generate(), Keys::generate());
@@ -203,7 +199,6 @@ async fn protected_events_require_authentication_as_the_author() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_relay_tag_must_match_the_address_in_use() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "everywhere")
         .set("relay", "listen", r#""0.0.0.0:0""#)
         .set("access", "read", r#""authenticated""#)
@@ -225,7 +220,6 @@ async fn the_relay_tag_must_match_the_address_in_use() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forged_copy_does_not_reveal_a_stored_message() {
-    let _place = any().await;
     let gateway = gateway().await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let dm = letter(&alice, &bob, "hello");

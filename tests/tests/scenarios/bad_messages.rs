@@ -10,7 +10,7 @@ use tokio_tungstenite::tungstenite::{
     protocol::{CloseFrame, frame::coding::CloseCode},
 };
 
-use crate::{DHT_TESTNET, GATEWAY, among_few, any};
+use crate::{DHT_TESTNET, GATEWAY};
 
 async fn gateway() -> Gateway {
     GatewayBuilder::new(GATEWAY, "bad input")
@@ -32,7 +32,6 @@ async fn still_works(client: &mut RawClient) {
 /// subscriptions have their own answers.
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_messages_get_a_notice() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let long_verb = format!(r#"["{}"]"#, "V".repeat(10_000));
@@ -83,7 +82,6 @@ async fn malformed_messages_get_a_notice() {
 /// fulfill it".
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_requests_are_closed() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let too_many = vec![json!({}); 51];
@@ -136,7 +134,6 @@ async fn invalid_requests_are_closed() {
 /// NIP-01, "Events and signatures"; for the answers "From relay to client".
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_events_are_rejected() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let good = events::event(&Keys::generate(), 1, "good", &[&["t", "x"]], events::now());
@@ -222,7 +219,6 @@ async fn invalid_events_are_rejected() {
 /// NIP-11, "Server Limitations": `max_message_length`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oversized_message_closes_only_its_connection() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut other = RawClient::connect(&gateway.url()).await;
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -237,7 +233,6 @@ async fn an_oversized_message_closes_only_its_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn confidential_events_never_enter_a_public_topic() {
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let start = |name| GatewayBuilder::new(GATEWAY, name).dht(&testnet).topics(&["town"]).start();
     let (a, b) = tokio::join!(start("A"), start("B"));
@@ -284,7 +279,6 @@ async fn confidential_events_never_enter_a_public_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_gets_the_close_code_while_it_is_sending() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     // Far more than the socket buffers can hold.
@@ -294,7 +288,6 @@ async fn a_client_gets_the_close_code_while_it_is_sending() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_close_is_answered_with_a_close() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     still_works(&mut client).await;
@@ -308,7 +301,6 @@ async fn a_close_is_answered_with_a_close() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_number_of_filter_values_is_limited() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "filters")
         .set("relay", "max_filter_values", "20000")
         .topics(&["town"])
@@ -327,7 +319,6 @@ async fn the_number_of_filter_values_is_limited() {
 /// NIP-70: "If a repost of a protected event embeds the event anyway, relays SHOULD summarily reject it."
 #[tokio::test(flavor = "multi_thread")]
 async fn reposts_of_protected_events_are_refused() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();

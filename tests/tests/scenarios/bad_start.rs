@@ -6,7 +6,7 @@ use std::{fs, net::TcpListener, path::Path, time::Duration};
 use nostr_gateway_tests::{GatewayBuilder, REPLY_TIMEOUT, RawClient, events, free_port};
 use nostr_sdk::Keys;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 fn builder() -> GatewayBuilder {
     GatewayBuilder::new(GATEWAY, "bad start").topics(&["town"])
@@ -26,7 +26,6 @@ pub(crate) async fn refuses_to_start(builder: &GatewayBuilder, code: i32, words:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_taken_relay_port_prevents_a_start() {
-    let _place = any().await;
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let relay = builder().set("relay", "listen", &format!("{address:?}"));
@@ -46,7 +45,6 @@ async fn only_a_taken_relay_port_prevents_a_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unusable_data_directory_prevents_a_start() {
-    let _place = any().await;
     let builder = builder();
     let data = builder.data_dir();
     fs::write(&data, "this is a file").unwrap();
@@ -61,7 +59,6 @@ async fn an_unusable_data_directory_prevents_a_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn configuration_errors_name_the_line() {
-    let _place = any().await;
     let file = |builder: &GatewayBuilder| builder.config_file().to_str().unwrap().to_owned();
     // Sections are in alphabetical order, so `[admin]` with its single key comes first.
     let unknown = builder().set("admin", "lisen", "1");
@@ -113,7 +110,6 @@ async fn runs_with_plugin(manifest: &str, wasm: Option<&[u8]>, file: &str, accep
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_plugin_rejects_events_in_its_scope() {
-    let _place = any().await;
     runs_with_plugin(MANIFEST, Some(b"this is no component"), "broken.wasm", false).await;
     // A valid module, but no component.
     runs_with_plugin(MANIFEST, Some(b"\0asm\x01\0\0\0"), "broken.wasm", false).await;
@@ -125,7 +121,6 @@ async fn a_broken_plugin_rejects_events_in_its_scope() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unreachable_relay_does_not_flood_the_log() {
-    let _place = any().await;
     let url = format!("ws://127.0.0.1:{}", free_port());
     let gateway = builder().upstream("elsewhere", &url, "town").start().await;
     let is_clear =

@@ -7,7 +7,7 @@ use nostr_sdk::{Keys, ToBech32};
 use serde_json::{Value, json};
 
 use crate::{
-    GATEWAY, any,
+    GATEWAY,
     control::{post, raw},
     management::{call, managed},
     plugin_review::with_plugin,
@@ -40,7 +40,6 @@ async fn send(gateway: &Gateway, command: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_apply_at_once_and_are_shared_with_nip_86() {
-    let _place = any().await;
     let (admin, spammer, owner) = (Keys::generate(), Keys::generate(), Keys::generate());
     let mut gateway = managed("A", &admin).start().await;
     let (key, npub) = (spammer.public_key().to_hex(), spammer.public_key().to_bech32().unwrap());
@@ -103,7 +102,6 @@ async fn bans_apply_at_once_and_are_shared_with_nip_86() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn allow_and_unallow_change_the_access_list() {
-    let _place = any().await;
     let (listed, friend) = (Keys::generate().public_key().to_hex(), Keys::generate());
     let gateway = GatewayBuilder::new(GATEWAY, "A")
         .set("access", "read", r#""list""#)
@@ -125,7 +123,6 @@ async fn allow_and_unallow_change_the_access_list() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_are_audited_without_their_secrets() {
-    let _place = any().await;
     let mut gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     for text in ["a", "b"] {
@@ -167,7 +164,6 @@ async fn commands_are_audited_without_their_secrets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plugins_are_switched_in_the_running_gateway_and_grants_are_audited() {
-    let _place = any().await;
     let gateway = with_plugin("").start().await;
     let mut client = RawClient::connect(&gateway.topic_url("town")).await;
     let held = || events::note(&Keys::generate(), "hold it");

@@ -9,10 +9,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{
-    among_few,
-    bridge::{FLOW, assert_has_exactly, beside, builder, meet, settled, stream},
-};
+use crate::bridge::{FLOW, assert_has_exactly, beside, builder, meet, settled, stream};
 
 const QUIET: Duration = Duration::from_secs(4);
 
@@ -43,7 +40,6 @@ async fn gossiped(gateways: [&Gateway; 2]) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_bridges_of_one_relay_cause_no_loops_or_duplicates() {
     const EACH: usize = 150;
-    let _place = among_few().await;
     let relay = ScriptedRelay::start(Script::with_negentropy()).await;
     let both = stream("s", &relay.url(), "both", "");
     let a = builder("A").table(&both).start().await;
@@ -100,7 +96,6 @@ async fn two_bridges_of_one_relay_cause_no_loops_or_duplicates() {
 /// The relays of a stream share the known events: events from one relay go to the other, but not back.
 #[tokio::test(flavor = "multi_thread")]
 async fn relays_of_one_stream_converge() {
-    let _place = among_few().await;
     let past = |word: &str| -> Vec<Event> {
         let keys = Keys::generate();
         let at = events::now() - 5_000;
@@ -149,7 +144,6 @@ async fn relays_of_one_stream_converge() {
 /// A changed configuration file applies without a restart, and unchanged streams keep their connections.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_config_reload_affects_only_changed_streams() {
-    let _place = among_few().await;
     let (one, two) = (
         ScriptedRelay::start(Script::default()).await,
         ScriptedRelay::start(Script::default()).await,
@@ -186,7 +180,6 @@ async fn a_config_reload_affects_only_changed_streams() {
 /// A stream paused by command stays paused after a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_stream_transfers_nothing_until_resumed() {
-    let _place = among_few().await;
     let relay = ScriptedRelay::start(Script::default()).await;
     let gateway = builder("A").table(&stream("s", &relay.url(), "both", "")).start().await;
     let mut all = publish(&relay.url(), 2, "before").await;
@@ -222,7 +215,6 @@ async fn a_paused_stream_transfers_nothing_until_resumed() {
 /// them. `BRIDGE_RESTARTS` and `BRIDGE_EVENTS` set the numbers.
 #[tokio::test(flavor = "multi_thread")]
 async fn both_sides_converge_after_repeated_relay_restarts() {
-    let _place = among_few().await;
     let number = |name: &str, default: usize| {
         std::env::var(name).map_or(default, |value| value.parse().expect("a number"))
     };

@@ -11,7 +11,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::{
-    GATEWAY, among_few, any,
+    GATEWAY,
     bridge::{FLOW, assert_has_exactly, builder, shown, stream},
     plugins::fixture,
 };
@@ -28,7 +28,6 @@ fn pages(counts: &Counts) -> usize {
 /// while the gateway was stopped, and those that reached the relay late.
 #[tokio::test(flavor = "multi_thread")]
 async fn paging_fetches_everything_and_resumes() {
-    let _place = among_few().await;
     let now = events::now();
     // One hour old, so that later events are outside the overlap.
     let mut all = realistic_events(3_000, now - 3_600);
@@ -86,7 +85,6 @@ async fn paging_fetches_everything_and_resumes() {
 /// Kills the gateway during the backfill. It must resume without fetching everything again.
 #[tokio::test(flavor = "multi_thread")]
 async fn backfill_resumes_after_sigkill() {
-    let _place = among_few().await;
     let all = realistic_events(2_500, events::now() - 3_600);
     // 50 pages take about fifteen seconds.
     let script = Script { max_limit: 50, delay: Duration::from_millis(300), ..Script::default() };
@@ -111,7 +109,6 @@ async fn backfill_resumes_after_sigkill() {
 /// events must still arrive, and the stream is shown as incomplete until a sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crowded_second_does_not_hide_earlier_events() {
-    let _place = any().await;
     let now = events::now();
     let keys = Keys::generate();
     let note = |n: u64, at: u64| events::event(&keys, 1, &format!("{n}"), &[], at);
@@ -146,7 +143,6 @@ async fn a_crowded_second_does_not_hide_earlier_events() {
 /// The event is requested again, and older events do not wait for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_without_plugin_decision_does_not_delay_others() {
-    let _place = any().await;
     let (keys, now) = (Keys::generate(), events::now());
     let note = |n: u64, text: &str| events::event(&keys, 1, text, &[], now - 3_600 - 60 * n);
     let older: Vec<Event> = (1..300).map(|n| note(n, &format!("older {n}"))).collect();
@@ -165,7 +161,6 @@ async fn an_event_without_plugin_decision_does_not_delay_others() {
 /// The gateway respects the limits in a relay's NIP-11 document.
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_of_the_relay_document_are_respected() {
-    let _place = any().await;
     let all = realistic_events(600, events::now() - 3_600);
     let limitation = json!({
         "max_limit": 30, "max_subscriptions": 2, "max_filters": 1, "max_message_length": 4_096,
@@ -231,7 +226,6 @@ fn worked(keys: &Keys, text: &str, wanted: impl Fn(u32) -> bool) -> Event {
 /// later are always fetched.
 #[tokio::test(flavor = "multi_thread")]
 async fn history_limits_the_first_backfill() {
-    let _place = among_few().await;
     let now = events::now();
     let keys = Keys::generate();
     let notes = |word: &str, count: u64, at: u64| -> Vec<Event> {
@@ -296,7 +290,6 @@ async fn history_limits_the_first_backfill() {
 /// Events rejected by the gateway's own limits do not end the connection, and are fetched only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn locally_rejected_events_are_fetched_only_once() {
-    let _place = among_few().await;
     let now = events::now();
     let day = 86_400;
     let keys = Keys::generate();
@@ -364,7 +357,6 @@ fn is_caught_up(stream: &Value) -> bool {
 /// Reconciliation finds missing events in a long history without fetching all of it again.
 #[tokio::test(flavor = "multi_thread")]
 async fn negentropy_finds_missing_events_in_a_long_history() {
-    let _place = among_few().await;
     let now = events::now();
     let mut all = realistic_events(4_000, now - 3_600);
     let scripted = ScriptedRelay::holding(Script::with_negentropy(), &all).await;
@@ -407,7 +399,6 @@ async fn negentropy_finds_missing_events_in_a_long_history() {
 /// A gateway is a relay with NIP-77, too, but limits the number of events in a reconciliation.
 #[tokio::test(flavor = "multi_thread")]
 async fn backfill_works_with_a_low_negentropy_limit() {
-    let _place = among_few().await;
     let all = realistic_events(2_000, events::now() - 3_600);
     let source = GatewayBuilder::new(GATEWAY, "source")
         .set("relay", "max_negentropy_events", "300")

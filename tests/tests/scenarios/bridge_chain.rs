@@ -13,7 +13,7 @@ use nostr_sdk::{Event, Keys, PublicKey};
 use serde_json::json;
 
 use crate::{
-    GATEWAY, among_few,
+    GATEWAY,
     bridge::{FLOW, assert_filter_has_exactly, beside, builder, difference, meet, stream},
 };
 
@@ -65,7 +65,6 @@ async fn holds(what: &str, url: &str, wanted: &[Event]) {
 /// have the same events.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_chain_of_relays_and_gateways_converges() {
-    let _place = among_few().await;
     let now = events::now();
     let [alice, bob, carol] = [(); 3].map(|()| Keys::generate());
     let past = realistic_events(300, now - 3_600);
@@ -170,7 +169,6 @@ fn free_address() -> SocketAddr {
 /// Events that must not leave the gateway or enter a public topic, together with permitted ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn confidential_events_do_not_cross_a_bridge() {
-    let _place = among_few().await;
     let now = events::now();
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let p = hex(bob.public_key());

@@ -9,7 +9,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, among_few, bridge::FLOW};
+use crate::{GATEWAY, bridge::FLOW};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const START: Duration = Duration::from_secs(60);
@@ -133,7 +133,6 @@ fn is_run(block: &Block) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_readme_bridge_example_works() {
-    let _place = among_few().await;
     let past = realistic_events(50, events::now() - 3_600);
     let relay = ReferenceRelay::start(&past).await;
     let readme = fs::read_to_string(Path::new(ROOT).join("README.md")).unwrap();
@@ -152,7 +151,6 @@ async fn the_readme_bridge_example_works() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_bridging_guide_works_as_written() {
-    let _place = among_few().await;
     let mut all = realistic_events(50, events::now() - 3_600);
     let relay = ReferenceRelay::start(&all).await;
     let guide = fs::read_to_string(Path::new(ROOT).join("docs/bridging.md")).unwrap();

@@ -9,10 +9,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{
-    among_few,
-    bridge::{FLOW, assert_has_exactly, builder, stream},
-};
+use crate::bridge::{FLOW, assert_has_exactly, builder, stream};
 
 fn notes(keys: &Keys, count: u64, until: u64) -> Vec<Event> {
     (0..count).map(|n| events::event(keys, 1, &format!("{n}"), &[], until - n)).collect()
@@ -26,7 +23,6 @@ fn live(relay: &ScriptedRelay) -> usize {
 /// Events that the relay receives between two subscriptions must not be missed.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_between_two_subscriptions_are_backfilled() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let mut all = notes(&keys, 10, events::now() - 3_600);
     let relay = ScriptedRelay::holding(Script::default(), &all).await;
@@ -57,7 +53,6 @@ async fn events_between_two_subscriptions_are_backfilled() {
 /// none is missed meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_allowed_subscription_is_shared() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let mut all = notes(&keys, 10, events::now() - 3_600);
     let script = Script::default().limits(json!({"max_subscriptions": 1, "max_filters": 1}));
@@ -94,7 +89,6 @@ async fn a_single_allowed_subscription_is_shared() {
 /// The relay sends no EOSE, and the stream wants no stored events.
 #[tokio::test(flavor = "multi_thread")]
 async fn live_events_arrive_from_a_relay_without_eose() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let past = notes(&keys, 10, events::now() - 3_600);
     let relay = ScriptedRelay::holding(Script::on_req(OnReq::LiveNoEose), &past).await;

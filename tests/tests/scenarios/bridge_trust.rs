@@ -8,7 +8,6 @@ use nostr_sdk::Keys;
 use serde_json::json;
 
 use crate::{
-    among_few,
     bridge::{FLOW, assert_has_exactly, builder, shown, stream},
     tools_export::{file, lines},
 };
@@ -16,7 +15,6 @@ use crate::{
 /// Uses a relay over TLS for its document, the backfill, live events and publishing.
 #[tokio::test(flavor = "multi_thread")]
 async fn relays_can_use_a_private_certificate_authority() {
-    let _place = among_few().await;
     let mut all = realistic_events(40, events::now() - 3_600);
     let limits = json!({"max_limit": 25});
     let relay = ScriptedRelay::holding(Script::default().limits(limits), &all).await;
@@ -62,7 +60,6 @@ async fn relays_can_use_a_private_certificate_authority() {
 /// if the stream allows it; otherwise the refusal is shown.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_gateway_authenticates_only_if_the_stream_allows_it() {
-    let _place = among_few().await;
     let asking = Script { auth: Auth { to_read: true, to_write: false }, ..Script::default() };
     // With a single subscription the backfill comes first, by reconciliation if enough events are stored.
     let document = json!({

@@ -10,10 +10,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{
-    among_few, any,
-    bridge::{FLOW, builder, settled, shown, stream},
-};
+use crate::bridge::{FLOW, builder, settled, shown, stream};
 
 /// Publishing is finished when nothing was sent for this long.
 const QUIET: Duration = Duration::from_secs(4);
@@ -39,7 +36,6 @@ fn up(shown: &(Value, Value)) -> &Value {
 /// Events published while the relay is down are sent later, even after restarts, and only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_published_while_the_relay_is_down_arrive_later() {
-    let _place = among_few().await;
     let mut relay = ScriptedRelay::start(Script::default()).await;
     relay.stop();
     let table = stream("s", &relay.url(), "up", "");
@@ -91,7 +87,6 @@ async fn events_published_while_the_relay_is_down_arrive_later() {
 /// `rates` limits both directions without losing events.
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_rates_limit_both_directions() {
-    let _place = among_few().await;
     const EVENTS: usize = 60;
     let theirs = Keys::generate();
     let then = events::now() - 1_000;
@@ -134,7 +129,6 @@ async fn paced(wanted: usize, mut number: impl AsyncFnMut() -> usize) -> Duratio
 /// Events that are deleted or expire while the relay is unreachable are not sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_and_expired_events_are_not_sent() {
-    let _place = among_few().await;
     let mut relay = ScriptedRelay::start(Script::default()).await;
     relay.stop();
     let gateway = builder("A").table(&stream("s", &relay.url(), "up", "")).start().await;
@@ -174,7 +168,6 @@ async fn deleted_and_expired_events_are_not_sent() {
 /// Tests `OK false` with each prefix, repeated OKs and missing OKs.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_kind_of_rejection_is_handled() {
-    let _place = among_few().await;
     const EVENTS: u64 = 12;
     /// Longer than the delay before the third attempt.
     const QUIET: Duration = Duration::from_secs(12);
@@ -274,7 +267,6 @@ async fn each_kind_of_rejection_is_handled() {
 /// A relay that rejects everything gets no events for a while, and its reason is shown.
 #[tokio::test(flavor = "multi_thread")]
 async fn publishing_pauses_when_a_relay_rejects_everything() {
-    let _place = any().await;
     let refuse = OnEvent::Refuse("blocked: nobody writes here".to_owned());
     let relay = ScriptedRelay::start(Script::on_event(refuse)).await;
     let gateway = builder("A").table(&stream("s", &relay.url(), "up", "")).start().await;

@@ -11,13 +11,12 @@ use nostr_sdk::Keys;
 use serde_json::{Value, json};
 use tokio_tungstenite::{connect_async, tungstenite::Message};
 
-use crate::{GATEWAY, any, bridge::stream};
+use crate::{GATEWAY, bridge::stream};
 
 const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn every_refusal_names_its_subscription_or_event() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let (long, id, huge) = ("x".repeat(65), "ab".repeat(32), "x".repeat(3 << 20));
     for (text, verb, name) in [
@@ -45,7 +44,6 @@ async fn every_refusal_names_its_subscription_or_event() {
 
 #[tokio::test]
 async fn a_silent_client_is_pinged_before_proxies_drop_it() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let (mut socket, _) = connect_async(gateway.url()).await.unwrap();
     let first = tokio::time::timeout(Duration::from_secs(55), socket.next()).await;
@@ -61,7 +59,6 @@ async fn hint(client: &mut RawClient, filter: Value) -> Value {
 
 #[tokio::test]
 async fn a_second_account_is_asked_to_authenticate() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (first, second) = (Keys::generate(), Keys::generate());
@@ -102,7 +99,6 @@ async fn a_second_account_is_asked_to_authenticate() {
 
 #[tokio::test]
 async fn filters_of_real_clients_are_answered() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let mut client =
         RawClient::connect_from_page(&gateway.url(), "https://client.example.org").await;
@@ -148,7 +144,6 @@ async fn filters_of_real_clients_are_answered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expiring_events_go_only_to_relays_that_delete_them() {
-    let _place = any().await;
     let keeping = ScriptedRelay::start(Script::default()).await;
     let deleting = GatewayBuilder::new(GATEWAY, "B").start().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A")

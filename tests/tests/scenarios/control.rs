@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_tungstenite::tungstenite::Error;
 
-use crate::{GATEWAY, among_few, any};
+use crate::GATEWAY;
 
 const MEETING: Duration = Duration::from_secs(60);
 
@@ -80,7 +80,6 @@ pub fn post(body: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_report_that_no_gateway_is_running() {
-    let _place = any().await;
     let builder = builder("nobody");
     let data_dir = builder.data_dir().to_str().unwrap().to_owned();
     let (invite, mistyped, admin_key) = (invite(), mistyped(), admin_key());
@@ -126,7 +125,6 @@ async fn commands_report_that_no_gateway_is_running() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joined_topics_persist_until_left() {
-    let _place = among_few().await;
     let a = builder("A").start().await;
     let peers = format!("[{:?}]", a.as_peer().await);
     let b = builder("B").set("discovery", "peers", &peers).start().await;
@@ -248,7 +246,6 @@ async fn looks_at_a_topic(a: &Gateway, b: &Gateway) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_topic_commands_change_nothing() {
-    let _place = any().await;
     let gateway = builder("refusing").table("[[private_topic]]\nname = \"home\"").start().await;
     let refuses = async |command: &[&str], words: &[&str]| {
         gateway.command(command).await.assert_fails(1, words);
@@ -288,7 +285,6 @@ async fn invalid_topic_commands_change_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_control_socket_is_private_and_takes_only_commands() {
-    let _place = any().await;
     let builder = builder("socket");
     // A killed gateway leaves its socket.
     fs::create_dir_all(builder.data_dir()).unwrap();
@@ -354,7 +350,6 @@ async fn the_control_socket_is_private_and_takes_only_commands() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn visited_topics_are_joined_and_left_again() {
-    let _place = any().await;
     let gateway = builder("visits")
         .set("topics", "join_on_visit", "1")
         .set("topics", "visit_idle_s", "1")
@@ -409,7 +404,6 @@ async fn visited_topics_are_joined_and_left_again() {
 /// Idle connections and incomplete requests do not block others.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_do_not_block_the_admin_listener() {
-    let _place = any().await;
     let gateway = builder("busy").start().await;
     let mut idle = Vec::new();
     for n in 0..150 {

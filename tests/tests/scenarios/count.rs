@@ -4,7 +4,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 async fn gateway() -> Gateway {
     GatewayBuilder::new(GATEWAY, "count").topics(&["town"]).start().await
@@ -27,7 +27,6 @@ async fn publish_some(client: &mut RawClient, keys: &Keys) -> Vec<Event> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn counts_are_exact_and_each_event_counts_once() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
@@ -60,7 +59,6 @@ async fn counts_are_exact_and_each_event_counts_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_count_does_not_affect_subscriptions() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     assert!(client.req("same", &[json!({"kinds": [1]})]).await.is_empty());
@@ -95,7 +93,6 @@ async fn a_refused_count_does_not_affect_subscriptions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn eose_tells_whether_the_answer_is_complete() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();

@@ -10,7 +10,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{DHT_TESTNET, GATEWAY, among_few, any};
+use crate::{DHT_TESTNET, GATEWAY};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -52,7 +52,6 @@ async fn goes(client: &mut RawClient, event: &Event) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn authors_can_delete_only_their_own_events() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (alice, eve) = (Keys::generate(), Keys::generate());
@@ -90,7 +89,6 @@ async fn authors_can_delete_only_their_own_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_is_deleted_up_to_the_time_of_the_request() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (alice, eve) = (Keys::generate(), Keys::generate());
@@ -125,7 +123,6 @@ async fn an_address_is_deleted_up_to_the_time_of_the_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletions_spread_and_block_gossiped_copies() {
-    let _place = among_few().await;
     let (_testnet, a, b) = two().await;
     let mut at_a = RawClient::connect(&a.topic_url("town")).await;
     let mut at_b = RawClient::connect(&b.topic_url("town")).await;
@@ -149,7 +146,6 @@ async fn deletions_spread_and_block_gossiped_copies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_events_do_not_return_from_an_upstream_relay() {
-    let _place = any().await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let (note, unseen) = (events::note(&alice, "regretted"), events::note(&alice, "not seen yet"));
     let mut relay = ReferenceRelay::start(std::slice::from_ref(&note)).await;
@@ -184,7 +180,6 @@ async fn deleted_events_do_not_return_from_an_upstream_relay() {
 /// NIP-62: a request to a single relay applies only there; one to all relays applies wherever it comes from.
 #[tokio::test(flavor = "multi_thread")]
 async fn upstream_requests_to_vanish_must_name_all_relays() {
-    let _place = any().await;
     const URL: &str = "wss://relay.example.org";
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let now = events::now();
@@ -229,7 +224,6 @@ async fn upstream_requests_to_vanish_must_name_all_relays() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_to_vanish_removes_earlier_events() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
@@ -278,7 +272,6 @@ async fn a_request_to_vanish_removes_earlier_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_requests_to_all_relays_are_gossiped() {
-    let _place = among_few().await;
     let (_testnet, a, b) = two().await;
     let mut at_a = RawClient::connect(&a.topic_url("town")).await;
     let mut at_b = RawClient::connect(&b.topic_url("town")).await;
@@ -360,7 +353,6 @@ async fn finds_requests(client: &mut RawClient, all: &[&Event], expected: &[&Eve
 /// A deletion request reveals the id of its event, and clients publish it on `/` for any topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deletion_request_is_visible_only_to_readers_of_its_event() {
-    let _place = among_few().await;
     let relay = ScriptedRelay::start(Script::default()).await;
     let up = format!("[[upstream]]\nname = \"up\"\nurls = [{:?}]\ndirection = \"up\"", relay.url());
     let a = at_home("A").table(&up).start().await;

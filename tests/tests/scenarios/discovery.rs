@@ -10,7 +10,7 @@ use nostr_gateway_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::{DHT_TESTNET, GATEWAY, among_few};
+use crate::{DHT_TESTNET, GATEWAY};
 
 const MEETING: Duration = Duration::from_secs(60);
 
@@ -46,10 +46,9 @@ fn first_neighbor(topic: &Value) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn each_discovery_method_works_alone() {
-    let scenario = "each_discovery_method_works_alone";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let (here, there) = (Arc::new(network.add("a", 2, 1)), Arc::new(network.add("b", 3, 1)));
@@ -170,10 +169,9 @@ async fn ended(gateway: &Gateway, step: &str) -> Value {
 
 /// A configured peer is stopped, and one found by mDNS does not answer: both methods report the failure.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn unsuccessful_methods_report_failure() {
-    let scenario = "unsuccessful_methods_report_failure";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let (here, there) = (Arc::new(network.add("a", 2, 1)), Arc::new(network.add("b", 3, 1)));
     let mut gone = at_a_fixed_port(gateway("gone", &here), &here).start().await;
     let peers = format!("[{:?}]", gone.as_peer().await);
@@ -229,10 +227,9 @@ async fn dead_dht_is_told(gateway: &Gateway) {
 
 /// Both restart, and only saved peers are left.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn gateways_reconnect_to_saved_peers() {
-    let scenario = "gateways_reconnect_to_saved_peers";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let (here, there) = (Arc::new(network.add("a", 2, 1)), Arc::new(network.add("b", 3, 1)));
     let mut a = at_a_fixed_port(gateway("a", &here), &here).start().await;
     let peers = format!("[{:?}]", a.as_peer().await);
@@ -253,8 +250,7 @@ async fn gateways_reconnect_to_saved_peers() {
 
 /// Without a DHT, on a separate network.
 pub async fn mdns_neighbors_connect_within_a_second() {
-    let scenario = "mdns_neighbors_connect_within_a_second";
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let (here, there) = (Arc::new(network.add("a", 2, 1)), Arc::new(network.add("b", 3, 1)));
     let _a = gateway("a", &here).set("discovery", "mdns", "true").start().await;
     best_of_three(async || {
@@ -273,10 +269,9 @@ pub async fn mdns_neighbors_connect_within_a_second() {
 
 /// 5 % of the packets are lost at each host. `NOSTR_GATEWAY_JOINS=100` makes the series longer.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn joins_succeed_with_packet_loss() {
-    let scenario = "joins_succeed_with_packet_loss";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let joins = number("NOSTR_GATEWAY_JOINS", 20);
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
@@ -323,8 +318,7 @@ async fn joins_within(gateway: &Gateway, deadline: Duration) -> Option<u64> {
 
 /// `NOSTR_GATEWAY_PARTITION_S=60` makes the partition longer.
 pub async fn partition_heals_within_seconds() {
-    let scenario = "partition_heals_within_seconds";
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let partition = Duration::from_secs(number("NOSTR_GATEWAY_PARTITION_S", 15));
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    DHT_TESTNET, GATEWAY, among_few,
+    DHT_TESTNET, GATEWAY,
     nat::{start_certified_iroh_relay, start_iroh_relay},
 };
 
@@ -48,7 +48,6 @@ async fn clock(date: &'static str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_reports_working_parts() {
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let builder = GatewayBuilder::new(GATEWAY, "well").dht(&testnet);
     let before = builder.command(&["doctor", "--json"]).await;
@@ -84,7 +83,6 @@ async fn doctor_reports_working_parts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_reports_failures_with_advice() {
-    let _place = among_few().await;
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let (taken_address, silent_address) =
@@ -122,7 +120,6 @@ async fn doctor_reports_failures_with_advice() {
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_contacts_only_servers_of_the_running_gateway() {
     const VARIABLE: &str = "NOSTR_GATEWAY_ENDPOINT__PKARR_RELAY";
-    let _place = among_few().await;
     let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
     foreign.set_nonblocking(true).unwrap();
     let own = clock("Sun, 06 Nov 1994 08:49:37 GMT").await;
@@ -166,10 +163,9 @@ async fn doctor(builder: &GatewayBuilder) -> CommandResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs D-Bus and gnome-keyring"]
 async fn doctor_tests_the_keyring_before_the_first_start() {
-    let scenario = "doctor_tests_the_keyring_before_the_first_start";
-    let Some(keyring) = Keyring::available(scenario) else { return };
-    let _place = among_few().await;
+    let keyring = Keyring::create();
     for (which, session, says) in [
         ("locked", keyring.locked().await, "the keyring"),
         ("missing", keyring.without_service().await, "the keyring"),
@@ -191,10 +187,9 @@ async fn doctor_tests_the_keyring_before_the_first_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs D-Bus and gnome-keyring"]
 async fn doctor_detects_a_lost_keyring() {
-    let scenario = "doctor_detects_a_lost_keyring";
-    let Some(keyring) = Keyring::available(scenario) else { return };
-    let _place = among_few().await;
+    let keyring = Keyring::create();
     let session = keyring.unlocked().await;
     // The timeout is long enough for a busy machine.
     let patient = with_keyring("keyring").set("secrets", "timeout_ms", "30000");
@@ -224,10 +219,9 @@ async fn doctor_detects_a_lost_keyring() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn doctor_reports_network_problems_with_advice() {
-    let scenario = "doctor_reports_network_problems_with_advice";
-    let Some(network) = Network::available(scenario) else { return };
-    let _place = among_few().await;
+    let network = Network::create();
     let host = Arc::new(network.add("a", 2, 1));
     let elsewhere = network.add("relay", 3, 1);
     let (mut relay, url) = start_iroh_relay(&elsewhere).await;
@@ -264,10 +258,9 @@ async fn doctor_reports_network_problems_with_advice() {
 
 /// Tests routers with one port per destination, and a router with the same port for all.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn doctor_detects_whether_hole_punching_is_possible() {
-    let scenario = "doctor_detects_whether_hole_punching_is_possible";
-    let Some(network) = Network::available(scenario) else { return };
-    let _place = among_few().await;
+    let network = Network::create();
     let folder = tempfile::tempdir().unwrap();
     // Two relays are needed to see whether the mapping differs by destination.
     let relays = [2, 3].map(|number| network.add(&format!("relay{number}"), number, 1));
@@ -295,13 +288,12 @@ async fn doctor_detects_whether_hole_punching_is_possible() {
 
 /// The router supports only NAT-PMP.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip, nft and python3"]
 async fn doctor_reports_an_automatic_port_mapping() {
     const PORT: u16 = 45_000;
-    let scenario = "doctor_reports_an_automatic_port_mapping";
-    let Some(network) = Network::available(scenario) else { return };
-    let _place = among_few().await;
+    let network = Network::create();
     let home = Lan::behind(&network, 2, 1);
-    let Some(_forwards) = home.forward_on_request(PORT, scenario).await else { return };
+    let _forwards = home.forward_on_request(PORT).await;
     let host = Arc::new(home.add(&network, "a", 2));
     let gateway = GatewayBuilder::new(GATEWAY, "forwarded").namespace(host).start().await;
     let outside = json!(format!("{}:{PORT}", home.outside()));

@@ -15,7 +15,7 @@ use nostr_sdk::{Client, Event, Filter, Keys, RelayPoolNotification};
 use serde_json::json;
 use tokio::sync::broadcast::Receiver;
 
-use crate::{DHT_TESTNET, GATEWAY, among_few};
+use crate::{DHT_TESTNET, GATEWAY};
 
 /// Timeout for two gateways to find one another, even if the second one starts late in a minute.
 const MEETING: Duration = Duration::from_secs(60);
@@ -67,7 +67,6 @@ async fn subscribed(url: &str) -> (Client, Receiver<RelayPoolNotification>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_flow_between_clients_a_relay_and_a_topic() {
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let loaded = events::assortment(200);
     let relay = ReferenceRelay::start(&loaded).await;
@@ -133,7 +132,6 @@ async fn events_flow_between_clients_a_relay_and_a_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stored_event_is_delivered_in_a_second_topic() {
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let a = builder("A", &testnet).topics(&["one", "two"]).start().await;
     let b = builder("B", &testnet).topics(&["one", "two"]).start().await;
@@ -163,7 +161,6 @@ async fn a_stored_event_is_delivered_in_a_second_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_events_survive_sigkill() {
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let a = builder("A", &testnet).topics(&["town"]).start().await;
     let mut b = builder("B", &testnet).topics(&["town"]).start().await;
@@ -202,7 +199,6 @@ async fn acknowledged_events_survive_sigkill() {
 #[tokio::test(flavor = "multi_thread")]
 async fn latency_between_clients_across_a_topic() {
     const EVENTS: usize = 300;
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let a = builder("A", &testnet).topics(&["town"]).start().await;
     let b = builder("B", &testnet).topics(&["town"]).start().await;
@@ -233,7 +229,6 @@ async fn latency_between_clients_across_a_topic() {
 /// B is stopped until the connection times out, so that both must find one another again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_gateway_rejoins() {
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let a = builder("A", &testnet).topics(&["town"]).start().await;
     let mut b = builder("B", &testnet).topics(&["town"]).start().await;

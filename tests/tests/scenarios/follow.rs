@@ -7,7 +7,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, ev
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, among_few, any};
+use crate::GATEWAY;
 
 /// Timeout for finding lists, planning, connecting and fetching events, on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -122,7 +122,6 @@ async fn timeline(gateway: &Gateway, notes: &[&Event]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timeline_is_read_from_the_relays_of_its_authors() {
-    let _place = any().await;
     let [me, ann, bob, cat, stranger] = [(); 5].map(|()| Person::new());
     let then = events::now() - 1_000;
     let lists = ReferenceRelay::start(&[]).await;
@@ -178,7 +177,6 @@ async fn a_timeline_is_read_from_the_relays_of_its_authors() {
 /// user's other machine gets everything through the topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn relays_with_too_few_authors_are_replaced_by_the_fallback() {
-    let _place = among_few().await;
     let [me, ann, bob, cat] = [(); 4].map(|()| Person::new());
     let then = events::now() - 1_000;
     let lists = ReferenceRelay::start(&[]).await;
@@ -228,7 +226,6 @@ async fn relays_with_too_few_authors_are_replaced_by_the_fallback() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_lists_change_the_relay_plan() {
-    let _place = any().await;
     let [me, ann, bob, cat] = [(); 4].map(|()| Person::new());
     let then = events::now() - 1_000;
     let lists = ReferenceRelay::start(&[]).await;
@@ -292,7 +289,6 @@ async fn changed_lists_change_the_relay_plan() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn substitutes_replace_a_dead_relay_until_it_returns() {
-    let _place = any().await;
     let [me, ann, bob] = [(); 3].map(|()| Person::new());
     let then = events::now() - 1_000;
     let lists = ReferenceRelay::start(&[]).await;
@@ -346,7 +342,6 @@ async fn substitutes_replace_a_dead_relay_until_it_returns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relay_lists_cannot_lead_to_private_addresses() {
-    let _place = any().await;
     let [me, ann, bob] = [(); 3].map(|()| Person::new());
     let then = events::now() - 1_000;
     let lists = ReferenceRelay::start(&[]).await;

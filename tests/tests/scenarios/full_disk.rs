@@ -14,7 +14,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 /// For a busy machine; otherwise it takes about a second.
 const SOON: Duration = Duration::from_secs(30);
@@ -23,18 +23,14 @@ const SOON: Duration = Duration::from_secs(30);
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts it. Without permission, reports that the scenario did not run and returns `None`.
-    fn mount(scenario: &str, folder: &Path, size: &str) -> Option<Self> {
+    fn mount(folder: &Path, size: &str) -> Self {
         fs::create_dir_all(folder).unwrap();
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={size},mode=700"), "tmpfs"])
             .arg(folder)
             .output();
-        if mounted.is_ok_and(|mounted| mounted.status.success()) {
-            return Some(Self(folder.to_owned()));
-        }
-        nostr_gateway_tests::report(&format!("{scenario} did not run: mounting needs root"));
-        None
+        assert!(mounted.is_ok_and(|mounted| mounted.status.success()), "mounting needs root");
+        Self(folder.to_owned())
     }
 
     fn resize(&self, size: &str) {
@@ -117,11 +113,10 @@ async fn is_full(gateway: &Gateway) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_full_disk_is_logged_once_and_recovery_is_automatic() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A");
-    let scenario = "a_full_disk_is_logged_once_and_recovery_is_automatic";
-    let Some(disk) = SmallDisk::mount(scenario, &builder.data_dir(), "24m") else { return };
+    let disk = SmallDisk::mount(&builder.data_dir(), "24m");
     let gateway = builder.start().await;
     let keys = Keys::generate();
     let accepted = publish_until_full(&gateway, &keys).await;
@@ -150,11 +145,10 @@ async fn a_full_disk_is_logged_once_and_recovery_is_automatic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn deleting_events_frees_space_on_a_full_disk() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A");
-    let scenario = "deleting_events_frees_space_on_a_full_disk";
-    let Some(disk) = SmallDisk::mount(scenario, &builder.data_dir(), "40m") else { return };
+    let disk = SmallDisk::mount(&builder.data_dir(), "40m");
     let (first, second) = (Keys::generate(), Keys::generate());
     let of = |keys: &Keys| json!({"authors": [keys.public_key().to_hex()]}).to_string();
     let mut gateway = builder.clone().start().await;

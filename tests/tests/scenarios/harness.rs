@@ -1,11 +1,5 @@
 //! Tests the test harness itself, without a gateway. A failure here means that the tests are broken.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    path::{Path, PathBuf},
-};
-
 use mainline::{Dht, MutableItem, SigningKey};
 use nostr_gateway_tests::{
     Network, REPLY_TIMEOUT, RawClient, ReferenceRelay, ScriptedRelay, Testnet, events, http,
@@ -15,30 +9,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Filter, Keys};
 use serde_json::json;
 
-use crate::{DHT_TESTNET, any, interop};
-
-/// Without a guard, a scenario could run at the same time as a measuring one.
-#[test]
-fn every_scenario_acquires_a_guard() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
-    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let files = files.filter(|path| path.extension().is_some_and(|end| end == "rs"));
-    let files: BTreeSet<PathBuf> = files.collect();
-    assert!(files.first().unwrap().ends_with("about_time.rs"), "those run first: {files:?}");
-    let guards = ["among_few().await;", "any().await;"];
-    let mut seen = 0;
-    for file in files {
-        let text = fs::read_to_string(&file).unwrap();
-        // A scenario starts at its attribute and ends with the next brace at the start of a line.
-        for scenario in text.split("\n#[tokio::test").skip(1) {
-            let body = scenario.split("\n}").next().unwrap();
-            let places = guards.iter().map(|guard| body.matches(guard).count()).sum::<usize>();
-            assert_eq!(places, 1, "in {}:{body}", file.display());
-            seen += 1;
-        }
-    }
-    assert!(seen > 250, "{seen} scenarios");
-}
+use crate::{DHT_TESTNET, interop};
 
 #[test]
 fn the_assortment_has_typical_kinds_and_sizes() {
@@ -56,7 +27,6 @@ fn the_assortment_has_typical_kinds_and_sizes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_reference_relay_serves_both_clients_and_restarts() {
-    let _place = any().await;
     let loaded = events::assortment(20);
     let mut relay = ReferenceRelay::start(&loaded).await;
     let mut raw = RawClient::connect(&relay.url()).await;
@@ -78,7 +48,6 @@ async fn the_reference_relay_serves_both_clients_and_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripted_relays_count_documents_apart_from_connections() {
-    let _place = any().await;
     let relay = ScriptedRelay::start(Script { door: OnConnect::HangUp, ..Script::default() }).await;
     let document = http::get(relay.url().trim_start_matches("ws://"), "/").await;
     assert_eq!(document.status, 200);
@@ -89,7 +58,6 @@ async fn scripted_relays_count_documents_apart_from_connections() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_private_dht_stores_records() {
-    let _place = any().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let client = || Dht::builder().bootstrap(&testnet.bootstrap).build().unwrap().as_async();
     // From an empty record to the maximum length.
@@ -103,10 +71,9 @@ async fn the_private_dht_stores_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn the_shipped_pkarr_relay_configuration_works() {
-    let _place = any().await;
-    let scenario = "the_shipped_pkarr_relay_configuration_works";
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let dht = network.add("dht", 2, 2);
     let _testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let pkarr = network.add("pkarr", 3, 2);

@@ -32,7 +32,6 @@ use tokio::{
 };
 
 use crate::{
-    among_few,
     nat::start_iroh_relay,
     sharing::{builder, neighbor_of, npub, sorted_ids, wait_until_located},
     sync_differences::with_clock,
@@ -86,9 +85,9 @@ async fn send(from: &mut RawClient, to: &mut User) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn messages_cross_an_iroh_relay_and_wait_for_the_recipient() {
-    let _place = among_few().await;
-    let Some(network) = Network::available("messages_cross_an_iroh_relay") else { return };
+    let network = Network::create();
     let host = network.add("relay", 1, 1);
     let (_relay, url) = start_iroh_relay(&host).await;
     let [left, right] = [("a", 2), ("b", 3)].map(|(name, n)| Arc::new(network.add(name, n, 1)));
@@ -143,7 +142,6 @@ async fn messages_cross_an_iroh_relay_and_wait_for_the_recipient() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_valid_card_of_the_recipient_leads_to_an_inbox() {
-    let _place = among_few().await;
     let (recipient, mut bob, _) = direct_inbox(Keys::generate()).await;
     let sender = direct("sender").start().await;
     let mut client = RawClient::connect(&sender.url()).await;
@@ -193,15 +191,11 @@ async fn only_a_valid_card_of_the_recipient_leads_to_an_inbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs faketime"]
 async fn deliveries_end_after_a_week_and_cards_expire() {
     const LATER_S: u64 = 8 * 86_400;
-    let _place = among_few().await;
     let builder = direct("sender");
-    let Some(later) =
-        with_clock("deliveries_end_after_a_week", builder.clone(), LATER_S.cast_signed())
-    else {
-        return;
-    };
+    let later = with_clock(builder.clone(), LATER_S.cast_signed());
     let (mut sender, bob) = (builder.start().await, Keys::generate());
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let tags: &[&[&str]] = &[
@@ -254,7 +248,6 @@ async fn deliver(inbox: &EndpointAddr, offer: Offer, event: &Event) -> InboxRepl
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inbox_takes_only_valid_gift_wraps_for_its_owner() {
-    let _place = among_few().await;
     let (_gateway, mut bob, inbox) = direct_inbox(Keys::generate()).await;
     let for_bob = |kind, at| {
         event(&Keys::generate(), kind, "", &[&["p", &bob.keys.public_key().to_hex()]], at)

@@ -1,14 +1,14 @@
 //! Tests topics under the conditions of the internet: libtorrent's DHT, blocked slots, restarts, hosts that move
 //! or sleep, and peers that do not read.
 
-use std::{fs, process::Command, sync::Arc, time::Duration};
+use std::{fs, sync::Arc, time::Duration};
 
 use nostr_gateway_tests::{
     GatewayBuilder, Network, Testnet, best_of_three, poll_until, report,
     trials::{self, Meetings, Outage},
 };
 
-use crate::{DHT_TESTNET, GATEWAY, among_few, interop};
+use crate::{DHT_TESTNET, GATEWAY, interop};
 
 /// The goal for reconnecting. Each scenario has three attempts, because others run beside it.
 const FIVE_SECONDS: Duration = Duration::from_secs(5);
@@ -33,12 +33,11 @@ async fn meet(network: &Network, dht: &Testnet, blocked_levels: Option<u8>, limi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip, nft and libtorrent"]
 async fn gateways_meet_in_libtorrents_dht_even_if_slots_are_blocked() {
-    let scenario = "gateways_meet_in_libtorrents_dht_even_if_slots_are_blocked";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let host = network.add("dht", 1, 1);
-    let Some(dht) = Testnet::libtorrent(&host, scenario).await else { return };
+    let dht = Testnet::libtorrent(&host, "this test").await.unwrap();
     meet(&network, &dht, None, 10).await;
     meet(&network, &dht, Some(0), 15).await;
     // Both start together, so both still have to find out, level by level, which slots are blocked.
@@ -46,21 +45,20 @@ async fn gateways_meet_in_libtorrents_dht_even_if_slots_are_blocked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn gateways_meet_in_mainlines_dht_even_if_slots_are_blocked() {
-    let _place = among_few().await;
-    let Some(network) = Network::available("gateways_meet_in_mainlines_dht") else { return };
+    let network = Network::create();
     let host = network.add("dht", 1, 1);
     meet(&network, &Testnet::in_namespace(DHT_TESTNET, &host).await, Some(1), 15).await;
 }
 
 /// The DHT has had the address of the first run.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip, nft and libtorrent"]
 async fn a_gateway_is_found_at_its_new_address() {
-    let scenario = "a_gateway_is_found_at_its_new_address";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let host = network.add("dht", 1, 1);
-    let Some(dht) = Testnet::libtorrent(&host, scenario).await else { return };
+    let dht = Testnet::libtorrent(&host, "this test").await.unwrap();
     let on = |number: u8| Arc::new(network.add(&format!("h{number}"), number, 1));
     let builder = |name| GatewayBuilder::new(GATEWAY, name).dht(&dht).topics(&["town"]);
     let mut moves = builder("moves").namespace(on(2)).start().await;
@@ -83,9 +81,9 @@ async fn a_gateway_is_found_at_its_new_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn all_topics_have_their_neighbor_again_after_each_restart() {
-    let _place = among_few().await;
-    let Some(network) = Network::available("all_topics_have_their_neighbor_again") else { return };
+    let network = Network::create();
     best_of_three(async || {
         within(FIVE_SECONDS, "restarts", trials::restarts(GATEWAY, &network, None, 9).await)
     })
@@ -94,7 +92,7 @@ async fn all_topics_have_their_neighbor_again_after_each_restart() {
 
 async fn survives(outage: Outage) {
     best_of_three(async || {
-        let Some(network) = Network::available(&format!("{outage:?}")) else { return Ok(()) };
+        let network = Network::create();
         let took = trials::outage(GATEWAY, &network, outage).await;
         within(FIVE_SECONDS, &format!("complete after {outage:?}"), vec![took])
     })
@@ -102,29 +100,26 @@ async fn survives(outage: Outage) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn events_flow_again_after_an_address_change() {
-    let _place = among_few().await;
     survives(Outage::NewAddress).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn mdns_works_when_the_network_comes_after_the_start() {
-    let _place = among_few().await;
     survives(Outage::LateNetwork).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn connections_survive_a_wifi_handover() {
-    let _place = among_few().await;
     survives(Outage::Handover).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip, nft and faketime"]
 async fn events_flow_again_after_an_hour_of_sleep() {
-    if Command::new("faketime").arg("--version").output().is_err() {
-        return report("events_flow_again_after_an_hour_of_sleep did not run: faketime is missing");
-    }
-    let _place = among_few().await;
     survives(Outage::Sleep).await;
 }
 

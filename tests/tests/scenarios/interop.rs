@@ -9,7 +9,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use crate::{DHT_TESTNET, GATEWAY, PKARR_RELAY, STOCK_NODE, among_few};
+use crate::{DHT_TESTNET, GATEWAY, PKARR_RELAY, STOCK_NODE};
 
 /// A stock node starts with several DHT round trips, and may have to wait for the next minute.
 pub const MEETING: Duration = Duration::from_secs(90);
@@ -27,11 +27,9 @@ async fn has_line(node: &Child, line: &str) {
 
 /// Without any gateway: a failure here means that the test network is broken.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn stock_nodes_connect_through_the_private_dht() {
-    let Some(network) = Network::available("stock_nodes_connect_through_the_private_dht") else {
-        return;
-    };
-    let _place = among_few().await;
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let _testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let (first, second) = (network.add("a", 2, 1), network.add("b", 3, 1));
@@ -45,10 +43,9 @@ async fn stock_nodes_connect_through_the_private_dht() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn a_stock_node_exchanges_events_with_a_gateway() {
-    let scenario = "a_stock_node_exchanges_events_with_a_gateway";
-    let Some(network) = Network::available(scenario) else { return };
-    let _place = among_few().await;
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let (ours, theirs) = (Arc::new(network.add("a", 2, 1)), network.add("s", 3, 1));
@@ -77,10 +74,9 @@ async fn a_stock_node_exchanges_events_with_a_gateway() {
 
 /// Runs the services of docker-compose.yml with their settings, and the pkarr relay's shipped configuration.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn the_compose_topology_carries_an_event() {
-    let scenario = "the_compose_topology_carries_an_event";
-    let Some(network) = Network::available(scenario) else { return };
-    let _place = among_few().await;
+    let network = Network::create();
     // The same host numbers as in docker-compose.yml.
     let dht = network.add("dht", 2, 2);
     let pkarr = network.add("pkarr", 3, 2);

@@ -4,7 +4,7 @@ use nostr_gateway_tests::{GatewayBuilder, RawClient, events};
 use nostr_sdk::Keys;
 use serde_json::Value;
 
-use crate::{GATEWAY, any, metrics};
+use crate::{GATEWAY, metrics};
 
 fn parse<'a>(lines: impl IntoIterator<Item = &'a str>) -> Vec<Value> {
     let parse = |line: &str| {
@@ -19,7 +19,6 @@ fn parse<'a>(lines: impl IntoIterator<Item = &'a str>) -> Vec<Value> {
 
 #[tokio::test]
 async fn the_whole_log_is_json_from_start_to_stop() {
-    let _place = any().await;
     let builder = metrics::with_all_parts("json").set("log", "format", r#""json""#);
     let mut gateway = builder.env("RUST_LOG", "debug,cranelift=off,wasmtime=off").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -35,7 +34,6 @@ async fn the_whole_log_is_json_from_start_to_stop() {
 
 #[tokio::test]
 async fn failed_starts_are_reported_as_json() {
-    let _place = any().await;
     let plain = || GatewayBuilder::new(GATEWAY, "bad");
     let json = || plain().set("log", "format", r#""json""#);
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

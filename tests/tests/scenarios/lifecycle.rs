@@ -12,14 +12,13 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::{GATEWAY, WS_PIPE, among_few, any};
+use crate::{GATEWAY, WS_PIPE};
 
 /// A reconnect may wait for its backoff.
 const RECONNECT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signal_drains_and_exits_with_success() {
-    let _place = among_few().await;
     let mut gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     let mut acknowledged = Vec::new();
     for signal in ["INT", "TERM"] {
@@ -43,7 +42,6 @@ async fn a_signal_drains_and_exits_with_success() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_get_a_close_frame_at_shutdown() {
-    let _place = any().await;
     let mut gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     assert!(client.req("open", &[json!({})]).await.is_empty());
@@ -69,7 +67,6 @@ pub(crate) async fn client_that_never_reads(gateway: &Gateway) -> RawClient {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_signal_stops_the_gateway_immediately() {
-    let _place = among_few().await;
     let mut gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     let client = client_that_never_reads(&gateway).await;
     gateway.signal("INT");
@@ -83,7 +80,6 @@ async fn a_second_signal_stops_the_gateway_immediately() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_resumes_when_its_relay_comes_back() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let first = events::note(&keys, "before");
     let mut relay = ReferenceRelay::start(std::slice::from_ref(&first)).await;
@@ -120,10 +116,9 @@ async fn a_stream_resumes_when_its_relay_comes_back() {
 
 /// A host with only a loopback interface, and all discovery methods enabled.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn the_gateway_works_without_a_network() {
-    let scenario = "the_gateway_works_without_a_network";
-    let Some(network) = Network::available(scenario) else { return };
-    let _place = among_few().await;
+    let network = Network::create();
     let namespace = Arc::new(network.add_isolated("lonely"));
     let mut gateway = GatewayBuilder::new(GATEWAY, "A")
         .namespace(namespace.clone())
@@ -192,7 +187,6 @@ async fn the_gateway_works_without_a_network() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flags_and_environment_reach_the_gateway() {
-    let _place = any().await;
     let event = events::note(&Keys::generate(), "upstream");
     let relay = ReferenceRelay::start(std::slice::from_ref(&event)).await;
     let gateway = GatewayBuilder::new(GATEWAY, "flags")
@@ -227,7 +221,6 @@ async fn flags_and_environment_reach_the_gateway() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_subscription_is_opened_again() {
-    let _place = among_few().await;
     let event = events::note(&Keys::generate(), "after the second REQ");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("ws://{}", listener.local_addr().unwrap());

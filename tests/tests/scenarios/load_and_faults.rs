@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    DHT_TESTNET, GATEWAY, among_few, any,
+    DHT_TESTNET, GATEWAY,
     interop::{MEETING, stock_node},
     malformed_peers::Peer,
     protocol_node::requests,
@@ -44,8 +44,7 @@ async fn publish_at_once(gateway: &Gateway, topic: &str, events: &[Event]) {
 /// Under load gateways announce only ids. A gossip-only node cannot fetch events, and is a neighbor of only
 /// some gateways.
 pub async fn a_gossip_only_node_receives_all_fitting_events_under_load() {
-    let scenario = "a_gossip_only_node_receives_all_fitting_events_under_load";
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let mut gateways = Vec::new();
@@ -96,7 +95,6 @@ pub async fn a_gossip_only_node_receives_all_fitting_events_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn forty_topics_carry_their_own_events() {
     const TOPICS: usize = 40;
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let names: Vec<String> = (0..TOPICS).map(|n| format!("topic {n}")).collect();
     let all: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -443,7 +441,6 @@ pub async fn a_frozen_neighbor_is_dropped_and_catches_up_later() {
 /// With the default idle timeout, a frozen neighbor's flow control window fills before its connection ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_neighbor_is_dropped_before_it_blocks_gossip() {
-    let _place = among_few().await;
     let (mut gateways, mut peers) = (Vec::new(), Vec::new());
     for name in ["A", "B", "frozen"] {
         let builder = GatewayBuilder::new(GATEWAY, name).topics(&["town"]).env("RUST_LOG", "info");
@@ -481,7 +478,6 @@ async fn a_frozen_neighbor_is_dropped_before_it_blocks_gossip() {
 /// A connection that is being dialed takes three seconds to close.
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_while_a_silent_peer_is_dialed_logs_no_error() {
-    let _place = any().await;
     let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let id = iroh::SecretKey::from_bytes(&[7; 32]).public();
     let peers = format!(r#"["{id}@{}"]"#, silent.local_addr().unwrap());

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "test code fails loudly")]
 
-use tokio::sync::{RwLock, RwLockReadGuard, Semaphore, SemaphorePermit};
+use tokio::sync::RwLock;
 
 mod about_time;
 mod access;
@@ -107,18 +107,3 @@ const WS_PIPE: &str = env!("CARGO_BIN_EXE_ws-pipe");
 
 /// Locked exclusively by scenarios that need the whole machine (`about_time.rs`), and shared by the others.
 static MACHINE: RwLock<()> = RwLock::const_new(());
-
-/// Maximum number of concurrent scenarios with several processes. They mostly wait.
-const FEW: usize = 3;
-
-/// Guard for scenarios with several processes or high load.
-async fn among_few() -> (SemaphorePermit<'static>, RwLockReadGuard<'static, ()>) {
-    static PLACES: Semaphore = Semaphore::const_new(FEW);
-    let place = PLACES.acquire().await.expect("it is never closed");
-    (place, MACHINE.read().await)
-}
-
-/// Guard for light scenarios, which run on all threads of the test harness.
-async fn any() -> RwLockReadGuard<'static, ()> {
-    MACHINE.read().await
-}

@@ -20,7 +20,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, Testnet, events, p
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use crate::{DHT_TESTNET, GATEWAY, among_few};
+use crate::{DHT_TESTNET, GATEWAY};
 
 const FRAMES_DROPPED: &str = "nostr_gateway_frames_dropped_total";
 const RECORDS_DROPPED: &str = "nostr_gateway_dht_records_dropped_total";
@@ -87,7 +87,6 @@ impl Peer {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_frames_are_counted_and_dropped() {
-    let _place = among_few().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     let mut peer = Peer::join(&gateway, "town").await;
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -171,7 +170,6 @@ async fn malformed_frames_are_counted_and_dropped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_cannot_restore_deleted_events() {
     const URL: &str = "wss://relay.example.org";
-    let _place = among_few().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A")
         .topics(&["town"])
         .set("relay", "url", &format!("{URL:?}"))
@@ -242,7 +240,6 @@ async fn a_peer_cannot_restore_deleted_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_in_the_dht_is_counted_and_dropped() {
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let dht = Dht::builder().bootstrap(&testnet.bootstrap).build().unwrap().as_async();
     let topic = TopicId::new("town".to_owned());

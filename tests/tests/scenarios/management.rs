@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio_tungstenite::tungstenite::Error;
 
-use crate::{DHT_TESTNET, GATEWAY, access::document, among_few, any};
+use crate::{DHT_TESTNET, GATEWAY, access::document};
 
 const RPC: &str = "application/nostr+json+rpc";
 
@@ -73,7 +73,6 @@ async fn fails(gateway: &Gateway, admin: &Keys, method: &str, params: Value) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_requests_signed_by_an_admin_are_accepted() {
-    let _place = any().await;
     let (admin, other) = (Keys::generate(), Keys::generate());
     let gateway = managed("auth", &admin).start().await;
     let url = format!("http://{}/", gateway.relay);
@@ -165,7 +164,6 @@ async fn only_requests_signed_by_an_admin_are_accepted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn management_is_disabled_without_admins() {
-    let _place = any().await;
     let keys = Keys::generate();
     let gateway = GatewayBuilder::new(GATEWAY, "unmanaged").topics(&[]).start().await;
     let body = body("supportedmethods", json!([]));
@@ -176,7 +174,6 @@ async fn management_is_disabled_without_admins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_remove_stored_events_and_reject_new_ones() {
-    let _place = any().await;
     let (admin, bad, good) = (Keys::generate(), Keys::generate(), Keys::generate());
     let gateway = managed("bans", &admin).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -248,7 +245,6 @@ async fn bans_remove_stored_events_and_reject_new_ones() {
 /// NIP-86: "every change persists", even if the process is killed immediately afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_list_survives_sigkill() {
-    let _place = any().await;
     let admin = Keys::generate();
     let mut gateway = managed("lists", &admin).start().await;
     let keys: Vec<String> = (0..4).map(|_| Keys::generate().public_key().to_hex()).collect();
@@ -321,7 +317,6 @@ async fn every_list_survives_sigkill() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_allowed_event_survives_the_ban_of_its_author() {
-    let _place = any().await;
     let (admin, bad) = (Keys::generate(), Keys::generate());
     let gateway = managed("exceptions", &admin).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -339,7 +334,6 @@ async fn an_allowed_event_survives_the_ban_of_its_author() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_listed_method_is_supported() {
-    let _place = any().await;
     let admin = Keys::generate();
     let gateway = managed("methods", &admin).start().await;
     let methods = call(&gateway, &admin, "supportedmethods", json!([])).await;
@@ -355,7 +349,6 @@ async fn every_listed_method_is_supported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kinds_are_allowed_and_disallowed() {
-    let _place = any().await;
     let (admin, keys) = (Keys::generate(), Keys::generate());
     let gateway = managed("kinds", &admin).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -387,7 +380,6 @@ async fn kinds_are_allowed_and_disallowed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_to_the_relay_document_persist() {
-    let _place = any().await;
     let admin = Keys::generate();
     let mut gateway = managed("names", &admin)
         .set("relay", "name", r#""configured""#)
@@ -423,7 +415,6 @@ async fn changes_to_the_relay_document_persist() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_address_is_disconnected_and_rejected() {
-    let _place = any().await;
     let admin = Keys::generate();
     let gateway = managed("blocks", &admin)
         .set("relay", "trusted_proxies", r#"["127.0.0.1"]"#)
@@ -468,7 +459,6 @@ async fn a_blocked_address_is_disconnected_and_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_to_the_access_list_apply_immediately() {
-    let _place = any().await;
     let (admin, member) = (Keys::generate(), Keys::generate());
     let gateway = managed("list", &admin)
         .set("access", "read", r#""list""#)
@@ -500,7 +490,6 @@ async fn changes_to_the_access_list_apply_immediately() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_apply_to_gossip_and_upstream_relays() {
-    let _place = among_few().await;
     let admin = Keys::generate();
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let elsewhere = GatewayBuilder::new(GATEWAY, "elsewhere").topics(&[]).start().await;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, free_port, http};
 use nostr_sdk::Keys;
 
-use crate::{GATEWAY, among_few, any, private_topics, sync};
+use crate::{GATEWAY, private_topics, sync};
 
 const SOON: Duration = Duration::from_secs(60);
 const LAST_EVENT: &str = "nostr_gateway_last_event_timestamp_seconds";
@@ -29,7 +29,6 @@ pub fn with_all_parts(name: &str) -> GatewayBuilder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn series_exist_before_their_first_use() {
-    let _place = among_few().await;
     let a = with_all_parts("A").start().await;
     let fresh = scrape(&a).await;
     for series in [
@@ -71,7 +70,6 @@ async fn series_exist_before_their_first_use() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_delay_of_a_topic_is_the_age_of_its_recent_events() {
-    let _place = among_few().await;
     let a = sync::builder("A", &[]).await.start().await;
     let b = sync::builder("B", &[&a]).await.topics(&[]).start().await;
     b.command(&["topic", "join", "town"]).await.assert_success();
@@ -92,7 +90,6 @@ async fn the_delay_of_a_topic_is_the_age_of_its_recent_events() {
 
 #[tokio::test]
 async fn the_time_of_the_last_event_survives_a_crash() {
-    let _place = any().await;
     let mut gateway = GatewayBuilder::new(GATEWAY, "last").start().await;
     let before = events::now();
     let old = events::event(&Keys::generate(), 1, "old", &[], before - 5_000);
@@ -109,7 +106,6 @@ async fn the_time_of_the_last_event_survives_a_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn direct_messages_and_private_topics_have_no_times_in_metrics() {
-    let _place = among_few().await;
     let a = private_topics::home(None).await;
     let b = private_topics::joined("B", None, &private_topics::invite(&a, false).await).await;
     let notes = private_topics::notes(3, "secret");

@@ -2,10 +2,9 @@
 
 use std::{fs, path::Path, process::Command};
 
-use nostr_gateway_tests::report;
 use serde_json::{Value, json};
 
-use crate::{any, metrics};
+use crate::metrics;
 
 const DASHBOARD: &str = include_str!("../../../config/grafana/dashboards/nostr-gateway.json");
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yml");
@@ -56,7 +55,6 @@ fn selectors(text: &str) -> Vec<(&str, Vec<String>)> {
 
 #[tokio::test]
 async fn a_fresh_gateway_has_all_metrics_and_labels_that_the_files_use() {
-    let _place = any().await;
     let gateway = metrics::with_all_parts("files").start().await;
     let exposed = metrics::scrape(&gateway).await;
     let has = |name: &str, label: &str| {
@@ -75,25 +73,15 @@ async fn a_fresh_gateway_has_all_metrics_and_labels_that_the_files_use() {
     }
 }
 
-/// Runs promtool; `false` if it is not installed.
-fn promtool(scenario: &str, arguments: [&str; 2], file: &Path) -> bool {
-    match Command::new("promtool").args(arguments).arg(file).output() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            report(&format!("{scenario} did not run: the command promtool is missing"));
-            false
-        }
-        output => {
-            let output = output.unwrap();
-            let text = [output.stdout, output.stderr].concat();
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&text));
-            true
-        }
-    }
+fn promtool(arguments: [&str; 2], file: &Path) {
+    let output = Command::new("promtool").args(arguments).arg(file).output().expect("promtool");
+    let text = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&text));
 }
 
 #[tokio::test]
+#[ignore = "needs promtool"]
 async fn all_dashboard_queries_parse() {
-    let _place = any().await;
     // promtool checks queries only as part of rules. JSON is valid YAML.
     let rule = |query: &String| {
         let query = query.replace("$__rate_interval", "1m").replace("$__range", "3h");
@@ -103,19 +91,17 @@ async fn all_dashboard_queries_parse() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("queries.yml");
     fs::write(&file, json!({ "groups": [{ "name": "all", "rules": rules }] }).to_string()).unwrap();
-    promtool("all_dashboard_queries_parse", ["check", "rules"], &file);
+    promtool(["check", "rules"], &file);
 }
 
 #[tokio::test]
+#[ignore = "needs promtool"]
 async fn alert_rules_pass_their_tests() {
-    let _place = any().await;
     for alert in ALERTS.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         assert!(ALERT_TESTS.contains(alert), "{alert} has no test");
         assert!(MANUAL.contains(&alert["NostrGateway".len()..]), "{alert} is not documented");
     }
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/prometheus");
-    let scenario = "alert_rules_pass_their_tests";
-    if promtool(scenario, ["check", "rules"], &folder.join("alerts.yml")) {
-        promtool(scenario, ["test", "rules"], &folder.join("alerts.test.yml"));
-    }
+    promtool(["check", "rules"], &folder.join("alerts.yml"));
+    promtool(["test", "rules"], &folder.join("alerts.test.yml"));
 }

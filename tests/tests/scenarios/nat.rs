@@ -10,7 +10,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::{DHT_TESTNET, GATEWAY, IROH_RELAY, among_few, interop};
+use crate::{DHT_TESTNET, GATEWAY, IROH_RELAY, interop};
 
 /// Timeout for two gateways to find one another, over any number of hops.
 const MEETING: Duration = Duration::from_secs(60);
@@ -55,10 +55,9 @@ pub async fn start_iroh_relay(namespace: &Namespace) -> (Child, String) {
 /// Both routers use another port for each destination, so hole punching fails. The DHT contains only the iroh
 /// relay's URL, because all addresses are private.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn gateways_behind_nat_connect_over_an_iroh_relay() {
-    let scenario = "gateways_behind_nat_connect_over_an_iroh_relay";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let relay = network.add("relay", 2, 1);
@@ -120,10 +119,9 @@ pub async fn start_certified_iroh_relay(
 /// Both routers drop unsolicited packets, but use the same port for all destinations. The gateways connect
 /// over the iroh relay, punch a hole, and no longer need the relay.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn gateways_behind_cone_nat_switch_to_a_direct_path() {
-    let scenario = "gateways_behind_cone_nat_switch_to_a_direct_path";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let relay = network.add("relay", 2, 1);
@@ -175,10 +173,9 @@ async fn gateways_behind_cone_nat_switch_to_a_direct_path() {
 /// The gateway behind the router is reachable only through its forwarded UDP port: it cannot dial the other
 /// one, and there is no iroh relay.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn a_forwarded_port_is_reachable_from_outside() {
-    let scenario = "a_forwarded_port_is_reachable_from_outside";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let home = Lan::behind(&network, 3, 1);
@@ -205,10 +202,9 @@ async fn a_forwarded_port_is_reachable_from_outside() {
 
 /// Without DHT and mDNS, a gateway resolves the other's endpoint id with the pkarr relay.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn an_endpoint_is_found_through_a_pkarr_relay() {
-    let scenario = "an_endpoint_is_found_through_a_pkarr_relay";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     // The pkarr relay stores its packets in a DHT that no gateway uses.
     let dht = network.add("dht", 1, 1);
     let _testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
@@ -243,10 +239,9 @@ async fn an_endpoint_is_found_through_a_pkarr_relay() {
 
 /// Two gateways on one local network, one of them without DHT, and a remote one share a topic.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn local_and_remote_gateways_share_a_topic() {
-    let scenario = "local_and_remote_gateways_share_a_topic";
-    let _place = among_few().await;
-    let Some(network) = Network::available(scenario) else { return };
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let home = Lan::behind(&network, 3, 1);

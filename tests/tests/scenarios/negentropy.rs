@@ -4,7 +4,7 @@ use nostr_gateway_tests::{Difference, Gateway, GatewayBuilder, RawClient, events
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 const CAP: usize = 300;
 
@@ -34,7 +34,6 @@ async fn publish(client: &mut RawClient, all: &[Event]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reconciliation_finds_all_differences() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
@@ -72,7 +71,6 @@ async fn reconciliation_finds_all_differences() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_set_above_the_limit_is_refused() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
@@ -91,7 +89,6 @@ async fn a_set_above_the_limit_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reconciliations_can_be_replaced_and_closed() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
@@ -138,7 +135,6 @@ async fn reconciliations_can_be_replaced_and_closed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_messages_get_neg_err_and_no_notice() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     publish(&mut client, &notes(&Keys::generate(), 50)).await;

@@ -9,10 +9,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{
-    any,
-    sharing::{builder, locate, npub, sorted_ids, wait_until_located},
-};
+use crate::sharing::{builder, locate, npub, sorted_ids, wait_until_located};
 
 async fn wait_until_exactly(relay: &ScriptedRelay, expected: &[&Event]) {
     let expected = events::ids(expected.iter().copied());
@@ -24,7 +21,6 @@ async fn wait_until_exactly(relay: &ScriptedRelay, expected: &[&Event]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn notes_reach_write_relays_and_mentioned_users_also_after_a_crash() {
-    let _place = any().await;
     let start = || ScriptedRelay::start(Script::default());
     let (own, mut theirs, unused) = (start().await, start().await, start().await);
     let (owner, friend) = (Keys::generate(), Keys::generate());
@@ -74,7 +70,6 @@ async fn notes_reach_write_relays_and_mentioned_users_also_after_a_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bring_copies_without_sharing_and_listed_private_addresses_get_nothing() {
-    let _place = any().await;
     let relay = ScriptedRelay::start(Script::default()).await;
     let (owner, other) = (Keys::generate(), Keys::generate());
     let wanted = [

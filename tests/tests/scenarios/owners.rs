@@ -9,10 +9,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::json;
 
-use crate::{
-    any,
-    sharing::{builder, npub, sorted_ids},
-};
+use crate::sharing::{builder, npub, sorted_ids};
 
 async fn wait_until_only<'a>(client: &mut RawClient, kept: impl IntoIterator<Item = &'a Event>) {
     let kept = events::ids(kept);
@@ -24,7 +21,6 @@ async fn wait_until_only<'a>(client: &mut RawClient, kept: impl IntoIterator<Ite
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_spares_owners_until_they_are_removed() {
-    let _place = any().await;
     let rules = "[[retention]]\nmax_events = 2\n[[retention]]\ntopic = 'town'\nmax_age_s = 5000";
     let mut gateway = builder("gateway").table(rules).start().await;
     let (owner, other) = (Keys::generate(), Keys::generate());
@@ -55,7 +51,6 @@ async fn retention_spares_owners_until_they_are_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plugins_and_rate_limits_do_not_reject_an_owner() {
-    let _place = any().await;
     let (owner, other) = (Keys::generate(), Keys::generate());
     let gateway = builder("gateway")
         .set("relay", "owners", &format!("['{}']", npub(&owner)))
@@ -74,7 +69,6 @@ async fn plugins_and_rate_limits_do_not_reject_an_owner() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_size_limit_removes_newer_notes_before_an_owners_events_and_messages() {
-    let _place = any().await;
     let (owner, other) = (Keys::generate(), Keys::generate());
     let gateway = builder("gateway")
         .set("relay", "owners", &format!("['{}']", npub(&owner)))
@@ -112,7 +106,6 @@ fn follows(keys: &Keys, people: std::ops::Range<u64>, malformed: usize, at: u64)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overwritten_follow_list_is_reported_and_restored() {
-    let _place = any().await;
     let (owner, day) = (Keys::generate(), (now() / 86_400 - 1) * 86_400);
     // Another client has added a person since.
     let relay =

@@ -7,7 +7,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 const HTML: (&str, &str) = ("Accept", "text/html,*/*;q=0.8");
 /// Makes a request one from another machine.
@@ -44,7 +44,6 @@ async fn sign_in(gateway: &Gateway, origin: &str) -> (String, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_browsers_get_the_page_and_only_while_it_is_on() {
-    let _place = any().await;
     let mut gateway = GatewayBuilder::new(GATEWAY, "page").topics(&["a b"]).start().await;
     let page = http::request(&gateway.relay, "GET", "/", &[HTML]).await;
     assert!(page.body.starts_with("<!doctype html>"), "{page:?}");
@@ -69,7 +68,6 @@ async fn only_browsers_get_the_page_and_only_while_it_is_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_needs_host_origin_cookie_and_key() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "page").start().await;
     let origin = format!("http://{}", gateway.relay);
     let (cookie, key) = sign_in(&gateway, &origin).await;
@@ -115,7 +113,6 @@ async fn a_change_needs_host_origin_cookie_and_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_reads_what_a_client_in_its_place_may_read() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "page").topics(&["public"]).start().await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
     let keys = Keys::generate();
@@ -165,7 +162,6 @@ async fn the_page_reads_what_a_client_in_its_place_may_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_for_other_machines_shows_its_status_only_to_a_session() {
-    let _place = any().await;
     for (section, key, value) in
         [("relay", "url", r#""wss://relay.example""#), ("access", "read", r#""authenticated""#)]
     {

@@ -7,11 +7,11 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_tests::{GatewayBuilder, REPLY_TIMEOUT, RawClient, events, poll_until, report};
+use nostr_gateway_tests::{GatewayBuilder, REPLY_TIMEOUT, RawClient, events, poll_until};
 use nostr_sdk::Keys;
 use serde_json::Value;
 
-use crate::{GATEWAY, any, bad_start::refuses_to_start};
+use crate::{GATEWAY, bad_start::refuses_to_start};
 
 const BLOCKLIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../plugins/blocklist");
 
@@ -40,21 +40,16 @@ fn all_in(folder: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Makes the parent of the data directory accessible to other users. If they cannot get there anyway, reports
-/// that the scenario did not run.
-fn open_to_others(scenario: &str, builder: &GatewayBuilder) -> bool {
+/// Makes the parent of the data directory accessible to other users.
+fn open_to_others(builder: &GatewayBuilder) {
     let place = builder.data_dir().parent().unwrap().to_owned();
     chmod(&place, 0o755);
     let is_reachable = place.ancestors().all(|dir| mode(&fs::canonicalize(dir).unwrap()) & 1 != 0);
-    if !is_reachable {
-        report(&format!("{scenario} did not run: other users cannot open {}", place.display()));
-    }
-    is_reachable
+    assert!(is_reachable, "other users cannot open {}", place.display());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_create_only_private_files() {
-    let _place = any().await;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/permissions/umask-000");
     let builder = GatewayBuilder::new(script, "open").env("GATEWAY", GATEWAY);
     let (data, place) = (builder.data_dir(), tempfile::tempdir().unwrap());
@@ -92,13 +87,10 @@ async fn commands_create_only_private_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a temporary directory that other users can reach"]
 async fn a_data_directory_writable_by_others_is_refused() {
-    let scenario = "a_data_directory_writable_by_others_is_refused";
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "open");
-    if !open_to_others(scenario, &builder) {
-        return;
-    }
+    open_to_others(&builder);
     let (data, file) = (builder.data_dir(), builder.config_file());
     fs::create_dir(&data).unwrap();
     chmod(&data, 0o777);
@@ -152,13 +144,10 @@ async fn a_data_directory_writable_by_others_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a temporary directory that other users can reach"]
 async fn a_linked_plugin_writable_by_others_does_not_run() {
-    let scenario = "a_linked_plugin_writable_by_others_does_not_run";
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "linked").blocklist(&[], &["spam"]);
-    if !open_to_others(scenario, &builder) {
-        return;
-    }
+    open_to_others(&builder);
     let (folder, real) =
         (builder.plugin_folder("blocklist"), builder.data_dir().with_file_name("x"));
     fs::rename(&folder, &real).unwrap();

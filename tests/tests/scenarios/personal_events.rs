@@ -9,17 +9,13 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use crate::{
-    any,
-    sharing::{builder, in_topic, npub, sorted_ids},
-};
+use crate::sharing::{builder, in_topic, npub, sorted_ids};
 
 const SITE: &str = "https://client.example";
 const OTHER: &str = "https://other.example";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_reads_and_shares_only_what_it_wrote() {
-    let _place = any().await;
     let owner = Keys::generate();
     let gateway =
         builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner))).start().await;
@@ -73,7 +69,6 @@ async fn a_page_reads_and_shares_only_what_it_wrote() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ok_says_when_no_topic_applies() {
-    let _place = any().await;
     let owner = Keys::generate();
     let owned = builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner)));
     let gateway = owned.set("topics", "default", "[]").start().await;
@@ -84,7 +79,6 @@ async fn the_ok_says_when_no_topic_applies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_count_as_unfetched_until_their_recipient_gets_them() {
-    let _place = any().await;
     let owner = Keys::generate();
     let mut gateway =
         builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner))).start().await;
@@ -117,7 +111,6 @@ async fn messages_count_as_unfetched_until_their_recipient_gets_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_mirror_drafts_without_showing_them_to_pages() {
-    let _place = any().await;
     let (from, to) = (
         ScriptedRelay::start(Script::default()).await,
         ScriptedRelay::start(Script::default()).await,

@@ -1,6 +1,7 @@
 //! Tests plugin authoring: the guide, the templates and `plugin test`.
 //!
-//! These plugins need only the crates of `plugins/Cargo.lock`.
+//! These plugins need only the crates of `plugins/Cargo.lock`. Tests that compile them are named
+//! `wasm_toolchain_…`, so that a machine without that toolchain can skip them.
 
 use std::{
     fs,
@@ -9,11 +10,11 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_tests::{Child, CommandResult, GatewayBuilder, RawClient, best_of_three, report};
+use nostr_gateway_tests::{Child, CommandResult, GatewayBuilder, RawClient, best_of_three};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::{GATEWAY, WS_PIPE, among_few, any};
+use crate::{GATEWAY, WS_PIPE};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -33,15 +34,8 @@ struct Workshop {
 }
 
 impl Workshop {
-    /// Returns `None`, and reports it, if plugins cannot be compiled here.
-    async fn open(name: &str, workbench: MutexGuard<'static, ()>) -> Option<Self> {
-        if !can_compile() {
-            report(&format!(
-                "{name} did not run: rustc has neither the target wasm32-unknown-unknown \
-                 (rustup target add wasm32-unknown-unknown) nor its source (rustup component add rust-src)"
-            ));
-            return None;
-        }
+    async fn open(name: &str) -> Self {
+        let workbench = WORKBENCH.lock().await;
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("authoring").join(name);
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(dir.join("bin")).unwrap();
@@ -54,7 +48,7 @@ impl Workshop {
         // Runs the cargo that is found without this folder, with lower priority than the other scenarios.
         let cargo = "PATH=$(echo \"$PATH\" | cut -d: -f2-)\nexec nice cargo \"$@\"";
         workshop.tool("cargo", cargo);
-        Some(workshop)
+        workshop
     }
 
     /// Adds a command to the `PATH`.
@@ -102,15 +96,6 @@ impl Workshop {
     }
 }
 
-/// Whether plugins can be compiled, by the same checks as in `plugin build`.
-fn can_compile() -> bool {
-    let sysroot = Command::new("rustc").args(["--print", "sysroot"]).output();
-    let Ok(sysroot) = sysroot else { return false };
-    let rustlib = Path::new(String::from_utf8_lossy(&sysroot.stdout).trim()).join("lib/rustlib");
-    rustlib.join("wasm32-unknown-unknown/lib").is_dir()
-        || rustlib.join("src/rust/library/std").is_dir()
-}
-
 /// The shell blocks of the guide.
 fn commands(guide: &str) -> Vec<String> {
     let mut blocks = Vec::new();
@@ -124,11 +109,9 @@ fn commands(guide: &str) -> Vec<String> {
 
 /// Runs every command of the guide literally and in order, except for the relay's port, which may be taken.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_plugin_guide_works_as_written() {
-    // Acquired first, so that waiting for it does not block other scenarios.
-    let workbench = WORKBENCH.lock().await;
-    let _place = among_few().await;
-    let Some(workshop) = Workshop::open("guide", workbench).await else { return };
+#[ignore = "needs a Rust toolchain for wasm32-unknown-unknown"]
+async fn wasm_toolchain_the_plugin_guide_works_as_written() {
+    let workshop = Workshop::open("guide").await;
     if !found("websocat") {
         // Sends one message and prints the answer.
         let one = format!("(cat; sleep 5) | {WS_PIPE:?} \"$2\" | sed -n '2{{p;q;}}'");
@@ -184,10 +167,9 @@ fn found(name: &str) -> bool {
 
 /// Tests `plugin new` for the other worlds.
 #[tokio::test(flavor = "multi_thread")]
-async fn policy_templates_build_and_pass_their_tests() {
-    let workbench = WORKBENCH.lock().await;
-    let _place = among_few().await;
-    let Some(workshop) = Workshop::open("policies", workbench).await else { return };
+#[ignore = "needs a Rust toolchain for wasm32-unknown-unknown"]
+async fn wasm_toolchain_policy_templates_build_and_pass_their_tests() {
+    let workshop = Workshop::open("policies").await;
     for (name, world, said) in
         [("by-tag", "topic-policy", "cats, dogs"), ("by-size", "secret-rotation", "grace 600 s")]
     {
@@ -229,7 +211,6 @@ async fn test(dir: &Path, more: &[&str]) -> CommandResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plugin_test_compares_with_the_golden_file() {
-    let _place = any().await;
     let events = "{\"content\":\"hello\"}\n{\"content\":\"reject:no\"}\n{\"event\":{},\"at\":5}\n\
                   {\"event\":{\"content\":\"now\"},\"at\":1234}\n";
     let capabilities = r#""log", "config", "clock""#;
@@ -302,7 +283,6 @@ pub async fn plugin_test_provides_kv_and_lookup() {
 /// If the toolchain is incomplete, the message says what to install.
 #[tokio::test(flavor = "multi_thread")]
 async fn plugin_build_reports_missing_tools() {
-    let _place = any().await;
     let dir = folder("fixtures/fixtures.wasm", "\"log\"", "");
     let bin = dir.path().join("bin");
     fs::create_dir(&bin).unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, poll_until, report};
 use nostr_sdk::{Event, Keys};
 
-use crate::{GATEWAY, among_few, any};
+use crate::GATEWAY;
 
 /// Timeout for changes that the gateway detects by itself, on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -37,7 +37,6 @@ async fn refused(gateway: &Gateway, reason: &str, event: impl Fn(u64) -> Event) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_blocklist_rejects_by_patterns_and_mute_lists() {
-    let _place = any().await;
     let (admin, bob, carol) = (Keys::generate(), Keys::generate(), Keys::generate());
     let config = format!(
         "patterns = ['(?i)free\\s+sats', '^GM$']\nmute_lists = [{:?}]\nmute_lists_refresh_s = 1",
@@ -142,7 +141,6 @@ async fn pass(gateway: &Gateway, keys: &Keys, address: &str) -> (usize, String) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rate_limit_counts_authors_and_addresses() {
-    let _place = any().await;
     let gateway = limited(3, 5).start().await;
     let [alice, bob, carol, dave] = [(); 4].map(|()| Keys::generate());
     let author = "rate-limited: too many events from this author";
@@ -169,7 +167,6 @@ async fn the_rate_limit_counts_authors_and_addresses() {
 /// The burst limit holds across all connections and threads.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rate_limit_holds_across_concurrent_connections() {
-    let _place = among_few().await;
     let gateway = limited(20, 1_000_000).start().await;
     let keys = Keys::generate();
     let connections = (0..8).map(|connection| {
@@ -201,7 +198,6 @@ async fn the_rate_limit_holds_across_concurrent_connections() {
 /// Every shipped plugin can be installed unchanged with one command.
 #[tokio::test(flavor = "multi_thread")]
 async fn shipped_plugins_can_be_installed_unchanged() {
-    let _place = any().await;
     let gateway = builder().start().await;
     for (name, grant) in [
         ("blocklist", None),

@@ -5,7 +5,7 @@ use std::{fs, path::Path, time::Duration};
 use nostr_gateway_tests::{GatewayBuilder, RawClient, events, poll_until};
 use nostr_sdk::Keys;
 
-use crate::{GATEWAY, among_few};
+use crate::GATEWAY;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -30,7 +30,6 @@ async fn answer(client: &mut RawClient, content: &str) -> String {
 /// This also works while no gateway is running.
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_a_plugin_deletes_its_data_unless_kept() {
-    let _place = among_few().await;
     let outside = tempfile::tempdir().unwrap();
     let folder = outside.path().join("store");
     write(
@@ -77,7 +76,6 @@ async fn removing_a_plugin_deletes_its_data_unless_kept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_version_releases_its_memory() {
-    let _place = among_few().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").set("plugins", "budget_ms", "5000");
     let folder = builder.plugin_folder("a");
     let capabilities = r#"["log", "config", "clock"]"#;

@@ -16,7 +16,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 use tokio_tungstenite::tungstenite::Error;
 
-use crate::{GATEWAY, among_few, any};
+use crate::GATEWAY;
 
 /// Timeout for a few events between processes on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -80,7 +80,6 @@ fn ids(of: &[&Event]) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn withheld_events_are_stored_but_never_served() {
-    let _place = among_few().await;
     let a = misbehaving(builder("A"), r#"["to-topics"]"#).start().await;
     let b = knowing(builder("B"), &a).await.start().await;
     b.wait_for_neighbors("town", 1, SOON).await;
@@ -123,7 +122,6 @@ async fn withheld_events_are_stored_but_never_served() {
 /// An event rejected for its private topic must not be stored as a public one.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_rejected_for_a_private_topic_does_not_become_public() {
-    let _place = any().await;
     let reader = Keys::generate().public_key().to_hex();
     let private = format!(
         "[[private_topic]]\nname = \"family\"\nreaders = [{reader:?}]\n\
@@ -144,7 +142,6 @@ async fn an_event_rejected_for_a_private_topic_does_not_become_public() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shadow_rejected_events_are_not_stored() {
-    let _place = among_few().await;
     let from_relay = [note("shadow"), note("from the relay")];
     let relay = ReferenceRelay::start(&from_relay).await;
     let b = builder("B").start().await;
@@ -201,7 +198,6 @@ async fn looked_up(gateway: &Gateway, content: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kv_persists_and_lookups_find_authors() {
-    let _place = any().await;
     let capabilities = "capabilities = [\"log\", \"kv\", \"lookup\"]";
     let gateway =
         fixture(builder("A"), "fixtures-store", "event-filter", capabilities).start().await;
@@ -271,7 +267,6 @@ async fn meanwhile(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flooding_the_kv_store_does_not_delay_others() {
-    let _place = among_few().await;
     let capabilities = "capabilities = [\"log\", \"kv\", \"lookup\"]\n[applies_to]\nkinds = [7]";
     let gateway =
         fixture(builder("A"), "fixtures-store", "event-filter", capabilities).start().await;
@@ -421,7 +416,6 @@ async fn others_beside_hostile_plugins(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_policy_routes_events_and_restricts_visits() {
-    let _place = any().await;
     let gateway =
         fixture(builder("A"), "fixtures-topics", "topic-policy", "capabilities = [\"log\"]")
             .set("topics", "join_on_visit", "2")
@@ -452,7 +446,6 @@ async fn a_topic_policy_routes_events_and_restricts_visits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plugins_see_the_authenticated_keys_of_a_client() {
-    let _place = any().await;
     let gateway = misbehaving(builder("A"), r#"["in"]"#).start().await;
     let keys = Keys::generate();
     let mut client = RawClient::connect(&gateway.url()).await;

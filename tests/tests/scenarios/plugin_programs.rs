@@ -14,7 +14,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::{
-    GATEWAY, among_few, any,
+    GATEWAY,
     tools_export::{file, lines},
 };
 
@@ -34,19 +34,6 @@ fn manifest(id: &str, script: &str, more: &str) -> String {
         "id = \"{id}\"\nversion = \"1.0.0\"\nworld = \"event-filter\"\n\
          program = [\"./{script}\"]\n{more}\n"
     )
-}
-
-/// Whether Python and Node are installed. If not, reports that the scenario did not run.
-fn can_run(scenario: &str) -> bool {
-    let is_there = |program: &&str| {
-        let asked = std::process::Command::new(program).arg("--version").output();
-        asked.is_ok_and(|output| output.status.success())
-    };
-    let missing = ["python3", "node"].into_iter().find(|program| !is_there(program));
-    if let Some(missing) = missing {
-        report(&format!("{scenario} did not run: the command {missing} is missing"));
-    }
-    missing.is_none()
 }
 
 /// A gateway with these programs installed and granted.
@@ -110,11 +97,8 @@ async fn state(gateway: &Gateway, id: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3 and node"]
 async fn python_and_node_policies_work() {
-    if !can_run("python_and_node_policies_work") {
-        return;
-    }
-    let _place = among_few().await;
     for script in ["policy.py", "policy.mjs"] {
         // Two events: the newest one arrives with the live subscription and again with the backfill, so a
         // rejected one would be checked twice.
@@ -186,11 +170,8 @@ async fn python_and_node_policies_work() {
 
 /// However a program misbehaves, the current event is rejected and the next one is checked.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3 and node"]
 async fn a_misbehaving_program_is_restarted() {
-    if !can_run("a_misbehaving_program_is_restarted") {
-        return;
-    }
-    let _place = among_few().await;
     // Long enough for Python to start.
     let programs = [("policy", "policy.py", "limits.time_ms = 8000")];
     let gateway = with("A", &programs).start().await;
@@ -238,11 +219,8 @@ async fn a_misbehaving_program_is_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3 and node"]
 async fn a_repeatedly_failing_program_is_quarantined() {
-    let _place = any().await;
-    if !can_run("a_repeatedly_failing_program_is_quarantined") {
-        return;
-    }
     let programs = [("policy", "policy.py", "")];
     let gateway = with("A", &programs).set("plugins", "quarantine_after", "3").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -258,9 +236,6 @@ async fn a_repeatedly_failing_program_is_quarantined() {
 }
 
 pub async fn a_changed_program_is_reloaded() {
-    if !can_run("a_changed_program_is_reloaded") {
-        return;
-    }
     let builder = with("A", &[("policy", "policy.py", "")]);
     let folder = builder.plugin_folder("policy");
     let gateway = builder.start().await;
@@ -312,9 +287,6 @@ async fn times(client: &mut RawClient, count: usize) -> Vec<Duration> {
 }
 
 pub async fn a_slow_program_delays_only_its_own_events() {
-    if !can_run("a_slow_program_delays_only_its_own_events") {
-        return;
-    }
     let gateway = with("A", &[("policy", "policy.mjs", "[applies_to]\nkinds = [7]")]).start().await;
     best_of_three(async || others_beside_a_slow_program(&gateway).await).await;
 }
@@ -380,9 +352,6 @@ async fn others_beside_a_slow_program(
 /// An import may have more events in flight than otherwise may wait for a program.
 pub async fn an_import_through_a_program_does_not_delay_others() {
     const EVENTS: u64 = 4_000;
-    if !can_run("an_import_through_a_program_does_not_delay_others") {
-        return;
-    }
     let gateway = with("A", &[("policy", "policy.py", "[applies_to]\nkinds = [7]")]).start().await;
     let judged = r#"nostr_gateway_plugin_calls_total{plugin="policy",verdict="accept""#;
     best_of_three(async || {
@@ -430,9 +399,6 @@ pub async fn an_import_through_a_program_does_not_delay_others() {
 
 /// The queue of a fast program accepts a burst.
 pub async fn a_program_checks_a_whole_burst() {
-    if !can_run("a_program_checks_a_whole_burst") {
-        return;
-    }
     let gateway = with("A", &[("policy", "policy.mjs", "")]).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let notes: Vec<_> = (0..800).map(|n| note(&format!("{n}"))).collect();
@@ -448,11 +414,8 @@ pub async fn a_program_checks_a_whole_burst() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3 and node"]
 async fn a_program_needs_a_grant_to_run() {
-    if !can_run("a_program_needs_a_grant_to_run") {
-        return;
-    }
-    let _place = among_few().await;
     let outside = tempfile::tempdir().unwrap();
     let folder = outside.path().join("policy");
     write(&folder, "policy", "policy.py", "");
@@ -516,11 +479,8 @@ async fn a_program_needs_a_grant_to_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3 and node"]
 async fn a_program_ends_with_the_gateway() {
-    if !can_run("a_program_ends_with_the_gateway") {
-        return;
-    }
-    let _place = among_few().await;
     let programs = [("policy", "policy.py", "")];
     let mut gateway = with("A", &programs).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -547,11 +507,8 @@ async fn a_program_ends_with_the_gateway() {
 
 /// Runs the example of docs/strfry-plugins.md as it is written.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3 and node"]
 async fn the_documented_strfry_example_works() {
-    let _place = any().await;
-    if !can_run("the_documented_strfry_example_works") {
-        return;
-    }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/strfry-plugins.md");
     let text = fs::read_to_string(path).unwrap();
     let block = |language: &str| {

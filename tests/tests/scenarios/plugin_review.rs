@@ -6,7 +6,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, poll_until
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, among_few, any, management::call};
+use crate::{GATEWAY, management::call};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -44,7 +44,6 @@ async fn queue(gateway: &Gateway) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn held_events_wait_for_the_operator() {
-    let _place = any().await;
     let (keys, admin) = (Keys::generate(), Keys::generate());
     let admins = format!("[{:?}]", admin.public_key().to_hex());
     let mut gateway =
@@ -93,7 +92,6 @@ async fn held_events_wait_for_the_operator() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn approved_events_go_where_they_would_have_gone() {
-    let _place = among_few().await;
     let gateway = with_plugin("").default_sharing("town").start().await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
     let peers = format!("[{:?}]", gateway.as_peer().await);
@@ -148,7 +146,6 @@ async fn approved_events_go_where_they_would_have_gone() {
 
 #[tokio::test]
 async fn a_dry_run_only_logs_and_counts() {
-    let _place = any().await;
     let gateway =
         with_plugin("dry_run = true\napplies_to.directions = ['in', 'to-topics']").start().await;
     let mut client = RawClient::connect(&gateway.topic_url("town")).await;
@@ -172,7 +169,6 @@ async fn a_dry_run_only_logs_and_counts() {
 
 #[tokio::test]
 async fn plugins_get_events_by_id_and_the_real_age_of_keys() {
-    let _place = any().await;
     let gateway =
         with_plugin("limits.time_ms = 1000").set("plugins", "budget_ms", "2000").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 use nostr_gateway_tests::{GatewayBuilder, RawClient, events, poll_until};
 use nostr_sdk::Keys;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -31,7 +31,6 @@ fn write(folder: &Path, script: &str, program: &str) {
 
 #[tokio::test]
 async fn a_script_may_print_and_write_files_beside_itself() {
-    let _place = any().await;
     let (builder, source) = (GatewayBuilder::new(GATEWAY, "A"), tempfile::tempdir().unwrap());
     write(source.path(), CHATTY, "'WORD=call ./policy state.json 2>> errors'");
     builder
@@ -58,7 +57,6 @@ async fn a_script_may_print_and_write_files_beside_itself() {
 
 #[tokio::test]
 async fn a_missing_interpreter_is_named() {
-    let _place = any().await;
     let (builder, source) = (GatewayBuilder::new(GATEWAY, "A"), tempfile::tempdir().unwrap());
     for (script, program, expected) in [
         ("#!/opt/none/deno run\n", "'./policy'", "\"/opt/none/deno\" does not exist"),

@@ -6,7 +6,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, poll_until
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, among_few};
+use crate::GATEWAY;
 
 /// Timeout for a few events between processes on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -31,7 +31,6 @@ async fn held(gateway: &Gateway, topic: &str, of: &[Event]) -> Vec<usize> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_router_sends_events_to_topics_by_rules() {
-    let _place = among_few().await;
     let (editor, alice) = (Keys::generate(), Keys::generate());
     let rules = format!(
         "rules = [\n  {{ tags = {{ t = [\"nostr\"] }}, kinds = [1], topics = [\"nostr\"] }},\n  \

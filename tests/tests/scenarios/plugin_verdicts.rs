@@ -7,7 +7,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
 use crate::{
-    GATEWAY, among_few,
+    GATEWAY,
     tools_export::{file, lines},
 };
 
@@ -52,7 +52,6 @@ async fn held(url: &str, of: &[Event]) -> Vec<usize> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_verdict_applies_to_every_origin() {
-    let _place = among_few().await;
     // The tests refer to these by position.
     let contents = ["accepted", "reject:no", "shadow", "route:village"];
     let (by_client, by_gossip) = (notes(contents), notes(contents));
@@ -115,7 +114,6 @@ async fn each_verdict_applies_to_every_origin() {
 /// Events from commands are checked like those of clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_verdict_applies_to_imports_and_syncs() {
-    let _place = among_few().await;
     let contents = ["accepted", "reject:no", "shadow", "route:village"];
     let (imported, synced) = (notes(contents), notes(contents));
     let relay = ReferenceRelay::start(&synced).await;
@@ -136,7 +134,6 @@ async fn each_verdict_applies_to_imports_and_syncs() {
 /// Events to other relays are checked when they are sent, and are stored here whatever the verdict.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_verdict_applies_to_publishing_upstream() {
-    let _place = among_few().await;
     let relay = ReferenceRelay::start(&[]).await;
     let up = format!("[[upstream]]\nname = \"up\"\nurls = [{:?}]\ndirection = \"up\"", relay.url());
     let a = judging(builder("A"), r#"["to-upstream"]"#).table(&up).start().await;
@@ -175,7 +172,6 @@ fn routing(builder: GatewayBuilder) -> GatewayBuilder {
 /// Events of every origin are checked on their way to topics and other relays.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_outbound_verdict_applies_to_every_origin() {
-    let _place = among_few().await;
     let contents = ["out:", "out:reject:no", "out:shadow", "out:route:village", "out:route:town"];
     let (by_gossip, by_fetch) = (notes(contents), notes(contents));
     let (by_import, by_upstream) = (notes(contents), notes(contents));

@@ -6,7 +6,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, poll_until
 use nostr_sdk::{Event, EventBuilder, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, among_few};
+use crate::GATEWAY;
 
 /// Timeout for changes that the gateway detects by itself, on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -53,7 +53,6 @@ async fn comes_in(gateway: &Gateway, keys: &Keys) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn web_of_trust_admits_followed_authors() {
-    let _place = among_few().await;
     let [root, friend, other, far, once, stranger] = [(); 6].map(|()| Keys::generate());
     let gateway = trusting(&[&root], "refresh_s = 10").start().await;
     let refused = (false, UNKNOWN.to_owned());

@@ -18,7 +18,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, among_few};
+use crate::GATEWAY;
 
 /// Timeout for changes that the gateway detects by itself, on a busy machine.
 const SOON: Duration = Duration::from_secs(30);
@@ -159,7 +159,6 @@ pub async fn each_event_is_checked_once_while_plugins_change() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broken_new_version_leaves_the_old_one_running() {
-    let _place = among_few().await;
     let builder = builder("A");
     let folder = builder.plugin_folder("a");
     fixture(folder.parent().unwrap(), "a", "[config]\nsay = \"old\"\n");
@@ -226,7 +225,6 @@ async fn a_broken_new_version_leaves_the_old_one_running() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_plugin_is_quarantined_until_enabled() {
-    let _place = among_few().await;
     let builder = builder("A").set("plugins", "quarantine_after", "3");
     for (id, on_failure) in [("stops", "stop"), ("passes", "pass")] {
         let scope = if id == "stops" { "[1]" } else { "[7]" };
@@ -269,7 +267,6 @@ async fn a_failing_plugin_is_quarantined_until_enabled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_traps_do_not_leak_memory() {
-    let _place = among_few().await;
     let builder = builder("A");
     let folder = builder.plugin_folder("a");
     fixture(folder.parent().unwrap(), "a", "limits.time_ms = 1000\n");
@@ -301,7 +298,6 @@ async fn a_thousand_traps_do_not_leak_memory() {
 /// Tests the plugin commands with and without a running gateway.
 #[tokio::test(flavor = "multi_thread")]
 async fn plugins_are_managed_by_command() {
-    let _place = among_few().await;
     let outside = tempfile::tempdir().unwrap();
     let builder = builder("A");
     let blocklist = shipped("blocklist");
@@ -366,7 +362,6 @@ async fn plugins_are_managed_by_command() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn capabilities_must_be_granted_by_the_operator() {
-    let _place = among_few().await;
     let outside = tempfile::tempdir().unwrap();
     let folder = outside.path().join("store");
     fs::create_dir(&folder).unwrap();

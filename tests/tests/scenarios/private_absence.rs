@@ -5,7 +5,7 @@ use std::time::Duration;
 use nostr_gateway_tests::{Gateway, Testnet, poll_until};
 
 use crate::{
-    DHT_TESTNET, among_few,
+    DHT_TESTNET,
     private_topics::{
         becomes, builder, held, home, invite, joined, notes, publish, reaches_epoch, show,
     },
@@ -36,7 +36,6 @@ async fn confirmed(gateway: &Gateway, wanted: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_returning_member_sends_nothing_to_one_that_was_excluded() {
-    let _place = among_few().await;
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let mut admin = start("admin", &dht, "8").await;
     admin.command(&["topic", "create", "den", "--private"]).await.assert_success();
@@ -79,7 +78,6 @@ async fn a_returning_member_sends_nothing_to_one_that_was_excluded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_go_on_without_the_admin() {
-    let _place = among_few().await;
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let mut admin = start("admin", &dht, "8").await;
     admin.command(&["topic", "create", "den", "--private"]).await.assert_success();
@@ -107,7 +105,6 @@ async fn three_members_go_on_without_the_admin() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invite_works_after_a_rotation_without_the_gateways_that_it_names() {
-    let _place = among_few().await;
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let mut admin = home(Some(&dht)).await;
     let text = invite(&admin, false).await;

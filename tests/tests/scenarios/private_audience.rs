@@ -10,7 +10,6 @@ use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::json;
 
 use crate::{
-    among_few, any,
     private_topics::{becomes, invite},
     sharing::{builder, in_topic, locate, neighbor_of, npub, sorted_ids, wait_until_located},
 };
@@ -34,7 +33,6 @@ fn answer(keys: &Keys, kind: u16, tag: &str, to: &Event) -> Event {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_conversation_reaches_the_members_only() {
-    let _place = among_few().await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let relay = ScriptedRelay::start(Script::default()).await;
     let stream = format!("[[upstream]]\nname = 'up'\nurls = ['{}']\ndirection = 'up'", relay.url());
@@ -113,7 +111,6 @@ async fn a_conversation_reaches_the_members_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_clients_of_private_topics_wait_even_after_a_crash() {
-    let _place = any().await;
     let owner = Keys::generate();
     let mut gateway = owned_by(&owner, "gateway", "").await;
     program(&gateway.topic_url("den"), "member")
@@ -131,7 +128,6 @@ async fn only_clients_of_private_topics_wait_even_after_a_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn answers_stay_private_only_where_that_is_meant() {
-    let _place = any().await;
     let owner = Keys::generate();
     let relay = ScriptedRelay::start(Script::default()).await;
     let gateway = owned_by(&owner, "gateway", "[[private_topic]]\nname = 'diary'").await;
@@ -178,7 +174,6 @@ async fn answers_stay_private_only_where_that_is_meant() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_keep_events_in_their_own_private_topic() {
-    let _place = among_few().await;
     let owner = Keys::generate();
     let old = owned_by(&owner, "old", "").await;
     let secret = note(&owner, "secret");
@@ -217,7 +212,6 @@ async fn files_keep_events_in_their_own_private_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_wait_ends_as_its_client_meant() {
-    let _place = any().await;
     let owner = Keys::generate();
     let relay = ScriptedRelay::start(Script::default()).await;
     let gateway = owned_by(&owner, "gateway", "").await;
@@ -249,7 +243,6 @@ async fn the_wait_ends_as_its_client_meant() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_private_events_are_remembered() {
-    let _place = any().await;
     let owner = Keys::generate();
     let mut gateway = owned_by(&owner, "gateway", "").await;
     let article = |age| event(&owner, 30_023, "", &[&["d", "plan"]], now() - age);
@@ -276,7 +269,6 @@ async fn removed_private_events_are_remembered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_shares_what_was_shared_and_nothing_else() {
-    let _place = any().await;
     let owner = Keys::generate();
     let old = builder("old").table("[[private_topic]]\nname = 'den'").start().await;
     let new = builder("new").start().await;

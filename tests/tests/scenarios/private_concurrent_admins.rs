@@ -27,7 +27,6 @@ use nostr_gateway_tests::{Gateway, events, poll_until};
 use nostr_sdk::Keys;
 
 use crate::{
-    among_few,
     private_topics::{becomes, epoch, joined, notes, publish, reaches_epoch, show},
     protocol_node::{Member, Node, address, framed, keying_material, step},
 };
@@ -175,14 +174,12 @@ fn rotates(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_rotations_converge_on_the_exclusion() {
-    let _place = among_few().await;
     between_two_rotations(true).await;
 }
 
 /// The rotation with the exclusion loses, so the exclusion must be repeated.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_rotations_repeat_a_losing_exclusion() {
-    let _place = among_few().await;
     between_two_rotations(false).await;
 }
 

@@ -6,11 +6,8 @@ use nostr_gateway_tests::{Gateway, RawClient, events, free_port, poll_until};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{
-    among_few,
-    private_topics::{
-        becomes, builder, epoch, home, invite, joined, notes, publish, reaches_epoch,
-    },
+use crate::private_topics::{
+    becomes, builder, epoch, home, invite, joined, notes, publish, reaches_epoch,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -37,7 +34,6 @@ async fn neighbors(gateway: &Gateway) -> Vec<(String, String)> {
 /// The peers in an invite are the only way to start here. Their discovery method reports success and failure.
 #[tokio::test(flavor = "multi_thread")]
 async fn invite_peers_are_a_discovery_method() {
-    let _place = among_few().await;
     let bind = format!("\"127.0.0.1:{}\"", free_port());
     let mut a = builder("A", None).set("endpoint", "bind", &bind).start().await;
     a.command(&["topic", "create", "den", "--private"]).await.assert_success();
@@ -70,7 +66,6 @@ async fn invite_peers_are_a_discovery_method() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_reconnect_without_dht_and_mdns() {
-    let _place = among_few().await;
     let mut a = home(None).await;
     let text = invite(&a, false).await;
     let mut b = joined("B", None, &text).await;
@@ -150,7 +145,6 @@ async fn sees(client: &mut RawClient, event: &Event) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn existing_connections_see_a_new_private_topic() {
-    let _place = among_few().await;
     let a = builder("A", None).start().await;
     let b = builder("B", None).start().await;
     let mut open = Vec::new();
@@ -251,7 +245,6 @@ async fn assert_only_readers_see(gateway: &Gateway, reader: &Keys, event: &Event
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_gateway_has_its_own_readers_of_a_private_topic() {
-    let _place = among_few().await;
     let (of_a, of_b) = (Keys::generate(), Keys::generate());
     let with_readers = |name, reader: &Keys| {
         let key = reader.public_key().to_hex();

@@ -22,7 +22,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256, Sha512};
 
 use crate::{
-    DHT_TESTNET, among_few,
+    DHT_TESTNET,
     private_topics::{becomes, epoch, held, home, invite, joined, notes, publish, reaches_epoch},
     protocol_node::{Member, NOTHING, Node, ReceivedData, ask, asks_by_name, framed, requests},
 };
@@ -31,7 +31,6 @@ const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn outsiders_and_former_members_get_nothing() {
-    let _place = among_few().await;
     let a = home(None).await;
     let text = invite(&a, false).await;
     let b = joined("B", None, &text).await;
@@ -210,7 +209,6 @@ fn writer(keys: &EpochKeys, minute: u64, value: &[u8]) -> String {
 /// Everyone can read the DHT, but only members know the topic's keys in it.
 #[tokio::test(flavor = "multi_thread")]
 async fn outsiders_and_former_members_do_not_find_the_topic_in_the_dht() {
-    let _place = among_few().await;
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let dht = Dht::builder().bootstrap(&testnet.bootstrap).build().unwrap().as_async();
     let a = home(Some(&testnet)).await;

@@ -11,7 +11,6 @@ use nostr_gateway_tests::{Gateway, poll_until};
 use serde_json::Value;
 
 use crate::{
-    among_few,
     private_topics::{
         becomes, epoch, held, home, invite, joined, notes, publish, reaches_epoch, show,
     },
@@ -70,7 +69,6 @@ async fn says_from_outside(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replayed_rotation_has_no_effect() {
-    let _place = among_few().await;
     let a = home(None).await;
     let text = invite(&a, false).await;
     let mut b = joined("B", None, &text).await;

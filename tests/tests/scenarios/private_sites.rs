@@ -7,10 +7,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::{
-    any,
-    sharing::{assert_not_joined, builder},
-};
+use crate::sharing::{assert_not_joined, builder};
 
 const SITE: &str = "https://client.example";
 
@@ -20,7 +17,6 @@ async fn sites(gateway: &Gateway) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_is_allowed_at_once_for_one_topic_until_that_is_undone() {
-    let _place = any().await;
     let mut gateway = builder("gateway").table("[[private_topic]]\nname = 'diary'").start().await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
     let (keys, url) = (Keys::generate(), gateway.topic_url("den"));

@@ -6,7 +6,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, Testnet, events, p
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{DHT_TESTNET, GATEWAY, among_few};
+use crate::{DHT_TESTNET, GATEWAY};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -91,7 +91,6 @@ pub async fn home(dht: Option<&Testnet>) -> Gateway {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_private_topic_is_joined_by_invite_and_brings_its_history() {
-    let _place = among_few().await;
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let a = home(Some(&dht)).await;
     let mut all = notes(60, "history");
@@ -207,7 +206,6 @@ async fn a_private_topic_is_joined_by_invite_and_brings_its_history() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_member_accepts_an_invite_and_a_single_use_invite_works_once() {
-    let _place = among_few().await;
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let mut a = home(Some(&dht)).await;
     let all = notes(5, "history");
@@ -252,7 +250,6 @@ async fn reaches_invites(gateway: &Gateway, count: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rotation_excludes_a_member_and_loses_no_event() {
-    let _place = among_few().await;
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let a = home(Some(&dht)).await;
     let many = invite(&a, false).await;
@@ -328,7 +325,6 @@ async fn rotation_excludes_a_member_and_loses_no_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_epochs_are_readable_during_grace() {
-    let _place = among_few().await;
     let a = home(None).await;
     let b = joined("B", None, &invite(&a, false).await).await;
     b.wait_for_neighbors("den", 1, SOON).await;
@@ -374,7 +370,6 @@ async fn both_epochs_are_readable_during_grace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plugin_rotates_and_the_members_follow() {
-    let _place = among_few().await;
     let a = builder("A", None).rotate_by_age(4).start().await;
     a.command(&["topic", "create", "den", "--private"]).await.assert_success();
     let b = joined("B", None, &invite(&a, false).await).await;
@@ -393,7 +388,6 @@ async fn a_plugin_rotates_and_the_members_follow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plugin_excludes_inactive_members() {
-    let _place = among_few().await;
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let a = builder("A", Some(&dht)).rotate_by_age(10).drop_unseen_after(8).start().await;
     a.command(&["topic", "create", "den", "--private"]).await.assert_success();

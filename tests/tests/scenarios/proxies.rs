@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::{SinkExt, StreamExt};
 use nostr_gateway_tests::{
-    Child, GatewayBuilder, Network, RawClient, TlsProxy, events, http, poll_until, report,
+    Child, GatewayBuilder, Network, RawClient, TlsProxy, events, http, poll_until,
 };
 use nostr_sdk::{Keys, ToBech32};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_tungstenite::{client_async, tungstenite::Message};
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -57,9 +57,9 @@ async fn accepts(pipe: Command, url: &str, keys: &Keys) -> Vec<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn clients_authenticate_under_every_name_of_the_relay() {
-    let _place = any().await;
-    let Some(network) = Network::available("clients_authenticate_under_every_name") else { return };
+    let network = Network::create();
     let host = Arc::new(network.add_isolated("names"));
     for address in ["10.88.1.5", "8.0.0.5"] {
         assert!(
@@ -106,12 +106,9 @@ async fn clients_authenticate_under_every_name_of_the_relay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip, nft, nginx and openssl"]
 async fn the_nginx_block_of_the_docs_works_as_printed() {
-    let _place = any().await;
-    let Some(network) = Network::available("the_nginx_block_of_the_docs") else { return };
-    if ["nginx", "openssl"].iter().any(|name| Command::new(name).arg("-v").output().is_err()) {
-        return report("the_nginx_block_of_the_docs did not run: nginx or openssl is missing");
-    }
+    let network = Network::create();
     let block = |fence: &str| {
         include_str!("../../../docs/access.md")
             .split_once(fence)
@@ -165,7 +162,6 @@ async fn the_nginx_block_of_the_docs_works_as_printed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mistakes_with_tls_and_http_are_named() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let (client, tls) = (GatewayBuilder::new(GATEWAY, "B"), TlsProxy::start(&gateway.url()).await);
     client
@@ -191,7 +187,6 @@ async fn mistakes_with_tls_and_http_are_named() {
 
 #[tokio::test]
 async fn clients_with_many_cookies_are_served_with_few_open_files() {
-    let _place = any().await;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/programs/few-open-files");
     let gateway = GatewayBuilder::new(script, "A").env("GATEWAY", GATEWAY).start().await;
     let cookies = [("Cookie", &*"x".repeat(64 << 10))];

@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::{
     },
 };
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 fn builder() -> GatewayBuilder {
     GatewayBuilder::new(GATEWAY, "rates")
@@ -39,7 +39,6 @@ fn is_limited(text: &Value, key: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_limited_messages_get_matching_answers() {
-    let _place = any().await;
     let gateway = builder()
         .set("rates", "messages_per_s", "1")
         .set("rates", "burst_s", "20")
@@ -104,7 +103,6 @@ async fn rate_limited_messages_get_matching_answers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persistent_flooder_is_disconnected_with_a_reason() {
-    let _place = any().await;
     let gateway = builder()
         .set("rates", "messages_per_s", "1")
         .set("rates", "bytes_per_s", "0")
@@ -133,7 +131,6 @@ async fn a_persistent_flooder_is_disconnected_with_a_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_subscriptions_filters_and_events_are_limited() {
-    let _place = any().await;
     let gateway = builder()
         .set("rates", "bytes_per_s", "1000")
         .set("rates", "burst_s", "40")
@@ -197,7 +194,6 @@ async fn bytes_subscriptions_filters_and_events_are_limited() {
 /// RFC 6455 §5.4 does not limit the number of fragments per message, and they may be empty.
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_fragments_count_towards_the_byte_limit() {
-    let _place = any().await;
     let gateway = builder()
         .set("rates", "bytes_per_s", "1000")
         .set("rates", "burst_s", "40")
@@ -239,7 +235,6 @@ async fn websocket_fragments_count_towards_the_byte_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http_requests_are_rate_limited() {
-    let _place = any().await;
     let gateway = builder()
         .set("rates", "messages_per_s_per_ip", "1")
         .set("rates", "burst_s", "5")

@@ -7,7 +7,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Error;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 const EVIL: &str = "https://evil.example";
 const FRIEND: &str = "https://friend.example";
@@ -25,7 +25,6 @@ async fn authenticated(gateway: &Gateway, keys: &Keys) -> RawClient {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn private_messages_are_visible_to_their_parties_only() {
-    let _place = any().await;
     messages_are_for_their_parties("messages", async |gateway| {
         RawClient::connect(&gateway.url()).await
     })
@@ -35,7 +34,6 @@ async fn private_messages_are_visible_to_their_parties_only() {
 /// Same for web pages: only authentication as a party gives access, not a trusted origin.
 #[tokio::test(flavor = "multi_thread")]
 async fn private_messages_are_visible_to_pages_of_their_parties_only() {
-    let _place = any().await;
     for (name, page) in [("evil-page", EVIL), ("trusted-page", FRIEND)] {
         messages_are_for_their_parties(name, async |gateway| {
             RawClient::connect_from_page(&gateway.url(), page).await
@@ -134,7 +132,6 @@ async fn messages_are_for_their_parties(name: &str, connect: impl AsyncFn(&Gatew
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mixed_filter_returns_only_readable_events() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "mixed").start().await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let mut client = RawClient::connect(&gateway.url()).await;
@@ -155,7 +152,6 @@ async fn a_mixed_filter_returns_only_readable_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_recipients_can_delete_gift_wraps() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "wraps").start().await;
     let (nobody, bob, eve) = (Keys::generate(), Keys::generate(), Keys::generate());
     let mut at_bob = authenticated(&gateway, &bob).await;
@@ -322,7 +318,6 @@ impl Home {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn untrusted_web_pages_cannot_read_a_private_topic() {
-    let _place = any().await;
     let home = Home::start().await;
     let mut root = RawClient::connect_from_page(&home.gateway.url(), EVIL).await;
     home.sees_nothing_on_the_root(&mut root).await;
@@ -354,7 +349,6 @@ async fn untrusted_web_pages_cannot_read_a_private_topic() {
 /// Untrusted clients must not detect a private topic without readers: it answers like an unknown one.
 #[tokio::test(flavor = "multi_thread")]
 async fn untrusted_web_pages_cannot_detect_a_private_topic() {
-    let _place = any().await;
     let reader = Keys::generate().public_key().to_hex();
     let gateway = GatewayBuilder::new(GATEWAY, "names")
         .topics(&["town"])
@@ -454,7 +448,6 @@ async fn untrusted_web_pages_cannot_detect_a_private_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_web_page_without_origin_header_is_untrusted() {
-    let _place = any().await;
     for page in [("Host", "evil.example"), ("Sec-Fetch-Site", "cross-site")] {
         let home = Home::start().await;
         let url = home.gateway.url();
@@ -468,7 +461,6 @@ async fn a_web_page_without_origin_header_is_untrusted() {
 /// The host name in `relay.url` is accepted, also through a proxy that sends no forwarding header.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_configured_url_is_an_accepted_host_name() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "named")
         .topics(&[])
         .set("relay", "url", r#""wss://relay.example.org""#)
@@ -488,7 +480,6 @@ async fn the_configured_url_is_an_accepted_host_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_private_topic_is_visible_to_its_readers_only() {
-    let _place = any().await;
     let home = Home::start().await;
     let (root_url, topic_url) = (home.gateway.url(), home.topic());
     // A local program.
@@ -515,7 +506,6 @@ async fn a_private_topic_is_visible_to_its_readers_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_also_in_a_public_topic_is_public() {
-    let _place = any().await;
     let home = Home::start().await;
     RawClient::connect(&home.gateway.topic_url("town")).await.publish_accepted(&home.secret).await;
     let mut page = RawClient::connect_from_page(&home.gateway.url(), EVIL).await;
@@ -584,7 +574,6 @@ async fn is_news_for(clients: &mut [RawClient; 4], expected: [bool; 4], event: &
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_that_becomes_public_is_delivered_to_new_readers() {
-    let _place = any().await;
     let two = Two::start("public").await;
     let mut clients = two.watching().await;
     let keys = Keys::generate();
@@ -611,7 +600,6 @@ async fn an_event_that_becomes_public_is_delivered_to_new_readers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_in_two_private_topics_is_delivered_to_all_readers() {
-    let _place = any().await;
     let two = Two::start("each").await;
     let mut clients = two.watching().await;
     let event = events::event(&Keys::generate(), 30_000, "both", &[&["d", "x"]], events::now());
@@ -621,7 +609,6 @@ async fn an_event_in_two_private_topics_is_delivered_to_all_readers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_public_profile_stays_public_after_entering_a_private_topic() {
-    let _place = any().await;
     let two = Two::start("stays").await;
     let keys = Keys::generate();
     let profile = |text: &str, ago| events::event(&keys, 0, text, &[], events::now() - ago);
@@ -653,7 +640,6 @@ async fn a_public_profile_stays_public_after_entering_a_private_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_private_version_of_a_public_event_stays_private() {
-    let _place = any().await;
     let two = Two::start("new-version").await;
     let keys = Keys::generate();
     let profile = |text: &str, ago| events::event(&keys, 0, text, &[], events::now() - ago);
@@ -669,7 +655,6 @@ async fn a_private_version_of_a_public_event_stays_private() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_restricted_kind_is_hidden_from_queries_and_search() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "guarded").start().await;
     let (alice, bob, eve) = (Keys::generate(), Keys::generate(), Keys::generate());
     let mut at_bob = authenticated(&gateway, &bob).await;
@@ -723,7 +708,6 @@ async fn each_restricted_kind_is_hidden_from_queries_and_search() {
 /// Publishing an event again must not reveal whether it is or was stored.
 #[tokio::test(flavor = "multi_thread")]
 async fn republishing_does_not_reveal_stored_events() {
-    let _place = any().await;
     let home = Home::start().await;
     let (url, keys, reader) = (home.gateway.url(), &home.keys, &home.reader);
     let delete = |keys: &Keys, event: &Event| {

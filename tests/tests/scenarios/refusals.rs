@@ -8,7 +8,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, among_few, any, plugin_review::with_plugin, plugin_verdicts::judging};
+use crate::{GATEWAY, plugin_review::with_plugin, plugin_verdicts::judging};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -27,7 +27,6 @@ fn grounds(refusals: &[Value], event: &Event, words: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_of_the_pipeline_are_found_with_and_without_the_gateway() {
-    let _place = any().await;
     let builder = judging(GatewayBuilder::new(GATEWAY, "A"), r#"["in"]"#)
         .topics(&["town"])
         .table("[[retention]]\nkinds = [7]\nmax_age_s = 60\n")
@@ -101,7 +100,6 @@ async fn refusals_of_the_pipeline_are_found_with_and_without_the_gateway() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_record_what_never_reaches_the_pipeline() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A")
         .set("relay", "trusted_proxies", r#"["127.0.0.1"]"#)
         .set("access", "read", r#""open""#)
@@ -140,7 +138,6 @@ async fn sessions_record_what_never_reaches_the_pipeline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_relays_and_imports_are_named_as_sources() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let [by_peer, by_relay, by_file] =
         ["a", "b", "c"].map(|text| events::note(&keys, &format!("reject:{text}")));
@@ -171,7 +168,6 @@ async fn topics_relays_and_imports_are_named_as_sources() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn held_and_rejected_events_name_their_plugin() {
-    let _place = any().await;
     let gateway = with_plugin("").start().await;
     let note = events::note(&Keys::generate(), "hold new");
     RawClient::connect(&gateway.topic_url("town")).await.publish_rejected(&note, "blocked").await;
@@ -183,7 +179,6 @@ async fn held_and_rejected_events_name_their_plugin() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flood_does_not_replace_earlier_refusals() {
-    let _place = among_few().await;
     // More than one reply holds, so the command reads several pages.
     let (max, batches) = (5_200, 60);
     let gateway =

@@ -7,7 +7,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 async fn gateway() -> Gateway {
     GatewayBuilder::new(GATEWAY, "relay").topics(&["one", "two"]).start().await
@@ -24,7 +24,6 @@ fn one(keys: &Keys, kind: u16, content: &str, created_at: u64) -> Event {
 /// NIP-01, "Kinds".
 #[tokio::test(flavor = "multi_thread")]
 async fn kinds_determine_which_events_are_kept() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
@@ -67,7 +66,6 @@ async fn kinds_determine_which_events_are_kept() {
 /// NIP-01, "Kinds": they "are not expected to be stored by relays".
 #[tokio::test(flavor = "multi_thread")]
 async fn ephemeral_events_are_delivered_but_not_stored() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut reader = RawClient::connect(&gateway.url()).await;
     let mut writer = RawClient::connect(&gateway.url()).await;
@@ -81,7 +79,6 @@ async fn ephemeral_events_are_delivered_but_not_stored() {
 /// Clients of remote signers (NIP-46) subscribe and publish without waiting for EOSE.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscription_receives_the_ephemeral_events_since_its_req() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (keys, now) = (Keys::generate(), events::now());
@@ -113,7 +110,6 @@ async fn a_subscription_receives_the_ephemeral_events_since_its_req() {
 /// of results.
 #[tokio::test(flavor = "multi_thread")]
 async fn equal_timestamps_are_settled_by_the_lowest_id() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let now = events::now();
@@ -153,7 +149,6 @@ async fn equal_timestamps_are_settled_by_the_lowest_id() {
 /// NIP-01, "From client to relay: sending events and creating subscriptions".
 #[tokio::test(flavor = "multi_thread")]
 async fn filters_select_matching_events() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
@@ -194,7 +189,6 @@ async fn filters_select_matching_events() {
 /// NIP-01, "Tags".
 #[tokio::test(flavor = "multi_thread")]
 async fn every_single_letter_tag_is_indexed() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
@@ -230,7 +224,6 @@ async fn every_single_letter_tag_is_indexed() {
 /// NIP-01, "From client to relay: sending events and creating subscriptions".
 #[tokio::test(flavor = "multi_thread")]
 async fn subscriptions_are_replaced_closed_and_belong_to_a_connection() {
-    let _place = any().await;
     let gateway = gateway().await;
     let (mut first, mut second) =
         (RawClient::connect(&gateway.url()).await, RawClient::connect(&gateway.url()).await);
@@ -274,7 +267,6 @@ async fn subscriptions_are_replaced_closed_and_belong_to_a_connection() {
 /// received in real-time".
 #[tokio::test(flavor = "multi_thread")]
 async fn no_event_is_missed_or_repeated_between_stored_and_live() {
-    let _place = any().await;
     const EVENTS: usize = 300;
     let gateway = gateway().await;
     let keys = Keys::generate();
@@ -318,7 +310,6 @@ async fn no_event_is_missed_or_repeated_between_stored_and_live() {
 /// NIP-01, "From relay to client": the examples of OK.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_copy_is_a_duplicate() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let event = events::note(&Keys::generate(), "once");
@@ -340,7 +331,6 @@ async fn a_second_copy_is_a_duplicate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_topic_url_is_a_separate_relay() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut root = RawClient::connect(&gateway.url()).await;
     let mut topic_one = RawClient::connect(&gateway.topic_url("one")).await;
@@ -375,7 +365,6 @@ async fn each_topic_url_is_a_separate_relay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_is_delivered_once_per_url() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut root = RawClient::connect(&gateway.url()).await;
     let mut one_topic = RawClient::connect(&gateway.topic_url("one")).await;
@@ -401,7 +390,6 @@ async fn an_event_is_delivered_once_per_url() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_version_goes_to_the_topics_of_the_old_one() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut root = RawClient::connect(&gateway.url()).await;
     let mut topic = RawClient::connect(&gateway.topic_url("two")).await;
@@ -419,7 +407,6 @@ async fn a_new_version_goes_to_the_topics_of_the_old_one() {
 /// NIP-01, "From relay to client": CLOSED says "that a subscription was ended on the server side".
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_req_closes_the_subscription_with_its_id() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     assert!(client.req("a", &[json!({})]).await.is_empty());
@@ -432,7 +419,6 @@ async fn a_refused_req_closes_the_subscription_with_its_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_client_misses_nothing_and_does_not_delay_others() {
-    let _place = any().await;
     const COUNT: usize = 4_000;
     let gateway = gateway().await;
     let mut slow = RawClient::connect(&gateway.url()).await;
@@ -473,7 +459,6 @@ async fn a_slow_client_misses_nothing_and_does_not_delay_others() {
 /// Other clients do not wait for a client that never reads, and it is disconnected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_never_reads_is_disconnected() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "silent")
         .set("relay", "reader_patience_s", "3")
         .env("RUST_LOG", "info,nostr_gateway::relay=debug")
@@ -515,7 +500,6 @@ async fn a_client_that_never_reads_is_disconnected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_right_before_a_close_is_stored() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut ids = Vec::new();
     for n in 0..20 {

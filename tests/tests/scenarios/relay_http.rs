@@ -5,7 +5,7 @@ use nostr_sdk::Keys;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Error;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 async fn gateway() -> Gateway {
     GatewayBuilder::new(GATEWAY, "http").topics(&["one", "föö bar/baz"]).start().await
@@ -13,7 +13,6 @@ async fn gateway() -> Gateway {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_relay_url_serves_the_information_document() {
-    let _place = any().await;
     let gateway = gateway().await;
     for path in ["/", "/topic/one", "/topic/one/", "/topic/f%C3%B6%C3%B6%20bar%2Fbaz"] {
         let accept = [("Accept", "application/nostr+json"), ("Origin", "https://example.org")];
@@ -44,7 +43,6 @@ async fn every_relay_url_serves_the_information_document() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cors_preflight_requests_are_answered() {
-    let _place = any().await;
     let gateway = gateway().await;
     let headers = [
         ("Origin", "https://example.org"),
@@ -63,7 +61,6 @@ async fn cors_preflight_requests_are_answered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_paths_are_refused_before_the_upgrade() {
-    let _place = any().await;
     let gateway = gateway().await;
     let nowhere =
         ["/other", "/topic", "/topic/", "/topic/unjoined", "/topic/one/more", "/topic/one//", "//"];
@@ -85,7 +82,6 @@ async fn other_paths_are_refused_before_the_upgrade() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_listeners_serve_health() {
-    let _place = any().await;
     let gateway = gateway().await;
     for address in [&gateway.relay, &gateway.admin] {
         let response = http::get(address, "/health").await;
@@ -103,7 +99,6 @@ async fn both_listeners_serve_health() {
 /// Clients scan the raw text: events must be compact JSON with fields in this order, without unsigned fields.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_are_sent_in_their_canonical_form() {
-    let _place = any().await;
     let gateway = gateway().await;
     let mut reader = RawClient::connect(&gateway.url()).await;
     assert!(reader.req("a \"sub\"", &[json!({})]).await.is_empty());

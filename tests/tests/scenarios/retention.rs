@@ -2,11 +2,11 @@
 
 use std::{process::Command, time::Duration};
 
-use nostr_gateway_tests::{GatewayBuilder, RawClient, events, report};
+use nostr_gateway_tests::{GatewayBuilder, RawClient, events};
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 /// Maintenance runs every few seconds.
 const SOON: Duration = Duration::from_secs(60);
@@ -17,7 +17,6 @@ const IDS: &str = "import sqlite3, sys\n\
 
 #[tokio::test]
 async fn retention_removes_old_events_and_rejects_them_later() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "rules")
         .topics(&["cats"])
         .table("[[retention]]\nkinds = [7]\nmax_age_s = 3600")
@@ -48,14 +47,8 @@ async fn retention_removes_old_events_and_rejects_them_later() {
 
 /// NIP-40: expired events "SHOULD be deleted by relays", so they are removed from the database.
 #[tokio::test]
+#[ignore = "needs python3"]
 async fn expired_events_are_removed_from_the_file() {
-    let _place = any().await;
-    if !Command::new("python3").arg("--version").output().is_ok_and(|out| out.status.success()) {
-        report(
-            "expired_events_are_removed_from_the_file did not run: the command python3 is missing",
-        );
-        return;
-    }
     let builder = GatewayBuilder::new(GATEWAY, "expiry");
     let file = builder.data_dir().join("gateway.db");
     let mut gateway = builder.start().await;
@@ -78,7 +71,6 @@ async fn expired_events_are_removed_from_the_file() {
 
 #[tokio::test]
 async fn a_dry_run_predicts_what_new_rules_then_remove() {
-    let _place = any().await;
     const RULES: &str =
         r#"[{ kinds = [7], max_age_s = 3600 }, { topic = "cats", max_events = 3 }]"#;
     const DRY_RUN: [&str; 3] = ["retention", "--dry-run", "--json"];

@@ -7,7 +7,7 @@ use nostr_sdk::Keys;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 /// Timeout for indexing, on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -40,7 +40,6 @@ async fn refused(client: &mut RawClient, filter: Value) -> String {
 /// are not found. All of this also holds after a restart and after the index was lost.
 #[tokio::test]
 async fn notes_are_found_by_their_words() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "search");
     let data_dir = builder.data_dir();
     let mut gateway = builder.start().await;
@@ -108,7 +107,6 @@ async fn notes_are_found_by_their_words() {
 
 #[tokio::test]
 async fn unsupported_searches_are_closed_with_a_reason() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "refusals").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     for bad in ["-only", "-only -without"] {

@@ -13,7 +13,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, Keyring, Testnet, http, poll_
 use serde_json::json;
 
 use crate::{
-    DHT_TESTNET, GATEWAY, among_few, any,
+    DHT_TESTNET, GATEWAY,
     bad_start::refuses_to_start,
     private_topics::{becomes, epoch, invite, notes, publish, reaches_epoch},
 };
@@ -159,9 +159,7 @@ async fn written(gateway: &Gateway, data_dir: &Path, config: &Path) -> Vec<(Stri
         written.push((path.to_owned(), answer.body.into_bytes()));
     }
     let mut show = Command::new(GATEWAY);
-    for required in ["NOSTR_GATEWAY_REQUIRE_KEYRING", "NOSTR_GATEWAY_REQUIRE_NETNS"] {
-        show.env_remove(required);
-    }
+    show.env_remove("NOSTR_GATEWAY_BINARY");
     show.arg("--config").arg(config).arg("--data-dir").arg(data_dir).args(["config", "show"]);
     let show = show.output().unwrap();
     assert!(show.status.success(), "{show:?}");
@@ -188,11 +186,9 @@ async fn rests_in(gateway: &Gateway, place: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs D-Bus and gnome-keyring"]
 async fn the_identity_is_stored_in_the_desktop_keyring() {
-    let _place = any().await;
-    let Some(keyring) = Keyring::available("the_identity_is_stored_in_the_desktop_keyring") else {
-        return;
-    };
+    let keyring = Keyring::create();
     let (builder, other) = (builder("auto"), builder("auto"));
     let left = LeftKey::write(&builder);
     {
@@ -247,10 +243,9 @@ async fn the_identity_is_stored_in_the_desktop_keyring() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs D-Bus and gnome-keyring"]
 async fn a_first_start_without_a_usable_keyring_uses_the_file() {
-    let _place = any().await;
-    let scenario = "a_first_start_without_a_usable_keyring_uses_the_file";
-    let Some(keyring) = Keyring::available(scenario) else { return };
+    let keyring = Keyring::create();
     for (which, session) in [
         ("locked", keyring.locked().await),
         ("no service", keyring.without_service().await),
@@ -280,7 +275,6 @@ async fn a_first_start_without_a_usable_keyring_uses_the_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_without_a_session_bus_uses_the_file() {
-    let _place = any().await;
     let builder = builder("auto");
     let left = LeftKey::write(&builder);
     let mut gateway = builder.clone().start().await;
@@ -308,7 +302,6 @@ async fn a_start_without_a_session_bus_uses_the_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_passphrase_decrypts_the_file_and_is_never_shown() {
-    let _place = any().await;
     let builder = builder("auto");
     fs::create_dir_all(builder.data_dir()).unwrap();
     let key_file = builder.data_dir().parent().unwrap().join("passphrase");
@@ -349,7 +342,6 @@ async fn a_passphrase_decrypts_the_file_and_is_never_shown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_memory_store_creates_a_new_identity_at_each_start() {
-    let _place = any().await;
     let builder = builder("memory");
     let mut gateway = builder.clone().start().await;
     rests_in(&gateway, "memory").await;
@@ -364,7 +356,6 @@ async fn the_memory_store_creates_a_new_identity_at_each_start() {
 /// A private topic with a lost secret is not joined, but stays listed with the reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_with_a_lost_secret_reports_the_failure() {
-    let _place = any().await;
     let state = r#"nostr_gateway_topic_state{topic="den",state="failed""#;
     let mut gateway = builder("memory").topics(&[]).start().await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
@@ -401,7 +392,6 @@ async fn joins(gateway: &Gateway, invite: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_of_a_private_topic_are_never_written_in_clear() {
-    let _place = among_few().await;
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let builders = [(); 2].map(|()| builder("file").dht(&dht));
     let keys = builders.each_ref().map(LeftKey::write);
@@ -477,10 +467,9 @@ async fn secrets_of_a_private_topic_are_never_written_in_clear() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs D-Bus and gnome-keyring"]
 async fn the_keyring_holds_the_secrets_of_a_private_topic() {
-    let scenario = "the_keyring_holds_the_secrets_of_a_private_topic";
-    let Some(keyring) = Keyring::available(scenario) else { return };
-    let _place = among_few().await;
+    let keyring = Keyring::create();
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let session = keyring.unlocked().await;
     let builders = [(); 2]

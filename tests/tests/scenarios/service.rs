@@ -9,11 +9,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sighup_reloads_the_configuration_and_keeps_clients() {
-    let _place = any().await;
     let mut gateway = GatewayBuilder::new(GATEWAY, "hangup").topics(&["town"]).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     gateway.signal("HUP");
@@ -43,7 +42,6 @@ async fn notified(socket: &UnixDatagram, wanted: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_service_manager_learns_of_start_life_and_stop() {
-    let _place = any().await;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
@@ -61,7 +59,6 @@ async fn the_service_manager_learns_of_start_life_and_stop() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shipped_plugins_are_added_by_name() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "shipped");
     let mistyped = builder.command(&["plugin", "add", "blacklist"]).await;
     mistyped.assert_fails(1, &["blacklist", "blocklist, rate-limit"]);
@@ -76,7 +73,6 @@ async fn shipped_plugins_are_added_by_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_admin_listener_answers_to_configured_host_names_only() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "hosts");
     let with_port = builder.clone().set("admin", "hosts", r#"["gateway:4870"]"#);
     with_port.command(&["config", "show"]).await.assert_fails(2, &["admin.hosts", "port"]);

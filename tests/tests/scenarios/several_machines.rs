@@ -6,7 +6,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, median, po
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, among_few};
+use crate::GATEWAY;
 
 const SOON: Duration = Duration::from_secs(60);
 const NAME: &str = "wss://relay.example.org";
@@ -41,7 +41,6 @@ async fn answers(gateway: &Gateway, reader: &Keys, expected: &[Event]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_gateways_give_the_same_answers() {
-    let _place = among_few().await;
     let mut a = start("A", &["topic", "create", "replicas", "--private"]).await;
     let invite = a.command(&["topic", "invite", "replicas"]).await.stdout;
     let b = start("B", &["topic", "join", invite.trim()]).await;

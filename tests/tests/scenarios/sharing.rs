@@ -11,7 +11,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys, ToBech32, nips::nip19::Nip19Event};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, among_few, any};
+use crate::GATEWAY;
 
 pub fn builder(name: &str) -> GatewayBuilder {
     GatewayBuilder::new(GATEWAY, name).default_sharing("town")
@@ -69,7 +69,6 @@ async fn assert_stays(gateway: &Gateway, client: &mut RawClient, event: &Event, 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn own_notes_leave_and_cached_or_personal_events_do_not() {
-    let _place = among_few().await;
     let relay = ScriptedRelay::start(Script::default()).await;
     let stream = format!("[[upstream]]\nname = 'up'\nurls = ['{}']\ndirection = 'up'", relay.url());
     let a = builder("a").table(&stream).start().await;
@@ -133,7 +132,6 @@ async fn own_notes_leave_and_cached_or_personal_events_do_not() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cache_at_the_address_is_remembered_and_a_held_note_survives_a_crash() {
-    let _place = any().await;
     let mut gateway = builder("gateway").start().await;
     let mut cache = page(&gateway, "127.0.0.1").await;
     let copies = [
@@ -164,7 +162,6 @@ async fn a_cache_at_the_address_is_remembered_and_a_held_note_survives_a_crash()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cached_copy_does_not_make_a_private_note_public() {
-    let _place = any().await;
     let owner = Keys::generate();
     let builder = builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner)));
     let gateway = builder.table("[[private_topic]]\nname = 'den'").start().await;
@@ -187,7 +184,6 @@ async fn a_cached_copy_does_not_make_a_private_note_public() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn local_events_stay_local_through_export_and_import() {
-    let _place = any().await;
     let old = builder("old").set("topics", "join", "['town', 'cats']").start().await;
     let (cached, own) = (note(&Keys::generate(), "cached"), note(&Keys::generate(), "own"));
     page(&old, "localhost").await.publish_accepted(&cached).await;
@@ -205,7 +201,6 @@ async fn local_events_stay_local_through_export_and_import() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_urls_routes_and_settings_override_the_rule() {
-    let _place = any().await;
     let (owner, guest) = (Keys::generate(), Keys::generate());
     let gateway = builder("gateway")
         .set("topics", "join", "['town', 'cats']")
@@ -250,7 +245,6 @@ pub async fn assert_not_joined(gateway: &Gateway, name: &str, origin: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_learn_how_to_join_a_topic() {
-    let _place = any().await;
     let gateway = builder("gateway").table("[[private_topic]]\nname = 'den'").start().await;
     for name in ["cats", "den"] {
         assert_not_joined(&gateway, name, "https://client.example").await;

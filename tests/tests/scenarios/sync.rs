@@ -12,7 +12,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{DHT_TESTNET, GATEWAY, among_few, management::call};
+use crate::{DHT_TESTNET, GATEWAY, management::call};
 
 /// Timeout for a few hundred events between processes on a busy machine.
 pub const SOON: Duration = Duration::from_secs(60);
@@ -71,7 +71,6 @@ fn notes(keys: &Keys, count: usize, what: &str) -> Vec<Event> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_joiner_gets_the_history_and_open_subscriptions_see_it() {
-    let _place = among_few().await;
     let base = builder("A", &[]).await;
     let mut a = base.clone().start().await;
     let history: Vec<_> = events::assortment(300);
@@ -110,7 +109,6 @@ async fn a_change_in_one_topic_causes_no_sync_in_others() {
     const ROUNDS: &str = "nostr_gateway_sync_rounds_total";
     const LED: &str = r#"nostr_gateway_syncs_total{cause="led""#;
     const UNCHANGED: &str = r#"nostr_gateway_syncs_total{cause="unchanged""#;
-    let _place = among_few().await;
     let names: Vec<String> = (0..TOPICS).map(|n| format!("topic{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let base =
@@ -169,7 +167,6 @@ async fn a_change_in_one_topic_causes_no_sync_in_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_missed_offline_are_fetched() {
-    let _place = among_few().await;
     let a = builder("A", &[]).await.start().await;
     let mut b = builder("B", &[&a]).await.start().await;
     b.wait_for_neighbors("town", 1, SOON).await;
@@ -195,7 +192,6 @@ async fn events_missed_offline_are_fetched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_and_vanish_requests_are_synced_first() {
-    let _place = among_few().await;
     let a = builder("A", &[]).await.start().await;
     let (keys, leaving) = (Keys::generate(), Keys::generate());
     let deleted = notes(&keys, 100, "deleted");
@@ -233,13 +229,9 @@ async fn deletion_and_vanish_requests_are_synced_first() {
 
 /// B is between two gateways that do not know each other, and announces the events that it gains.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
 async fn reconciled_events_spread_without_waiting_for_the_interval() {
-    let Some(network) =
-        Network::available("reconciled_events_spread_without_waiting_for_the_interval")
-    else {
-        return;
-    };
-    let _place = among_few().await;
+    let network = Network::create();
     let hosts: Vec<_> = (1..=3).map(|n| Arc::new(network.add(&format!("h{n}"), n, 1))).collect();
     network.partition(&hosts[0], &hosts[2]);
     let on = async |host: usize, known: &[&Gateway]| {
@@ -262,7 +254,6 @@ async fn reconciled_events_spread_without_waiting_for_the_interval() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_sync_resumes() {
-    let _place = among_few().await;
     let a = builder("A", &[]).await.start().await;
     let keys = Keys::generate();
     let history = notes(&keys, 4_000, &"long ".repeat(100));
@@ -280,7 +271,6 @@ async fn an_interrupted_sync_resumes() {
 /// A still has B's old address, and there is no DHT to find the new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crashed_gateway_is_synced_at_its_new_port() {
-    let _place = among_few().await;
     let a = builder("A", &[]).await.start().await;
     let mut b = builder("B", &[&a]).await.start().await;
     let keys = Keys::generate();
@@ -328,7 +318,7 @@ pub async fn partitioned_gateways_converge() {
     const EACH: usize = 200;
     /// Measured from the time when the link is restored.
     const EQUAL: Duration = Duration::from_secs(5);
-    let Some(network) = Network::available("partitioned_gateways_converge") else { return };
+    let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let hosts: Vec<_> = (2..=7).map(|n| Arc::new(network.add(&format!("h{n}"), n, 1))).collect();
@@ -400,7 +390,6 @@ pub async fn synced(gateway: &Gateway, code: i32) -> (Vec<Value>, Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_sync_fetches_missing_events_and_reports_progress() {
-    let _place = among_few().await;
     let (admin, author) = (Keys::generate(), Keys::generate());
     let a = builder("A", &[]).await.set("sync", "interval_s", "3600").start().await;
     let b = builder("B", &[&a])
@@ -453,7 +442,6 @@ async fn topic_sync_fetches_missing_events_and_reports_progress() {
 /// The status shows a running synchronization.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_shows_a_running_sync() {
-    let _place = among_few().await;
     let a = builder("A", &[]).await.start().await;
     let syncing = r#"nostr_gateway_topic_state{topic="town",state="syncing""#;
     let joined = r#"nostr_gateway_topic_state{topic="town",state="joined""#;

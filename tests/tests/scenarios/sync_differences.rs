@@ -7,7 +7,6 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
 use crate::{
-    among_few,
     malformed_peers::Peer,
     management::call,
     sync::{EVENTS_IN, SOON, becomes, builder, knowing, publish, synced},
@@ -18,7 +17,6 @@ const LED: &str = r#"nostr_gateway_syncs_total{cause="#;
 /// Gateways with different rules must not send each other the same events forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_sync_transfers_nothing_despite_different_rules() {
-    let _place = among_few().await;
     let (banned, barred) = (Keys::generate(), Keys::generate());
     let admin = Keys::generate();
     let mut a = builder("A", &[])
@@ -111,31 +109,25 @@ async fn repeated_sync_transfers_nothing_despite_different_rules() {
     expected(&b, &[&at_a[0], &at_a[4], &at_a[8], &at_b[0], &at_b[1], &at_b[2]]).await;
 }
 
-/// Shifts only the wall clock of a gateway by this many seconds. If the library for it is missing, reports
-/// that the scenario did not run and returns `None`.
-pub fn with_clock(scenario: &str, builder: GatewayBuilder, seconds: i64) -> Option<GatewayBuilder> {
+/// Shifts only the wall clock of a gateway by this many seconds. Needs libfaketime.
+pub fn with_clock(builder: GatewayBuilder, seconds: i64) -> GatewayBuilder {
     let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let mut found = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-    let Some(library) = found.find(|path: &PathBuf| path.exists()) else {
-        report(&format!("{scenario} did not run: libfaketime is missing (the package faketime)"));
-        return None;
-    };
-    let builder = builder
+    let library = found.find(|path: &PathBuf| path.exists()).expect("libfaketime");
+    builder
         .env("LD_PRELOAD", &library.display().to_string())
         .env("FAKETIME", &format!("{seconds:+}"))
         .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-        .env("NO_FAKE_STAT", "1");
-    Some(builder)
+        .env("NO_FAKE_STAT", "1")
 }
 
 /// B's clock is twenty minutes fast, so the gateways disagree on which events are too new or have expired.
 /// Each keeps what its own clock allows, and the second reconciliation transfers nothing.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs faketime"]
 async fn repeated_sync_transfers_nothing_despite_different_clocks() {
     const FAST: u64 = 1_200;
-    let scenario = "repeated_sync_transfers_nothing_despite_different_clocks";
-    let _place = among_few().await;
-    let Some(base) = with_clock(scenario, builder("B", &[]).await, FAST as i64) else { return };
+    let base = with_clock(builder("B", &[]).await, FAST as i64);
     let keys = Keys::generate();
     let now = events::now();
     let expires = (now + FAST / 2).to_string();
@@ -187,7 +179,6 @@ async fn repeated_sync_transfers_nothing_despite_different_clocks() {
 /// A gossip-only neighbor cannot be synchronized with, which is not a failure.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gossip_only_neighbor_does_not_fail_a_sync() {
-    let _place = among_few().await;
     let a = builder("A", &[]).await.set("sync", "interval_s", "3600").start().await;
     let _plain = Peer::join(&a, "town").await;
     a.wait_for_neighbors("town", 1, SOON).await;
@@ -217,6 +208,7 @@ async fn a_gossip_only_neighbor_does_not_fail_a_sync() {
 /// B's store is blocked, as on a busy disk, while many events are gossiped. Gossip continues without B, and
 /// only a reconciliation can bring the missed events. None is due by time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3"]
 async fn events_missed_by_a_blocked_store_are_synced() {
     /// More than gossip buffers for a slow reader, and more than the gateway queues for its store.
     const EVENTS: usize = 4_000;
@@ -226,13 +218,6 @@ async fn events_missed_by_a_blocked_store_are_synced() {
         print('locked', flush=True)\n\
         time.sleep(3)\n\
         store.execute('ROLLBACK')\n";
-    let scenario = "events_missed_by_a_blocked_store_are_synced";
-    let python = std::process::Command::new("python3").arg("--version").output();
-    if !python.is_ok_and(|output| output.status.success()) {
-        report(&format!("{scenario} did not run: the command python3 is missing"));
-        return;
-    }
-    let _place = among_few().await;
     let with = async |name, known: &[&Gateway]| {
         builder(name, known).await.set("sync", "interval_s", "3600")
     };

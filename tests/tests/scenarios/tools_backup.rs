@@ -16,7 +16,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::{
-    GATEWAY, among_few, any,
+    GATEWAY,
     lifecycle::client_that_never_reads,
     tools_export::{file, ids, lines},
 };
@@ -40,7 +40,6 @@ async fn stored(builder: &GatewayBuilder) -> usize {
 /// The backup contains everything that was acknowledged before it started, and can be restored elsewhere.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_complete_while_events_stream_in() {
-    let _place = among_few().await;
     let place = tempfile::tempdir().unwrap();
     let backup = text(&place.path().join("gateway.backup"));
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).blocklist(&[], &["spam"]);
@@ -114,7 +113,6 @@ fn put_aside(builder: &GatewayBuilder) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_keeps_the_replaced_data() {
-    let _place = any().await;
     let place = tempfile::tempdir().unwrap();
     let (builder, mut gateway) = with_events("A", 10).await;
     let first = gateway.endpoint.clone();
@@ -178,7 +176,6 @@ async fn a_restore_keeps_the_replaced_data() {
 /// data, at the port that the system had assigned.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_gateway_restarts_with_the_backup() {
-    let _place = among_few().await;
     let place = tempfile::tempdir().unwrap();
     let backup = text(&place.path().join("a"));
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
@@ -229,7 +226,6 @@ async fn a_running_gateway_restarts_with_the_backup() {
 /// After a SIGTERM during a restore the gateway does not restart. The next start has the backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn sigterm_during_a_restore_prevents_the_restart() {
-    let _place = among_few().await;
     let place = tempfile::tempdir().unwrap();
     let backup = text(&place.path().join("a"));
     let (builder, mut gateway) = with_events("A", 10).await;
@@ -250,7 +246,6 @@ async fn sigterm_during_a_restore_prevents_the_restart() {
 /// At any time there is either all of the old data or all of the backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_killed_during_a_restore_has_old_or_new_data() {
-    let _place = among_few().await;
     let place = tempfile::tempdir().unwrap();
     let backup = text(&place.path().join("a"));
     let (builder, mut gateway) = with_events("A", 10).await;
@@ -279,7 +274,6 @@ async fn a_gateway_killed_during_a_restore_has_old_or_new_data() {
 /// A killed restore leaves either all of the old data or all of the backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_restore_leaves_old_or_new_data() {
-    let _place = among_few().await;
     let place = tempfile::tempdir().unwrap();
     let backup = text(&place.path().join("a"));
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
@@ -314,7 +308,6 @@ async fn a_killed_restore_leaves_old_or_new_data() {
 /// The gateway also runs plugins in linked folders.
 #[tokio::test(flavor = "multi_thread")]
 async fn linked_plugins_are_in_the_backup() {
-    let _place = any().await;
     let place = tempfile::tempdir().unwrap();
     let backup = text(&place.path().join("a"));
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).blocklist(&[], &["spam"]);
@@ -350,7 +343,6 @@ async fn linked_plugins_are_in_the_backup() {
 /// The next backup finds and removes the unfinished file.
 #[tokio::test(flavor = "multi_thread")]
 async fn leftovers_of_a_killed_backup_are_removed() {
-    let _place = any().await;
     let place = tempfile::tempdir().unwrap();
     let backup = place.path().join("a");
     let (builder, gateway) = with_events("A", 10).await;
@@ -389,8 +381,8 @@ fn look_into(database: &Path) {
 /// A process loses its locks on a file when it closes any handle of it. So commands that make the gateway
 /// read files must not open those of its database.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3"]
 async fn no_command_drops_the_locks_of_the_database() {
-    let _place = any().await;
     let (builder, mut gateway) = with_events("A", 10).await;
     let database = builder.data_dir().join("gateway.db");
     let beside = |name: &str| builder.config_file().with_file_name(name);
@@ -422,8 +414,8 @@ async fn no_command_drops_the_locks_of_the_database() {
 
 /// The database file is a link to another disk.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs python3"]
 async fn a_linked_database_is_replaced_at_its_target() {
-    let _place = any().await;
     let (place, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let backup = text(&place.path().join("a"));
     let (builder, mut gateway) = with_events("A", 10).await;

@@ -7,7 +7,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::{
-    GATEWAY, among_few, any,
+    GATEWAY,
     tools_export::{file, ids, lines},
 };
 
@@ -24,7 +24,6 @@ async fn count(gateway: &Gateway) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scan_results_are_equal_online_and_offline() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let start = events::now() - 10_000;
@@ -101,7 +100,6 @@ async fn scan_results_are_equal_online_and_offline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_events_return_only_when_published_or_imported_again() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let now = events::now();
@@ -149,7 +147,6 @@ async fn deleted_events_return_only_when_published_or_imported_again() {
 /// Neighbors and relays that still have the events do not bring them back, not even after a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_events_do_not_return_from_neighbors_or_relays() {
-    let _place = among_few().await;
     let (keys, start) = (Keys::generate(), events::now() - 500);
     let note = |n: u64| events::event(&keys, 1, &n.to_string(), &[], start + n);
     let all: Vec<_> = (0..40).map(note).collect();

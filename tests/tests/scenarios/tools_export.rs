@@ -11,7 +11,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, any, management::call};
+use crate::{GATEWAY, management::call};
 
 async fn gateway(name: &str) -> Gateway {
     GatewayBuilder::new(GATEWAY, name).topics(&["town"]).start().await
@@ -40,7 +40,6 @@ pub(crate) fn ids(exported: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn export_and_import_keep_the_order() {
-    let _place = any().await;
     let (a, b) = (gateway("A").await, gateway("B").await);
     let all = events::assortment(400);
     let (_dir, path) = file(&lines(&all));
@@ -84,7 +83,6 @@ async fn export_and_import_keep_the_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn import_does_not_restore_deleted_events() {
-    let _place = any().await;
     let admin = Keys::generate();
     let gateway = GatewayBuilder::new(GATEWAY, "A")
         .topics(&["town"])
@@ -126,7 +124,6 @@ async fn import_does_not_restore_deleted_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_commands_explain_the_problem() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let (_dir, path) = file(&lines(&[events::note(&Keys::generate(), "x")]));
     for command in [vec!["export"], vec!["scan", "{}"], vec!["delete", "{}"], vec!["backup", "x"]] {

@@ -2,12 +2,12 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use nostr_gateway_tests::{GatewayBuilder, RawClient, events, report};
+use nostr_gateway_tests::{GatewayBuilder, RawClient, events};
 use nostr_sdk::{Keys, ToBech32};
 use serde_json::json;
 
 use crate::{
-    GATEWAY, any,
+    GATEWAY,
     tools_export::{file, ids, lines},
 };
 
@@ -17,7 +17,6 @@ const BLOCKLIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../plugins/blockli
 
 #[tokio::test]
 async fn files_of_other_tools_are_imported() {
-    let _place = any().await;
     for (name, count) in [
         ("nostr-backup.js", 1),
         ("array.json", 1),
@@ -45,8 +44,8 @@ async fn files_of_other_tools_are_imported() {
 }
 
 #[tokio::test]
+#[ignore = "needs sqlite3 and unzip"]
 async fn the_commands_that_are_named_for_other_formats_work() {
-    let _place = any().await;
     let note = events::note(&Keys::generate(), "a \"quote\"\nand \\ more");
     let (dir, psql) = file(&[events::json(&note).replace('\\', r"\\")]);
     let tar = dir.path().join("it's.tgz").display().to_string();
@@ -79,10 +78,7 @@ async fn the_commands_that_are_named_for_other_formats_work() {
             .strip_suffix("| nostr-gateway import -")
             .unwrap();
         let converted = Command::new("sh").args(["-c", command]).output().unwrap();
-        if converted.status.code() == Some(127) {
-            report(&format!("`{command}` did not run: the command is missing"));
-            continue;
-        }
+        assert_ne!(converted.status.code(), Some(127), "a program of `{command}` is missing");
         let (_dir, path) = file(&[String::from_utf8(converted.stdout).unwrap()]);
         assert_eq!(
             builder.command(&["import", &path, "--json"]).await.json()["added"],
@@ -94,7 +90,6 @@ async fn the_commands_that_are_named_for_other_formats_work() {
 
 #[tokio::test]
 async fn a_plugin_test_suggests_converting_an_archive() {
-    let _place = any().await;
     GatewayBuilder::new(GATEWAY, "A")
         .command(&["plugin", "test", BLOCKLIST, "--events", &format!("{SAMPLES}/haven.zip")])
         .await
@@ -103,7 +98,6 @@ async fn a_plugin_test_suggests_converting_an_archive() {
 
 #[tokio::test]
 async fn a_compressed_export_is_imported_elsewhere_without_refusals() {
-    let _place = any().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (keys, leaver, now) = (Keys::generate(), Keys::generate(), events::now());
@@ -141,7 +135,6 @@ async fn a_compressed_export_is_imported_elsewhere_without_refusals() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_export_says_that_it_is_not_saved() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A");
     let gateway = builder.clone().start().await;
     let dir = tempfile::tempdir().unwrap();
@@ -159,7 +152,6 @@ async fn an_interrupted_export_says_that_it_is_not_saved() {
 
 #[tokio::test]
 async fn filters_take_npub_and_note1() {
-    let _place = any().await;
     let keys = Keys::generate();
     let notes = [events::note(&keys, "mine"), events::note(&Keys::generate(), "other")];
     let (npub, note1) = (keys.public_key().to_bech32().unwrap(), notes[0].id.to_bech32().unwrap());
@@ -195,7 +187,6 @@ fn save_as_utf16(path: &Path, text: &str) {
 
 #[tokio::test]
 async fn settings_and_plugins_from_windows_work() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").blocklist(&[], &["spam"]);
     let folder = builder.plugin_folder("blocklist");
     for name in ["plugin.toml", "config.schema.json"] {

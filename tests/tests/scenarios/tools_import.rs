@@ -7,7 +7,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::{
-    GATEWAY, among_few, any,
+    GATEWAY,
     tools_export::{file, ids, lines},
 };
 
@@ -39,7 +39,6 @@ async fn ended(mut child: Child) -> (Option<i32>, String, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offline_import_follows_the_rules_and_reaches_topics_later() {
-    let _place = among_few().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).blocklist(&[], &["spam"]);
     let all = notes(50, 100);
     let spam = events::note(&Keys::generate(), "spam");
@@ -80,7 +79,6 @@ async fn an_offline_import_follows_the_rules_and_reaches_topics_later() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_is_locked_by_one_process() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let mut import = builder.spawn_command(&["import", "-"]);
     import.stderr_line(SOON, |line| line.contains(OFFLINE)).await;
@@ -102,7 +100,6 @@ async fn a_data_directory_is_locked_by_one_process() {
 /// Interrupted with Ctrl-C, then killed, then completed: all counted events are stored each time.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_import_resumes() {
-    let _place = among_few().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let data_dir = builder.data_dir();
     let all = notes(9_000, 2_000);
@@ -159,7 +156,6 @@ async fn an_interrupted_import_resumes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_the_gateway_loses_no_counted_events() {
-    let _place = among_few().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let mut gateway = builder.clone().start().await;
     let all = notes(9_000, 2_000);
@@ -183,7 +179,6 @@ async fn killing_the_gateway_loses_no_counted_events() {
 /// An event that a broken plugin could not check is neither stored nor skipped.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_stops_at_undecided_events_and_resumes_there() {
-    let _place = among_few().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town", "village"]);
     let data_dir = builder.data_dir();
     let folder = builder.plugin_folder("guard");
@@ -250,7 +245,6 @@ async fn an_import_stops_at_undecided_events_and_resumes_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_interrupt_stops_an_import_immediately() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let mut gateway = builder.clone().start().await;
     let (_dir, path) = file(&lines(&notes(10, 10)));

@@ -8,7 +8,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::{
-    GATEWAY, among_few, any,
+    GATEWAY,
     tools_export::{file, ids, lines},
 };
 
@@ -34,7 +34,6 @@ async fn stored(gateway: &Gateway) -> Vec<String> {
 /// The other relay supports NIP-77; here it is another gateway.
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_transfers_missing_events_and_withholds_private_ones() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let (a, b) = (
         GatewayBuilder::new(GATEWAY, "A").topics(&["town", "village"]),
@@ -95,7 +94,6 @@ async fn sync_transfers_missing_events_and_withholds_private_ones() {
 /// Tests a relay of another implementation.
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_falls_back_to_paging() {
-    let _place = any().await;
     let keys = Keys::generate();
     let all = notes(&keys, 0..1_700, 600);
     let relay = ReferenceRelay::start(&all).await;
@@ -128,7 +126,6 @@ async fn sync_falls_back_to_paging() {
 /// Events that a broken plugin could not check are missing, so the command fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sync_with_undecided_events_fails() {
-    let _place = any().await;
     let keys = Keys::generate();
     let relay = ReferenceRelay::start(&notes(&keys, 0..20, 1)).await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
@@ -151,7 +148,6 @@ async fn a_sync_with_undecided_events_fails() {
 /// A plugin for events of clients must be asked about them when `sync` sends them, but not about others.
 #[tokio::test(flavor = "multi_thread")]
 async fn plugins_know_the_origin_of_events_that_sync_sends() {
-    let _place = any().await;
     let keys = Keys::generate();
     let relay = ScriptedRelay::start(Script::default()).await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).blocklist(&[], &["mine"]);
@@ -177,7 +173,6 @@ async fn plugins_know_the_origin_of_events_that_sync_sends() {
 /// The relay requires authentication (NIP-42), and the command authenticates only with `--auth`.
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_authenticates_only_on_request() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let all = notes(&keys, 0..30, 1);
     let auth = Auth { to_read: true, to_write: true };
@@ -204,7 +199,6 @@ async fn sync_authenticates_only_on_request() {
 /// Tests relays with small pages, short messages and newer versions of events.
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_respects_relay_limits() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let all = notes(&keys, 0..120, 1);
     let limits = |limitation: Value| {
@@ -251,7 +245,6 @@ async fn sync_respects_relay_limits() {
 /// The relay must not even learn the ids of events in a private topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_reveals_nothing_of_a_private_topic() {
-    let _place = any().await;
     let keys = Keys::generate();
     let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     gateway.command(&["topic", "create", "circle", "--private"]).await.assert_success();
@@ -284,7 +277,6 @@ async fn sync_reveals_nothing_of_a_private_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_reports_invalid_arguments_and_refusals() {
-    let _place = any().await;
     let keys = Keys::generate();
     let closed = GatewayBuilder::new(GATEWAY, "closed")
         .set("access", "write", r#""list""#)

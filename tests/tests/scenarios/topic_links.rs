@@ -6,13 +6,12 @@ use nostr_gateway_tests::{GatewayBuilder, RawClient, assert_events::assert_has_e
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_leads_to_a_topic_and_its_neighbors_list_others() {
-    let _place = any().await;
     let a = GatewayBuilder::new(GATEWAY, "A")
         .topics(&["town", "cats", "unlisted"])
         .set("topics", "listed", "['town', 'cats', 'den', 'not joined']")

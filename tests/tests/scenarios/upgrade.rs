@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duratio
 use nostr_gateway_tests::{GatewayBuilder, RawClient};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, any};
+use crate::GATEWAY;
 
 /// A data directory of an earlier release and its expected content.
 struct Sample {
@@ -78,7 +78,6 @@ fn unpack(archive: &str, builder: &GatewayBuilder) {
 /// Each event of this sample of format 15 has its audience as its content: a name, and for a local event the reason.
 #[tokio::test]
 async fn stored_events_get_their_audience() {
-    let _place = any().await;
     let builder = GatewayBuilder::new(GATEWAY, "upgrade").default_sharing("global");
     unpack("format-15-audiences.tar.xz", &builder);
     let gateway = builder.start().await;
@@ -103,7 +102,6 @@ async fn stored_events_get_their_audience() {
 
 #[tokio::test]
 async fn data_of_earlier_releases_opens_completely() {
-    let _place = any().await;
     for sample in SAMPLES {
         let builder =
             GatewayBuilder::new(GATEWAY, "upgrade").start_within(Duration::from_secs(120));

@@ -6,7 +6,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, ev
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, among_few, any};
+use crate::GATEWAY;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -50,7 +50,6 @@ async fn going_up(all: &ReferenceRelay, of_topic: &ReferenceRelay) -> Gateway {
 /// None of these events leaves the gateway, whether or not the stream names topics. A normal note does.
 #[tokio::test(flavor = "multi_thread")]
 async fn confidential_events_are_not_sent_upstream() {
-    let _place = among_few().await;
     let (all, of_topic) = (ReferenceRelay::start(&[]).await, ReferenceRelay::start(&[]).await);
     let gateway = going_up(&all, &of_topic).await;
     let me = Keys::generate();
@@ -97,7 +96,6 @@ async fn confidential_events_are_not_sent_upstream() {
 /// Ephemeral events are not in the event log. Permitted ones are sent at once, others never.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_permitted_ephemeral_events_are_sent() {
-    let _place = among_few().await;
     let (all, of_topic) = (ReferenceRelay::start(&[]).await, ReferenceRelay::start(&[]).await);
     let gateway = going_up(&all, &of_topic).await;
     let mut there = Vec::new();
@@ -129,7 +127,6 @@ async fn only_permitted_ephemeral_events_are_sent() {
 /// None of these events enters a topic. A normal note does.
 #[tokio::test(flavor = "multi_thread")]
 async fn confidential_events_are_not_accepted_from_upstream() {
-    let _place = among_few().await;
     let me = Keys::generate();
     let auth = events::auth(&me, "wss://relay.example.org", "challenge");
     let expired = events::event(&me, 1, "expired", &[&["expiration", "1600000000"]], 1_599_999_999);
@@ -175,7 +172,6 @@ async fn confidential_events_are_not_accepted_from_upstream() {
 /// A private topic can receive events from a relay, but sends none.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_private_topic_receives_from_relays_but_sends_nothing() {
-    let _place = any().await;
     let note = events::note(&Keys::generate(), "from outside");
     let relay = ReferenceRelay::start(std::slice::from_ref(&note)).await;
     let family = |direction: &str| {

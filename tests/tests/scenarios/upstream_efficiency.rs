@@ -10,7 +10,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::{
-    GATEWAY, among_few, any,
+    GATEWAY,
     tools_export::{file, lines},
 };
 
@@ -44,7 +44,6 @@ async fn once_more(gateway: &Gateway, relay: &ScriptedRelay) -> Value {
 /// Each reconciliation lists the rejected events as missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_events_are_not_fetched_again_after_reconnect() {
-    let _place = among_few().await;
     let mut all = notes("fine", 150);
     all.extend(notes("spam", 40));
     let relay = ScriptedRelay::holding(Script::with_negentropy(), &all).await;
@@ -77,7 +76,6 @@ async fn refused_events_are_not_fetched_again_after_reconnect() {
 /// The backfill does not read events outside the filter to reach the matching ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_newer_than_the_filter_are_not_requested() {
-    let _place = any().await;
     let all = notes("note", 100);
     let relay = ScriptedRelay::holding(Script::default(), &all).await;
     let (url, until) = (relay.url(), all[9].created_at.as_secs());
@@ -100,7 +98,6 @@ async fn events_newer_than_the_filter_are_not_requested() {
 /// Reconciliation would reveal the ids of events in a private topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn private_topics_are_never_reconciled_with_relays() {
-    let _place = among_few().await;
     let relay = ScriptedRelay::holding(Script::with_negentropy(), &notes("theirs", 120)).await;
     let url = relay.url();
     let gateway = GatewayBuilder::new(GATEWAY, "A")
@@ -119,7 +116,6 @@ async fn private_topics_are_never_reconciled_with_relays() {
 /// A sync waits for a rate-limited relay, and fails if the relay has errors.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sync_waits_for_busy_relays_and_fails_on_errors() {
-    let _place = among_few().await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     let (_dir, path) = file(&lines(&notes("ours", 60)));
     gateway.command(&["import", &path, "--topic", "town"]).await.assert_success();
@@ -161,7 +157,6 @@ async fn a_sync_waits_for_busy_relays_and_fails_on_errors() {
 /// of lines in files.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_longest_events_can_be_exported_and_imported() {
-    let _place = among_few().await;
     let builder = |name| {
         GatewayBuilder::new(GATEWAY, name)
             .topics(&["town"])
@@ -190,7 +185,6 @@ async fn the_longest_events_can_be_exported_and_imported() {
 /// Ephemeral events count towards the rate limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn ephemeral_events_respect_the_upstream_rate() {
-    let _place = among_few().await;
     let relay = ScriptedRelay::start(Script::default()).await;
     let url = relay.url();
     let gateway = GatewayBuilder::new(GATEWAY, "A")

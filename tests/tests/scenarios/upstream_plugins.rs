@@ -6,7 +6,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, ev
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, among_few};
+use crate::GATEWAY;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -29,7 +29,6 @@ async fn waits_for_plugin(gateway: &Gateway) -> String {
 /// Without the plugin the stream transfers nothing; with it, accepted events pass.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_waits_for_its_plugins_and_uses_no_others() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let note = |text: &str| events::note(&keys, text);
     let (good, spam, other) = (note("good"), note("spam"), note("other"));

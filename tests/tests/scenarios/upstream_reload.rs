@@ -9,7 +9,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, ev
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, among_few, any};
+use crate::GATEWAY;
 
 /// Timeout for changes that the gateway detects by itself, on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -42,7 +42,6 @@ fn is_connected(stream: &Value) -> bool {
 /// Changes in the file apply without a restart, and only to the streams that changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn config_changes_affect_only_changed_streams() {
-    let _place = among_few().await;
     let keys = Keys::generate();
     let note = |text: &str| events::note(&keys, text);
     let (first, second, third) = (note("first"), note("second"), note("third"));
@@ -90,7 +89,6 @@ async fn config_changes_affect_only_changed_streams() {
 /// A topic that is added to the file is joined before its stream starts; a removed one is left.
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_and_routes_follow_the_configuration_file() {
-    let _place = any().await;
     let keys = Keys::generate();
     let theirs = events::note(&keys, "theirs");
     let relay = ReferenceRelay::start(std::slice::from_ref(&theirs)).await;
@@ -136,7 +134,6 @@ async fn topics_and_routes_follow_the_configuration_file() {
 /// Until the restart the topic stays public: events are still routed there, and a new stream into it waits.
 #[tokio::test(flavor = "multi_thread")]
 async fn making_a_topic_private_needs_a_restart() {
-    let _place = any().await;
     let relay = ReferenceRelay::start(&[]).await;
     let route = "[[route]]\nfilter = { kinds = [1] }\ntopics = [\"village\"]";
     let default = r#"["town"]"#;
@@ -166,7 +163,6 @@ async fn making_a_topic_private_needs_a_restart() {
 /// An invalid file changes nothing. The error is logged once, and shown in the status until it is fixed.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_file_keeps_the_old_configuration() {
-    let _place = any().await;
     let relay = ReferenceRelay::start(&[]).await;
     let mut gateway = builder("A").upstream("town", &relay.url(), "town").start().await;
     gateway.wait_for_stream("town", "connected", SOON, is_connected).await;
@@ -217,7 +213,6 @@ async fn an_invalid_file_keeps_the_old_configuration() {
 /// A file that is briefly missing or incomplete changes nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incompletely_written_file_is_ignored() {
-    let _place = any().await;
     let relay = ReferenceRelay::start(&[]).await;
     let mut gateway = builder("A").upstream("town", &relay.url(), "town").start().await;
     // An empty file is a valid configuration without streams, but only if it is still empty when read again
@@ -247,7 +242,6 @@ async fn an_incompletely_written_file_is_ignored() {
 /// A paused stream stays paused after a restart, and transfers the missed events when it is resumed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_persists_over_restarts_and_misses_nothing() {
-    let _place = among_few().await;
     let relay = ReferenceRelay::start(&[]).await;
     let table = format!(
         "[[upstream]]\nname = \"town\"\nurls = [{:?}]\ndirection = \"both\"\ntopics = [\"town\"]\n",
@@ -297,7 +291,6 @@ async fn a_pause_persists_over_restarts_and_misses_nothing() {
 /// The file changes after it was read, but before the gateway watches it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_during_the_start_is_applied() {
-    let _place = any().await;
     let relay = ReferenceRelay::start(&[]).await;
     let builder = builder("A");
     let gateway = builder.spawn();

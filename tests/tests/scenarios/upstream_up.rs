@@ -6,7 +6,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, ev
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, among_few, any};
+use crate::GATEWAY;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -54,7 +54,6 @@ fn notes(count: usize) -> Vec<Event> {
 /// By default a stream sends events stored after its start.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_events_are_sent_from_the_start_of_the_stream() {
-    let _place = any().await;
     let (old, new) = (notes(5), notes(50));
     let relay = ReferenceRelay::start(&[]).await;
     let mut gateway = builder("A").start().await;
@@ -78,7 +77,6 @@ async fn new_events_are_sent_from_the_start_of_the_stream() {
 /// With `history`, a stream also sends older events.
 #[tokio::test(flavor = "multi_thread")]
 async fn history_selects_older_events_to_send() {
-    let _place = any().await;
     let keys = Keys::generate();
     let old = events::event(&keys, 1, "old", &[], events::now() - 7_200);
     let young = notes(3);
@@ -95,7 +93,6 @@ async fn history_selects_older_events_to_send() {
 /// Events published while the relay is down are sent when it returns, even if the gateway was killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_published_while_the_relay_was_down_arrive_later() {
-    let _place = among_few().await;
     let mut relay = ReferenceRelay::start(&[]).await;
     let table = stream("out", &[&relay], "direction = \"up\"");
     let mut gateway = builder("A").table(&table).start().await;
@@ -129,7 +126,6 @@ async fn events_published_while_the_relay_was_down_arrive_later() {
 /// Events from one relay of a stream go to its other relays, but not back.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_of_one_relay_go_only_to_the_others() {
-    let _place = among_few().await;
     let held_before = notes(30);
     let a = ReferenceRelay::start(&held_before).await;
     let b = ReferenceRelay::start(&[]).await;
@@ -164,7 +160,6 @@ async fn events_of_one_relay_go_only_to_the_others() {
 /// filter does not include their kinds.
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_and_vanish_requests_cross_both_ways() {
-    let _place = among_few().await;
     let [ours, theirs, gone] = [(); 3].map(|()| Keys::generate());
     let relay = ReferenceRelay::start(&[]).await;
     let more = "direction = \"both\"\nfilter = { kinds = [1] }\ntopics = [\"town\"]";
@@ -209,7 +204,6 @@ async fn deletion_and_vanish_requests_cross_both_ways() {
 /// Two gateways bridge the same relay and the same topic, and send each event only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_bridges_send_each_event_to_the_relay_once() {
-    let _place = among_few().await;
     let relay = ReferenceRelay::start(&[]).await;
     let more = "direction = \"both\"\ntopics = [\"town\"]";
     let table = stream("s", &[&relay], more);

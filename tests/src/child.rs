@@ -41,6 +41,8 @@ impl Child {
     pub fn spawn(name: impl Into<String>, command: std::process::Command) -> Self {
         let name = name.into();
         let mut process = Command::from(command)
+            // The gateway would take it for a setting.
+            .env_remove("NOSTR_GATEWAY_BINARY")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -41,6 +41,18 @@ pub use reference_relay::{ReferenceRelay, free_port};
 pub use scripted::ScriptedRelay;
 pub use tls_proxy::TlsProxy;
 
+/// The path of the gateway under test: `NOSTR_GATEWAY_BINARY`, an absolute path, or else the binary that is
+/// built together with the tests. Cargo rebuilds a test target when the variable changes.
+#[macro_export]
+macro_rules! gateway_binary {
+    () => {
+        match option_env!("NOSTR_GATEWAY_BINARY") {
+            Some(path) => path,
+            None => env!("CARGO_BIN_EXE_nostr-gateway-under-test"),
+        }
+    };
+}
+
 /// Prints a line that is visible without `--nocapture`, for measurements.
 pub fn report(line: &str) {
     use std::io::Write;
@@ -53,19 +65,6 @@ pub fn median(times: &[std::time::Duration]) -> std::time::Duration {
     let mut sorted = times.to_vec();
     sorted.sort();
     sorted[sorted.len() / 2]
-}
-
-/// Runs a round up to three times until one meets its limits, because other load on the machine can only make
-/// it slower. A round that misses them returns its measurements.
-pub async fn best_of_three<M: std::fmt::Debug>(mut round: impl AsyncFnMut() -> Result<(), M>) {
-    let mut missed = Vec::new();
-    for _ in 0..3 {
-        match round().await {
-            Ok(()) => return,
-            Err(measured) => missed.push(measured),
-        }
-    }
-    panic!("no round met its limits: {missed:?}");
 }
 
 /// Polls `check` until it returns a value; panics at the deadline.

@@ -25,8 +25,7 @@ use ledger::MAX_REACTIONS;
 use nostr_gateway_tests::{GatewayBuilder, report};
 use random::Random;
 
-/// The gateway binary, built from this tree together with these tests.
-const GATEWAY: &str = env!("CARGO_BIN_EXE_nostr-gateway-under-test");
+const GATEWAY: &str = nostr_gateway_tests::gateway_binary!();
 
 /// A gateway in the topic `town` that keeps the newest [`MAX_REACTIONS`] events of kind 7.
 fn gateway(binary: &str, name: &str) -> GatewayBuilder {

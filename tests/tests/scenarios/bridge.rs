@@ -3,23 +3,15 @@
 use std::time::Duration;
 
 use nostr_gateway_tests::{Gateway, GatewayBuilder, poll_until};
-use serde_json::Value;
 
-use crate::GATEWAY;
+use crate::common::bridge::{FLOW, builder};
 
 pub use nostr_gateway_tests::assert_events::{
     assert_filter_has_exactly, assert_has_exactly, difference,
 };
 
-/// Timeout for a few thousand events over a bridge, on a busy machine.
-pub const FLOW: Duration = Duration::from_secs(90);
 /// Timeout for two gateways to connect.
 pub const MEETING: Duration = Duration::from_secs(60);
-
-/// A gateway in one topic.
-pub fn builder(name: &str) -> GatewayBuilder {
-    GatewayBuilder::new(GATEWAY, name).topics(&["town"])
-}
 
 /// A gateway with another one as configured peer.
 pub async fn beside(name: &str, other: &Gateway) -> GatewayBuilder {
@@ -33,15 +25,6 @@ pub fn stream(name: &str, url: &str, direction: &str, more: &str) -> String {
         "[[upstream]]\nname = {name:?}\nurls = [{url:?}]\ndirection = {direction:?}\n\
          topics = [\"town\"]\n{more}\n"
     )
-}
-
-/// The stream and its only relay, as shown by `upstream show NAME --json`.
-pub async fn shown(gateway: &Gateway, name: &str) -> (Value, Value) {
-    let stream = gateway.command(&["upstream", "show", name, "--json"]).await.json();
-    let relays = stream["relays"].as_array().unwrap_or_else(|| panic!("no relays: {stream}"));
-    assert_eq!(relays.len(), 1, "{stream}");
-    let relay = relays[0].clone();
-    (stream, relay)
 }
 
 /// Waits until both gateways are neighbors in `town`.

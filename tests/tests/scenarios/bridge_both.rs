@@ -9,7 +9,10 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::bridge::{FLOW, assert_has_exactly, beside, builder, meet, settled, stream};
+use crate::{
+    bridge::{assert_has_exactly, beside, meet, settled, stream},
+    common::bridge::{FLOW, builder},
+};
 
 const QUIET: Duration = Duration::from_secs(4);
 

@@ -12,8 +12,11 @@ use serde_json::{Value, json};
 
 use crate::{
     GATEWAY,
-    bridge::{FLOW, assert_has_exactly, builder, shown, stream},
-    plugins::fixture,
+    bridge::{assert_has_exactly, stream},
+    common::{
+        bridge::{FLOW, builder, shown},
+        plugins::fixture,
+    },
 };
 
 /// Limit for events that are sent again on a second connection: the overlap, and those in flight.

@@ -14,7 +14,8 @@ use serde_json::json;
 
 use crate::{
     GATEWAY,
-    bridge::{FLOW, assert_filter_has_exactly, beside, builder, difference, meet, stream},
+    bridge::{assert_filter_has_exactly, beside, difference, meet, stream},
+    common::bridge::{FLOW, builder},
 };
 
 /// Publishes events at the first relay, one by one and in this order.

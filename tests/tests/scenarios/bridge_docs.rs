@@ -9,7 +9,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{GATEWAY, bridge::FLOW};
+use crate::{GATEWAY, common::bridge::FLOW};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const START: Duration = Duration::from_secs(60);

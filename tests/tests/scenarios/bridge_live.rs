@@ -9,7 +9,10 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::bridge::{FLOW, assert_has_exactly, builder, stream};
+use crate::{
+    bridge::{assert_has_exactly, stream},
+    common::bridge::{FLOW, builder},
+};
 
 fn notes(keys: &Keys, count: u64, until: u64) -> Vec<Event> {
     (0..count).map(|n| events::event(keys, 1, &format!("{n}"), &[], until - n)).collect()

@@ -8,8 +8,11 @@ use nostr_sdk::Keys;
 use serde_json::json;
 
 use crate::{
-    bridge::{FLOW, assert_has_exactly, builder, shown, stream},
-    tools_export::{file, lines},
+    bridge::{assert_has_exactly, stream},
+    common::{
+        bridge::{FLOW, builder, shown},
+        tools_export::{file, lines},
+    },
 };
 
 /// Uses a relay over TLS for its document, the backfill, live events and publishing.

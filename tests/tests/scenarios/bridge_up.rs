@@ -10,7 +10,10 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::bridge::{FLOW, builder, settled, shown, stream};
+use crate::{
+    bridge::{settled, stream},
+    common::bridge::{FLOW, builder, shown},
+};
 
 /// Publishing is finished when nothing was sent for this long.
 const QUIET: Duration = Duration::from_secs(4);

@@ -1,88 +1,32 @@
-//! Tests direct messages between gateways: cards, delivery, retries and floods.
+//! Tests direct messages between gateways: cards, delivery and retries.
 
 use std::{
-    net::{SocketAddr, UdpSocket},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    net::UdpSocket,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use iroh::{
-    Endpoint, EndpointAddr, RelayMode,
-    endpoint::{PortmapperConfig, RecvStream, SendStream, presets},
-};
 use nostr_gateway::protocol::{
     EventId,
-    inbox::{ALPN, InboxReply, Offer},
+    inbox::{InboxReply, Offer},
 };
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, Network, REPLY_TIMEOUT, RawClient,
+    Network, REPLY_TIMEOUT, RawClient,
     events::{self, event, now, wrap_for},
-    median, poll_until,
-    proc::cpu_seconds,
-    report,
+    median, poll_until, report,
 };
-use nostr_sdk::{Event, Keys};
+use nostr_sdk::Keys;
 use serde_json::json;
-use tokio::{
-    task::JoinSet,
-    time::{sleep, timeout},
-};
 
 use crate::{
+    common::{
+        inbox::{deliver, direct, direct_inbox, log_in, offer, open_inbox, send},
+        sharing::{builder, npub},
+    },
     nat::start_iroh_relay,
-    sharing::{builder, neighbor_of, npub, sorted_ids, wait_until_located},
+    sharing::{neighbor_of, sorted_ids, wait_until_located},
     sync_differences::with_clock,
 };
-
-/// A user with an open inbox, and a client that waits for messages.
-struct User {
-    keys: Keys,
-    card: Event,
-    client: RawClient,
-}
-
-async fn log_in(gateway: &Gateway, keys: &Keys) -> RawClient {
-    let mut client = RawClient::connect(&gateway.url()).await;
-    client.authenticate(keys, &gateway.url()).await;
-    client.req("messages", &[json!({"kinds": [1_059]})]).await;
-    client
-}
-
-async fn open_inbox(gateway: &Gateway, keys: Keys, options: &[&str]) -> User {
-    let card = gateway.command(&[&["inbox", "on", &npub(&keys)], options].concat()).await.json();
-    let state = async || gateway.command(&["owner", "list"]).await.stdout;
-    assert!(state().await.contains("closed: no valid card"));
-    let (card, mut client) = (events::sign(&keys, &card), log_in(gateway, &keys).await);
-    client.publish_accepted(&card).await;
-    poll_until("the inbox is open", REPLY_TIMEOUT, async || {
-        state().await.contains("open;").then_some(())
-    })
-    .await;
-    User { keys, card, client }
-}
-
-fn direct(name: &str) -> GatewayBuilder {
-    builder(name).set("inbox", "direct", "true")
-}
-
-async fn direct_inbox(keys: Keys) -> (Gateway, User, EndpointAddr) {
-    let gateway = direct("recipient").start().await;
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let user = open_inbox(&gateway, keys, &["--address", &socket.to_string()]).await;
-    let id = user.card.tags.identifier().unwrap().parse().unwrap();
-    (gateway, user, EndpointAddr::new(id).with_ip_addr(socket))
-}
-
-/// Sends a message, and returns the time until the recipient's client has it.
-async fn send(from: &mut RawClient, to: &mut User) -> Duration {
-    let (wrap, started_at) = (wrap_for(&to.keys), Instant::now());
-    from.publish_accepted(&wrap).await;
-    assert_eq!(to.client.live("messages").await["id"], wrap.id.to_hex());
-    started_at.elapsed()
-}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, ip and nft"]
@@ -218,34 +162,6 @@ async fn deliveries_end_after_a_week_and_cards_expire() {
     RawClient::connect(&sender.url()).await.publish_rejected(&next, "error").await;
 }
 
-async fn connect(inbox: &EndpointAddr) -> (Endpoint, SendStream, RecvStream) {
-    let builder = Endpoint::builder(presets::Minimal)
-        .relay_mode(RelayMode::Disabled)
-        .portmapper_config(PortmapperConfig::Disabled);
-    let builder = builder.clear_ip_transports().bind_addr(SocketAddr::from(([127, 0, 0, 1], 0)));
-    let endpoint = builder.unwrap().bind().await.unwrap();
-    let connection = timeout(REPLY_TIMEOUT, endpoint.connect(inbox.clone(), ALPN)).await;
-    let (send, receive) = connection.unwrap().unwrap().open_bi().await.unwrap();
-    (endpoint, send, receive)
-}
-
-fn offer(event: &Event) -> Offer {
-    Offer { id: EventId(event.id.to_bytes()), nonce: 0, length: events::json(event).len() as u32 }
-}
-
-/// Offers and sends an event without a proof of work.
-async fn deliver(inbox: &EndpointAddr, offer: Offer, event: &Event) -> InboxReply {
-    let (_endpoint, mut send, mut receive) = connect(inbox).await;
-    let mut reply = [0; 2];
-    for bytes in [offer.encode(), events::json(event).into_bytes()] {
-        if InboxReply::decode(reply) == InboxReply::Accepted {
-            send.write_all(&bytes).await.unwrap();
-            receive.read_exact(&mut reply).await.unwrap();
-        }
-    }
-    InboxReply::decode(reply)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inbox_takes_only_valid_gift_wraps_for_its_owner() {
     let (_gateway, mut bob, inbox) = direct_inbox(Keys::generate()).await;
@@ -266,43 +182,4 @@ async fn an_inbox_takes_only_valid_gift_wraps_for_its_owner() {
         assert_eq!(deliver(&inbox, offer(&good), &good).await, InboxReply::Accepted);
     }
     assert_eq!(sorted_ids(&mut bob.client, json!({})).await, events::ids([&good, &bob.card]));
-}
-
-/// A hundred endpoints offer ten gift wraps per second each, without waiting for answers.
-pub async fn messages_arrive_during_a_flood() {
-    let (recipient, mut bob, inbox) = direct_inbox(Keys::generate()).await;
-    let sender = direct("sender").start().await;
-    let mut client = RawClient::connect(&sender.url()).await;
-    client.publish_accepted(&bob.card).await;
-    let mut spam = wrap_for(&bob.keys);
-    while deliver(&inbox, offer(&spam), &spam).await == InboxReply::Accepted {
-        bob.client.live("messages").await;
-        spam = wrap_for(&bob.keys);
-    }
-    let (offers, spam) = (Arc::new(AtomicU64::new(0)), offer(&spam).encode());
-    let (mut connections, mut flood) = (Vec::new(), JoinSet::new());
-    for _ in 0..100 {
-        connections.push(connect(&inbox).await);
-    }
-    for (endpoint, mut send, receive) in connections {
-        let (offers, spam) = (offers.clone(), spam.clone());
-        flood.spawn(async move {
-            let (_open, mut tick) =
-                ((endpoint, receive), tokio::time::interval(Duration::from_millis(100)));
-            while send.write_all(&spam).await.is_ok() {
-                offers.fetch_add(1, Ordering::Relaxed);
-                tick.tick().await;
-            }
-        });
-    }
-    let (started_at, cpu) = (Instant::now(), cpu_seconds(&recipient));
-    sleep(Duration::from_secs(3)).await;
-    let took = send(&mut client, &mut bob).await;
-    let seconds = started_at.elapsed().as_secs_f64();
-    let rate = offers.load(Ordering::Relaxed) as f64 / seconds;
-    let share = (cpu_seconds(&recipient) - cpu) / seconds * 100.0;
-    report(&format!(
-        "inbox under {rate:.0} offers/s: {share:.1} % of a core; a message took {took:?}"
-    ));
-    assert!(rate > 100.0, "there was no flood");
 }

@@ -1,6 +1,6 @@
 //! Tests gateways in network namespaces with other programs, and with the setup of docker-compose.yml.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{fs, path::Path, sync::Arc};
 
 use nostr_gateway_tests::{
     Child, Gateway, GatewayBuilder, Namespace, Network, REPLY_TIMEOUT, RawClient, Testnet, events,
@@ -9,17 +9,10 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use crate::{DHT_TESTNET, GATEWAY, PKARR_RELAY, STOCK_NODE};
-
-/// A stock node starts with several DHT round trips, and may have to wait for the next minute.
-pub const MEETING: Duration = Duration::from_secs(90);
-
-pub fn stock_node(namespace: &Namespace, topic: &str) -> Child {
-    let mut command = namespace.command(Path::new(STOCK_NODE));
-    command.args(["--topic", topic, "--bind", &format!("{}:0", namespace.address())]);
-    command.env("RUST_LOG", "info");
-    Child::spawn("stock node", command)
-}
+use crate::{
+    DHT_TESTNET, GATEWAY, PKARR_RELAY,
+    common::interop::{MEETING, stock_node},
+};
 
 async fn has_line(node: &Child, line: &str) {
     node.stdout_line(REPLY_TIMEOUT, |text| text == line).await;

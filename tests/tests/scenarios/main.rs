@@ -3,9 +3,9 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "test code fails loudly")]
 
-use tokio::sync::RwLock;
+#[path = "../common/mod.rs"]
+mod common;
 
-mod about_time;
 mod access;
 mod auth;
 mod bad_messages;
@@ -18,7 +18,6 @@ mod bridge_catch_up;
 mod bridge_chain;
 mod bridge_docs;
 mod bridge_live;
-mod bridge_misbehaving_relays;
 mod bridge_trust;
 mod bridge_up;
 mod client_quirks;
@@ -28,7 +27,6 @@ mod deletion;
 mod discovery;
 mod doctor;
 mod end_to_end;
-mod fair_queries;
 mod follow;
 mod full_disk;
 mod harness;
@@ -97,13 +95,9 @@ mod upstream_plugins;
 mod upstream_reload;
 mod upstream_up;
 
-/// The gateway binary, built from this tree together with these scenarios.
-const GATEWAY: &str = env!("CARGO_BIN_EXE_nostr-gateway-under-test");
+const GATEWAY: &str = nostr_gateway_tests::gateway_binary!();
 const DHT_TESTNET: &str = env!("CARGO_BIN_EXE_dht-testnet-under-test");
 const STOCK_NODE: &str = env!("CARGO_BIN_EXE_stock-dtt-node");
 const PKARR_RELAY: &str = env!("CARGO_BIN_EXE_pkarr-relay");
 const IROH_RELAY: &str = env!("CARGO_BIN_EXE_iroh-relay");
 const WS_PIPE: &str = env!("CARGO_BIN_EXE_ws-pipe");
-
-/// Locked exclusively by scenarios that need the whole machine (`about_time.rs`), and shared by the others.
-static MACHINE: RwLock<()> = RwLock::const_new(());

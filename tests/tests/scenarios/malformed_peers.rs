@@ -1,89 +1,21 @@
 //! Tests peers that send invalid frames and DHT records. These are dropped, and the topic still works.
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
-use bytes::Bytes;
 use distributed_topic_tracker::{TopicId, salt, signing_keypair, unix_minute};
-use futures_util::StreamExt;
-use iroh::{
-    Endpoint, EndpointAddr, RelayMode,
-    address_lookup::memory::MemoryLookup,
-    endpoint::{Connection, presets},
-    protocol::Router,
-};
-use iroh_gossip::{
-    api::{Event as GossipEvent, GossipReceiver, GossipSender},
-    net::Gossip,
-};
 use mainline::{Dht, MutableItem};
-use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, Testnet, events, poll_until};
+use nostr_gateway_tests::{GatewayBuilder, RawClient, Testnet, events, poll_until};
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use crate::{DHT_TESTNET, GATEWAY};
+use crate::{
+    DHT_TESTNET, GATEWAY,
+    common::malformed_peers::{Peer, SOON},
+};
 
 const FRAMES_DROPPED: &str = "nostr_gateway_frames_dropped_total";
 const RECORDS_DROPPED: &str = "nostr_gateway_dht_records_dropped_total";
 const REFUSED: &str = r#"nostr_gateway_events_total{origin="gossip",outcome="refused""#;
-const SOON: Duration = Duration::from_secs(60);
-
-/// A peer in a topic that sends arbitrary frames.
-pub struct Peer {
-    pub sender: GossipSender,
-    receiver: GossipReceiver,
-    pub router: Router,
-}
-
-impl Peer {
-    pub async fn join(gateway: &Gateway, topic: &str) -> Self {
-        let status = gateway.status().await;
-        let addresses = status["addresses"].as_array().unwrap().iter();
-        let id = gateway.endpoint.parse().unwrap();
-        let address = addresses
-            .map(|address| address.as_str().unwrap().parse::<SocketAddr>().unwrap())
-            .fold(EndpointAddr::new(id), EndpointAddr::with_ip_addr);
-        let endpoint = Endpoint::builder(presets::Minimal)
-            .relay_mode(RelayMode::Disabled)
-            .clear_ip_transports()
-            .bind_addr("127.0.0.1:0")
-            .unwrap()
-            .address_lookup(MemoryLookup::from_endpoint_info([address]))
-            .bind()
-            .await
-            .unwrap();
-        let gossip = Gossip::builder().spawn(endpoint.clone());
-        let router = Router::builder(endpoint).accept(iroh_gossip::ALPN, gossip.clone()).spawn();
-        let topic = TopicId::new(topic.to_owned()).hash().into();
-        let joined = tokio::time::timeout(SOON, gossip.subscribe_and_join(topic, vec![id])).await;
-        let (sender, receiver) = joined.expect("it joins").unwrap().split();
-        Self { sender, receiver, router }
-    }
-
-    /// Opens a separate connection, in addition to those of gossip.
-    pub async fn connect(&self, gateway: &Gateway, alpn: &[u8]) -> Connection {
-        let status = gateway.status().await;
-        let address = status["addresses"][0].as_str().unwrap().parse::<SocketAddr>().unwrap();
-        let gateway = EndpointAddr::new(gateway.endpoint.parse().unwrap()).with_ip_addr(address);
-        self.router.endpoint().connect(gateway, alpn).await.unwrap()
-    }
-
-    async fn say(&self, frame: impl Into<Bytes>) {
-        self.sender.broadcast(frame.into()).await.unwrap();
-    }
-
-    /// Waits for a gossip message of the gateway.
-    async fn hear(&mut self, wanted: impl Fn(&[u8]) -> bool) {
-        let listen = async {
-            loop {
-                match self.receiver.next().await.expect("the topic goes on").unwrap() {
-                    GossipEvent::Received(message) if wanted(&message.content) => return,
-                    _ => {}
-                }
-            }
-        };
-        tokio::time::timeout(SOON, listen).await.expect("the gateway's message comes");
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_frames_are_counted_and_dropped() {

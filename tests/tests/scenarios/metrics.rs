@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, free_port, http};
 use nostr_sdk::Keys;
 
-use crate::{GATEWAY, private_topics, sync};
+use crate::{GATEWAY, common, private_topics, sync};
 
 const SOON: Duration = Duration::from_secs(60);
 const LAST_EVENT: &str = "nostr_gateway_last_event_timestamp_seconds";
@@ -61,7 +61,7 @@ async fn series_exist_before_their_first_use() {
     let b = sync::builder("B", &[&a]).await.start().await;
     b.wait_for_metric(r#"nostr_gateway_events_total{outcome="stored""#, 1, SOON).await;
     let live = [events::note(&keys, "small"), events::note(&keys, &"large ".repeat(2_000))];
-    sync::publish(&b, &live).await;
+    common::sync::publish(&b, &live).await;
     a.wait_for_metric("nostr_gateway_topic_delay_seconds_count", 2, SOON).await;
     let used = scrape(&a).await;
     let new: Vec<_> = used.keys().filter(|series| !fresh.contains_key(*series)).collect();
@@ -76,7 +76,7 @@ async fn the_delay_of_a_topic_is_the_age_of_its_recent_events() {
     a.wait_for_neighbors("town", 1, SOON).await;
     let (keys, now) = (Keys::generate(), events::now());
     let dated = [now - 130, now - 3_600, now + 300].map(|at| events::event(&keys, 1, "", &[], at));
-    sync::publish(&a, &dated).await;
+    common::sync::publish(&a, &dated).await;
     b.wait_for_metric("nostr_gateway_topic_delay_skipped_total", 2, SOON).await;
     b.wait_for_metric("nostr_gateway_topic_delay_seconds_count", 1, SOON).await;
     let delay = b.metric("nostr_gateway_topic_delay_seconds_sum").await;

@@ -9,7 +9,10 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::sharing::{builder, locate, npub, sorted_ids, wait_until_located};
+use crate::{
+    common::sharing::{builder, npub},
+    sharing::{locate, sorted_ids, wait_until_located},
+};
 
 async fn wait_until_exactly(relay: &ScriptedRelay, expected: &[&Event]) {
     let expected = events::ids(expected.iter().copied());

@@ -9,7 +9,10 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::json;
 
-use crate::sharing::{builder, npub, sorted_ids};
+use crate::{
+    common::sharing::{builder, npub},
+    sharing::sorted_ids,
+};
 
 async fn wait_until_only<'a>(client: &mut RawClient, kept: impl IntoIterator<Item = &'a Event>) {
     let kept = events::ids(kept);

@@ -9,7 +9,10 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use crate::sharing::{builder, in_topic, npub, sorted_ids};
+use crate::{
+    common::sharing::{builder, npub},
+    sharing::{in_topic, sorted_ids},
+};
 
 const SITE: &str = "https://client.example";
 const OTHER: &str = "https://other.example";

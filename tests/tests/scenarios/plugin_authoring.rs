@@ -10,13 +10,14 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_tests::{Child, CommandResult, GatewayBuilder, RawClient, best_of_three};
+use nostr_gateway_tests::{Child, CommandResult, GatewayBuilder, RawClient};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::{GATEWAY, WS_PIPE};
-
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+use crate::{
+    GATEWAY, WS_PIPE,
+    common::plugin_authoring::{ROOT, folder, test},
+};
 
 /// Timeout for a build without cached results, on a busy machine.
 const BUILDING: Duration = Duration::from_secs(15 * 60);
@@ -189,26 +190,6 @@ async fn wasm_toolchain_policy_templates_build_and_pass_their_tests() {
     assert!(fs::read(folder.join("by-tag.wasm")).unwrap() == before);
 }
 
-/// Creates a plugin folder with a fixture component, its manifest and events.
-fn folder(component: &str, capabilities: &str, events: &str) -> tempfile::TempDir {
-    let dir = tempfile::tempdir().unwrap();
-    let component = Path::new(ROOT).join("plugins").join(component);
-    fs::copy(component, dir.path().join("x.wasm")).unwrap();
-    let manifest = format!(
-        "id = \"x\"\nversion = \"1.0.0\"\nworld = \"event-filter\"\nfile = \"x.wasm\"\n\
-         capabilities = [{capabilities}]\n"
-    );
-    fs::write(dir.path().join("plugin.toml"), manifest).unwrap();
-    fs::write(dir.path().join("events.jsonl"), events).unwrap();
-    dir
-}
-
-async fn test(dir: &Path, more: &[&str]) -> CommandResult {
-    let path = dir.to_str().unwrap();
-    let arguments = [&["plugin", "test", path], more].concat();
-    GatewayBuilder::new(GATEWAY, "author").env("RUST_LOG", "off").command(&arguments).await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn plugin_test_compares_with_the_golden_file() {
     let events = "{\"content\":\"hello\"}\n{\"content\":\"reject:no\"}\n{\"event\":{},\"at\":5}\n\
@@ -248,36 +229,6 @@ async fn plugin_test_compares_with_the_golden_file() {
     test(dir.path(), &[]).await.assert_fails(1, &["events.jsonl:3: "]);
     fs::write(dir.path().join("events.jsonl"), "").unwrap();
     test(dir.path(), &[]).await.assert_fails(1, &["events.jsonl is empty"]);
-}
-
-/// Runs alone, because lookups are limited to 20 ms.
-pub async fn plugin_test_provides_kv_and_lookup() {
-    let (a, b) = ("01".repeat(32), "02".repeat(32));
-    let events = format!(
-        "{{\"event\":{{\"content\":\"increment n 1 60\"}},\"at\":100}}\n\
-         {{\"event\":{{\"content\":\"increment n 1 60\"}},\"at\":159}}\n\
-         {{\"event\":{{\"content\":\"increment n 1 60\"}},\"at\":160}}\n\
-         {{\"content\":\"follows {a} {b}\"}}\n{{\"content\":\"author {b}\"}}\n\
-         {{\"pubkey\":\"{b}\",\"content\":\"passes\"}}\n{{\"content\":\"author {b}\",\"kind\":2}}\n"
-    );
-    let dir = folder("fixtures-store/fixtures-store.wasm", r#""log", "kv", "lookup""#, &events);
-    let store = dir.path().join("held.jsonl");
-    fs::write(&store, format!("{{\"kind\":3,\"tags\":[[\"p\",\"{b}\"]],\"pubkey\":\"{a}\"}}\n"))
-        .unwrap();
-    // On a busy machine a lookup may exceed its limit.
-    best_of_three(async || {
-        let said = test(dir.path(), &["--json", "--store", store.to_str().unwrap()]).await.json();
-        let details = [0_usize, 1, 2, 3, 4, 6].map(|at| said["events"][at]["detail"].to_string());
-        if details.iter().any(|detail| detail.contains("cost")) {
-            return Err(said);
-        }
-        let expected = ["blocked: Ok(1)", "blocked: Ok(2)", "blocked: Ok(1)", "blocked: Ok(true)"];
-        assert_eq!(details[..4], expected.map(|detail| format!("{detail:?}")));
-        assert!(!details[4].contains("events: 1") && details[5].contains("events: 1"), "{said}");
-        assert_eq!(said["events"][5]["verdict"], "accept");
-        Ok(())
-    })
-    .await;
 }
 
 /// If the toolchain is incomplete, the message says what to install.

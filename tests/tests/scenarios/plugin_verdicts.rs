@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     GATEWAY,
-    tools_export::{file, lines},
+    common::tools_export::{file, lines},
 };
 
 /// Timeout for a few events between processes on a busy machine.

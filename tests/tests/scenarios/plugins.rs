@@ -2,52 +2,14 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
     time::{Duration, Instant},
 };
 
-use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, RawClient, events, http,
-    plugins::{other_component, replace},
-    poll_until, report,
-};
+use nostr_gateway_tests::{Gateway, RawClient, events, http, plugins::replace, poll_until, report};
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::GATEWAY;
-
-/// Timeout for changes that the gateway detects by itself, on a busy machine.
-const SOON: Duration = Duration::from_secs(30);
-
-fn shipped(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../plugins").join(name)
-}
-
-/// Manifest of the fixture plugin, which behaves as an event's content says.
-fn manifest(id: &str, more: &str) -> String {
-    format!(
-        "id = \"{id}\"\nversion = \"1.0.0\"\nworld = \"event-filter\"\nfile = \"fixtures.wasm\"\n\
-         capabilities = [\"log\", \"config\", \"clock\"]\n{more}"
-    )
-}
-
-/// Creates a folder with the fixture plugin, outside of any gateway.
-pub fn fixture(directory: &Path, id: &str, more: &str) -> PathBuf {
-    let folder = directory.join(id);
-    fs::create_dir_all(&folder).unwrap();
-    fs::copy(shipped("fixtures/fixtures.wasm"), folder.join("fixtures.wasm")).unwrap();
-    fs::write(folder.join("plugin.toml"), manifest(id, more)).unwrap();
-    folder
-}
-
-fn builder(name: &str) -> GatewayBuilder {
-    // Generous, because the machine may be busy and time limits are not tested here.
-    GatewayBuilder::new(GATEWAY, name).set("plugins", "budget_ms", "5000")
-}
+use crate::common::plugins::{SOON, builder, compiled, fixture, manifest, shipped};
 
 async fn answer(client: &mut RawClient, content: &str) -> (bool, String) {
     client.publish(&events::note(&Keys::generate(), content)).await
@@ -59,102 +21,6 @@ async fn listed(gateway: &Gateway, id: &str) -> Value {
     assert_eq!(list["running"], true, "{list}");
     let mut plugins = list["plugins"].as_array().unwrap().iter();
     plugins.find(|plugin| plugin["id"] == id).cloned().unwrap_or(Value::Null)
-}
-
-/// Number of compiled components in the cache.
-fn compiled(gateway: &Gateway) -> usize {
-    let cache = gateway.control_socket().with_file_name("plugin-cache");
-    let files = fs::read_dir(cache).unwrap().map(|entry| entry.unwrap().path());
-    files.filter(|path| path.extension().is_some_and(|ending| ending == "cwasm")).count()
-}
-
-/// A client publishes continuously while a plugin is replaced repeatedly, every other time with a new
-/// component. Every event is answered, and checked once by one version.
-pub async fn each_event_is_checked_once_while_plugins_change() {
-    let builder = builder("A");
-    let folder = builder.plugin_folder("a");
-    fixture(folder.parent().unwrap(), "a", "[config]\nsay = \"version 0\"\n");
-    let gateway = builder.start().await;
-
-    let (stop, swapping) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let newest = Arc::new(AtomicU64::new(0));
-    let publishing = tokio::spawn({
-        let (url, stop, swapping) = (gateway.url(), stop.clone(), swapping.clone());
-        let newest = newest.clone();
-        async move {
-            let keys = Keys::generate();
-            let mut client = RawClient::connect(&url).await;
-            let (mut accepted, mut said) = (Vec::new(), Vec::new());
-            // Times without and with swaps, for rejected and for stored events.
-            let mut times = [const { Vec::new() }; 4];
-            let mut n = 0;
-            while !stop.load(Ordering::Relaxed) {
-                let content = if n % 2 == 0 { "say".to_owned() } else { format!("note {n}") };
-                let event = events::event(&keys, 1, &content, &[], events::now() - n % 1_000);
-                n += 1;
-                let (began, at) = (Instant::now(), usize::from(swapping.load(Ordering::Relaxed)));
-                let (is_accepted, text) = client.publish(&event).await;
-                times[at + 2 * usize::from(is_accepted)].push(began.elapsed());
-                if is_accepted {
-                    accepted.push(event.id.to_hex())
-                } else {
-                    let version = text.strip_prefix("blocked: version ").expect(&text);
-                    let version: u64 = version.parse().unwrap();
-                    newest.store(version, Ordering::Relaxed);
-                    said.push(version);
-                }
-            }
-            (accepted, said, times)
-        }
-    });
-    // The times without swaps, for comparison.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    swapping.store(true, Ordering::Relaxed);
-    for version in 1..=8 {
-        if version % 2 == 0 {
-            other_component(&folder.join("fixtures.wasm"));
-        }
-        let more = format!("[config]\nsay = \"version {version}\"\n");
-        replace(&folder.join("plugin.toml"), manifest("a", &more).as_bytes());
-        poll_until("the new version is used", SOON, async || {
-            (newest.load(Ordering::Relaxed) == version).then_some(())
-        })
-        .await;
-    }
-    assert_eq!(compiled(&gateway), 5, "the first component and four others");
-    stop.store(true, Ordering::Relaxed);
-    let (accepted, said, mut times) = publishing.await.unwrap();
-    let all = (accepted.len() + said.len()) as u64;
-    // Each event was checked once.
-    let calls = gateway.metric(r#"nostr_gateway_plugin_calls_total{plugin="a""#).await;
-    let figures = http::get(&gateway.admin, "/metrics").await.body;
-    let of_a = |name: &str| format!(r#"nostr_gateway_plugin_call_seconds_{name}{{plugin="a""#);
-    // Each call is in one bucket and in all higher ones, because histogram buckets are cumulative.
-    assert_eq!(gateway.metric(&of_a("count")).await, calls);
-    let buckets: Vec<u64> = figures
-        .lines()
-        .filter(|line| line.starts_with("nostr_gateway_plugin_call_seconds_bucket{"))
-        .filter(|line| line.contains(r#"plugin="a""#))
-        .map(|line| line.rsplit(' ').next().unwrap().parse().unwrap())
-        .collect();
-    assert!(buckets.len() > 3 && buckets.is_sorted(), "{buckets:?}");
-    assert_eq!(buckets.last(), Some(&calls));
-    assert_eq!(calls, all, "{} accepted, {} refused", accepted.len(), said.len());
-    // No event was unchecked, and versions changed in order.
-    assert!(said.is_sorted(), "{said:?}");
-    assert_eq!((said.first(), said.last()), (Some(&0), Some(&8)));
-    RawClient::connect(&gateway.url()).await.assert_stored(&accepted).await;
-    let phases = ["refused, no swap", "refused, 8 swaps", "stored, no swap", "stored, 8 swaps"];
-    for (what, times) in phases.into_iter().zip(&mut times) {
-        times.sort();
-        report(&format!(
-            "{what}: {} events under load, median {:?}, 99th {:?}, longest {:?}",
-            times.len(),
-            times[times.len() / 2],
-            times[times.len() * 99 / 100],
-            times[times.len() - 1]
-        ));
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,8 +10,9 @@ use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::json;
 
 use crate::{
+    common::sharing::{builder, npub},
     private_topics::{becomes, invite},
-    sharing::{builder, in_topic, locate, neighbor_of, npub, sorted_ids, wait_until_located},
+    sharing::{in_topic, locate, neighbor_of, sorted_ids, wait_until_located},
 };
 
 const SITE: &str = "https://client.example";

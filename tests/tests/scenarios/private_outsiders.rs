@@ -23,8 +23,9 @@ use sha2::{Digest, Sha256, Sha512};
 
 use crate::{
     DHT_TESTNET,
+    common::protocol_node::requests,
     private_topics::{becomes, epoch, held, home, invite, joined, notes, publish, reaches_epoch},
-    protocol_node::{Member, NOTHING, Node, ReceivedData, ask, asks_by_name, framed, requests},
+    protocol_node::{Member, NOTHING, Node, ReceivedData, ask, asks_by_name, framed},
 };
 
 const SOON: Duration = Duration::from_secs(60);

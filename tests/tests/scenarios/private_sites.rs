@@ -7,7 +7,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::sharing::{assert_not_joined, builder};
+use crate::{common::sharing::builder, sharing::assert_not_joined};
 
 const SITE: &str = "https://client.example";
 

@@ -1,33 +1,10 @@
 //! Tests full-text search (NIP-50) with websocket clients.
 
-use std::time::{Duration, Instant};
-
-use nostr_gateway_tests::{GatewayBuilder, RawClient, best_of_three, events, median, report};
+use nostr_gateway_tests::{GatewayBuilder, RawClient, events};
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 
-use crate::GATEWAY;
-
-/// Timeout for indexing, on a busy machine.
-const SOON: Duration = Duration::from_secs(60);
-
-/// Repeats a search until it has `count` results, because the index lags behind the event log.
-async fn find(client: &mut RawClient, search: &str, count: usize) -> Vec<Value> {
-    let started = Instant::now();
-    loop {
-        let found = client.req("search", &[json!({ "search": search })]).await;
-        if found.len() == count {
-            return found;
-        }
-        assert!(
-            started.elapsed() < SOON,
-            "{search}: {} instead of {count}: {found:?}",
-            found.len()
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
+use crate::{GATEWAY, common::search::find};
 
 /// Waits for the CLOSED of a REQ and returns its reason.
 async fn refused(client: &mut RawClient, filter: Value) -> String {
@@ -125,82 +102,4 @@ async fn unsupported_searches_are_closed_with_a_reason() {
     assert!(reason.starts_with("unsupported: "), "{reason}");
     client.req("extensions", &[json!({"search": "language:en"})]).await;
     assert!(!data_dir.join("search.db").exists());
-}
-
-/// Under a steady load, an event is found within a second after its commit.
-pub async fn the_index_lags_at_most_a_second() {
-    let gateway = GatewayBuilder::new(GATEWAY, "steady").start().await;
-    let mut round = 0;
-    best_of_three(async || {
-        round += 1;
-        let (rate, most) = longest_wait_beside_a_stream(&gateway.url(), round).await;
-        if rate > 500.0 && most <= Duration::from_secs(1) { Ok(()) } else { Err((rate, most)) }
-    })
-    .await;
-}
-
-/// Publishes a thousand notes per second and searches for the newest one continuously. Returns the reached
-/// rate, and the longest time from OK until a note was found.
-async fn longest_wait_beside_a_stream(url: &str, round: usize) -> (f64, Duration) {
-    const BATCH: usize = 50;
-    const BATCHES: usize = 100;
-    let keys = Keys::generate();
-    let note = |n| events::note(&keys, &format!("a steady stream of words, number{round}x{n}"));
-    let notes: Vec<_> = (0..BATCH * BATCHES).map(note).collect();
-    let mut publisher = RawClient::connect(url).await;
-    let (committed, mut newest) = watch::channel((0, Instant::now()));
-    let began = Instant::now();
-    let publishing = tokio::spawn(async move {
-        let mut turns = tokio::time::interval(Duration::from_millis(BATCH as u64));
-        for (batch, notes) in notes.chunks(BATCH).enumerate() {
-            turns.tick().await;
-            for note in notes {
-                publisher.send_event(note).await;
-            }
-            for note in notes {
-                assert!(publisher.ok(&note.id.to_hex()).await.0);
-            }
-            committed.send_replace(((batch + 1) * BATCH - 1, Instant::now()));
-        }
-    });
-    let mut client = RawClient::connect(url).await;
-    let mut lags = Vec::new();
-    while newest.changed().await.is_ok() {
-        let (number, at) = *newest.borrow_and_update();
-        find(&mut client, &format!("number{round}x{number}"), 1).await;
-        lags.push(at.elapsed());
-    }
-    publishing.await.unwrap();
-    let rate = (BATCH * BATCHES) as f64 / began.elapsed().as_secs_f64();
-    let most = lags.iter().copied().max().unwrap();
-    report(&format!(
-        "search during {rate:.0} events/s: {} answers, median lag {:?}, maximum {most:?}",
-        lags.len(),
-        median(&lags)
-    ));
-    (rate, most)
-}
-
-/// A burst is indexed in one batch. The limit of five seconds is for debug builds.
-pub async fn a_burst_is_searchable_within_seconds() {
-    const COUNT: usize = 3_000;
-    let gateway = GatewayBuilder::new(GATEWAY, "burst").start().await;
-    let mut client = RawClient::connect(&gateway.url()).await;
-    let keys = Keys::generate();
-    let mut round = 0;
-    best_of_three(async || {
-        round += 1;
-        let note = |n| events::note(&keys, &format!("burst of words, number{round}x{n}"));
-        let notes: Vec<_> = (0..COUNT).map(note).collect();
-        for note in &notes {
-            client.send_event(note).await;
-        }
-        assert!(client.ok(&notes[COUNT - 1].id.to_hex()).await.0);
-        let committed = Instant::now();
-        find(&mut client, &format!("number{round}x{}", COUNT - 1), 1).await;
-        let took = committed.elapsed();
-        find(&mut client, &format!("burst number{round}x0"), 1).await;
-        if took <= Duration::from_secs(5) { Ok(()) } else { Err(took) }
-    })
-    .await;
 }

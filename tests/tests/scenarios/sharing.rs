@@ -11,11 +11,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys, ToBech32, nips::nip19::Nip19Event};
 use serde_json::{Value, json};
 
-use crate::GATEWAY;
-
-pub fn builder(name: &str) -> GatewayBuilder {
-    GatewayBuilder::new(GATEWAY, name).default_sharing("town")
-}
+use crate::common::sharing::{builder, npub};
 
 pub async fn neighbor_of(gateway: &Gateway, builder: GatewayBuilder) -> Gateway {
     let peers = format!("[{:?}]", gateway.as_peer().await);
@@ -24,10 +20,6 @@ pub async fn neighbor_of(gateway: &Gateway, builder: GatewayBuilder) -> Gateway 
         side.wait_for_neighbors("town", 1, REPLY_TIMEOUT).await;
     }
     neighbor
-}
-
-pub fn npub(keys: &Keys) -> String {
-    keys.public_key().to_bech32().unwrap()
 }
 
 pub async fn locate(gateway: &Gateway, event: &Event) -> Value {

@@ -1,21 +1,16 @@
 //! Tests synchronization between gateways: late joiners, crashes, deletions and partitions.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
-use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, Network, RawClient, Testnet, best_of_three, events, poll_until, report,
-};
-use nostr_sdk::{Event, Keys};
+use nostr_gateway_tests::{Gateway, GatewayBuilder, Network, RawClient, events, poll_until};
+use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::{DHT_TESTNET, GATEWAY, management::call};
-
-/// Timeout for a few hundred events between processes on a busy machine.
-pub const SOON: Duration = Duration::from_secs(60);
+use crate::{
+    GATEWAY,
+    common::sync::{SOON, held, notes, publish},
+    management::call,
+};
 
 pub const EVENTS_IN: &str = r#"nostr_gateway_sync_bytes_total{cause="events in""#;
 
@@ -35,38 +30,11 @@ pub async fn knowing(builder: GatewayBuilder, known: &[&Gateway]) -> GatewayBuil
     builder.set("discovery", "peers", &format!("[{}]", peers.join(", ")))
 }
 
-pub async fn publish(gateway: &Gateway, events: &[Event]) {
-    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
-    for events in events.chunks(200) {
-        for event in events {
-            client.send_event(event).await;
-        }
-        for event in events {
-            let (accepted, message) = client.ok(&event.id.to_hex()).await;
-            assert!(accepted, "{message}");
-        }
-    }
-}
-
-/// The ids of the topic's events, sorted.
-pub async fn held(gateway: &Gateway) -> Vec<String> {
-    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
-    let mut ids = client.stored_ids(&[json!({"limit": 5000})]).await;
-    ids.sort();
-    ids
-}
-
 pub async fn becomes(gateway: &Gateway, expected: &[String]) {
     poll_until("the topic's events are there", SOON, async || {
         (held(gateway).await == expected).then_some(())
     })
     .await;
-}
-
-fn notes(keys: &Keys, count: usize, what: &str) -> Vec<Event> {
-    let start = events::now() - 100_000;
-    let note = |n| events::event(keys, 1, &format!("{what} {n}"), &[], start + n as u64);
-    (0..count).map(note).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -288,90 +256,6 @@ async fn a_crashed_gateway_is_synced_at_its_new_port() {
     // The old connections seem to be alive for a while; iroh alone needs at least half a minute to notice.
     poll_until("A has fetched the event", Duration::from_secs(12), async || {
         (held(&a).await == both).then_some(())
-    })
-    .await;
-}
-
-/// Number of events that a gateway has stored since it started.
-async fn stored(gateway: &Gateway) -> usize {
-    gateway.metric(r#"nostr_gateway_events_total{outcome="stored""#).await as usize
-}
-
-async fn all_store(gateways: &[Gateway], count: usize) {
-    poll_until("all have stored what they can reach", SOON, async || {
-        let stored = join_all(gateways.iter().map(stored)).await;
-        stored.iter().all(|stored| *stored == count).then_some(())
-    })
-    .await;
-}
-
-/// Whether one of these gateways has a neighbor among the others.
-async fn know_one_another(these: &[Gateway], others: &[Gateway]) -> bool {
-    let topics = join_all(these.iter().map(|gateway| gateway.topic_status("town"))).await;
-    let neighbors = topics.iter().flat_map(|topic| topic["neighbors"].as_array().unwrap());
-    let mut ids = neighbors.map(|neighbor| &neighbor["id"]);
-    ids.any(|id| others.iter().any(|other| *id == json!(other.endpoint)))
-}
-
-/// Three gateways on each side of a partition publish separately. No gateway is alone.
-pub async fn partitioned_gateways_converge() {
-    const EACH: usize = 200;
-    /// Measured from the time when the link is restored.
-    const EQUAL: Duration = Duration::from_secs(5);
-    let network = Network::create();
-    let dht = network.add("dht", 1, 1);
-    let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
-    let hosts: Vec<_> = (2..=7).map(|n| Arc::new(network.add(&format!("h{n}"), n, 1))).collect();
-    let mut here = join_all(hosts.iter().map(|host| {
-        let builder = GatewayBuilder::new(GATEWAY, &host.address().to_string()).topics(&["town"]);
-        builder.dht(&testnet).namespace(host.clone()).start()
-    }))
-    .await;
-    for gateway in &here {
-        gateway.wait_for_neighbors("town", 1, Duration::from_secs(60)).await;
-    }
-    let mut all = notes(&Keys::generate(), 1, "together");
-    publish(&here[0], &all).await;
-    all_store(&here, 1).await;
-
-    let across: Vec<_> =
-        hosts[..3].iter().flat_map(|one| hosts[3..].iter().map(move |two| (one, two))).collect();
-    let there = here.split_off(3);
-    best_of_three(async || {
-        across.iter().for_each(|(one, two)| network.partition(one, two));
-        // Longer than a connection survives without traffic.
-        poll_until("the two sides are disconnected", SOON, async || {
-            let (one, two) =
-                tokio::join!(know_one_another(&here, &there), know_one_another(&there, &here));
-            (!one && !two).then_some(())
-        })
-        .await;
-        let (ours, theirs) =
-            (notes(&Keys::generate(), EACH, "here"), notes(&Keys::generate(), EACH, "there"));
-        tokio::join!(publish(&here[0], &ours), publish(&there[0], &theirs));
-        let apart = all.len() + EACH;
-        tokio::join!(all_store(&here, apart), all_store(&there, apart));
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        for (side, own) in [(&here, &ours), (&there, &theirs)] {
-            let expected = events::ids(all.iter().chain(own));
-            for gateway in side {
-                assert_eq!(held(gateway).await, expected, "the partition leaks events");
-            }
-        }
-
-        across.iter().for_each(|(one, two)| network.heal(one, two));
-        let back = Instant::now();
-        all.extend(ours.into_iter().chain(theirs));
-        tokio::join!(all_store(&here, all.len()), all_store(&there, all.len()));
-        let equal = back.elapsed();
-        report(&format!(
-            "3 | 3 apart, {EACH} events on each side: equal {equal:?} after the link is back"
-        ));
-        let expected = events::ids(&all);
-        for gateway in here.iter().chain(&there) {
-            assert_eq!(held(gateway).await, expected);
-        }
-        if equal <= EQUAL { Ok(()) } else { Err(equal) }
     })
     .await;
 }

@@ -7,9 +7,12 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
 use crate::{
-    malformed_peers::Peer,
+    common::{
+        malformed_peers::Peer,
+        sync::{SOON, publish},
+    },
     management::call,
-    sync::{EVENTS_IN, SOON, becomes, builder, knowing, publish, synced},
+    sync::{EVENTS_IN, becomes, builder, knowing, synced},
 };
 
 const LED: &str = r#"nostr_gateway_syncs_total{cause="#;

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 
 use crate::{
     GATEWAY,
+    common::tools_export::{file, ids, lines},
     lifecycle::client_that_never_reads,
-    tools_export::{file, ids, lines},
 };
 
 fn notes(count: usize, length: usize) -> Vec<Event> {

@@ -1,42 +1,16 @@
 //! Tests `import` and `export` with a running gateway.
 
-use std::{
-    cell::Cell,
-    collections::HashSet,
-    fs,
-    time::{Duration, Instant},
-};
+use std::collections::HashSet;
 
-use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events};
-use nostr_sdk::{Event, Keys};
+use nostr_gateway_tests::{GatewayBuilder, RawClient, events};
+use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::{GATEWAY, management::call};
-
-async fn gateway(name: &str) -> Gateway {
-    GatewayBuilder::new(GATEWAY, name).topics(&["town"]).start().await
-}
-
-/// Writes these lines to a file in a temporary directory, which is deleted when the first value is dropped.
-pub(crate) fn file(lines: &[String]) -> (tempfile::TempDir, String) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("events.jsonl");
-    fs::write(&path, lines.join("\n")).unwrap();
-    let path = path.to_str().unwrap().to_owned();
-    (dir, path)
-}
-
-pub(crate) fn lines(events: &[Event]) -> Vec<String> {
-    events.iter().map(events::json).collect()
-}
-
-pub(crate) fn ids(exported: &str) -> Vec<String> {
-    let id = |line: &str| {
-        let event: Value = serde_json::from_str(line).unwrap();
-        event["id"].as_str().unwrap().to_owned()
-    };
-    exported.lines().map(id).collect()
-}
+use crate::{
+    GATEWAY,
+    common::tools_export::{file, gateway, ids, lines},
+    management::call,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn export_and_import_keep_the_order() {
@@ -142,43 +116,4 @@ async fn invalid_commands_explain_the_problem() {
     gateway.command(&["import", &path, "--topic", "town"]).await.assert_success();
     let mut client = RawClient::connect(&gateway.topic_url("town")).await;
     assert_eq!(client.count(&[json!({})]).await, 1);
-}
-
-/// A large export does not delay clients.
-pub async fn a_large_export_does_not_delay_clients() {
-    let gateway = gateway("A").await;
-    let keys = Keys::generate();
-    let mut client = RawClient::connect(&gateway.url()).await;
-    let (mut took, mut meanwhile) = (Vec::new(), 0);
-    // Repeat with more events if the export finished too early.
-    for round in 1..=3 {
-        let note = |n| events::note(&keys, &format!("{round} {n} {}", "x".repeat(900)));
-        let notes: Vec<_> = (0..3_000).map(note).collect();
-        let (_dir, path) = file(&lines(&notes));
-        gateway.command(&["import", &path]).await.assert_success();
-        let is_over = Cell::new(false);
-        let exporting = async {
-            let exported = gateway.command(&["export"]).await;
-            is_over.set(true);
-            exported
-        };
-        let publishing = async {
-            for n in 0..50 {
-                let begun = Instant::now();
-                client
-                    .publish_accepted(&events::note(&keys, &format!("meanwhile {round} {n}")))
-                    .await;
-                took.push(begun.elapsed());
-                meanwhile += usize::from(!is_over.get());
-            }
-        };
-        let (exported, ()) = tokio::join!(exporting, publishing);
-        assert!(ids(&exported.stdout).len() >= 3_000 * round);
-        if meanwhile >= 5 {
-            break;
-        }
-    }
-    assert!(meanwhile >= 5, "only {meanwhile} events were accepted during the export: {took:?}");
-    let late = took.iter().filter(|took| **took > Duration::from_secs(1)).count();
-    assert!(late <= 2, "{took:?}");
 }

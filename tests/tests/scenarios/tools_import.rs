@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     GATEWAY,
-    tools_export::{file, ids, lines},
+    common::tools_export::{file, ids, lines},
 };
 
 const SOON: Duration = Duration::from_secs(60);

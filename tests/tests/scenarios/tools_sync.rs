@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     GATEWAY,
-    tools_export::{file, ids, lines},
+    common::tools_export::{file, ids, lines},
 };
 
 fn notes(keys: &Keys, numbers: std::ops::Range<u64>, in_one_second: u64) -> Vec<Event> {

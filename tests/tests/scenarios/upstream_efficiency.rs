@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{
     GATEWAY,
-    tools_export::{file, lines},
+    common::tools_export::{file, lines},
 };
 
 const SOON: Duration = Duration::from_secs(60);

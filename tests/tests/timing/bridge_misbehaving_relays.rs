@@ -14,7 +14,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::bridge::{FLOW, builder, shown};
+use crate::common::bridge::{FLOW, builder, shown};
 
 /// How long relays are watched for request loops after all problems were shown: several initial backoffs.
 const WATCH: Duration = Duration::from_secs(15);
@@ -110,7 +110,9 @@ fn cases() -> Vec<Case> {
 }
 
 /// Connects one gateway to all of these relays at once, and to a correct one.
-pub async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an optimized build and an idle machine: just timing"]
+async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
     let cases = cases();
     let mut relays = Vec::new();
     let mut held: Vec<Vec<Event>> = Vec::new();
@@ -299,7 +301,9 @@ async fn is_shown(gateway: &Gateway, case: &Case) {
 }
 
 /// Floods of events must neither exhaust the gateway's memory nor delay other streams.
-pub async fn a_flooding_relay_is_throttled() {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an optimized build and an idle machine: just timing"]
+async fn a_flooding_relay_is_throttled() {
     let floods = join_all((0..3).map(|n| {
         let req = match n {
             // As fast as events can be signed.

@@ -1,5 +1,5 @@
-//! Tests plugins in the running gateway: verdicts for outgoing events, key-value store, lookups, topic
-//! visits, and plugins that misbehave.
+//! Tests plugins in the running gateway: verdicts for outgoing events, key-value store, lookups and topic
+//! visits.
 
 use std::time::Duration;
 
@@ -8,7 +8,10 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 use tokio_tungstenite::tungstenite::Error;
 
-use crate::common::plugin_host::{SOON, builder, fixture, note};
+use crate::{
+    common::plugin_host::{SOON, builder, fixture, note},
+    sync::reconcile,
+};
 
 fn misbehaving(builder: GatewayBuilder, directions: &str) -> GatewayBuilder {
     let manifest = format!(
@@ -61,12 +64,14 @@ async fn withheld_events_are_stored_but_never_served() {
     let stored = ids(&[&stays, &silent, &narrowed, &broken, &goes]);
     assert_eq!(held(&a.url(), &all).await, stored);
     assert_eq!(held(&a.topic_url("town"), &all).await, ids(&[&goes]));
-    // Reconciliation transfers what gossip does not. When this event arrives, there was time for both.
     poll_until("the event is at B", SOON, async || {
         (held(&b.url(), &all).await == ids(&[&goes])).then_some(())
     })
     .await;
-    tokio::time::sleep(Duration::from_secs(6)).await;
+    // Reconciliation transfers what gossip does not.
+    for topic in ["town", "village"] {
+        reconcile(&b, topic).await;
+    }
     assert_eq!(held(&b.url(), &all).await, ids(&[&goes]));
 
     // The plugin is not asked about events that come from the topic.
@@ -131,7 +136,7 @@ async fn shadow_rejected_events_are_not_stored() {
     })
     .await;
     // Reconciliation with B, which has the event, does not transfer it, either.
-    tokio::time::sleep(Duration::from_secs(6)).await;
+    reconcile(&a, "town").await;
     assert_eq!(held(&a.url(), &all).await, ids(&stored));
     // B gets none of the events that A shadow-rejected.
     assert_eq!(held(&b.url(), &[&own[0], &from_relay[0]]).await, ids(&[]));

@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::{
     GATEWAY,
     common::tools_export::{file, lines},
+    sync::reconcile,
 };
 
 /// Timeout for a few events between processes on a busy machine.
@@ -95,7 +96,9 @@ async fn each_verdict_applies_to_every_origin() {
         .await;
     }
     // Further reconciliations do not transfer rejected events, either.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    for topic in ["town", "village"] {
+        reconcile(&a, topic).await;
+    }
     for events in [&by_client, &by_upstream, &by_gossip, &by_fetch] {
         assert_eq!(held(&a.url(), events).await, [0, 3]);
     }

@@ -260,6 +260,15 @@ async fn a_crashed_gateway_is_synced_at_its_new_port() {
     .await;
 }
 
+/// Reconciles a topic with the gateway's only neighbor, and waits for the end.
+pub async fn reconcile(gateway: &Gateway, topic: &str) {
+    gateway.wait_for_neighbors(topic, 1, SOON).await;
+    let output = gateway.command(&["topic", "sync", topic, "--json"]).await;
+    output.assert_success();
+    let last: Value = serde_json::from_str(output.stdout.lines().last().unwrap()).unwrap();
+    assert_eq!(last["result"]["compared"], 1, "{output:?}");
+}
+
 /// The progress steps and the result of `topic sync`.
 pub async fn synced(gateway: &Gateway, code: i32) -> (Vec<Value>, Value) {
     let told = gateway.command(&["topic", "sync", "town", "--json"]).await;

@@ -57,7 +57,7 @@ async fn kill_repeatedly(rounds: usize, start: Duration, random: &mut Random) ->
     sleep(random.millis(start.clone())).await;
     starting.kill().await;
 
-    let mut town = Town::found(a, random).await;
+    let mut town = Town::create(a, random).await;
     for round in 1..rounds {
         let moment = *random.pick(&MOMENTS);
         let job = *random.pick(&[None, Some(Job::Import), Some(Job::Backup), Some(Job::Rotate)]);

@@ -56,7 +56,7 @@ pub enum Job {
 
 impl Town {
     /// Creates the private topic `den` at gateway `a`, lets `b` join, and kills `a`.
-    pub async fn found(a: GatewayBuilder, random: &mut Random) -> Self {
+    pub async fn create(a: GatewayBuilder, random: &mut Random) -> Self {
         let mut gateway = a.clone().start().await;
         gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
         let invite = gateway.command(&["topic", "invite", "den"]).await;

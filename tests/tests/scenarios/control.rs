@@ -228,7 +228,7 @@ async fn looks_at_a_topic(a: &Gateway, b: &Gateway) {
     assert!(status["store"]["bytes"].as_u64().unwrap() > 4_096, "{status}");
     assert!(status["uptime_s"].as_u64().unwrap() < 600, "{status}");
     assert_eq!(status["trouble"], Value::Null, "{status}");
-    let told = a.command(&["status"]).await;
+    let output = a.command(&["status"]).await;
     for part in [
         &a.relay,
         &a.admin,
@@ -238,7 +238,7 @@ async fn looks_at_a_topic(a: &Gateway, b: &Gateway) {
         "joined 1",
         "health         ok",
     ] {
-        assert!(told.stdout.contains(part), "{part}: {told:?}");
+        assert!(output.stdout.contains(part), "{part}: {output:?}");
     }
     assert_eq!(a.metric(r#"nostr_gateway_topic_state{topic="town",state="joined""#).await, 1);
     assert_eq!(a.metric(r#"nostr_gateway_topic_state{topic="town",state="alone""#).await, 0);

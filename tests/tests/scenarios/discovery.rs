@@ -74,7 +74,7 @@ async fn each_discovery_method_works_alone() {
     let peers = a.command(&["peers", "--json"]).await.json()["peers"].clone();
     let seen = [&topic["neighbors"][0]["found_by"], &peers[0]["topics"]["town"]];
     assert!(seen.contains(&&json!("mdns")), "{topic} {peers}");
-    dead_dht_is_told(&local).await;
+    assert_dead_dht_is_reported(&local).await;
     local.interrupt().await;
 
     // Neither DHT nor mDNS, but a saved peer.
@@ -90,21 +90,21 @@ async fn each_discovery_method_works_alone() {
 
     // No saved peers either, but a configured one.
     let peers = format!("[{:?}]", a.as_peer().await);
-    let told = with_mdns(gateway("configured", &there)).set("discovery", "peers", &peers);
-    let mut told = told.set("discovery", "timeout_ms", "30000").start().await;
-    let topic = meet(&told).await;
+    let configured = with_mdns(gateway("configured", &there)).set("discovery", "peers", &peers);
+    let mut configured = configured.set("discovery", "timeout_ms", "30000").start().await;
+    let topic = meet(&configured).await;
     assert_eq!(topic["neighbors"][0]["found_by"], "configured", "{topic}");
-    assert_eq!(ended(&told, "remembered").await["result"], "asked no peers");
-    let step = ended(&told, "configured").await;
+    assert_eq!(ended(&configured, "remembered").await["result"], "asked no peers");
+    let step = ended(&configured, "configured").await;
     assert!(step["ok"] == true && step["neighbors"] == 1, "{step}");
     // The attempt ended when the peer became a neighbor, not at its timeout.
     let took = step["took_ms"].as_u64().unwrap();
     assert!(step["attempts"] == 1 && (1..30_000).contains(&took), "{step}");
-    told.interrupt().await;
+    configured.interrupt().await;
 
     // Without any method the gateway is alone, shows the reasons and keeps trying.
     let lost = with_mdns(gateway("lost", &there)).start().await;
-    dead_dht_is_told(&lost).await;
+    assert_dead_dht_is_reported(&lost).await;
     let topic = lost.topic_status("town").await;
     assert_eq!((&topic["state"], &topic["neighbors"]), (&json!("alone"), &json!([])), "{topic}");
     assert!(topic["steps"]["mdns"]["result"].as_str().unwrap().starts_with("found 0"), "{topic}");
@@ -164,7 +164,7 @@ async fn unsuccessful_methods_report_failure() {
 }
 
 /// Checks that `status`, `topic show` and the metrics report the failed lookup.
-async fn dead_dht_is_told(gateway: &Gateway) {
+async fn assert_dead_dht_is_reported(gateway: &Gateway) {
     poll_until("the DHT fails", MEETING, async || {
         let step = gateway.topic_status("town").await["steps"]["dht_lookup"].clone();
         let failed = step["ok"] == false && step["failures"].as_u64() > Some(0);

@@ -77,8 +77,8 @@ async fn doctor_reports_working_parts() {
     assert_eq!(check(&before, "data directory").0, "not_checked", "there was none yet");
     let (verdict, text) = check(&while_it_runs, "data directory");
     assert_eq!(verdict, "ok", "{text}");
-    let told = gateway.command(&["doctor"]).await;
-    assert!(told.stdout.lines().any(|line| line.starts_with("ok ") && line.contains("DHT")));
+    let output = gateway.command(&["doctor"]).await;
+    assert!(output.stdout.lines().any(|line| line.starts_with("ok ") && line.contains("DHT")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,9 +109,9 @@ async fn doctor_reports_failures_with_advice() {
         assert_eq!(verdict, "failed", "{text}");
         assert!(text.contains(words), "{text}");
     }
-    let told = builder.command(&["doctor"]).await;
-    assert_eq!(told.code, Some(1), "{told:?}");
-    assert!(told.stdout.contains("-> synchronize the clock"), "{told:?}");
+    let output = builder.command(&["doctor"]).await;
+    assert_eq!(output.code, Some(1), "{output:?}");
+    assert!(output.stdout.contains("-> synchronize the clock"), "{output:?}");
     // Configuration errors are reported first.
     builder.command(&["doctor", "--listen", "nowhere"]).await.assert_fails(2, &["--listen"]);
 }

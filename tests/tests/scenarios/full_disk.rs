@@ -127,12 +127,12 @@ async fn a_full_disk_is_logged_once_and_recovery_is_automatic() {
         client.publish_rejected(&note(&keys, 1_000 + n), "error").await;
     }
     client.assert_stored(&accepted).await;
-    let told = |gateway: &Gateway| {
+    let errors = |gateway: &Gateway| {
         let log = gateway.log();
         let lines = log.iter().filter(|line| line.contains("ERROR"));
         lines.cloned().collect::<Vec<_>>()
     };
-    assert_eq!(told(&gateway).len(), 1, "{:?}", told(&gateway));
+    assert_eq!(errors(&gateway).len(), 1, "{:?}", errors(&gateway));
     // The refusal log leaves the last space to the store.
     assert_eq!(gateway.command(&["refused", "--json"]).await.json()["dropped"], 51);
 
@@ -141,7 +141,7 @@ async fn a_full_disk_is_logged_once_and_recovery_is_automatic() {
     gateway.log_line(REPLY_TIMEOUT, |line| line.contains("can be stored again")).await;
     client.publish_accepted(&note(&keys, 2_000)).await;
     client.assert_stored(&accepted).await;
-    assert_eq!(told(&gateway).len(), 1, "{:?}", told(&gateway));
+    assert_eq!(errors(&gateway).len(), 1, "{:?}", errors(&gateway));
 }
 
 #[tokio::test(flavor = "multi_thread")]

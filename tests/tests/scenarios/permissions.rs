@@ -108,8 +108,8 @@ async fn a_data_directory_writable_by_others_is_refused() {
     }
     let doctor = builder.command(&["doctor", "--json"]).await;
     assert_eq!(doctor.code, Some(1), "{doctor:?}");
-    let told: Value = serde_json::from_str(&doctor.stdout).unwrap();
-    let mut checks = told["checks"].as_array().unwrap().iter();
+    let diagnosis: Value = serde_json::from_str(&doctor.stdout).unwrap();
+    let mut checks = diagnosis["checks"].as_array().unwrap().iter();
     let check = checks.find(|check| check["what"] == "data directory").unwrap();
     assert_eq!(check["verdict"], "failed", "{check}");
     assert!(check["advice"].as_str().unwrap().contains(&fix), "{check}");

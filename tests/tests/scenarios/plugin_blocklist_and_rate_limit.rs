@@ -29,8 +29,8 @@ async fn refused(gateway: &Gateway, reason: &str, event: impl Fn(u64) -> Event) 
     let mut n = 0;
     poll_until(reason, SOON, async || {
         n += 1;
-        let (accepted, told) = client.publish(&event(n)).await;
-        (!accepted && told == reason).then_some(())
+        let (accepted, reply) = client.publish(&event(n)).await;
+        (!accepted && reply == reason).then_some(())
     })
     .await;
 }
@@ -130,10 +130,11 @@ async fn from(gateway: &Gateway, address: &str) -> RawClient {
 async fn pass(gateway: &Gateway, keys: &Keys, address: &str) -> (usize, String) {
     let mut client = from(gateway, address).await;
     for n in 0..20 {
-        let (accepted, told) = client.publish(&events::note(keys, &format!("{address} {n}"))).await;
+        let (accepted, reply) =
+            client.publish(&events::note(keys, &format!("{address} {n}"))).await;
         if !accepted {
-            let (told, _) = told.split_once(';').expect("it says when to try again");
-            return (n, told.to_owned());
+            let (reply, _) = reply.split_once(';').expect("it says when to try again");
+            return (n, reply.to_owned());
         }
     }
     (20, String::new())

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The JSON text in a rejection.
-async fn told(client: &mut RawClient, event: &Event) -> Value {
+async fn rejection_json(client: &mut RawClient, event: &Event) -> Value {
     let (accepted, text) = client.publish(event).await;
     assert!(!accepted);
     serde_json::from_str(text.strip_prefix("blocked: ").expect(&text)).expect(&text)
@@ -57,11 +57,14 @@ async fn python_and_node_policies_work() {
                 "late": false,
             })
         };
-        assert_eq!(told(&mut client, &note("about:")).await, about(Value::Null));
+        assert_eq!(rejection_json(&mut client, &note("about:")).await, about(Value::Null));
         let keys = Keys::generate();
         client.authenticate(&keys, &gateway.url()).await;
         let event = events::note(&keys, "about:");
-        assert_eq!(told(&mut client, &event).await, about(json!(keys.public_key().to_hex())));
+        assert_eq!(
+            rejection_json(&mut client, &event).await,
+            about(json!(keys.public_key().to_hex()))
+        );
 
         // Events of the upstream relay are checked, too.
         gateway
@@ -83,7 +86,7 @@ async fn python_and_node_policies_work() {
         assert_eq!(gateway.metric("nostr_gateway_plugin_traps_total").await, 0);
 
         if script == "policy.py" {
-            let environment = told(&mut client, &note("environment")).await;
+            let environment = rejection_json(&mut client, &note("environment")).await;
             let names = environment["names"].as_array().unwrap();
             let is_ours = |name: &Value| name.as_str().unwrap().starts_with("NOSTR_GATEWAY");
             assert!(names.contains(&json!("PATH")) && !names.iter().any(is_ours), "{names:?}");

@@ -74,14 +74,14 @@ async fn web_of_trust_admits_followed_authors() {
     let gateway = gateway
         .restart_with(|b| b.install_shipped_plugin("web-of-trust", &roots, &["lookup"]))
         .await;
-    let told = "pow: 8 bits of work are required outside the web of trust";
+    let reason = "pow: 8 bits of work are required outside the web of trust";
     for keys in [&friend, &far] {
-        assert_eq!(may_write(&gateway, keys).await, (false, told.to_owned()));
+        assert_eq!(may_write(&gateway, keys).await, (false, reason.to_owned()));
     }
     assert!(may_write(&gateway, &other).await.0);
     let worked =
         |bits| EventBuilder::text_note("work").pow(bits).sign_with_keys(&stranger).unwrap();
     let mut client = at(&gateway).await;
-    assert_eq!(client.publish(&worked(4)).await, (false, told.to_owned()));
+    assert_eq!(client.publish(&worked(4)).await, (false, reason.to_owned()));
     client.publish_accepted(&worked(8)).await;
 }

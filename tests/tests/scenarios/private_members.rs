@@ -197,7 +197,7 @@ impl Audience {
     }
 
     /// Checks that only the reader gets the live event.
-    async fn is_told(&mut self, event: &Event) {
+    async fn assert_only_reader_receives(&mut self, event: &Event) {
         let [reader, others @ ..] = &mut self.0;
         assert_eq!(reader.live("live").await["id"], event.id.to_hex());
         for other in others {
@@ -269,8 +269,8 @@ async fn each_gateway_has_its_own_readers_of_a_private_topic() {
         [(&a, &notes(1, "from A")[0]), (&b, &notes(1, "from B")[0]), (&a, &passing)]
     {
         publish(writer, std::slice::from_ref(event)).await;
-        at_a.is_told(event).await;
-        at_b.is_told(event).await;
+        at_a.assert_only_reader_receives(event).await;
+        at_b.assert_only_reader_receives(event).await;
         stranger[0].expect_silence().await;
         if event.kind == nostr_sdk::Kind::TextNote {
             all.push(event.clone());
@@ -291,7 +291,7 @@ async fn each_gateway_has_its_own_readers_of_a_private_topic() {
     b.wait_for_neighbors("den", 1, SOON).await;
     let more = notes(1, "after the restart");
     publish(&a, &more).await;
-    at_b.is_told(&more[0]).await;
+    at_b.assert_only_reader_receives(&more[0]).await;
     for event in all.iter().chain(&more) {
         at_b.is_answered(event).await;
         assert_only_readers_see(&b, &of_b, event).await;

@@ -368,8 +368,8 @@ async fn a_topic_with_a_lost_secret_reports_the_failure() {
     assert_eq!((&topic["private"], &topic["neighbors"]), (&json!(true), &json!([])), "{topic}");
     assert_eq!(gateway.metric(state).await, 1);
     for command in [&["topic", "list"][..], &["topic", "show", "den"], &["status"]] {
-        let told = gateway.command(command).await;
-        assert!(told.stdout.contains(&format!("failed: {why}")), "{told:?}");
+        let output = gateway.command(command).await;
+        assert!(output.stdout.contains(&format!("failed: {why}")), "{output:?}");
     }
     // Leaving is the only possible command.
     for command in [&["topic", "sync", "den"][..], &["topic", "invite", "den"]] {

@@ -271,13 +271,13 @@ pub async fn reconcile(gateway: &Gateway, topic: &str) {
 
 /// The progress steps and the result of `topic sync`.
 pub async fn synced(gateway: &Gateway, code: i32) -> (Vec<Value>, Value) {
-    let told = gateway.command(&["topic", "sync", "town", "--json"]).await;
-    assert_eq!(told.code, Some(code), "{told:?}");
+    let output = gateway.command(&["topic", "sync", "town", "--json"]).await;
+    assert_eq!(output.code, Some(code), "{output:?}");
     let mut lines: Vec<Value> =
-        told.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        output.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let result = lines.pop().unwrap()["result"].take();
     let steps: Vec<Value> = lines.into_iter().map(|mut line| line["progress"].take()).collect();
-    assert!(steps.iter().all(Value::is_object), "{told:?}");
+    assert!(steps.iter().all(Value::is_object), "{output:?}");
     (steps, result)
 }
 

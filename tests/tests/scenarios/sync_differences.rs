@@ -190,10 +190,10 @@ async fn a_gossip_only_neighbor_does_not_fail_a_sync() {
         ["compared", "gossip_only", "failed"].map(|field| result[field].as_u64().unwrap())
     };
     assert_eq!((counts(&result), &result["finished"]), ([0, 1, 0], &json!(true)), "{result}");
-    let told = a.command(&["topic", "sync", "town"]).await;
-    assert_eq!(told.code, Some(0), "{told:?}");
-    assert!(told.stdout.contains("town has no neighbors to synchronize with"), "{told:?}");
-    assert!(told.stdout.contains("1 neighbor only gossips"), "{told:?}");
+    let output = a.command(&["topic", "sync", "town"]).await;
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert!(output.stdout.contains("town has no neighbors to synchronize with"), "{output:?}");
+    assert!(output.stdout.contains("1 neighbor only gossips"), "{output:?}");
 
     let b = builder("B", &[&a]).await.set("sync", "interval_s", "3600").start().await;
     b.wait_for_neighbors("town", 1, SOON).await;
@@ -204,8 +204,8 @@ async fn a_gossip_only_neighbor_does_not_fail_a_sync() {
     .await;
     let (_, result) = synced(&a, 0).await;
     assert_eq!(counts(&result), [1, 1, 0], "{result}");
-    let told = a.command(&["topic", "sync", "town"]).await;
-    assert!(told.stdout.starts_with("town is in sync; "), "{told:?}");
+    let output = a.command(&["topic", "sync", "town"]).await;
+    assert!(output.stdout.starts_with("town is in sync; "), "{output:?}");
 }
 
 /// B's store is blocked, as on a busy disk, while many events are gossiped. Gossip continues without B, and

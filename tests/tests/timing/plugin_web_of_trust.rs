@@ -43,10 +43,10 @@ async fn a_large_web_of_trust_loads_incrementally() {
         calls += 1;
         let event = events::note(&stranger, &format!("note {calls}"));
         let began = std::time::Instant::now();
-        let (_, told) = client.publish(&event).await;
+        let (_, reply) = client.publish(&event).await;
         times.push(began.elapsed());
         let complete = gateway.log().iter().filter(|line| line.contains("are in the web")).count();
-        (told == UNKNOWN && complete >= workers).then_some(())
+        (reply == UNKNOWN && complete >= workers).then_some(())
     })
     .await;
     assert!(may_write(&gateway, friends.last().unwrap()).await.0);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nostr_gateway_tests::{gateway_binary, median};
 
-#[allow(dead_code, reason = "only the scenarios use all of it")]
+#[allow(dead_code, reason = "some of it is only for the scenarios")]
 #[path = "../common/mod.rs"]
 mod common;
 

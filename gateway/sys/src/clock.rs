@@ -1,22 +1,41 @@
-//! The current time. It can be frozen for tests of plugins.
+//! The current time. Tests can freeze it, or let it follow tokio's paused time.
 
 use std::{
     cell::Cell,
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use tokio::time::Instant;
+
+#[derive(Clone, Copy)]
+enum Clock {
+    System,
+    Frozen(u64),
+    /// The Unix seconds at an instant of tokio's clock.
+    Tokio(u64, Instant),
+}
+
 thread_local! {
-    static FROZEN_AT: Cell<Option<u64>> = const { Cell::new(None) };
+    static CLOCK: Cell<Clock> = const { Cell::new(Clock::System) };
 }
 
 /// Seconds since the Unix epoch; 0 if the clock is before that.
 pub fn unix_now() -> u64 {
-    FROZEN_AT.get().unwrap_or_else(|| {
-        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
-    })
+    match CLOCK.get() {
+        Clock::System => {
+            SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+        }
+        Clock::Frozen(seconds) => seconds,
+        Clock::Tokio(seconds, at) => seconds + at.elapsed().as_secs(),
+    }
 }
 
 /// Freezes this thread's clock. Tests of plugins use this to always get the same result for old events.
 pub fn freeze_at(seconds: u64) {
-    FROZEN_AT.set(Some(seconds));
+    CLOCK.set(Clock::Frozen(seconds));
+}
+
+/// Lets this thread's clock advance with tokio's from now on, for tests in paused time.
+pub fn follow_tokio() {
+    CLOCK.set(Clock::Tokio(unix_now(), Instant::now()));
 }

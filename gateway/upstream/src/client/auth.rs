@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_protocol::EventId;
-use nostr_sdk::{EventBuilder, JsonUtil, Keys, RelayUrl};
+use nostr_gateway_sys::clock::unix_now;
+use nostr_sdk::{EventBuilder, JsonUtil, Keys, RelayUrl, Timestamp};
 use tokio::time::Instant;
 use url::Url;
 
@@ -102,7 +103,8 @@ impl Auth {
         }
         let (keys, url) = (self.keys.as_ref()?, self.url.clone()?);
         let challenge = self.challenge.as_deref()?;
-        match EventBuilder::auth(challenge, url).sign_with_keys(keys) {
+        let now = Timestamp::from(unix_now());
+        match EventBuilder::auth(challenge, url).custom_created_at(now).sign_with_keys(keys) {
             Ok(event) => {
                 self.state = State::Sent(EventId(event.id.to_bytes()));
                 Some(event.as_json())

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use nostr_gateway_pipeline::StoreError;
@@ -11,7 +11,7 @@ use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::{
     sync::watch,
-    time::{MissedTickBehavior, interval, sleep},
+    time::{Instant, MissedTickBehavior, interval, sleep},
 };
 use tokio_util::sync::CancellationToken;
 

@@ -271,8 +271,10 @@ impl IntakeSource {
         let is_hidden = kinds::is_for_parties_only(event.kind) || event.kind == kinds::DELETION;
         let is_early = created_at > unix_now();
         let rules = self.intake.ingest.rules_version();
-        let (outcome, remark) =
-            self.intake.ingest.submit_explained(Candidate { event, origin, target }).await;
+        let submitted = self.intake.ingest.submit_explained(Candidate { event, origin, target });
+        #[cfg(test)]
+        let submitted = crate::tests::in_no_time(Box::pin(submitted));
+        let (outcome, remark) = submitted.await;
         self.taken.count(&outcome);
         (self.observer)(&outcome);
         if can_skip_repeat(&outcome, is_hidden || remark.is_some(), is_early) {

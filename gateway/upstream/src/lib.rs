@@ -16,6 +16,8 @@ mod relay_status;
 mod seen;
 mod stream;
 mod streams;
+#[cfg(test)]
+mod tests;
 
 pub use client::RelayClientOptions;
 pub use config::UpstreamConfig;
@@ -26,6 +28,9 @@ pub use key::load_or_create as own_key;
 pub use publish::ok_message;
 pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};
 pub use streams::{Applied, StartStreams, StreamError, StreamReport, Streams};
+// The helpers that are shared with the scenarios expect these in the crate root.
+#[cfg(test)]
+use tests::{events, free_port};
 
 #[cfg(any(test, fuzz_checks))]
 nostr_gateway_protocol::parsers! {

@@ -25,6 +25,8 @@ use tokio_tungstenite::{
         protocol::WebSocketConfig,
     },
 };
+#[cfg(test)]
+use tokio_util::either::Either;
 use url::{Host, Url};
 
 use super::{
@@ -46,7 +48,10 @@ const MIN_ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest delay that a relay may ask for.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 
+#[cfg(not(test))]
 pub(super) type Connection = MaybeTlsStream<TcpStream>;
+#[cfg(test)]
+pub(super) type Connection = MaybeTlsStream<Either<TcpStream, tokio::io::DuplexStream>>;
 pub(super) type Socket = WebSocketStream<CountingStream<Connection>>;
 
 /// Opens a TCP connection, with TLS for `wss://`.
@@ -54,6 +59,10 @@ pub(super) async fn connect(
     url: &Url,
     options: &RelayClientOptions,
 ) -> Result<Connection, RelayClientError> {
+    #[cfg(test)]
+    if let Some(connector) = options.connector {
+        return Ok(MaybeTlsStream::Plain(Either::Right(connector(url)?)));
+    }
     let after = options.timeouts.connect;
     let deadline = Instant::now() + after;
     let slow = |what| RelayClientError::Slow { what, after };
@@ -69,6 +78,8 @@ pub(super) async fn connect(
     let stream = tcp(&addresses, deadline).await?;
     // Sends small messages at once. If this fails, they are only sent later.
     let _ = stream.set_nodelay(true);
+    #[cfg(test)]
+    let stream = Either::Left(stream);
     let Some(name) = name else { return Ok(MaybeTlsStream::Plain(stream)) };
     match timeout_at(deadline, options.tls.connect(name, stream)).await {
         Ok(Ok(stream)) => Ok(MaybeTlsStream::Rustls(stream)),

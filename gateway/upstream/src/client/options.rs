@@ -27,7 +27,13 @@ pub struct RelayClientOptions {
     pub(super) max_message: usize,
     pub(super) tls: TlsConnector,
     pub(super) dns_permits: Arc<Semaphore>,
+    #[cfg(test)]
+    pub(crate) connector: Option<Connector>,
 }
+
+/// Reaches a relay in memory, instead of by DNS, TCP and TLS.
+#[cfg(test)]
+type Connector = fn(&url::Url) -> Result<tokio::io::DuplexStream, super::RelayClientError>;
 
 /// How long a relay may take.
 #[derive(Debug, Clone, Copy)]
@@ -67,6 +73,8 @@ impl RelayClientOptions {
             max_message: longest_event.max(MIN_MAX_MESSAGE),
             tls: tls(browsers_roots()),
             dns_permits: Arc::new(Semaphore::new(threads)),
+            #[cfg(test)]
+            connector: None,
         }
     }
 

@@ -1,0 +1,157 @@
+//! Keeps paused time from running ahead of the threads of the pipeline and the store.
+//!
+//! Tokio advances paused time whenever its tasks are idle, unless a blocking task is running. So one runs as
+//! long as any task waits for these threads.
+
+use std::{
+    cell::RefCell,
+    collections::HashMap,
+    future::poll_fn,
+    sync::{
+        Arc, Weak,
+        mpsc::{SyncSender, sync_channel},
+    },
+    task::{Context, Wake, Waker},
+};
+
+use futures_util::future::BoxFuture;
+use nostr_gateway_pipeline::{
+    Count, DroppedEvent, EventReader, FollowStore, IdSet, LogEntry, Placement, PublishCursor,
+    Receipt, SavedGroup, Scan, ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds,
+    UpstreamStore, Viewer, upstream_store::QueryPartId,
+};
+use nostr_gateway_protocol::{Event, EventId, Filter, TopicName, kinds::TopicPart};
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, sync::watch, task::spawn_blocking};
+
+/// Time stands still until all clones are dropped.
+type Guard = Arc<SyncSender<()>>;
+
+thread_local! {
+    /// Shared, so that hundreds of events in flight need only one blocking thread.
+    static GUARD: RefCell<Weak<SyncSender<()>>> = const { RefCell::new(Weak::new()) };
+}
+
+fn stop_time() -> Guard {
+    GUARD.with_borrow_mut(|shared| {
+        shared.upgrade().unwrap_or_else(|| {
+            let (sender, receiver) = sync_channel::<()>(0);
+            drop(spawn_blocking(move || receiver.recv()));
+            let guard = Arc::new(sender);
+            *shared = Arc::downgrade(&guard);
+            guard
+        })
+    })
+}
+
+/// Releases a guard when it wakes its task.
+struct ReleasingWaker {
+    task: Waker,
+    guard: Weak<Mutex<Option<Guard>>>,
+}
+
+impl Wake for ReleasingWaker {
+    fn wake(self: Arc<Self>) {
+        self.task.wake_by_ref();
+        if let Some(guard) = self.guard.upgrade() {
+            *guard.lock() = None;
+        }
+    }
+}
+
+/// Stops time while a future waits for another thread. The future must not wait for a timer.
+///
+/// The wake-up releases time, not the next poll, because the owner of the future may sleep before that.
+pub fn in_no_time<'a, T: 'a>(mut future: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+    let mut pending: Option<Arc<Mutex<Option<Guard>>>> = None;
+    Box::pin(poll_fn(move |context| {
+        let guard = Arc::new(Mutex::new(Some(stop_time())));
+        let waker = ReleasingWaker { task: context.waker().clone(), guard: Arc::downgrade(&guard) };
+        let waker = Waker::from(Arc::new(waker));
+        let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
+        drop(pending.take());
+        pending = polled.is_pending().then_some(guard);
+        polled
+    }))
+}
+
+/// A part of the store whose calls take no paused time.
+pub struct Instantaneous<T>(pub Arc<T>);
+
+macro_rules! forward {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        fn $name(&self, $($argument: $type),*) -> BoxFuture<'_, Result<$output, StoreError>> {
+            in_no_time(self.0.$name($($argument),*))
+        }
+    )*};
+}
+
+impl<T: EventReader> EventReader for Instantaneous<T> {
+    forward! {
+        log_after(seq: Seq, max: usize) -> Vec<LogEntry>;
+        count(filters: Vec<Filter>, scope: Scope, viewer: Arc<Viewer>) -> Count;
+        ids(filter: Filter, scope: Scope, viewer: Arc<Viewer>, max: usize) -> IdSet;
+        fetch(topic: TopicName, ids: Vec<EventId>) -> Vec<Arc<Event>>;
+        missing(topic: TopicName, ids: Vec<EventId>) -> Vec<EventId>;
+        operator_deleted_ids(ids: Vec<EventId>) -> Vec<EventId>;
+        origins(ids: Vec<EventId>) -> HashMap<EventId, Arc<str>>;
+        restricted(ids: Vec<EventId>) -> HashMap<EventId, Placement>;
+        topic_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
+        discarded_ids(topic: TopicName, ids: Vec<EventId>) -> Vec<(u64, EventId)>;
+    }
+
+    fn head(&self) -> watch::Receiver<Seq> {
+        self.0.head()
+    }
+
+    fn recent_log_after(&self, seq: Seq) -> Option<Vec<LogEntry>> {
+        self.0.recent_log_after(seq)
+    }
+
+    /// Passes the items on in a blocking task.
+    fn scan(&self, filters: Vec<Filter>, scope: Scope, viewer: Arc<Viewer>) -> Scan {
+        let mut source = self.0.scan(filters, scope, viewer);
+        let (sender, scan) = Scan::new();
+        drop(spawn_blocking(move || {
+            while let Some(item) = Handle::current().block_on(source.next()) {
+                match item {
+                    ScanItem::Events(events) => {
+                        // Fails if the scan was dropped.
+                        let _ = events.into_iter().try_for_each(|json| sender.event(json));
+                    }
+                    ScanItem::End { at, completeness } => return sender.end(at, completeness),
+                    ScanItem::Failed(error) => return sender.fail(error),
+                }
+            }
+        }));
+        scan
+    }
+
+    fn kept_since(&self, topic: &TopicName) -> u64 {
+        self.0.kept_since(topic)
+    }
+
+    fn version(&self, topic: &TopicName) -> u64 {
+        self.0.version(topic)
+    }
+}
+
+impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
+    forward! {
+        covered_spans(key: StreamRelay, part: QueryPartId) -> Vec<Span>;
+        save_covered_spans(key: StreamRelay, part: QueryPartId, spans: Vec<Span>) -> ();
+        publish_cursor(key: StreamRelay) -> Option<PublishCursor>;
+        save_publish_cursor(key: StreamRelay, at: PublishCursor, dropped: Vec<DroppedEvent>) -> ();
+        save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
+        dropped(stream: Arc<str>) -> Vec<DroppedEvent>;
+        paused() -> Vec<(String, u64)>;
+        pause(stream: Arc<str>, since: Option<u64>) -> ();
+    }
+}
+
+impl<T: FollowStore> FollowStore for Instantaneous<T> {
+    forward! {
+        groups(stream: Arc<str>) -> Vec<SavedGroup>;
+        regrouped(stream: Arc<str>, relays: Vec<Arc<str>>, groups: Vec<SavedGroup>) -> ();
+    }
+}

@@ -1,0 +1,122 @@
+//! Tests the one-time sync with relays that are busy, fail, or have low limits.
+
+use std::time::Duration;
+
+use nostr_gateway_protocol::Filter;
+use nostr_sdk::{Event, Keys};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{
+    Gateway, Relay, events,
+    gateway::topic,
+    notes,
+    scripted::{Document, OnEvent, OnReq, Script},
+    until,
+};
+use crate::one_time_sync::{self, RelaySyncError, SharedSyncCounts, SyncRequest, SyncServices};
+
+/// A sync from a relay into the topic `town`.
+fn down(relay: &Relay) -> SyncRequest {
+    SyncRequest {
+        url: relay.url().parse().unwrap(),
+        down: true,
+        up: false,
+        filter: Filter::default(),
+        topic: Some(topic("town")),
+        dry_run: false,
+        local: false,
+    }
+}
+
+/// A sync to a relay, of all events or of those since this one.
+fn up(relay: &Relay, oldest: Option<&Event>) -> SyncRequest {
+    let since = oldest.map(|event| event.created_at.as_secs());
+    let filter = Filter { since, ..Filter::default() };
+    SyncRequest { down: false, up: true, filter, topic: None, ..down(relay) }
+}
+
+/// Runs a sync. Returns its result and its counts.
+async fn try_sync(gateway: &Gateway, request: SyncRequest) -> (Result<(), RelaySyncError>, Value) {
+    let setup = &gateway.setup;
+    let services = SyncServices {
+        ingest: setup.ingest.clone(),
+        reader: setup.reader.clone(),
+        private: setup.private.clone(),
+        options: setup.options.clone(),
+        egress: setup.egress.clone(),
+    };
+    let counts = SharedSyncCounts::default();
+    let result = one_time_sync::run(services, request, counts.clone()).await;
+    (result, json!(counts.stats()))
+}
+
+async fn sync(gateway: &Gateway, request: SyncRequest) -> Value {
+    let (result, counts) = try_sync(gateway, request).await;
+    assert!(result.is_ok(), "{result:?}: {counts}");
+    counts
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sync_waits_for_busy_relays_and_fails_on_errors() {
+    let gateway = Gateway::start().await;
+    let local = notes(60, events::now() - 10_000);
+    gateway.import("town", &local).await;
+
+    let end = (Instant::now() + Duration::from_millis(2_500)).into_std();
+    let relay = Relay::new(Script::on_event(OnEvent::RateLimitedUntil(end)), &[]);
+    let counts = sync(&gateway, up(&relay, None)).await;
+    assert_eq!([&counts["sent"], &counts["not_taken"]], [60, 0], "{counts}");
+    let sent = relay.counts().verb("EVENT");
+    assert!(sent < 60 + 4 * 32, "all events must wait together: {sent} messages");
+
+    let failing = OnEvent::Refuse("error: the disk is full".to_owned());
+    let relay = Relay::new(Script::on_event(failing), &[]);
+    let (result, counts) = try_sync(&gateway, up(&relay, Some(&local[14]))).await;
+    assert!(result.is_err(), "{counts}");
+    assert_eq!(counts["undecided_there"], counts["not_taken"], "{counts}");
+    assert!(counts["not_taken"].as_u64().unwrap() > 0, "{counts}");
+
+    // In the other direction, a refused request does not end the sync.
+    let busy = OnReq::Closed("rate-limited: come back later".to_owned());
+    let relay = Relay::new(Script::on_req(busy), &notes(30, events::now() - 10_000));
+    let (counts, ()) = tokio::join!(sync(&gateway, down(&relay)), async {
+        until("the request is repeated", || relay.counts().verb("REQ") > 1).await;
+        relay.change(|script| script.req = OnReq::Serve);
+    });
+    assert_eq!(counts["added"], 30, "{counts}");
+}
+
+/// Tests relays with small pages, short messages and newer versions of events.
+#[tokio::test(start_paused = true)]
+async fn sync_respects_relay_limits() {
+    let gateway = Gateway::start().await;
+    let now = events::now();
+    let all = notes(120, now - 100_000);
+    let limited = |limitation: Value| Script {
+        document: Document::Json(json!({"supported_nips": [1, 11, 77], "limitation": limitation})),
+        ..Script::with_negentropy()
+    };
+    let relay = Relay::new(Script { max_limit: 50, ..limited(json!({"max_limit": 50})) }, &all);
+    let counts = sync(&gateway, down(&relay)).await;
+    assert!(counts["by"] == "negentropy" && counts["added"] == 120, "{counts}");
+
+    // Messages for reconciliation are too long for this relay.
+    let relay = Relay::new(limited(json!({"max_message_length": 1_024})), &[]);
+    let counts = sync(&gateway, up(&relay, Some(&all[24]))).await;
+    assert!(counts["by"] == "paging" && counts["sent"] == 25, "{counts}");
+
+    let replaced = OnEvent::Refuse("replaced: have newer event".to_owned());
+    let relay = Relay::new(Script::on_event(replaced), &[]);
+    let counts = sync(&gateway, up(&relay, None)).await;
+    assert_eq!([&counts["sent"], &counts["not_taken"]], [120, 0], "{counts}");
+
+    // The relay has many expired events before the valid ones, which must not end the sync.
+    let (keys, expiration) = (Keys::generate(), (now - 1_000).to_string());
+    let expired = (0..1_100)
+        .map(|n| events::event(&keys, 1, "", &[&["expiration", &expiration]], now - 50_000 - n));
+    let stored: Vec<Event> = expired.chain(notes(20, now - 99_000)).collect();
+    let relay = Relay::new(Script::default(), &stored);
+    let counts = sync(&gateway, SyncRequest { topic: None, ..down(&relay) }).await;
+    assert_eq!([&counts["added"], &counts["refused"]], [20, 1_100], "{counts}");
+}

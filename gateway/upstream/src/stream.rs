@@ -125,7 +125,7 @@ impl StreamStatus {
     fn of(config: &UpstreamConfig, state: &State, follow: Option<&Follow>) -> Self {
         let mut relays: Vec<ConfiguredRelayStatus> =
             state.relays.iter().map(ConfiguredRelay::status).collect();
-        let (chosen, past) = follow.map(Follow::relays).unwrap_or_default();
+        let (chosen, closed) = follow.map(Follow::relays).unwrap_or_default();
         relays.extend(
             chosen.iter().map(|relay| ConfiguredRelayStatus { down: relay.status(), up: None }),
         );
@@ -135,7 +135,7 @@ impl StreamStatus {
         let max = |figure: fn(&PublishStatus) -> u64| {
             relays.iter().filter_map(|relay| relay.up.as_ref()).map(figure).max().unwrap_or(0)
         };
-        let mut refused = past.refused;
+        let mut refused = closed.refused;
         for (reason, times) in relays.iter().flat_map(|relay| &relay.down.refused) {
             *refused.entry(reason.to_string()).or_default() += times;
         }
@@ -143,9 +143,9 @@ impl StreamStatus {
             direction: config.direction,
             trouble: state.problem.clone(),
             key: state.key.clone(),
-            received: past.received + sum(|relay| relay.received),
-            new: past.new + sum(|relay| relay.new),
-            known: past.known + sum(|relay| relay.known),
+            received: closed.received + sum(|relay| relay.received),
+            new: closed.new + sum(|relay| relay.new),
+            known: closed.known + sum(|relay| relay.known),
             refused,
             sent: relays.iter().filter_map(|relay| relay.up.as_ref()).map(|up| up.sent).sum(),
             waiting: max(|up| up.waiting),
@@ -294,7 +294,7 @@ impl Stream {
                 history: config.history_up(),
                 started_at: self.started_at,
                 per_second: config.rates.up_events_per_s,
-                links: relay.client(),
+                connection: relay.client(),
                 seen: Box::new(move |id| seen.seen().contains(id)),
                 reader: setup.reader.clone(),
                 store: setup.store.clone(),

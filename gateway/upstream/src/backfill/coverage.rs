@@ -26,7 +26,7 @@ const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The complete spans of one query to a relay.
 pub(crate) struct Coverage {
-    of: StreamRelay,
+    key: StreamRelay,
     pub part: QueryPartId,
     /// Oldest first, with gaps between them.
     spans: Vec<Span>,
@@ -42,14 +42,14 @@ pub(crate) struct Coverage {
 impl Coverage {
     pub async fn load(
         store: &dyn UpstreamStore,
-        of: StreamRelay,
+        key: StreamRelay,
         part: QueryPartId,
     ) -> Result<Self, StoreError> {
-        let kept = store.covered_spans(of.clone(), part).await?;
-        Ok(Self::read(of, part, kept))
+        let kept = store.covered_spans(key.clone(), part).await?;
+        Ok(Self::read(key, part, kept))
     }
 
-    fn read(of: StreamRelay, part: QueryPartId, kept: Vec<Span>) -> Self {
+    fn read(key: StreamRelay, part: QueryPartId, kept: Vec<Span>) -> Self {
         let (mut spans, mut started_at) = (Vec::new(), None);
         for span in kept {
             if is_empty(span) {
@@ -59,7 +59,7 @@ impl Coverage {
             }
         }
         let started_at = started_at.or(spans.first().map(|span| span.from));
-        Self { of, part, spans, started_at, cuts: Vec::new(), changed: false, written: None }
+        Self { key, part, spans, started_at, cuts: Vec::new(), changed: false, written: None }
     }
 
     /// Format for the store: the start is an empty span if no other span starts there.
@@ -143,10 +143,10 @@ impl Coverage {
             return;
         }
         self.written = Some(Instant::now());
-        match store.save_covered_spans(self.of.clone(), self.part, self.to_keep()).await {
+        match store.save_covered_spans(self.key.clone(), self.part, self.to_keep()).await {
             Ok(()) => self.changed = false,
             Err(error) => {
-                let (stream, url) = (&*self.of.stream, &*self.of.url);
+                let (stream, url) = (&*self.key.stream, &*self.key.url);
                 tracing::warn!(stream, url, %error, "cannot save the backfill progress");
             }
         }
@@ -308,8 +308,8 @@ mod tests {
     }
 
     fn coverage(spans: &[Span]) -> Coverage {
-        let of = StreamRelay { stream: "s".into(), url: "ws://a".into() };
-        Coverage::read(of, 1, spans.to_vec())
+        let key = StreamRelay { stream: "s".into(), url: "ws://a".into() };
+        Coverage::read(key, 1, spans.to_vec())
     }
 
     #[test]

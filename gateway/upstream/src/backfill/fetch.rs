@@ -91,7 +91,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
     }
 
     /// Fetches the pending ids.
-    pub async fn rest(&mut self) -> Result<(), BackfillError> {
+    pub async fn remaining(&mut self) -> Result<(), BackfillError> {
         let batch = std::mem::take(&mut self.waiting);
         if batch.is_empty() { Ok(()) } else { self.batch(batch).await }
     }
@@ -106,7 +106,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
     /// Removes ids of stored and discarded events (deleted, replaced, refused, evicted), so that these are
     /// not fetched repeatedly.
     async fn unknown(&mut self, ids: Vec<EventId>) -> Result<Vec<EventId>, BackfillError> {
-        let reader = &self.with.past.reader;
+        let reader = &self.with.backfill.reader;
         let topics = &self.with.source.topics;
         // Events that the operator deleted would be refused.
         let removed: HashSet<EventId> =

@@ -58,7 +58,7 @@ pub(super) enum BackfillError {
     #[error("NIP-77 reconciliation refused: {0}")]
     RateLimited(String),
     #[error(transparent)]
-    Link(#[from] RelayClientError),
+    Client(#[from] RelayClientError),
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -67,10 +67,10 @@ impl From<NegError> for BackfillError {
     fn from(error: NegError) -> Self {
         match error {
             // Paging may get by with shorter messages.
-            NegError::Link(error @ RelayClientError::TooLong { .. }) => {
+            NegError::Client(error @ RelayClientError::TooLong { .. }) => {
                 Self::Compare(error.to_string())
             }
-            NegError::Link(error) => Self::Link(error),
+            NegError::Client(error) => Self::Client(error),
             NegError::Refused(why) if paging::may_retry(&why) => Self::RateLimited(why),
             error => Self::Compare(error.to_string()),
         }
@@ -79,15 +79,15 @@ impl From<NegError> for BackfillError {
 
 /// Backfill state of a relay, kept across connections.
 pub(super) struct BackfillState {
-    pub of: StreamRelay,
+    pub key: StreamRelay,
     pub store: Arc<dyn UpstreamStore>,
     pub reader: Arc<dyn EventReader>,
-    ledgers: Mutex<HashMap<QueryPartId, Arc<AsyncMutex<Coverage>>>>,
-    compared: Mutex<Compared>,
+    coverages: Mutex<HashMap<QueryPartId, Arc<AsyncMutex<Coverage>>>>,
+    reconciled: Mutex<Reconciled>,
 }
 
 #[derive(Default)]
-struct Compared {
+struct Reconciled {
     /// Queries that were reconciled as a whole: when, and with how many ids.
     whole: HashMap<QueryPartId, (Instant, usize)>,
     /// Until when the relay is not asked to reconcile.
@@ -96,11 +96,11 @@ struct Compared {
 
 impl BackfillState {
     pub fn new(
-        of: StreamRelay,
+        key: StreamRelay,
         store: Arc<dyn UpstreamStore>,
         reader: Arc<dyn EventReader>,
     ) -> Self {
-        Self { of, store, reader, ledgers: Mutex::default(), compared: Mutex::default() }
+        Self { key, store, reader, coverages: Mutex::default(), reconciled: Mutex::default() }
     }
 
     /// The coverage of a query, loaded from the store on first use.
@@ -108,35 +108,35 @@ impl BackfillState {
         &self,
         part: QueryPartId,
     ) -> Result<Arc<AsyncMutex<Coverage>>, StoreError> {
-        let known = self.ledgers().get(&part).cloned();
+        let known = self.coverages().get(&part).cloned();
         if let Some(coverage) = known {
             return Ok(coverage);
         }
-        let coverage = Coverage::load(&*self.store, self.of.clone(), part).await?;
+        let coverage = Coverage::load(&*self.store, self.key.clone(), part).await?;
         let coverage = Arc::new(AsyncMutex::new(coverage));
         // Another task may have loaded and changed it meanwhile.
-        Ok(self.ledgers().entry(part).or_insert(coverage).clone())
+        Ok(self.coverages().entry(part).or_insert(coverage).clone())
     }
 
     /// Drops what is no longer wanted from memory; it stays in the store.
     pub fn retain(&self, wanted: &[QueryPart]) {
         let is_wanted = |part: &QueryPartId| wanted.iter().any(|wanted| wanted.part == *part);
-        self.ledgers().retain(|part, _| is_wanted(part));
-        self.compared().whole.retain(|part, _| is_wanted(part));
+        self.coverages().retain(|part, _| is_wanted(part));
+        self.reconciled().whole.retain(|part, _| is_wanted(part));
     }
 
-    fn ledgers(
+    fn coverages(
         &self,
     ) -> parking_lot::MutexGuard<'_, HashMap<QueryPartId, Arc<AsyncMutex<Coverage>>>> {
-        self.ledgers.lock()
+        self.coverages.lock()
     }
 
-    fn compared(&self) -> parking_lot::MutexGuard<'_, Compared> {
-        self.compared.lock()
+    fn reconciled(&self) -> parking_lot::MutexGuard<'_, Reconciled> {
+        self.reconciled.lock()
     }
 
-    fn may_compare(&self) -> bool {
-        self.compared().not_before.is_none_or(|at| at <= Instant::now())
+    fn may_reconcile(&self) -> bool {
+        self.reconciled().not_before.is_none_or(|at| at <= Instant::now())
     }
 }
 
@@ -144,7 +144,7 @@ impl BackfillState {
 pub(super) struct Backfill<'a> {
     pub client: &'a RelayClient,
     pub source: &'a IntakeSource,
-    pub past: &'a BackfillState,
+    pub backfill: &'a BackfillState,
     pub status_tracker: &'a RelayStatusTracker,
 }
 
@@ -154,7 +154,7 @@ impl<'a> Backfill<'a> {
     /// # Errors
     /// When the relay does not send them, or they cannot be stored. Progress up to then is kept.
     pub async fn part(&self, wanted: &QueryPart) -> Result<(), BackfillError> {
-        let coverage = self.past.coverage(wanted.part).await?;
+        let coverage = self.backfill.coverage(wanted.part).await?;
         coverage.lock().await.begin();
         let Some(since) = self.since(wanted, &coverage).await else { return Ok(()) };
         let is_simple = wanted.concerning.is_none() && wanted.filter.search.is_none();
@@ -162,7 +162,7 @@ impl<'a> Backfill<'a> {
         if is_simple
             && self.source.is_public()
             && self.client.limits().negentropy
-            && self.past.may_compare()
+            && self.backfill.may_reconcile()
         {
             match self.reconcile(wanted, since, &coverage).await {
                 Ok(reconcile::ReconcileOutcome::Complete) => return Ok(()),
@@ -179,7 +179,8 @@ impl<'a> Backfill<'a> {
                         why,
                         "NIP-77 reconciliation failed; paging instead"
                     );
-                    self.past.compared().not_before = Some(Instant::now() + NEGENTROPY_RETRY_AFTER);
+                    self.backfill.reconciled().not_before =
+                        Some(Instant::now() + NEGENTROPY_RETRY_AFTER);
                     self.report_problem(format!("NIP-77 reconciliation failed: {why}"));
                 }
                 Err(error) => return Err(error),
@@ -197,7 +198,7 @@ impl<'a> Backfill<'a> {
                 let mut coverage = coverage.lock().await;
                 let Some(started_at) = coverage.started_at() else {
                     coverage.add(Span { from: now, until: now });
-                    coverage.save(&*self.past.store).await;
+                    coverage.save(&*self.backfill.store).await;
                     return None;
                 };
                 started_at
@@ -210,7 +211,7 @@ impl<'a> Backfill<'a> {
     /// Events that all topics would evict, or that are too old to be accepted, are not fetched.
     fn kept_since(&self) -> u64 {
         let topics = self.source.topics.iter();
-        let kept = topics.map(|topic| self.past.reader.kept_since(topic)).min().unwrap_or(0);
+        let kept = topics.map(|topic| self.backfill.reader.kept_since(topic)).min().unwrap_or(0);
         kept.max(self.source.takes_since())
     }
 
@@ -298,10 +299,10 @@ mod tests {
 
     #[test]
     fn a_reconciliation_message_that_is_too_long_leads_to_paging() {
-        let too_long = NegError::Link(RelayClientError::TooLong { bytes: 9_000, max: 4_000 });
+        let too_long = NegError::Client(RelayClientError::TooLong { bytes: 9_000, max: 4_000 });
         assert!(matches!(too_long.into(), BackfillError::Compare(_)));
-        let ended = NegError::Link(RelayClientError::ClosedHere);
-        assert!(matches!(ended.into(), BackfillError::Link(_)));
+        let ended = NegError::Client(RelayClientError::ClosedHere);
+        assert!(matches!(ended.into(), BackfillError::Client(_)));
         let busy = NegError::Refused("rate-limited: try again later".to_owned());
         assert!(matches!(busy.into(), BackfillError::RateLimited(_)), "NIP-77 stays on");
     }

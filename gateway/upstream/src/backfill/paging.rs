@@ -289,7 +289,7 @@ impl Backfill<'_> {
             coverage.add(Span { from: gap.from, until: gap.until.min(started_at) });
             // Only the times of failed events are fetched again.
             coverage.cut(&failed.times());
-            coverage.save(&*self.past.store).await;
+            coverage.save(&*self.backfill.store).await;
         }
         failed.check_empty()
     }
@@ -363,7 +363,7 @@ impl GapPager<'_, '_> {
         let Some(coverage) = self.coverage.filter(|_| !complete.is_empty()) else { return };
         let mut coverage = coverage.lock().await;
         complete.into_iter().for_each(|page| coverage.add_page(page, self.gap));
-        coverage.save_if_due(&*self.with.past.store).await;
+        coverage.save_if_due(&*self.with.backfill.store).await;
     }
 }
 

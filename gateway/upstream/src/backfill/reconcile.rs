@@ -78,7 +78,7 @@ impl Backfill<'_> {
             let coverage = coverage.lock().await;
             (coverage.started_at().is_none(), coverage.missing(since))
         };
-        let whole = self.past.compared().whole.get(&wanted.part).copied();
+        let whole = self.backfill.reconciled().whole.get(&wanted.part).copied();
         let was_lately =
             whole.is_some_and(|(at, ids)| ids >= LARGE_SET && at.elapsed() < LARGE_SET_INTERVAL);
         let mut open = to_compare(since, was_lately, missing);
@@ -86,7 +86,7 @@ impl Backfill<'_> {
         let mut total = 0;
         let mut fetch = Fetch::new(self, wanted);
         self.status_tracker.catch_up(|status| status.way = Some("negentropy".into()));
-        let (client, source, reader) = (self.client, self.source, &*self.past.reader);
+        let (client, source, reader) = (self.client, self.source, &*self.backfill.reader);
         let reconciler =
             Reconciler { client, source, reader, filter: &wanted.filter, gets_local: false };
         while let Some((window, ids)) = reconciler.next_window(&mut open).await? {
@@ -99,7 +99,7 @@ impl Backfill<'_> {
                 while let Some(Difference { need, .. }) = differences.recv().await {
                     fetch.ids(need).await?;
                 }
-                fetch.rest().await
+                fetch.remaining().await
             };
             // An error in either ends both.
             let reconciled = tokio::try_join!(reconciler.reconcile(window, ids, found), fetching);
@@ -112,13 +112,13 @@ impl Backfill<'_> {
         }
         let failed = fetch.finish().await;
         if !was_lately {
-            self.past.compared().whole.insert(wanted.part, (Instant::now(), total));
+            self.backfill.reconciled().whole.insert(wanted.part, (Instant::now(), total));
         }
         let mut coverage = coverage.lock().await;
         coverage.add(Span { from, until: started_at });
         // Only the times of failed events are fetched again.
         coverage.cut(&failed.times());
-        coverage.save(&*self.past.store).await;
+        coverage.save(&*self.backfill.store).await;
         failed.check_empty().map(|()| ReconcileOutcome::Complete)
     }
 }

@@ -63,5 +63,5 @@ pub enum NegError {
     #[error("no answer within {} s", .0.as_secs())]
     Silent(Duration),
     #[error(transparent)]
-    Link(#[from] RelayClientError),
+    Client(#[from] RelayClientError),
 }

@@ -218,7 +218,7 @@ impl RelayClient {
     /// waits until one is closed, at most as long as for an answer.
     ///
     /// # Errors
-    /// When none is closed, the request exceeds the relay's limits, or the link has ended.
+    /// When none is closed, the request exceeds the relay's limits, or the connection has ended.
     pub async fn request(&self, filters: &[Filter]) -> Result<Request, RelayClientError> {
         let Inner { limits, timeouts, shared, subscriptions, .. } = &*self.0;
         if let Some(max) = limits.max_filters.filter(|max| filters.len() > *max) {
@@ -245,7 +245,7 @@ impl RelayClient {
     /// is not sent, but returned as not accepted, with the prefix `invalid:` or `pow:`.
     ///
     /// # Errors
-    /// When there is no answer in time, or the link has ended.
+    /// When there is no answer in time, or the connection has ended.
     pub async fn publish(&self, event: &Arc<Event>) -> Result<Ack, RelayClientError> {
         let Inner { limits, timeouts, publishes, .. } = &*self.0;
         if let Some(reason) =
@@ -284,7 +284,7 @@ impl RelayClient {
     /// Prepares a reconciliation (NIP-77); its first exchange opens it.
     ///
     /// # Errors
-    /// When too many are open for too long, or the link has ended.
+    /// When too many are open for too long, or the connection has ended.
     pub async fn negentropy(&self, filter: &Filter) -> Result<NegSession, RelayClientError> {
         let Inner { timeouts, sessions, .. } = &*self.0;
         let free = timeout(timeouts.answer, sessions.clone().acquire_owned()).await;
@@ -338,7 +338,7 @@ impl RelayClient {
         }
     }
 
-    /// Why the link has ended, or this error if it has not.
+    /// Why the connection has ended, or this error if it has not.
     fn failure(&self, otherwise: RelayClientError) -> RelayClientError {
         self.0.ended.borrow().clone().unwrap_or(otherwise)
     }

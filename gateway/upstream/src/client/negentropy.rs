@@ -63,7 +63,7 @@ impl NegSession {
         }
     }
 
-    /// Called when there is no answer: the link has ended, or the relay ended the session before its previous
+    /// Called when there is no answer: the connection has ended, or the relay ended the session before its previous
     /// answer was read.
     fn end_reason(&self) -> NegError {
         match self.client.0.ended.borrow().clone() {

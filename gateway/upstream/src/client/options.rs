@@ -13,10 +13,10 @@ use tokio_rustls::{
 const MIN_MAX_MESSAGE: usize = 2 << 20;
 /// What a message contains besides an event, in bytes.
 const WRAPPING: usize = 1_024;
-/// Concurrent DNS lookups over all links; with more cores, one per core. Each blocks a thread.
+/// Concurrent DNS lookups over all clients; with more cores, one per core. Each blocks a thread.
 const MAX_DNS_LOOKUPS: usize = 8;
 
-/// Shared by all links; cheap to clone. Changing a clone affects only links that are opened with it.
+/// Shared by all clients; cheap to clone. Changing a clone affects only clients that are opened with it.
 #[derive(Clone)]
 pub struct RelayClientOptions {
     /// Key for answering challenges (NIP-42); `None` disables authentication.
@@ -99,7 +99,7 @@ fn browsers_roots() -> RootCertStore {
     RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() }
 }
 
-/// One configuration for all links, because it holds the TLS sessions to resume.
+/// One configuration for all clients, because it holds the TLS sessions to resume.
 fn tls(roots: RootCertStore) -> TlsConnector {
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()

@@ -57,7 +57,7 @@ pub(super) struct FollowActor {
     /// Relays whose saved groups are out of date.
     unsaved: BTreeSet<RelayAddress>,
     open: BTreeMap<RelayAddress, Open>,
-    pace: ReplanSchedule,
+    schedule: ReplanSchedule,
     /// When the status was last created.
     shown: Instant,
 }
@@ -95,7 +95,7 @@ impl FollowActor {
             plan: Plan::default(),
             limits,
             discovery: discover.iter().cloned().collect(),
-            pace: ReplanSchedule::new(!discover.is_empty()),
+            schedule: ReplanSchedule::new(!discover.is_empty()),
             discover,
             fallback,
             asked: BTreeMap::new(),
@@ -143,11 +143,12 @@ impl FollowActor {
                 }
                 _ = health_check.tick() => self.check_relays(),
             }
-            if self.pace.reads_all(self.now()) {
+            if self.schedule.reads_all(self.now()) {
                 let read = self.source.read_all(&mut self.author_lists).await;
                 self.handle_list_change(read).await;
             }
-            if self.pace.is_due(self.now(), self.author_lists.without_relays().next().is_some()) {
+            if self.schedule.is_due(self.now(), self.author_lists.without_relays().next().is_some())
+            {
                 self.make_plan().await;
                 self.apply_plan().await;
             }
@@ -182,16 +183,16 @@ impl FollowActor {
     async fn handle_list_change(&mut self, read: Result<ListChange, StoreError>) {
         match read {
             Ok(ListChange::Nothing) => {}
-            Ok(ListChange::Relays) => self.pace.changed(self.now()),
+            Ok(ListChange::Relays) => self.schedule.changed(self.now()),
             Ok(ListChange::Authors) => {
-                self.pace.changed(self.now());
+                self.schedule.changed(self.now());
                 // Their relay lists are requested at once, because the plan waits for them.
                 self.apply_plan().await;
             }
             Err(error) => {
                 let stream = self.stream();
                 tracing::warn!(stream, %error, "cannot read lists from the store; retrying later");
-                self.pace.read_failed(self.now());
+                self.schedule.read_failed(self.now());
             }
         }
     }
@@ -225,7 +226,7 @@ impl FollowActor {
         let grades: BTreeMap<_, u8> = grades.filter(|(_, grade)| *grade > 0).collect();
         if grades != self.grades {
             self.grades = grades;
-            self.pace.changed(now);
+            self.schedule.changed(now);
         }
         if self.shown.elapsed() >= STATUS_INTERVAL {
             self.publish();
@@ -257,7 +258,7 @@ impl FollowActor {
             tracing::info!(stream, authors, relays, without_home, "relay plan updated");
         }
         self.plan = plan;
-        self.pace.planned(self.now());
+        self.schedule.planned(self.now());
         self.forget();
     }
 
@@ -317,7 +318,7 @@ impl FollowActor {
         self.unsaved.extend(closing.iter().cloned());
         if !self.save(&planned_queries).await {
             // Nothing is requested that is not saved, and relays stay as they are.
-            self.pace.changed(self.now() + SAVE_RETRY_DELAY);
+            self.schedule.changed(self.now() + SAVE_RETRY_DELAY);
             return;
         }
         for relay in closing {

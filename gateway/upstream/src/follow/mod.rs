@@ -44,14 +44,14 @@ pub type OpenRelay =
 
 /// Totals of the relays that are closed now.
 #[derive(Debug, Clone, Default)]
-pub struct Past {
+pub struct ClosedRelayTotals {
     pub received: u64,
     pub new: u64,
     pub known: u64,
     pub refused: BTreeMap<String, u64>,
 }
 
-impl Past {
+impl ClosedRelayTotals {
     fn add(&mut self, relay: &UpstreamRelay) {
         let status = relay.status();
         self.received += status.received;
@@ -83,7 +83,7 @@ pub struct Follow(Mutex<Shown>);
 #[derive(Default)]
 struct Shown {
     relays: Vec<Arc<UpstreamRelay>>,
-    past: Past,
+    closed: ClosedRelayTotals,
     status: FollowStatus,
 }
 
@@ -93,9 +93,9 @@ impl Follow {
     }
 
     /// The relays that are open now, and the totals of those that are closed.
-    pub fn relays(&self) -> (Vec<Arc<UpstreamRelay>>, Past) {
+    pub fn relays(&self) -> (Vec<Arc<UpstreamRelay>>, ClosedRelayTotals) {
         let shown = self.shown();
-        (shown.relays.clone(), shown.past.clone())
+        (shown.relays.clone(), shown.closed.clone())
     }
 
     pub fn status(&self) -> FollowStatus {
@@ -108,7 +108,7 @@ impl Follow {
         let before = std::mem::replace(&mut shown.relays, relays);
         for relay in before {
             if !shown.relays.iter().any(|now| Arc::ptr_eq(now, &relay)) {
-                shown.past.add(&relay);
+                shown.closed.add(&relay);
             }
         }
     }

@@ -87,30 +87,30 @@ mod tests {
 
     #[test]
     fn a_plan_waits_for_further_changes_but_not_forever() {
-        let mut pace = ReplanSchedule::new(false);
-        assert!(!pace.is_due(at(900), true));
-        assert!(pace.is_due(at(1_000), true));
-        pace.planned(at(1_000));
-        assert!(!pace.is_due(at(60_000), true));
+        let mut schedule = ReplanSchedule::new(false);
+        assert!(!schedule.is_due(at(900), true));
+        assert!(schedule.is_due(at(1_000), true));
+        schedule.planned(at(1_000));
+        assert!(!schedule.is_due(at(60_000), true));
         for change in (60_000..69_900).step_by(300) {
-            pace.changed(at(change));
-            assert!(!pace.is_due(at(change + 299), true), "{change}");
+            schedule.changed(at(change));
+            assert!(!schedule.is_due(at(change + 299), true), "{change}");
         }
-        assert!(pace.is_due(at(70_000), true));
+        assert!(schedule.is_due(at(70_000), true));
     }
 
     #[test]
     fn constant_changes_lead_to_one_plan_per_minute() {
-        let mut pace = ReplanSchedule::new(false);
+        let mut schedule = ReplanSchedule::new(false);
         let mut plans = Vec::new();
         for second in 0..3_600 {
             let now = Duration::from_secs(second);
             // Twice a minute there is a quiet moment.
             if second % 30 > 1 {
-                pace.changed(now);
+                schedule.changed(now);
             }
-            if pace.is_due(now, false) {
-                pace.planned(now);
+            if schedule.is_due(now, false) {
+                schedule.planned(now);
                 plans.push(second);
             }
         }
@@ -121,25 +121,25 @@ mod tests {
 
     #[test]
     fn all_lists_are_read_hourly_and_soon_after_a_failure() {
-        let mut pace = ReplanSchedule::new(false);
-        assert!(!pace.reads_all(at(3_599_000)));
-        assert!(pace.reads_all(at(3_600_000)));
+        let mut schedule = ReplanSchedule::new(false);
+        assert!(!schedule.reads_all(at(3_599_000)));
+        assert!(schedule.reads_all(at(3_600_000)));
         for failure in [4_000_000, 4_009_000] {
-            pace.read_failed(at(failure));
-            assert!(!pace.reads_all(at(failure)));
+            schedule.read_failed(at(failure));
+            assert!(!schedule.reads_all(at(failure)));
         }
-        assert!(pace.reads_all(at(4_010_000)));
-        assert!(!pace.reads_all(at(4_100_000)));
+        assert!(schedule.reads_all(at(4_010_000)));
+        assert!(!schedule.reads_all(at(4_100_000)));
     }
 
     #[test]
     fn the_first_plan_waits_for_missing_lists() {
-        let mut pace = ReplanSchedule::new(true);
-        assert!(!pace.is_due(at(4_999), true));
-        assert!(pace.is_due(at(1_500), false), "all are there");
-        assert!(pace.is_due(at(5_000), true));
-        pace.planned(at(5_000));
-        pace.changed(at(6_000));
-        assert!(pace.is_due(at(7_000), true));
+        let mut schedule = ReplanSchedule::new(true);
+        assert!(!schedule.is_due(at(4_999), true));
+        assert!(schedule.is_due(at(1_500), false), "all are there");
+        assert!(schedule.is_due(at(5_000), true));
+        schedule.planned(at(5_000));
+        schedule.changed(at(6_000));
+        assert!(schedule.is_due(at(7_000), true));
     }
 }

@@ -35,7 +35,7 @@ impl RateLimitBackoff {
     }
 
     /// The relay rate-limited a message that was sent at this time. Returns whether to go on after a delay.
-    pub fn backoff(&self, sent: Instant) -> bool {
+    pub fn rate_limited(&self, sent: Instant) -> bool {
         let mut state = self.state();
         if state.until.is_some_and(|until| sent < until) {
             return state.in_row <= MAX_BACKOFFS;
@@ -62,18 +62,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn all_requests_share_one_backoff_that_ends() {
-        let rest = RateLimitBackoff::default();
+        let backoff = RateLimitBackoff::default();
         let started_at = Instant::now();
         for round in 0..MAX_BACKOFFS {
             // Many were in flight.
-            let sent = rest.wait().await;
-            assert!((0..32).all(|_| rest.backoff(sent)), "{round}");
+            let sent = backoff.wait().await;
+            assert!((0..32).all(|_| backoff.rate_limited(sent)), "{round}");
         }
         assert_eq!(started_at.elapsed().as_secs(), 1 + 2 + 4 + 8 + 16 + 32 + 32);
-        let sent = rest.wait().await;
-        assert!(!rest.backoff(sent));
-        rest.reset();
-        let sent = rest.wait().await;
-        assert!(rest.backoff(sent));
+        let sent = backoff.wait().await;
+        assert!(!backoff.rate_limited(sent));
+        backoff.reset();
+        let sent = backoff.wait().await;
+        assert!(backoff.rate_limited(sent));
     }
 }

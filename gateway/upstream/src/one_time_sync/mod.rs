@@ -146,7 +146,7 @@ pub enum RelaySyncError {
     #[error("cannot connect to {url}: {error}")]
     Unreachable { url: Box<Url>, error: RelayClientError },
     #[error("the connection ended: {0}")]
-    Link(#[from] RelayClientError),
+    Client(#[from] RelayClientError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(
@@ -184,7 +184,7 @@ impl From<BackfillError> for RelaySyncError {
             BackfillError::Compare(why) | BackfillError::RateLimited(why) => {
                 Self::ReconcileFailed(why)
             }
-            BackfillError::Link(error) => Self::Link(error),
+            BackfillError::Client(error) => Self::Client(error),
             BackfillError::Store(error) => Self::Store(error),
             error => Self::Incomplete(error.to_string()),
         }
@@ -201,7 +201,7 @@ pub async fn run(
     counts: SharedSyncCounts,
 ) -> Result<(), RelaySyncError> {
     let tasks = Tasks::new();
-    let result = on_link(&parts, &wanted, &counts, &tasks).await;
+    let result = connect_and_sync(&parts, &wanted, &counts, &tasks).await;
     tasks.stop(CLOSE_TIMEOUT).await;
     result?;
     let stats = counts.stats();
@@ -212,7 +212,7 @@ pub async fn run(
     }
 }
 
-async fn on_link(
+async fn connect_and_sync(
     parts: &SyncServices,
     wanted: &SyncRequest,
     counts: &SharedSyncCounts,
@@ -222,7 +222,8 @@ async fn on_link(
     let url = || Box::new(wanted.url.clone());
     let client = client.map_err(|error| RelaySyncError::Unreachable { url: url(), error })?;
     let source = source(parts, wanted, counts);
-    let run = SyncRun { parts, wanted, counts, client, source, rest: RateLimitBackoff::default() };
+    let run =
+        SyncRun { parts, wanted, counts, client, source, backoff: RateLimitBackoff::default() };
     // Relays must learn nothing about a private topic, not even its ids.
     if run.client.limits().negentropy && run.source.is_public() {
         match run.reconcile().await {
@@ -266,7 +267,7 @@ struct SyncRun<'r> {
     client: RelayClient,
     source: IntakeSource,
     /// Backoff when the relay is rate-limiting.
-    rest: RateLimitBackoff,
+    backoff: RateLimitBackoff,
 }
 
 impl SyncRun<'_> {

@@ -83,7 +83,7 @@ impl SyncRun<'_> {
         for filter in fitting(&self.client, &self.wanted.filter)? {
             let mut pager = Pager::new(&self.client, &filter, self.span());
             loop {
-                let sent = intake_batch.drain_while(self.rest.wait()).await;
+                let sent = intake_batch.drain_while(self.backoff.wait()).await;
                 let takes = |event: &Event| remote_ids.insert(event.id) && is_stored;
                 let page = match pager.next_page(intake_batch, 0, takes).await {
                     Err(BackfillError::Refused(why)) => {
@@ -92,7 +92,7 @@ impl SyncRun<'_> {
                     }
                     page => page?,
                 };
-                self.rest.reset();
+                self.backoff.reset();
                 self.counts.change().cut_seconds += page.cut_seconds.len() as u64;
                 // The observer has counted them.
                 intake_batch.take_settled();

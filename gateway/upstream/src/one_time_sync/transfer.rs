@@ -41,7 +41,7 @@ impl SyncRun<'_> {
     async fn fetch_some(&self, ids: Vec<EventId>) -> Result<(), RelaySyncError> {
         let mut intake_batch = IntakeBatch::new(&self.source);
         let fetched = loop {
-            let sent = intake_batch.drain_while(self.rest.wait()).await;
+            let sent = intake_batch.drain_while(self.backoff.wait()).await;
             match request_ids(&self.client, &mut intake_batch, ids.clone(), |_| true).await {
                 Err(BackfillError::Refused(why)) => self.handle_rate_limit(sent, why)?,
                 fetched => break fetched,
@@ -50,7 +50,7 @@ impl SyncRun<'_> {
         // Events in flight count, however the request ended.
         intake_batch.drain().await;
         fetched?;
-        self.rest.reset();
+        self.backoff.reset();
         self.check_forged()
     }
 
@@ -70,7 +70,7 @@ impl SyncRun<'_> {
         why: String,
     ) -> Result<(), RelaySyncError> {
         match ok_message::read(false, &why) {
-            OkAction::RateLimited if self.rest.backoff(asked) => Ok(()),
+            OkAction::RateLimited if self.backoff.rate_limited(asked) => Ok(()),
             OkAction::RateLimited => Err(RelaySyncError::RateLimited(why)),
             _ => Err(RelaySyncError::Closed(why)),
         }
@@ -133,7 +133,7 @@ impl SyncRun<'_> {
         }
         let mut tries = 0;
         loop {
-            let sent = self.rest.wait().await;
+            let sent = self.backoff.wait().await;
             let ack = match self.client.publish(&event).await {
                 Ok(ack) => ack,
                 Err(error @ RelayClientError::Unanswered(_)) => {
@@ -144,11 +144,11 @@ impl SyncRun<'_> {
             };
             match ok_message::read(ack.accepted, &ack.message) {
                 OkAction::Accepted | OkAction::Duplicate => {
-                    self.rest.reset();
+                    self.backoff.reset();
                     self.counts.change().sent += 1;
                     return Ok(());
                 }
-                OkAction::RateLimited if self.rest.backoff(sent) => {}
+                OkAction::RateLimited if self.backoff.rate_limited(sent) => {}
                 OkAction::RateLimited => return Err(RelaySyncError::RateLimited(ack.message)),
                 OkAction::Retry if tries + 1 < TRIES => {
                     tries += 1;

@@ -61,7 +61,7 @@ pub struct RelayPublisherConfig {
     /// Events per second; 0 is unlimited.
     pub per_second: u32,
     /// The current connection.
-    pub links: watch::Receiver<Option<RelayClient>>,
+    pub connection: watch::Receiver<Option<RelayClient>>,
     /// Whether the relay itself has sent this event recently.
     pub seen: Box<dyn Fn(&EventId) -> bool + Send + Sync>,
     pub reader: Arc<dyn EventReader>,
@@ -169,8 +169,8 @@ impl RelayPublisher {
         let mut sending: FuturesUnordered<Sending> = FuturesUnordered::new();
         let mut ephemerals: FuturesUnordered<Sending> = FuturesUnordered::new();
         let mut client: Option<RelayClient> = None;
-        let mut links = self.start.links.clone();
-        links.mark_changed();
+        let mut connection = self.start.connection.clone();
+        connection.mark_changed();
         let mut save_at = Instant::now() + SAVE_INTERVAL;
         loop {
             // Takes minutes with a long log and a narrow filter.
@@ -198,11 +198,11 @@ impl RelayPublisher {
                         return;
                     }
                 }
-                changed = links.changed() => {
+                changed = connection.changed() => {
                     if changed.is_err() {
                         return;
                     }
-                    links.mark_changed();
+                    connection.mark_changed();
                 }
                 Some((seq, done)) = sending.next() => self.done(seq, done),
                 Some(_) = ephemerals.next() => {}
@@ -220,8 +220,8 @@ impl RelayPublisher {
                 }
             }
             // First, because an ephemeral event may have arrived together with the connection.
-            if links.has_changed().unwrap_or(false) {
-                client = links.borrow_and_update().clone();
+            if connection.has_changed().unwrap_or(false) {
+                client = connection.borrow_and_update().clone();
                 sending.clear();
                 ephemerals.clear();
                 self.publish_queue.disconnected(Instant::now());
@@ -346,8 +346,8 @@ impl RelayPublisher {
 
     /// An ephemeral event, if it is to be sent. It has no position in the log.
     fn select_ephemeral(&self, ephemeral: &EphemeralEvent) -> Option<QueuedEvent> {
-        let is_resting = self.publish_queue.rest().is_some();
-        let wanted = !is_resting
+        let is_paused = self.publish_queue.current_pause().is_some();
+        let wanted = !is_paused
             && self.start.choice.wants_ephemeral(ephemeral, unix_now())
             && !(self.start.seen)(&ephemeral.event.id);
         wanted.then(|| QueuedEvent::ephemeral(ephemeral))
@@ -355,7 +355,7 @@ impl RelayPublisher {
 
     fn done(&mut self, seq: Seq, done: SendOutcome) {
         let at = (Instant::now(), unix_now());
-        let before = self.publish_queue.rest().cloned();
+        let before = self.publish_queue.current_pause().cloned();
         match done {
             SendOutcome::Acked(ack) => {
                 let answer = ok_message::read(ack.accepted, &ack.message);
@@ -382,7 +382,7 @@ impl RelayPublisher {
             // The connection has ended. The event is the first to be sent over the next one.
             SendOutcome::Failed(_) => self.publish_queue.not_sent(seq, at.0 + RETRY_DELAY),
         }
-        if self.publish_queue.rest() != before.as_ref() {
+        if self.publish_queue.current_pause() != before.as_ref() {
             self.log_pause(at.0);
         }
     }
@@ -390,7 +390,7 @@ impl RelayPublisher {
     fn log_pause(&self, now: Instant) {
         let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
         let pause_s = |until: &Instant| until.duration_since(now).as_secs();
-        match self.publish_queue.rest() {
+        match self.publish_queue.current_pause() {
             Some(PublishPause::Paused { until, reason }) => tracing::warn!(
                 stream, url, %reason, pause_s = pause_s(until),
                 "relay accepts no events; pausing"
@@ -437,7 +437,7 @@ impl RelayPublisher {
     fn report_status(&mut self, is_connected: bool, status: &Mutex<PublishStatus>) {
         let (watermark, sent) = (self.publish_queue.watermark(), &self.publish_queue.sent);
         let unread = self.head.borrow().saturating_sub(watermark.read());
-        let (state, reason) = match self.publish_queue.rest() {
+        let (state, reason) = match self.publish_queue.current_pause() {
             _ if !is_connected => ("away", None),
             Some(PublishPause::RateLimited { .. }) => ("slower", None),
             Some(PublishPause::Paused { reason, .. }) => ("paused", Some(reason.clone())),

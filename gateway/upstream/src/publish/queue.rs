@@ -154,7 +154,7 @@ pub struct PublishQueue {
     dropped: Vec<DroppedEvent>,
     /// How many events may be in flight.
     window: usize,
-    rest: Option<PublishPause>,
+    pause: Option<PublishPause>,
     /// How often in a row the relay rate-limited us, and how often it was found to refuse everything.
     slowed: u32,
     paused: u32,
@@ -207,7 +207,7 @@ impl PublishQueue {
             unsettled: Vec::new(),
             dropped: Vec::new(),
             window: MAX_UNDER_WAY,
-            rest: None,
+            pause: None,
             slowed: 0,
             paused: 0,
             row: 0,
@@ -226,8 +226,8 @@ impl PublishQueue {
         &self.watermark
     }
 
-    pub const fn rest(&self) -> Option<&PublishPause> {
-        self.rest.as_ref()
+    pub const fn current_pause(&self) -> Option<&PublishPause> {
+        self.pause.as_ref()
     }
 
     /// Whether more of the log may be read.
@@ -255,11 +255,11 @@ impl PublishQueue {
     /// What to do now. A returned event is in flight until its outcome is reported.
     pub fn next(&mut self, now: Instant) -> QueueAction {
         self.settle(now);
-        if let Some(rest) = &self.rest {
-            if now < rest.until() {
-                return QueueAction::At(rest.until());
+        if let Some(pause) = &self.pause {
+            if now < pause.until() {
+                return QueueAction::At(pause.until());
             }
-            self.rest = None;
+            self.pause = None;
         }
         let settling = self.unsettled.first().map(|refused| refused.since + REFUSAL_CONFIRM_TIME);
         let due = self.waiting.first_key_value().map(|((due, _), _)| *due);
@@ -312,11 +312,12 @@ impl PublishQueue {
     pub fn defer(&mut self, seq: Seq, reason: &str, at: (Instant, u64)) {
         let Some(mut queued_event) = self.in_flight.remove(&seq) else { return };
         let passed = self.passed;
-        let held = queued_event.held_back.get_or_insert(HeldBack { since: at.0, passed, stuck: 0 });
-        if std::mem::replace(&mut held.passed, passed) < passed {
-            held.stuck += 1;
+        let held_back =
+            queued_event.held_back.get_or_insert(HeldBack { since: at.0, passed, stuck: 0 });
+        if std::mem::replace(&mut held_back.passed, passed) < passed {
+            held_back.stuck += 1;
         }
-        let HeldBack { since, stuck, .. } = *held;
+        let HeldBack { since, stuck, .. } = *held_back;
         if stuck >= MAX_DEFERRALS && at.0 >= since + STUCK_AFTER {
             self.in_flight.insert(seq, queued_event);
             return self.ruled_out(seq, PublishRefusal::Plugin, reason.to_owned(), at);
@@ -325,11 +326,11 @@ impl PublishQueue {
         let pause = RETRY_DELAYS[stuck.min(RETRY_DELAYS.len() - 1)];
         self.waiting.insert((at.0 + pause, seq), queued_event);
         self.hindered = self.hindered.saturating_add(1);
-        if self.hindered >= MAX_PLUGIN_FAILURES && self.rest.is_none() {
+        if self.hindered >= MAX_PLUGIN_FAILURES && self.pause.is_none() {
             let until = at.0 + backoff(PLUGIN_FAILURE_BACKOFF, self.hindered_rests);
             self.hindered_rests = self.hindered_rests.saturating_add(1);
             self.window = self.window.min(PROBE_EVENTS);
-            self.rest = Some(PublishPause::Hindered { until, reason: reason.into() });
+            self.pause = Some(PublishPause::Hindered { until, reason: reason.into() });
         }
     }
 
@@ -337,7 +338,7 @@ impl PublishQueue {
     pub fn plugin_accepted(&mut self) {
         self.passed += 1;
         (self.hindered, self.hindered_rests) = (0, 0);
-        self.rest.take_if(|rest| matches!(rest, PublishPause::Hindered { .. }));
+        self.pause.take_if(|pause| matches!(pause, PublishPause::Hindered { .. }));
     }
 
     /// The relay did not answer in time. If it answers no events, it is paused, and nothing is lost. If it
@@ -347,11 +348,12 @@ impl PublishQueue {
         if queued_event.answers < self.answers {
             return self.again(seq, PublishRefusal::Silent, "no answer", at);
         }
-        if self.rest.is_none() {
+        if self.pause.is_none() {
             let until = at.0 + backoff(NO_ANSWER_BACKOFF, self.silent);
             self.silent = self.silent.saturating_add(1);
             self.window = PROBE_EVENTS;
-            self.rest = Some(PublishPause::Paused { until, reason: "it answers no events".into() });
+            self.pause =
+                Some(PublishPause::Paused { until, reason: "it answers no events".into() });
         }
         self.not_sent(seq, at.0);
     }
@@ -405,12 +407,12 @@ impl PublishQueue {
 
     fn rate_limited(&mut self, seq: Seq, now: Instant) {
         // Several answers at the same moment count once.
-        if self.rest.is_none() {
+        if self.pause.is_none() {
             let wait = backoff(RATE_LIMIT_BACKOFF, self.slowed);
             self.slowed += 1;
             // The events in flight were too many, even if the window allows more.
             self.window = (self.window.min(self.in_flight.len()) / 2).max(1);
-            self.rest = Some(PublishPause::RateLimited { until: now + wait });
+            self.pause = Some(PublishPause::RateLimited { until: now + wait });
         }
         self.not_sent(seq, now);
     }
@@ -435,7 +437,7 @@ impl PublishQueue {
             reason: reason.to_owned(),
         };
         let refused = Refused { since, queued_event, refusal, dropped };
-        if let Some(PublishPause::Paused { until, .. }) = self.rest {
+        if let Some(PublishPause::Paused { until, .. }) = self.pause {
             // The event was sent before the pause began, so its refusal is nothing new.
             if refusal.is_about_us() && self.paused <= 1 {
                 self.waiting.insert((until, seq), refused.queued_event);
@@ -466,7 +468,7 @@ impl PublishQueue {
         for Refused { queued_event, .. } in std::mem::take(&mut self.unsettled) {
             self.waiting.insert((until, queued_event.seq), queued_event);
         }
-        self.rest = Some(PublishPause::Paused { until, reason });
+        self.pause = Some(PublishPause::Paused { until, reason });
     }
 
     fn settle(&mut self, now: Instant) {

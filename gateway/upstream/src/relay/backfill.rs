@@ -45,7 +45,7 @@ impl UpstreamRelay {
         let mut is_logged = false;
         loop {
             let wanted = demand.borrow_and_update().wanted.clone();
-            self.past.retain(&wanted);
+            self.backfill.retain(&wanted);
             let gaps = signals.take_gaps();
             done.retain(|part| {
                 !gaps.contains(part) && wanted.iter().any(|wanted| wanted.part == *part)
@@ -91,7 +91,7 @@ impl UpstreamRelay {
             let catch_up = Backfill {
                 client,
                 source: &self.source,
-                past: &self.past,
+                backfill: &self.backfill,
                 status_tracker: &self.status_tracker,
             };
             // Boxed, because most of the time there is nothing to fetch.
@@ -111,7 +111,7 @@ impl UpstreamRelay {
                         failures = 0;
                     }
                 }
-                Err(BackfillError::Link(why)) if client.is_closed() => return why,
+                Err(BackfillError::Client(why)) if client.is_closed() => return why,
                 Err(BackfillError::Misbehaved(why)) if self.source.taken.is_mostly_forged() => {
                     return RelayClientError::Misbehaved(why);
                 }

@@ -58,10 +58,10 @@ impl ReconnectBackoff {
                 doubled(MIN_BACKOFF, self.failures - 1, MAX_BACKOFF)
                     .max(retry_after.unwrap_or_default())
             }
-            AttemptOutcome::Worked(held) => {
+            AttemptOutcome::Worked(lasted) => {
                 self.failures = 0;
                 self.restarts =
-                    if held >= STABLE_AFTER { 0 } else { self.restarts.saturating_add(1) };
+                    if lasted >= STABLE_AFTER { 0 } else { self.restarts.saturating_add(1) };
                 match self.restarts.checked_sub(RESTARTS) {
                     None => {
                         doubled(MIN_BACKOFF, self.restarts.saturating_sub(1), MAX_RESTART_DELAY)

@@ -398,28 +398,28 @@ impl LiveSubscriptions<'_> {
             // They may be older than the overlap of the backfill.
             let failed: BTreeSet<u64> =
                 settled.iter().filter_map(|(_, how)| how.failed()).collect();
-            let past = &self.relay.past;
+            let backfill = &self.relay.backfill;
             for part in &parts {
                 // A coverage that cannot be loaded is not extended either.
-                let Ok(coverage) = past.coverage(*part).await else { continue };
+                let Ok(coverage) = backfill.coverage(*part).await else { continue };
                 let mut coverage = coverage.lock().await;
                 coverage.cut(&failed);
-                coverage.save(&*past.store).await;
+                coverage.save(&*backfill.store).await;
             }
             self.signals.missed(parts);
             let now = unix_now();
             self.open.iter_mut().for_each(|open| open.since = now);
         }
-        let past = &self.relay.past;
+        let backfill = &self.relay.backfill;
         for Span { until, .. } in self.pending.complete() {
             let live = self.open.iter().filter(|open| open.is_live);
             let live = live.map(|open| (&open.filters[..], open.since));
             for (part, from) in all_live(&self.wanted, live) {
                 // The next checkpoint covers the same time.
-                let Ok(coverage) = past.coverage(part).await else { continue };
+                let Ok(coverage) = backfill.coverage(part).await else { continue };
                 let mut coverage = coverage.lock().await;
                 coverage.add(Span { from, until });
-                coverage.save_if_due(&*past.store).await;
+                coverage.save_if_due(&*backfill.store).await;
             }
         }
     }

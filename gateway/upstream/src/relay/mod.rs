@@ -67,7 +67,7 @@ pub struct StartRelay {
 /// A relay of a stream, shared by its task and status requests.
 pub struct UpstreamRelay {
     source: IntakeSource,
-    past: BackfillState,
+    backfill: BackfillState,
     status_tracker: RelayStatusTracker,
     demand: watch::Receiver<RelayQuery>,
     options: RelayClientOptions,
@@ -94,7 +94,7 @@ impl UpstreamRelay {
             tasks,
             metrics,
         } = start;
-        let of = StreamRelay { stream: stream.clone(), url: url.clone() };
+        let key = StreamRelay { stream: stream.clone(), url: url.clone() };
         let seen = SeenEvents::new(if up { SEEN } else { 0 });
         let rate_limit = EventRateLimit::new(demand.borrow().events_per_s);
         Arc::new(Self {
@@ -111,7 +111,7 @@ impl UpstreamRelay {
                 private,
                 rate_limit,
             },
-            past: BackfillState::new(of, store, reader),
+            backfill: BackfillState::new(key, store, reader),
             status_tracker: RelayStatusTracker::new(),
             demand,
             options,

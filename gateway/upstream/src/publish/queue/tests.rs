@@ -91,7 +91,10 @@ fn a_rate_limiting_relay_is_sent_fewer_events() {
     for seq in 1..=64 {
         answer(&mut publish_queue, seq, "rate-limited: slow down", now);
     }
-    assert_eq!(publish_queue.rest(), Some(&PublishPause::RateLimited { until: now + seconds(1) }));
+    assert_eq!(
+        publish_queue.current_pause(),
+        Some(&PublishPause::RateLimited { until: now + seconds(1) })
+    );
     assert!(sent(&mut publish_queue, now).is_empty());
     let later = now + seconds(1);
     assert_eq!(
@@ -101,7 +104,7 @@ fn a_rate_limiting_relay_is_sent_fewer_events() {
     );
     answer(&mut publish_queue, 1, "rate-limited: slow down", later);
     assert_eq!(
-        publish_queue.rest(),
+        publish_queue.current_pause(),
         Some(&PublishPause::RateLimited { until: later + seconds(2) })
     );
     answer(&mut publish_queue, 2, "", later);
@@ -138,7 +141,7 @@ fn a_silent_relay_is_paused_and_loses_nothing() {
         all.iter().for_each(|seq| publish_queue.unanswered(*seq, (now, 1)));
         let until = now + seconds(pause);
         assert!(
-            matches!(publish_queue.rest(), Some(PublishPause::Paused { until: at, .. }) if *at == until)
+            matches!(publish_queue.current_pause(), Some(PublishPause::Paused { until: at, .. }) if *at == until)
         );
         assert!(sent(&mut publish_queue, now).is_empty());
         now = until;
@@ -154,7 +157,7 @@ fn a_silent_relay_is_paused_and_loses_nothing() {
         few.iter().for_each(|seq| answer(&mut publish_queue, *seq, "", now));
     }
     assert_eq!((publish_queue.watermark().position(), publish_queue.sent.taken), (100, 100));
-    assert_eq!(publish_queue.rest(), None);
+    assert_eq!(publish_queue.current_pause(), None);
 }
 
 #[test]
@@ -188,7 +191,7 @@ fn a_failing_plugin_delays_events_and_loses_none() {
         let all = sent(&mut publish_queue, now);
         assert!(!all.is_empty(), "{round}");
         all.iter().for_each(|seq| publish_queue.defer(*seq, "error: plugin p failed", (now, 1)));
-        let Some(PublishPause::Hindered { until, .. }) = publish_queue.rest() else {
+        let Some(PublishPause::Hindered { until, .. }) = publish_queue.current_pause() else {
             panic!("{round}")
         };
         assert!(*until <= now + seconds(60), "{round}");
@@ -233,7 +236,7 @@ fn an_event_on_which_a_plugin_always_fails_is_finally_dropped() {
     }
     assert_eq!(publish_queue.watermark().position(), next - 1);
     assert_eq!(publish_queue.sent.refused, BTreeMap::from([("plugin", 1)]));
-    assert_eq!(publish_queue.rest(), None);
+    assert_eq!(publish_queue.current_pause(), None);
 }
 
 #[test]
@@ -256,8 +259,8 @@ fn a_relay_that_refuses_us_is_paused_and_loses_nothing_at_first() {
     for seq in sent(&mut publish_queue, now) {
         answer(&mut publish_queue, seq, text, now);
     }
-    let rest = PublishPause::Paused { until: now + seconds(30), reason: text.into() };
-    assert_eq!(publish_queue.rest(), Some(&rest));
+    let pause = PublishPause::Paused { until: now + seconds(30), reason: text.into() };
+    assert_eq!(publish_queue.current_pause(), Some(&pause));
     assert_eq!((publish_queue.watermark().position(), publish_queue.dropped().len()), (0, 0));
     now += seconds(30);
     // The relay was paid.
@@ -291,7 +294,7 @@ fn repeated_refusals_lengthen_the_pause_and_drop_events() {
             }
         }
         let until = now + seconds(pause);
-        let paused = publish_queue.rest().map(|rest| rest.until());
+        let paused = publish_queue.current_pause().map(|pause| pause.until());
         assert_eq!(paused, Some(until), "{pause}");
         let more = publish_queue.dropped().len();
         assert!(more <= lost, "{more}");
@@ -328,7 +331,7 @@ fn refusing_one_kind_of_event_does_not_stop_the_others() {
         let text = if seq == 1 { "" } else { "blocked: this kind" };
         answer(&mut publish_queue, seq, text, now);
     }
-    assert_eq!(publish_queue.rest(), None, "it accepted one not long ago");
+    assert_eq!(publish_queue.current_pause(), None, "it accepted one not long ago");
     assert_eq!(sent(&mut publish_queue, now).len(), 36);
 }
 
@@ -340,7 +343,11 @@ fn events_dropped_locally_do_not_count_against_the_relay() {
         publish_queue.ruled_out(seq, PublishRefusal::TooLong, "too long".to_owned(), (now, 1));
     }
     assert_eq!(
-        (publish_queue.watermark().position(), publish_queue.dropped().len(), publish_queue.rest()),
+        (
+            publish_queue.watermark().position(),
+            publish_queue.dropped().len(),
+            publish_queue.current_pause()
+        ),
         (30, 30, None)
     );
     assert_eq!(publish_queue.sent.refused, BTreeMap::from([("too-long", 30)]));

@@ -24,7 +24,7 @@ use nostr_gateway_tests::{Child, Gateway, GatewayBuilder};
 use tokio::{task::JoinSet, time::Instant};
 
 /// The gateway binary, built from this tree together with this program.
-const GATEWAY: &str = env!("CARGO_BIN_EXE_nostr-gateway-under-test");
+const GATEWAY: &str = nostr_gateway_tests::gateway_binary!();
 
 /// Environment variable with the folder of the Node programs, set by `tests/clients/run`.
 const NODE: &str = "CLIENTS_NODE";

@@ -1,5 +1,7 @@
 //! Fuzz targets for untrusted input: streams from other gateways, and records in the DHT.
 
+#![allow(clippy::unwrap_used, reason = "a panic is a finding")]
+
 use std::sync::LazyLock;
 
 use distributed_topic_tracker::{MAX_RECORD_PEERS, Record, TopicId};

@@ -127,7 +127,7 @@ pub struct Gossip {
     stack: Arc<StackHandle>,
     supervisor: Arc<StackSupervisor>,
     membership: Arc<Membership>,
-    links: ConnectionTracker,
+    connection_tracker: ConnectionTracker,
     dht: Option<DhtHandle>,
     health: Arc<StackHealth>,
     metrics: Arc<Metrics>,
@@ -159,7 +159,7 @@ impl Gossip {
             discovery::configured_peers::parse_all(&start.discovery.peers)?;
         let private_registry = PrivateTopicRegistry::new(MemberId(*key.public().as_bytes()));
         let known = addresses.clone();
-        let links = ConnectionTracker::default();
+        let connection_tracker = ConnectionTracker::default();
         let hints = MemoryLookup::with_provenance("remembered");
         let plan = StackBuilder {
             endpoint: start.endpoint.clone(),
@@ -167,9 +167,9 @@ impl Gossip {
             key: key.clone(),
             configured: addresses,
             remembered: hints.clone(),
-            connection_tracker: links.clone(),
+            connection_tracker: connection_tracker.clone(),
         };
-        let stack = StackHandle::new(plan.build().await?, links.clone());
+        let stack = StackHandle::new(plan.build().await?, connection_tracker.clone());
         let id = stack.endpoint().id();
         let tasks = start.tasks.child();
         let trust =
@@ -214,7 +214,10 @@ impl Gossip {
         tracing::info!(%id, addresses = ?stack.endpoint().bound_sockets(), "endpoint open");
 
         let token = || tasks.token().clone();
-        tasks.spawn("join requests", stack.join_requests().clone().listen(links.clone(), token()));
+        tasks.spawn(
+            "join requests",
+            stack.join_requests().clone().listen(connection_tracker.clone(), token()),
+        );
         let monitor = NetworkMonitor::new(stack.clone(), registry.clone());
         tasks
             .spawn("network monitor", monitor.run(start.endpoint.bind.ip().is_loopback(), token()));
@@ -249,7 +252,7 @@ impl Gossip {
             dht: dht.clone(),
             local,
             peers: start.peers,
-            connection_tracker: links.clone(),
+            connection_tracker: connection_tracker.clone(),
             hints,
             max_event_bytes,
             max_roster_age_s: start.sync.max_roster_age_s,
@@ -275,7 +278,7 @@ impl Gossip {
         let reconnector = Reconnector {
             stack: stack.clone(),
             registry: registry.clone(),
-            connection_tracker: links.clone(),
+            connection_tracker: connection_tracker.clone(),
             join_retries: launcher.join_retries.clone(),
         };
         tasks.spawn("lost neighbors", reconnector.run(tasks.token().clone()));
@@ -284,7 +287,7 @@ impl Gossip {
             private_registry,
             known,
             stack: stack.clone(),
-            connection_tracker: links.clone(),
+            connection_tracker: connection_tracker.clone(),
             secrets: start.secrets,
             registry,
             joined: start.joined,
@@ -308,7 +311,17 @@ impl Gossip {
             tasks.spawn("rotation policy", asking);
         }
         let metrics = start.metrics;
-        Ok(Self { id, stack, supervisor, membership, links, dht, health, metrics, tasks })
+        Ok(Self {
+            id,
+            stack,
+            supervisor,
+            membership,
+            connection_tracker,
+            dht,
+            health,
+            metrics,
+            tasks,
+        })
     }
 
     /// Joins and leaves topics.
@@ -364,7 +377,7 @@ impl Gossip {
         let status = |(id, topics): (EndpointId, _)| PeerStatus {
             id: id.to_string(),
             topics,
-            path: self.links.path(&id),
+            path: self.connection_tracker.path(&id),
         };
         peers.into_iter().map(status).collect()
     }

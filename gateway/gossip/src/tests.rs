@@ -635,13 +635,13 @@ async fn a_stuck_topic_does_not_delay_others_and_loses_no_events() {
     let (slow_queue, mut slow_end) = mpsc::channel(64);
     let (fast_queue, mut fast_end) = mpsc::channel(1_000);
     let (_passing, ephemerals) = tokio::sync::broadcast::channel(1);
-    let (publisher, lanes) =
+    let (publisher, queues) =
         LogPublisher::new(log.clone(), ephemerals, Default::default(), Default::default());
     let tasks = Tasks::new();
     tasks.spawn("publisher", publisher.run(tasks.token().clone()));
     let neighbors = watch::Sender::new(1);
-    lanes.open(slow.clone(), slow_queue, neighbors.subscribe()).await;
-    lanes.open(fast.clone(), fast_queue, neighbors.subscribe()).await;
+    queues.open(slow.clone(), slow_queue, neighbors.subscribe()).await;
+    queues.open(fast.clone(), fast_queue, neighbors.subscribe()).await;
 
     let commit = |event: &Event, origin: Origin| {
         log.commit(event, vec![slow.clone(), fast.clone()], origin);

@@ -229,7 +229,7 @@ impl Ingest {
 
     /// Deletes an event from the review queue. Returns whether it was there.
     pub async fn reject(&self, queue: &dyn ReviewQueue, id: EventId) -> Result<bool, StoreError> {
-        let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(false) };
+        let Some(permits) = queue.pending(Some(id)).await?.pop() else { return Ok(false) };
         let is_dismissed = queue.dismiss(id).await?;
         if is_dismissed {
             let subject = Subject::of(&held.event, &Origin::of_log_name(&held.origin));
@@ -296,9 +296,9 @@ impl Ingest {
             let way = WayIn { origin, target, topics, received_at: now };
             Job::Evaluate(Box::new(Evaluation { event, way, vanish, reply, permits }))
         };
-        let _waiting = match self.try_acquire(&event, is_imported) {
-            Some(held) => {
-                if self.queue.send(evaluation(event, reply, held)).is_err() {
+        let _pending = match self.try_acquire(&event, is_imported) {
+            Some(permits) => {
+                if self.queue.send(evaluation(event, reply, permits)).is_err() {
                     return stopping();
                 }
                 None
@@ -308,7 +308,7 @@ impl Ingest {
                 Some(tasks::spawn_owned("submission", async move {
                     match ingest.acquire(&event, is_imported).await {
                         // A pipeline that has stopped drops the reply.
-                        Some(held) => drop(ingest.queue.send(evaluation(event, reply, held))),
+                        Some(permits) => drop(ingest.queue.send(evaluation(event, reply, permits))),
                         None => drop(reply.send(stopping())),
                     }
                 }))

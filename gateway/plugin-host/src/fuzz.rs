@@ -1,5 +1,7 @@
 //! Fuzz target for plugin manifests and the schemas of their settings.
 
+#![allow(clippy::unwrap_used, reason = "a panic is a finding")]
+
 use nostr_gateway_pipeline::settings::checks::is_plugin_id;
 
 use super::package::{

@@ -1,12 +1,9 @@
 //! Accepts a connection of a scripted relay: answers HTTP requests and upgrades to websocket.
 
-use std::{sync::Arc, time::Duration};
+use std::{io::Cursor, sync::Arc, time::Duration};
 
 use futures_util::future::pending;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, join, split};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
 use super::{Document, OnConnect, Shared, session::Session};
@@ -14,10 +11,17 @@ use super::{Document, OnConnect, Shared, session::Session};
 /// More than any gateway sends.
 const MAX_MESSAGE: usize = 64 << 20;
 
+pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// A connection over TCP or in memory.
+pub(super) type Stream = Box<dyn Io>;
+
 /// Accepts, refuses or stalls a connection as the script says, and serves it until it ends.
-pub(super) async fn open(mut stream: TcpStream, shared: Arc<Shared>) {
+pub(super) async fn open(mut stream: Stream, shared: Arc<Shared>) {
     let script = shared.script();
-    let Some(head) = head(&stream).await else { return };
+    let Some(head) = head(&mut stream).await else { return };
     if !head.to_lowercase().contains("upgrade: websocket") {
         shared.counted.add(|counts| counts.documents += 1);
         return document(stream, script.document).await;
@@ -34,7 +38,9 @@ pub(super) async fn open(mut stream: TcpStream, shared: Arc<Shared>) {
             return;
         }
     };
-    let _ = stream.set_nodelay(true);
+    // The upgrade reads the head again.
+    let (reader, writer) = split(stream);
+    let stream: Stream = Box::new(join(AsyncReadExt::chain(Cursor::new(head), reader), writer));
     let config = WebSocketConfig::default()
         .max_message_size(Some(MAX_MESSAGE))
         .max_frame_size(Some(MAX_MESSAGE));
@@ -64,24 +70,18 @@ impl Drop for Open<'_> {
     }
 }
 
-/// Reads the head of the HTTP request with `peek`, so that the websocket upgrade can read it again.
-async fn head(stream: &TcpStream) -> Option<String> {
-    let mut bytes = vec![0; 16_384];
-    for _ in 0..1_000 {
-        let length = stream.peek(&mut bytes).await.ok()?;
-        let text = String::from_utf8_lossy(&bytes[..length]);
-        if let Some((head, _)) = text.split_once("\r\n\r\n") {
-            return Some(head.to_owned());
-        }
-        if length == 0 {
+/// Reads the head of the HTTP request.
+async fn head(stream: &mut Stream) -> Option<String> {
+    let mut bytes = Vec::new();
+    while !bytes.windows(4).any(|window| window == b"\r\n\r\n") {
+        if bytes.len() > 16_384 || stream.read_buf(&mut bytes).await.ok()? == 0 {
             return None;
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    None
+    String::from_utf8(bytes).ok()
 }
 
-async fn document(mut stream: TcpStream, document: Document) {
+async fn document(mut stream: Stream, document: Document) {
     let answer = |status: &str, body: &str| {
         format!(
             "HTTP/1.1 {status}\r\nContent-Type: application/nostr+json\r\nConnection: close\r\n\
@@ -99,11 +99,9 @@ async fn document(mut stream: TcpStream, document: Document) {
     // The client may have disconnected.
     let _ = stream.write_all(text.as_bytes()).await;
     let _ = stream.shutdown().await;
-    // Closing a socket with unread bytes sends a reset, which may overtake the answer.
-    let _ = stream.read(&mut [0; 16_384]).await;
 }
 
-async fn endless(mut stream: TcpStream) {
+async fn endless(mut stream: Stream) {
     let head = "HTTP/1.1 200 OK\r\nContent-Type: application/nostr+json\r\n\
                 Connection: close\r\n\r\n{\"name\":\"";
     if stream.write_all(head.as_bytes()).await.is_err() {

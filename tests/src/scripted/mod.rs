@@ -1,4 +1,6 @@
 //! A relay that follows a script, correct or faulty, and counts the messages it receives.
+//!
+//! The tests of `gateway/upstream` include this module too, and provide `events` and `free_port`.
 
 mod accept;
 mod counts;
@@ -13,12 +15,14 @@ use std::{
 
 use nostr_sdk::Event;
 use tokio::{
+    io::{DuplexStream, duplex},
     net::TcpListener,
     runtime::{self, Runtime},
     sync::broadcast,
 };
 
 use crate::free_port;
+use accept::Stream;
 use counts::Counted;
 use events::{EventStore, Stored};
 
@@ -55,6 +59,13 @@ impl ScriptedRelay {
 
     /// Starts the relay with these events.
     pub async fn holding(script: Script, events: &[Event]) -> Self {
+        let mut relay = Self::in_memory(script, events);
+        relay.restart().await;
+        relay
+    }
+
+    /// Creates a relay without a thread and a listener, for [`Self::connect`].
+    pub fn in_memory(script: Script, events: &[Event]) -> Self {
         let mut held = EventStore::default();
         for event in events {
             held.insert(event);
@@ -68,9 +79,14 @@ impl ScriptedRelay {
             closing: broadcast::Sender::new(16),
             hang_up: broadcast::Sender::new(1),
         });
-        let mut relay = Self { shared, runtime: None };
-        relay.restart().await;
-        relay
+        Self { shared, runtime: None }
+    }
+
+    /// Opens a connection in memory, which the caller's runtime serves.
+    pub fn connect(&self) -> DuplexStream {
+        let (client, server) = duplex(1 << 20);
+        serve(Box::new(server), self.shared.clone());
+        client
     }
 
     pub fn url(&self) -> String {
@@ -172,13 +188,17 @@ impl Shared {
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     while let Ok((stream, _)) = listener.accept().await {
-        let shared = shared.clone();
-        tokio::spawn(async move {
-            let mut hang_up = shared.hang_up.subscribe();
-            tokio::select! {
-                () = accept::open(stream, shared.clone()) => {}
-                _ = hang_up.recv() => {}
-            }
-        });
+        let _ = stream.set_nodelay(true);
+        serve(Box::new(stream), shared.clone());
     }
+}
+
+fn serve(stream: Stream, shared: Arc<Shared>) {
+    let mut hang_up = shared.hang_up.subscribe();
+    tokio::spawn(async move {
+        tokio::select! {
+            () = accept::open(stream, shared) => {}
+            _ = hang_up.recv() => {}
+        }
+    });
 }

@@ -3,21 +3,19 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use futures_util::{SinkExt, StreamExt};
 use negentropy::{Id, Negentropy, NegentropyStorageVector};
 use nostr_sdk::{Event, Filter, JsonUtil, Keys, filter::MatchEventOptions};
 use serde_json::{Value, json};
-use tokio::{net::TcpStream, sync::broadcast};
+use tokio::{sync::broadcast, time::Instant};
 use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
-use super::{OnEvent, OnNeg, OnReq, Script, Shared, Stored};
-use crate::{
-    client::{hex, unhex},
-    events,
-};
+use super::{OnEvent, OnNeg, OnReq, Script, Shared, Stored, Stream};
+use crate::events;
 
 /// Frame size limit for reconciliation, similar to that of NIP-77 relays.
 const NEG_FRAME: u64 = 60_000;
@@ -28,7 +26,7 @@ const AUTH_AGE: u64 = 600;
 struct Gone;
 
 pub(super) struct Session {
-    socket: WebSocketStream<TcpStream>,
+    socket: WebSocketStream<Stream>,
     shared: Arc<Shared>,
     live: broadcast::Receiver<Arc<Stored>>,
     /// Reasons with which all subscriptions are to be closed.
@@ -45,7 +43,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub fn new(socket: WebSocketStream<TcpStream>, shared: Arc<Shared>) -> Self {
+    pub fn new(socket: WebSocketStream<Stream>, shared: Arc<Shared>) -> Self {
         let keys = Keys::generate();
         Self {
             socket,
@@ -259,7 +257,7 @@ impl Session {
         }
         let refusal = match &script.event {
             OnEvent::Refuse(reason) => Some(reason.clone()),
-            OnEvent::RateLimitedUntil(end) if Instant::now() < *end => {
+            OnEvent::RateLimitedUntil(end) if Instant::now().into_std() < *end => {
                 Some("rate-limited: slow down".to_owned())
             }
             _ => None,
@@ -369,8 +367,8 @@ impl Session {
         let Some(negentropy) = self.negentropies.get_mut(&name) else {
             return self.say(&json!(["NEG-ERR", name, "closed: not open"])).await;
         };
-        match negentropy.reconcile(&unhex(said)) {
-            Ok(answer) => self.say(&json!(["NEG-MSG", name, hex(&answer)])).await,
+        match negentropy.reconcile(&HEX.decode(said.as_bytes()).unwrap()) {
+            Ok(answer) => self.say(&json!(["NEG-MSG", name, HEX.encode(&answer)])).await,
             Err(error) => self.say(&json!(["NEG-ERR", name, format!("invalid: {error}")])).await,
         }
     }

@@ -34,6 +34,7 @@ mod inbox;
 mod internet;
 mod interop;
 mod json_log;
+mod json_replies;
 mod lifecycle;
 mod load_and_faults;
 mod malformed_peers;

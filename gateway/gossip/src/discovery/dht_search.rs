@@ -18,7 +18,7 @@ use super::{
 };
 use crate::net::shared_dht::SharedDht;
 
-pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub struct DhtSearch<'a> {
     discovery: &'a Discovery,
@@ -56,7 +56,7 @@ impl<'a> DhtSearch<'a> {
             }
             self.round_ended.notify_one();
             if failed % (config.retries + 1) != 0 {
-                sleep(RETRY_PAUSE + jitter(config.jitter_ms)).await;
+                sleep(RETRY_DELAY + jitter(config.jitter_ms)).await;
             } else if failed > 0 {
                 // The way to the internet may return without a change on this machine.
                 wait_for_next_round(state, rounds::next_round_delay, config.jitter_ms).await;
@@ -166,7 +166,7 @@ impl<'a> DhtSearch<'a> {
                 Err(error) if retries == 0 => break Err(error.to_string()),
                 Err(_) => retries -= 1,
             }
-            sleep(RETRY_PAUSE + jitter(config.jitter_ms)).await;
+            sleep(RETRY_DELAY + jitter(config.jitter_ms)).await;
         };
         let is_published = result.is_ok();
         if is_published {

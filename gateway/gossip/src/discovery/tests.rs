@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use mainline::Testnet;
 use nostr_gateway_protocol::TopicName;
 
-use super::{dht_search::RETRY_PAUSE, dht_slot::Slot, *};
+use super::{dht_search::RETRY_DELAY, dht_slot::Slot, *};
 use crate::TopicPhase;
 
 const SLOT: Slot = Slot::Minute(29_000_000);
@@ -102,7 +102,7 @@ async fn dht_operations_use_the_configured_timeout_and_retries() {
         let started_at = tokio::time::Instant::now();
         assert!(!search.publish(SLOT).await);
         let took = started_at.elapsed();
-        let pauses = RETRY_PAUSE * retries;
+        let pauses = RETRY_DELAY * retries;
         assert!(took >= pauses, "{retries} retries: {took:?}");
         assert!(took <= pauses + limit * (retries + 1) + tick * (2 * retries + 1), "{took:?}");
         let step = discovery.state.status(nostr_gateway_pipeline::JoinSource::Command, 0);

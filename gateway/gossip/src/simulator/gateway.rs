@@ -100,7 +100,7 @@ impl World {
 
     pub fn put_record(&mut self, node: usize, slot: Slot) {
         let record = self.record(node);
-        self.dht.put(self.links.side(node), slot, &record, &mut self.random);
+        self.dht.put(self.network.side(node), slot, &record, &mut self.random);
     }
 
     /// Schedules a lookup in place of the planned one.
@@ -125,7 +125,7 @@ impl World {
     }
 
     pub fn looked(&mut self, node: usize, number: u64, minute: u64) {
-        let (side, me) = (self.links.side(node), self.nodes[node].id);
+        let (side, me) = (self.network.side(node), self.nodes[node].id);
         let mut seen = Vec::new();
         for slot in Slot::to_read(minute, self.status(node).is_idle()) {
             let mut records = self.dht.get(side, slot);
@@ -216,7 +216,7 @@ impl World {
     // `JoinRetrier::retry`, step by step.
 
     pub fn join_retries(&mut self, node: usize, peer: usize, forget: bool, since: Duration) {
-        let latency = self.links.latency(node, peer);
+        let latency = self.network.latency(node, peer);
         if !self.answers(node, peer) {
             if self.now + join_retry::CHECK_INTERVAL < since + join_retry::DIAL_TIMEOUT {
                 self.plan(
@@ -337,7 +337,7 @@ impl World {
             }
             let peer = self.index[&job.peer()];
             let after = if self.answers(node, peer) {
-                self.links.latency(node, peer) * 4
+                self.network.latency(node, peer) * 4
             } else {
                 STALL_TIMEOUT
             };

@@ -75,8 +75,8 @@ impl World {
         }
         if !self.conns[conn].end(node).open {
             self.swallowed += 1;
-        } else if !self.links.loses(&mut self.random) {
-            let after = self.links.latency(node, peer);
+        } else if !self.network.loses(&mut self.random) {
+            let after = self.network.latency(node, peer);
             self.plan(peer, after, SimEvent::Message { from: node, conn, message });
         }
     }
@@ -90,7 +90,7 @@ impl World {
     ) {
         let life = self.nodes[node].life;
         let end = self.conns[conn].end(node);
-        if end.open && end.life == life && self.links.connects(node, from) {
+        if end.open && end.life == life && self.network.connects(node, from) {
             let from = self.nodes[from].id;
             self.gossip(node, InEvent::RecvMessage(from, message));
         }
@@ -98,12 +98,12 @@ impl World {
 
     /// Whether the peer would answer a packet.
     pub fn answers(&self, node: usize, peer: usize) -> bool {
-        node != peer && self.nodes[peer].alive && self.links.connects(node, peer)
+        node != peer && self.nodes[peer].alive && self.network.connects(node, peer)
     }
 
     /// Tries to open a gossip connection until the handshake times out.
     pub fn dial(&mut self, node: usize, peer: usize, since: Duration) {
-        let latency = self.links.latency(node, peer);
+        let latency = self.network.latency(node, peer);
         if self.answers(node, peer) {
             let conn = self.open(node, peer);
             self.plan(node, latency * 2, SimEvent::Dialed { peer, conn });
@@ -133,7 +133,7 @@ impl World {
 
     /// Uses a connection that this side dialed. The other side accepts it a little later.
     pub fn connected(&mut self, node: usize, peer: usize, conn: usize) {
-        let after = self.links.latency(node, peer);
+        let after = self.network.latency(node, peer);
         self.plan(peer, after, SimEvent::Accepted { peer: node, conn });
         self.takes(node, peer, conn);
     }
@@ -185,8 +185,8 @@ impl World {
     pub fn close(&mut self, node: usize, conn: usize) {
         self.ends(node, conn);
         let other = self.conns[conn].other(node);
-        if self.links.connects(node, other) {
-            self.plan(other, self.links.latency(node, other), SimEvent::Closed { conn });
+        if self.network.connects(node, other) {
+            self.plan(other, self.network.latency(node, other), SimEvent::Closed { conn });
         }
     }
 
@@ -227,7 +227,7 @@ impl World {
         let Some(other) = ends.iter().find(|end| end.node != node) else { return };
         let there = &self.nodes[other.node];
         let lives = there.alive && there.life == other.life && other.open;
-        if !lives || !self.links.connects(node, other.node) {
+        if !lives || !self.network.connects(node, other.node) {
             let (peer, id) = (other.node, there.id);
             self.closed(node, conn);
             if !matches!(self.nodes[node].peers.get(&peer), Some(Peer::Active { .. })) {

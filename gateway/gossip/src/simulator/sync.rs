@@ -30,7 +30,7 @@ impl World {
         while let Some(peer) = self.nodes[node].plans.schedule_hint(now) {
             let peer = self.index[&peer];
             if self.answers(node, peer) {
-                let after = self.links.latency(node, peer) * 3;
+                let after = self.network.latency(node, peer) * 3;
                 self.plan(peer, after, SimEvent::Hinted { by: node });
             }
         }
@@ -51,7 +51,7 @@ impl World {
             return;
         }
         let after = if self.answers(node, there) {
-            self.links.latency(node, there) * 3
+            self.network.latency(node, there) * 3
         } else {
             PEER_TIMEOUT
         };
@@ -61,7 +61,7 @@ impl World {
     /// Delivers the hello frame, if the peer can be reached.
     pub fn greets(&mut self, node: usize, peer: usize) {
         let (now, me) = (self.instant(), self.nodes[node].id);
-        let latency = self.links.latency(node, peer);
+        let latency = self.network.latency(node, peer);
         let answers = self.answers(node, peer);
         let there = &mut self.nodes[peer];
         if !answers || !there.turns.try_respond(there.id, me, MIN_SESSION_INTERVAL, now) {

@@ -141,7 +141,7 @@ fn a_swarm_of_a_hundred_delivers_all_events_in_few_hops() {
 fn the_same_seed_gives_the_same_history() {
     let trace = |seed| {
         let mut world = grown(seed, 40, Duration::from_millis(100));
-        world.links.loss = 0.02;
+        world.network.loss = 0.02;
         publish(&mut world, 0, 10, Duration::from_millis(300), None);
         world.kill(3);
         world.run(seconds(2));
@@ -292,9 +292,9 @@ fn a_swarm_of_thousands_is_connected_and_delivers_all_events() {
     assert!(world.run_until(end, |world| world.components() == 1));
     say(&world, started_at, "one swarm");
     // This is worse than a bad line with QUIC: whole messages are lost, not packets.
-    world.links.loss = 0.02;
+    world.network.loss = 0.02;
     let published = publish(&mut world, 0, 20, Duration::from_millis(500), None);
-    world.links.loss = 0.0;
+    world.network.loss = 0.0;
     let missed = world.missing(&published.events);
     let end = world.now + seconds(90);
     let has_all = world.run_until(end, |world| world.missing(&published.events) == 0);

@@ -117,7 +117,7 @@ pub struct World {
     pub random: StdRng,
     pub nodes: Vec<Node>,
     pub index: HashMap<EndpointId, usize>,
-    pub links: SimNetwork,
+    pub network: SimNetwork,
     pub conns: Vec<Conn>,
     pub dht: Dht,
     pub rules: Rules,
@@ -151,7 +151,7 @@ impl World {
             random: StdRng::seed_from_u64(seed),
             nodes: Vec::new(),
             index: HashMap::new(),
-            links: SimNetwork::new(mix(seed)),
+            network: SimNetwork::new(mix(seed)),
             conns: Vec::new(),
             dht: Dht::default(),
             rules: Rules::default(),
@@ -270,10 +270,10 @@ impl World {
 
     /// Moves nodes to one side of a partition. At first, all nodes are on side 0.
     pub fn part(&mut self, nodes: impl IntoIterator<Item = usize>, side: u8) {
-        nodes.into_iter().for_each(|node| self.links.put(node, side));
+        nodes.into_iter().for_each(|node| self.network.put(node, side));
         for conn in 0..self.conns.len() {
             let [a, b] = self.conns[conn].ends.each_ref().map(|end| end.node);
-            if !self.links.connects(a, b) {
+            if !self.network.connects(a, b) {
                 self.goes_idle(conn);
             }
         }

@@ -137,7 +137,7 @@ async fn only_neighbors_keep_their_gossip_connections() {
     let knowing = DiscoveryConfig { peers: vec![a.address()], ..alone() };
     let b = Gateway::start(knowing, std::slice::from_ref(&topic)).await;
     a.waits_for_neighbors().await;
-    let used = a.gossip.links.gossip_connection(&b.gossip.id).unwrap();
+    let used = a.gossip.connection_tracker.gossip_connection(&b.gossip.id).unwrap();
     let endpoint = stranger().await;
     let address = discovery::configured_peers::parse(&a.address()).unwrap();
     let unused = endpoint.connect(address, iroh_gossip::ALPN).await.unwrap();

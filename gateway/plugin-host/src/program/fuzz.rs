@@ -1,5 +1,7 @@
 //! Fuzz target for the output of programs, which should be answers in strfry's protocol.
 
+#![allow(clippy::unwrap_used, reason = "a panic is a finding")]
+
 use futures_util::FutureExt;
 use nostr_gateway_protocol::EventId;
 use tokio::io::AsyncReadExt;

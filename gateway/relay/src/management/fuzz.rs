@@ -1,5 +1,7 @@
 //! Fuzz checks for HTTP requests: the management API (NIP-86) and forwarding headers.
 
+#![allow(clippy::unwrap_used, reason = "a panic is a finding")]
+
 use data_encoding::BASE64;
 use hyper::{HeaderMap, header::HeaderValue};
 use nostr_gateway_protocol::{EventId, Network, OwnUrls, PublicKey, fuzz::is_canonical};

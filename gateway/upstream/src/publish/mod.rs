@@ -466,8 +466,8 @@ impl RelayPublisher {
         };
         count("taken", now.sent, before.sent);
         count("known", now.known, before.known);
-        for (reason, times) in &now.refused {
-            count(reason, *times, before.refused.get(reason).copied().unwrap_or_default());
+        for (reason, times) in &sent.refused {
+            count(reason, *times, before.refused.get(*reason).copied().unwrap_or_default());
         }
         *status.lock() = now;
     }

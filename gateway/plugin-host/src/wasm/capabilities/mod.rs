@@ -19,6 +19,8 @@ pub use lookup::{LookupQuota, Lookups};
 use super::{call_error::CallError, deadline::Deadline, memory::InstanceMemory};
 use crate::{HostServices, kv::KvTable, package::manifest::Manifest};
 
+type Link = fn(&mut LinkerInstance<'_, Host>) -> wasmtime::Result<()>;
+
 /// A host interface, or another permission that a manifest can ask for.
 #[derive(Clone, Copy)]
 pub struct Capability {
@@ -28,7 +30,7 @@ pub struct Capability {
     /// It gives the same results on every gateway, so rotation policies may have it.
     pub is_pure: bool,
     /// Adds its functions to its interface.
-    pub(super) link: Option<fn(&mut LinkerInstance<'_, Host>) -> wasmtime::Result<()>>,
+    pub(super) link: Option<Link>,
 }
 
 impl Capability {

@@ -229,7 +229,7 @@ impl Ingest {
 
     /// Deletes an event from the review queue. Returns whether it was there.
     pub async fn reject(&self, queue: &dyn ReviewQueue, id: EventId) -> Result<bool, StoreError> {
-        let Some(permits) = queue.pending(Some(id)).await?.pop() else { return Ok(false) };
+        let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(false) };
         let is_dismissed = queue.dismiss(id).await?;
         if is_dismissed {
             let subject = Subject::of(&held.event, &Origin::of_log_name(&held.origin));

@@ -90,7 +90,6 @@ impl<C: Command> AnyCommand for C {
 pub struct Entry {
     pub name: &'static str,
     /// For the table in `docs/operating.md`.
-    #[cfg_attr(not(test), expect(dead_code))]
     pub fields: &'static str,
     pub parse: fn(Value) -> serde_json::Result<Box<dyn AnyCommand>>,
 }

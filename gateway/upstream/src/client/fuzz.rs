@@ -1,5 +1,7 @@
 //! Properties that fuzz tests check for NIP-11 documents and for relay URLs in lists.
 
+#![allow(clippy::unwrap_used, reason = "a panic is a finding")]
+
 use nostr_gateway_protocol::is_global;
 use url::{Host, Url};
 

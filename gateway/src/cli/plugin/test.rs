@@ -23,8 +23,9 @@ use crate::{
         },
         logging, print,
     },
+    clock,
     commands::format::table,
-    clock, files,
+    files,
     metrics::Metrics,
     pipeline::{Audience, EventWriter, Placement, Write},
     plugins::{

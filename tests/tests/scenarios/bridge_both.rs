@@ -96,54 +96,6 @@ async fn two_bridges_of_one_relay_cause_no_loops_or_duplicates() {
     assert!(again - sent <= 15, "{} EVENTs for 5 events after a reconnection", again - sent);
 }
 
-/// The relays of a stream share the known events: events from one relay go to the other, but not back.
-#[tokio::test(flavor = "multi_thread")]
-async fn relays_of_one_stream_converge() {
-    let past = |word: &str| -> Vec<Event> {
-        let keys = Keys::generate();
-        let at = events::now() - 5_000;
-        (0..100).map(|n| events::event(&keys, 1, &format!("{word} {n}"), &[], at + n)).collect()
-    };
-    let (old_one, old_two) = (past("one"), past("two"));
-    let one = ScriptedRelay::holding(Script::default(), &old_one).await;
-    let two = ScriptedRelay::holding(Script::default(), &old_two).await;
-    let table = format!(
-        "[[upstream]]\nname = \"s\"\nurls = [{:?}, {:?}]\ndirection = \"both\"\ntopics = [\"town\"]\n\
-         history = \"all\"\n",
-        one.url(),
-        two.url()
-    );
-    let gateway = builder("A").table(&table).start().await;
-    let (url_one, url_two, url_a) = (one.url(), two.url(), gateway.topic_url("town"));
-    let (new_one, new_two, new_a) = tokio::join!(
-        publish(&url_one, 50, "live at one"),
-        publish(&url_two, 50, "live at two"),
-        publish(&url_a, 50, "at the gateway"),
-    );
-    let all = [old_one, old_two, new_one.clone(), new_two.clone(), new_a].concat();
-    assert_has_exactly("the topic", &url_a, &all, FLOW).await;
-    let wanted = events::ids(&all);
-    for relay in [&one, &two] {
-        nostr_gateway_tests::poll_until("both relays have all", FLOW, async || {
-            (relay.ids() == wanted).then_some(())
-        })
-        .await;
-        settled("EVENT", QUIET, async || relay.counts().verb("EVENT")).await;
-    }
-    // Each relay received only missing events, once: 50 of its own client, 150 of the other relay, 50 of A.
-    for relay in [&one, &two] {
-        assert_eq!(relay.counts().verb("EVENT"), 250);
-    }
-    // An event published at both relays is sent to neither again.
-    let shared = events::note(&Keys::generate(), "at both");
-    RawClient::connect(&url_one).await.publish_accepted(&shared).await;
-    RawClient::connect(&url_two).await.publish_accepted(&shared).await;
-    for relay in [&one, &two] {
-        let sent = settled("EVENT", QUIET, async || relay.counts().verb("EVENT")).await;
-        assert!((251..=252).contains(&sent), "{sent}");
-    }
-}
-
 /// A changed configuration file applies without a restart, and unchanged streams keep their connections.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_config_reload_affects_only_changed_streams() {

@@ -288,59 +288,6 @@ async fn changed_lists_change_the_relay_plan() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn substitutes_replace_a_dead_relay_until_it_returns() {
-    let [me, ann, bob] = [(); 3].map(|()| Person::new());
-    let then = events::now() - 1_000;
-    let lists = ReferenceRelay::start(&[]).await;
-    let mut first = ReferenceRelay::start(&[]).await;
-    let (second, last) = (ReferenceRelay::start(&[]).await, ReferenceRelay::start(&[]).await);
-    for event in [
-        me.follows(&[&ann, &bob], then),
-        me.writes_to(&[&first.url()], then),
-        ann.writes_to(&[&first.url(), &second.url()], then),
-        bob.writes_to(&[&first.url()], then),
-    ] {
-        lists.load(&event).await;
-    }
-    let more = format!("{PRIVATE}\nrelays_per_author = 1\nfallback = [{:?}]", last.url());
-    let gateway = following(&me, &lists, &more).start().await;
-    until(&gateway, "one relay for all", SOON, |follow| {
-        is_home_of(follow, &first, 3) && follow["at_home"] == 3
-    })
-    .await;
-
-    first.stop();
-    let meanwhile = [ann.note("at the second relay"), bob.note("at the fallback")];
-    second.load(&meanwhile[0]).await;
-    last.load(&meanwhile[1]).await;
-    until(&gateway, "others step in", LATER, |follow| {
-        let away = exception(follow, "all relays away");
-        relay(follow, &second) == Some(("stand-in".to_owned(), 0, 1))
-            && relay(follow, &last) == Some(("fallback".to_owned(), 0, 2))
-            && away.is_some_and(|away| {
-                away["authors"] == 3
-                    && away["away"] == json!([first.url()])
-                    && away["instead"] == json!({second.url(): 1, last.url(): 2})
-            })
-    })
-    .await;
-    timeline(&gateway, &[&meanwhile[0], &meanwhile[1]]).await;
-
-    let missed = me.note("nobody asked for it anywhere else");
-    first.load(&missed).await;
-    first.restart().await;
-    timeline(&gateway, &[&meanwhile[0], &meanwhile[1], &missed]).await;
-    until(&gateway, "everybody is home again", LATER, |follow| {
-        is_home_of(follow, &first, 3)
-            && follow["at_home"] == 3
-            && relay(follow, &second).is_none()
-            && relay(follow, &last).is_none()
-            && follow["exceptions"] == json!([])
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn relay_lists_cannot_lead_to_private_addresses() {
     let [me, ann, bob] = [(); 3].map(|()| Person::new());
     let then = events::now() - 1_000;

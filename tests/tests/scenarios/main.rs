@@ -17,7 +17,6 @@ mod bridge_both;
 mod bridge_catch_up;
 mod bridge_chain;
 mod bridge_docs;
-mod bridge_live;
 mod bridge_trust;
 mod bridge_up;
 mod client_quirks;

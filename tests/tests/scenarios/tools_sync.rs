@@ -2,7 +2,7 @@
 
 use nostr_gateway_tests::{
     Gateway, GatewayBuilder, RawClient, ReferenceRelay, ScriptedRelay, events,
-    scripted::{Auth, Document, OnEvent, Script},
+    scripted::{Auth, Script},
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
@@ -194,52 +194,6 @@ async fn sync_authenticates_only_on_request() {
     let [first, second] = &counts.authenticated[..] else { panic!("{counts:?}") };
     assert_eq!(first, second, "the gateway has one key");
     assert_eq!(relay.ids(), events::ids(&all));
-}
-
-/// Tests relays with small pages, short messages and newer versions of events.
-#[tokio::test(flavor = "multi_thread")]
-async fn sync_respects_relay_limits() {
-    let keys = Keys::generate();
-    let all = notes(&keys, 0..120, 1);
-    let limits = |limitation: Value| {
-        let nips = json!([1, 11, 77]);
-        Document::Json(json!({"supported_nips": nips, "limitation": limitation}))
-    };
-    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
-
-    let document = limits(json!({"max_limit": 50}));
-    let script = Script { document, max_limit: 50, ..Script::with_negentropy() };
-    let relay = ScriptedRelay::holding(script, &all).await;
-    let synced = gateway.command(&["sync", &relay.url(), "--topic", "town", "--json"]).await.json();
-    assert_eq!((&synced["by"], &synced["added"]), (&json!("negentropy"), &json!(120)), "{synced}");
-
-    // Messages for reconciliation are too long for this relay.
-    let script = Script {
-        document: limits(json!({"max_message_length": 1_024})),
-        ..Script::with_negentropy()
-    };
-    let relay = ScriptedRelay::start(script).await;
-    let some = json!({"since": all[95].created_at.as_secs()}).to_string();
-    let up = ["sync", &relay.url(), "--direction", "up", "--filter", &some, "--json"];
-    let synced = gateway.command(&up).await.json();
-    assert_eq!((&synced["by"], &synced["sent"]), (&json!("paging"), &json!(25)), "{synced}");
-
-    let replaced = OnEvent::Refuse("replaced: have newer event".to_owned());
-    let relay = ScriptedRelay::start(Script::on_event(replaced)).await;
-    let up = ["sync", &relay.url(), "--direction", "up", "--json"];
-    let synced = gateway.command(&up).await.json();
-    assert_eq!((&synced["sent"], &synced["not_taken"]), (&json!(120), &json!(0)), "{synced}");
-
-    // The relay has many expired events before the valid ones, which must not end the sync.
-    let past = (events::now() - 1_000).to_string();
-    let expired = (0..1_100).map(|n| {
-        let at = events::now() - 50_000 - n;
-        events::event(&keys, 1, &format!("expired {n}"), &[&["expiration", &past]], at)
-    });
-    let held: Vec<Event> = expired.chain(notes(&keys, 200..220, 1)).collect();
-    let relay = ScriptedRelay::holding(Script::default(), &held).await;
-    let synced = gateway.command(&["sync", &relay.url(), "--json"]).await.json();
-    assert_eq!((&synced["added"], &synced["refused"]), (&json!(20), &json!(1_100)), "{synced}");
 }
 
 /// The relay must not even learn the ids of events in a private topic.

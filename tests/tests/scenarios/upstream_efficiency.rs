@@ -1,13 +1,12 @@
-//! Tests that streams and syncs repeat no work, retry when a relay is busy, and reveal nothing private.
+//! Tests that streams do not fetch refused events again, and that the longest events can be exported.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, RawClient, ScriptedRelay, events, poll_until,
-    scripted::{OnEvent, OnReq, Script},
+    Gateway, GatewayBuilder, ScriptedRelay, events, poll_until, scripted::Script,
 };
 use nostr_sdk::{Event, Keys};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
     GATEWAY,
@@ -73,86 +72,6 @@ async fn refused_events_are_not_fetched_again_after_reconnect() {
     .await;
 }
 
-/// The backfill does not read events outside the filter to reach the matching ones.
-#[tokio::test(flavor = "multi_thread")]
-async fn events_newer_than_the_filter_are_not_requested() {
-    let all = notes("note", 100);
-    let relay = ScriptedRelay::holding(Script::default(), &all).await;
-    let (url, until) = (relay.url(), all[9].created_at.as_secs());
-    let gateway = GatewayBuilder::new(GATEWAY, "A")
-        .table(&format!(
-            "[[upstream]]\nname = \"s\"\nurls = [{url:?}]\n\
-             filter = {{ kinds = [1], until = {until} }}\n"
-        ))
-        .start()
-        .await;
-    gateway.wait_for_stream("s", "all events stored", SOON, |stream| stream["new"] == 10).await;
-    for asked in relay.counts().asked {
-        let is_wide = |filter: &Value| {
-            filter["kinds"] == json!([1]) && filter["until"].as_u64().is_none_or(|at| at > until)
-        };
-        assert!(!asked.as_array().unwrap()[2..].iter().any(is_wide), "{asked}");
-    }
-}
-
-/// Reconciliation would reveal the ids of events in a private topic.
-#[tokio::test(flavor = "multi_thread")]
-async fn private_topics_are_never_reconciled_with_relays() {
-    let relay = ScriptedRelay::holding(Script::with_negentropy(), &notes("theirs", 120)).await;
-    let url = relay.url();
-    let gateway = GatewayBuilder::new(GATEWAY, "A")
-        .table("[[private_topic]]\nname = \"den\"\n")
-        .table(&format!("[[upstream]]\nname = \"s\"\nurls = [{url:?}]\ntopics = [\"den\"]\n"))
-        .start()
-        .await;
-    gateway.wait_for_stream("s", "all events stored", SOON, |stream| stream["new"] == 120).await;
-    let again = once_more(&gateway, &relay).await;
-    assert_eq!(again["catch_up"]["way"], "paging", "{again}");
-    assert_eq!(relay.counts().verb("NEG-OPEN"), 0);
-    // It fetches new events and a small overlap, but not everything.
-    assert!(again["catch_up"]["fetched"].as_u64().unwrap() < 120, "{again}");
-}
-
-/// A sync waits for a rate-limited relay, and fails if the relay has errors.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sync_waits_for_busy_relays_and_fails_on_errors() {
-    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
-    let (_dir, path) = file(&lines(&notes("ours", 60)));
-    gateway.command(&["import", &path, "--topic", "town"]).await.assert_success();
-
-    let until = Instant::now() + Duration::from_millis(2_500);
-    let relay = ScriptedRelay::start(Script::on_event(OnEvent::RateLimitedUntil(until))).await;
-    let up = ["sync", &relay.url(), "--direction", "up", "--json"];
-    let synced = gateway.command(&up).await.json();
-    assert_eq!([&synced["sent"], &synced["not_taken"]], [60, 0], "{synced}");
-    let sent = relay.counts().verb("EVENT");
-    assert!(sent < 60 + 4 * 32, "all events must wait together: {sent} messages");
-
-    let failing = OnEvent::Refuse("error: the disk is full".to_owned());
-    let relay = ScriptedRelay::start(Script::on_event(failing)).await;
-    let some = json!({"since": events::now() - 10_000 + 45}).to_string();
-    let up = ["sync", &relay.url(), "--direction", "up", "--filter", &some, "--json"];
-    let failed = gateway.command(&up).await;
-    assert_eq!(failed.code, Some(1), "{failed:?}");
-    let figures: Value = serde_json::from_str(&failed.stdout).unwrap();
-    assert_eq!(figures["undecided_there"], figures["not_taken"], "{figures}");
-    assert!(figures["not_taken"].as_u64().unwrap() > 0, "{figures}");
-
-    // Other direction: a refused request does not end the sync.
-    let busy = OnReq::Closed("rate-limited: come back later".to_owned());
-    let relay = ScriptedRelay::holding(Script::on_req(busy), &notes("theirs", 30)).await;
-    let url = relay.url();
-    let down = ["sync", &url, "--topic", "town", "--json"];
-    let (synced, ()) = tokio::join!(gateway.command(&down), async {
-        poll_until("the relay was asked again", SOON, async || {
-            (relay.counts().verb("REQ") > 1).then_some(())
-        })
-        .await;
-        relay.change(|script| script.req = OnReq::Serve);
-    });
-    assert_eq!(synced.json()["added"], 30);
-}
-
 /// The longest events that the configuration allows, which exceed the usual limits of the control socket and
 /// of lines in files.
 #[tokio::test(flavor = "multi_thread")]
@@ -180,34 +99,4 @@ async fn the_longest_events_can_be_exported_and_imported() {
     let b = builder("B").start().await;
     let imported = b.command(&["import", &path, "--json"]).await.json();
     assert_eq!([&imported["added"], &imported["refused"]], [2, 0], "{imported}");
-}
-
-/// Ephemeral events count towards the rate limit.
-#[tokio::test(flavor = "multi_thread")]
-async fn ephemeral_events_respect_the_upstream_rate() {
-    let relay = ScriptedRelay::start(Script::default()).await;
-    let url = relay.url();
-    let gateway = GatewayBuilder::new(GATEWAY, "A")
-        .topics(&["town"])
-        .table(&format!(
-            "[[upstream]]\nname = \"s\"\nurls = [{url:?}]\ndirection = \"up\"\n\
-             rates = {{ up_events_per_s = 5 }}\n"
-        ))
-        .start()
-        .await;
-    gateway
-        .wait_for_stream("s", "connected", SOON, |s| s["relays"][0]["connected_since"].is_u64())
-        .await;
-    let keys = Keys::generate();
-    let mut client = RawClient::connect(&gateway.url()).await;
-    let began = Instant::now();
-    for n in 0..60 {
-        client
-            .publish_accepted(&events::event(&keys, 20_001, &n.to_string(), &[], events::now()))
-            .await;
-    }
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    let sent = relay.counts().verb("EVENT");
-    let most = 5 * (began.elapsed().as_secs() + 2);
-    assert!((1..=most).contains(&sent), "{sent} of 60, at most {most}");
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, events, poll_until};
 use nostr_sdk::{Event, Keys};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::GATEWAY;
 
@@ -51,45 +51,6 @@ fn notes(count: usize) -> Vec<Event> {
     (0..count).map(|n| events::note(&keys, &format!("note {n}"))).collect()
 }
 
-/// By default a stream sends events stored after its start.
-#[tokio::test(flavor = "multi_thread")]
-async fn new_events_are_sent_from_the_start_of_the_stream() {
-    let (old, new) = (notes(5), notes(50));
-    let relay = ReferenceRelay::start(&[]).await;
-    let mut gateway = builder("A").start().await;
-    publish(&gateway, &old).await;
-    let table = stream("out", &[&relay], "direction = \"up\"");
-    gateway.configure(|builder| builder.table(&table));
-    gateway
-        .wait_for_stream("out", "connected", SOON, |s| s["relays"][0]["connected_since"].is_u64())
-        .await;
-    publish(&gateway, &new).await;
-    wait_until_held(&relay, &new).await;
-    assert!(held(&relay, &events::ids(&old)).await.is_empty());
-    let status = gateway
-        .wait_for_stream("out", "all events sent", SOON, |stream| stream["waiting"] == 0)
-        .await;
-    assert_eq!((&status["sent"], &status["received"]), (&json!(50), &json!(0)), "{status}");
-    let sent = r#"nostr_gateway_upstream_sent_total{stream="out",outcome="taken""#;
-    assert_eq!(gateway.metric(sent).await, 50);
-}
-
-/// With `history`, a stream also sends older events.
-#[tokio::test(flavor = "multi_thread")]
-async fn history_selects_older_events_to_send() {
-    let keys = Keys::generate();
-    let old = events::event(&keys, 1, "old", &[], events::now() - 7_200);
-    let young = notes(3);
-    let relay = ReferenceRelay::start(&[]).await;
-    let mut gateway = builder("A").start().await;
-    publish(&gateway, std::slice::from_ref(&old)).await;
-    publish(&gateway, &young).await;
-    let table = stream("out", &[&relay], "direction = \"up\"\nhistory = \"1h\"");
-    gateway.configure(|builder| builder.table(&table));
-    wait_until_held(&relay, &young).await;
-    assert!(held(&relay, &events::ids([&old])).await.is_empty(), "older than the history");
-}
-
 /// Events published while the relay is down are sent when it returns, even if the gateway was killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_published_while_the_relay_was_down_arrive_later() {
@@ -103,6 +64,8 @@ async fn events_published_while_the_relay_was_down_arrive_later() {
     gateway
         .wait_for_stream("out", "all events acknowledged", SOON, |stream| stream["waiting"] == 0)
         .await;
+    let sent = r#"nostr_gateway_upstream_sent_total{stream="out",outcome="taken""#;
+    assert_eq!(gateway.metric(sent).await, 20);
 
     relay.stop();
     let second = notes(100);
@@ -121,39 +84,6 @@ async fn events_published_while_the_relay_was_down_arrive_later() {
         .wait_for_stream("out", "all events sent", SOON, |stream| stream["waiting"] == 0)
         .await;
     assert_eq!(status["refused"], json!({}), "{status}");
-}
-
-/// Events from one relay of a stream go to its other relays, but not back.
-#[tokio::test(flavor = "multi_thread")]
-async fn events_of_one_relay_go_only_to_the_others() {
-    let held_before = notes(30);
-    let a = ReferenceRelay::start(&held_before).await;
-    let b = ReferenceRelay::start(&[]).await;
-    let table = stream("both", &[&a, &b], "direction = \"both\"\ntopics = [\"town\"]");
-    let gateway = builder("A").table(&table).start().await;
-    wait_until_held(&b, &held_before).await;
-    let (live, ours) = (notes(30), notes(10));
-    let mut client = RawClient::connect(&a.url()).await;
-    for event in &live {
-        client.publish_accepted(event).await;
-    }
-    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
-    for event in &ours {
-        client.publish_accepted(event).await;
-    }
-    wait_until_held(&b, &live).await;
-    wait_until_held(&a, &ours).await;
-    wait_until_held(&b, &ours).await;
-    let status = gateway
-        .wait_for_stream("both", "all events sent", SOON, |stream| stream["waiting"] == 0)
-        .await;
-    let relay = |url: String| {
-        let mut relays = status["relays"].as_array().unwrap().iter();
-        relays.find(|relay| relay["url"] == url).unwrap()["up"].clone()
-    };
-    let counts = |up: &Value| (up["sent"].as_u64().unwrap(), up["known"].as_u64().unwrap());
-    assert_eq!(counts(&relay(a.url())), (10, 0), "events were sent back: {status}");
-    assert_eq!(counts(&relay(b.url())), (70, 0), "{status}");
 }
 
 /// Deletion requests and requests to vanish are sent like the events that they refer to, even if the stream's

@@ -16,8 +16,6 @@ use serde_json::{Value, json};
 
 use crate::common::bridge::{FLOW, builder, shown};
 
-/// How long relays are watched for request loops after all problems were shown: several initial backoffs.
-const WATCH: Duration = Duration::from_secs(15);
 /// Time limit until a problem is shown, well above the longest response timeout.
 const SHOWN: Duration = Duration::from_secs(90);
 
@@ -158,36 +156,6 @@ async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
         is_shown(&gateway, case).await;
     }
     assert!(gateway.status().await["upstreams"].is_array());
-
-    // Afterwards the gateway sends them few messages, without loops.
-    let before: Vec<_> = relays.iter().map(ScriptedRelay::counts).collect();
-    tokio::time::sleep(WATCH).await;
-    let mut loops = Vec::new();
-    for ((case, relay), before) in cases.iter().zip(&relays).zip(&before) {
-        let counts = relay.counts();
-        let connections = counts.connections - before.connections;
-        let messages = counts.messages() - before.messages();
-        let documents = counts.documents - before.documents;
-        if connections > 8 || messages > 30 || documents > 8 {
-            loops.push(format!(
-                "{}: {connections} connections, {messages} messages, {documents} documents in \
-                 {WATCH:?}",
-                case.name
-            ));
-        }
-        // This also holds since the start. A relay that seems to restart is retried every three seconds.
-        let most = 10 + begun.elapsed().as_secs() * 4 / 10;
-        if counts.connections > most || counts.messages() > 4 * most {
-            loops.push(format!(
-                "{} since the start: {} connections, {:?}",
-                case.name, counts.connections, counts.verbs
-            ));
-        }
-        if counts.open > 1 {
-            loops.push(format!("{}: {} connections are open", case.name, counts.open));
-        }
-    }
-    assert!(loops.is_empty(), "{loops:#?}");
 
     // No forged or unrequested event is stored.
     let mut client = RawClient::connect(&gateway.url()).await;

@@ -24,7 +24,11 @@ const OVERLAP: u64 = 1_200;
 
 /// Number of requested pages: REQs with `until`.
 fn pages(counts: &Counts) -> usize {
-    counts.asked.iter().filter(|asked| asked[0] == "REQ" && asked[2]["until"].is_u64()).count()
+    counts
+        .asked
+        .iter()
+        .filter(|request| request[0] == "REQ" && request[2]["until"].is_u64())
+        .count()
 }
 
 /// Backfills 3,000 events of realistic sizes in pages of 50, up to 14 events per second; then those missed
@@ -134,13 +138,13 @@ async fn a_crowded_second_does_not_hide_earlier_events() {
     let counts = relay.counts();
     assert!(counts.verb("REQ") < 40, "{:?}", counts.verbs);
     assert_eq!(shown(&gateway, "s").await.1["catch_up"]["crowded_at"], now - 8_000);
-    let told = gateway.command(&["upstream", "show", "s"]).await.stdout;
-    assert!(told.contains("incomplete returned only part"), "{told}");
+    let output = gateway.command(&["upstream", "show", "s"]).await.stdout;
+    assert!(output.contains("incomplete returned only part"), "{output}");
     relay.change(|script| script.max_limit = 500);
     gateway.command(&["sync", &relay.url(), "--topic", "town"]).await.assert_success();
     assert_has_exactly("the topic", &gateway.topic_url("town"), &all, FLOW).await;
-    let told = gateway.command(&["upstream", "show", "s"]).await.stdout;
-    assert!(!told.contains("incomplete"), "{told}");
+    let output = gateway.command(&["upstream", "show", "s"]).await.stdout;
+    assert!(!output.contains("incomplete"), "{output}");
 }
 
 /// The event is requested again, and older events do not wait for it.
@@ -189,16 +193,16 @@ async fn negentropy_finds_missing_events_in_a_long_history() {
         independent.load(event).await;
     }
     all.extend(missing);
-    let (told, down) = (scripted.counts().told, front.bytes().0);
+    let (sent, down) = (scripted.counts().told, front.bytes().0);
     let of_scripted = of_scripted.restart().await;
     let of_independent = of_independent.restart().await;
     for gateway in [&of_scripted, &of_independent] {
         assert_has_exactly("the topic after a restart", &gateway.topic_url("town"), &all, FLOW)
             .await;
     }
-    let (told, down) = (scripted.counts().told - told, front.bytes().0 - down);
-    report(&format!("40 missing of 4040: {told} were sent; {down} bytes came from the relay"));
-    assert!(told <= 60, "{told} events were sent for 40 that were missing");
+    let (sent, down) = (scripted.counts().told - sent, front.bytes().0 - down);
+    report(&format!("40 missing of 4040: {sent} were sent; {down} bytes came from the relay"));
+    assert!(sent <= 60, "{sent} events were sent for 40 that were missing");
     assert!(down < 400_000, "{down} bytes for 40 events");
     assert!(scripted.counts().verb("NEG-OPEN") >= 1);
 }

@@ -24,7 +24,7 @@ async fn relays_can_use_a_private_certificate_authority() {
     let with_stream = |name| builder(name).table(&stream("s", &front.url(), "both", ""));
     let certificate = format!("{:?}", certificate.display().to_string());
     let trusting = with_stream("trusting").set("upstream_tls", "ca_file", &certificate);
-    let (gateway, wary) = tokio::join!(trusting.start(), with_stream("wary").start());
+    let (gateway, untrusting) = tokio::join!(trusting.start(), with_stream("wary").start());
 
     assert_has_exactly("the topic", &gateway.topic_url("town"), &all, FLOW).await;
     let keys = Keys::generate();
@@ -41,12 +41,12 @@ async fn relays_can_use_a_private_certificate_authority() {
 
     // The other gateway does not trust the certificate.
     poll_until("why it is away", FLOW, async || {
-        let (_, relay) = shown(&wary, "s").await;
+        let (_, relay) = shown(&untrusting, "s").await;
         let error = relay["error"].as_str()?.to_owned();
         (relay["state"] == "away" && error.contains("TLS: invalid peer certificate")).then_some(())
     })
     .await;
-    let mut there = RawClient::connect(&wary.topic_url("town")).await;
+    let mut there = RawClient::connect(&untrusting.topic_url("town")).await;
     assert_eq!(there.count(&[json!({})]).await, 0);
 
     let absent = builder("absent").set("upstream_tls", "ca_file", "\"/nowhere/ca.pem\"");

@@ -43,12 +43,12 @@ async fn events_published_while_the_relay_is_down_arrive_later() {
     let table = stream("s", &relay.url(), "up", "");
     let mut gateway = builder("A").table(&table).start().await;
     let mut all = publish(&gateway, 150, "the relay was never there").await;
-    let waiting = poll_until("pending events are shown", FLOW, async || {
+    let pending = poll_until("pending events are shown", FLOW, async || {
         let shown = shown(&gateway, "s").await;
-        up(&shown)["waiting"].as_u64().filter(|waiting| *waiting >= 150)
+        up(&shown)["waiting"].as_u64().filter(|pending| *pending >= 150)
     })
     .await;
-    assert_eq!(waiting, 150);
+    assert_eq!(pending, 150);
     let lag = "nostr_gateway_upstream_lag_seconds{stream=\"s\"";
     gateway.wait_for_metric(lag, 1, FLOW).await;
     let away = shown(&gateway, "s").await;
@@ -119,8 +119,8 @@ async fn publishing_pauses_when_a_relay_rejects_everything() {
     assert!(status.contains("nobody writes here"), "{status}");
     for command in [&["status"][..], &["upstream", "list"]] {
         poll_until("the text output shows the reason", FLOW, async || {
-            let told = gateway.command(command).await.stdout;
-            told.contains("running; a relay is paused: blocked: nobody writes here").then_some(())
+            let output = gateway.command(command).await.stdout;
+            output.contains("running; a relay is paused: blocked: nobody writes here").then_some(())
         })
         .await;
     }

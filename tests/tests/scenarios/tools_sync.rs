@@ -138,8 +138,8 @@ async fn a_sync_with_undecided_events_fails() {
     let failed = builder.command(&["sync", &relay.url(), "--json"]).await;
     assert_eq!(failed.code, Some(1), "{failed:?}");
     assert!(failed.stderr.contains("20 could not be decided"), "{failed:?}");
-    let figures: Value = serde_json::from_str(&failed.stdout).unwrap();
-    assert_eq!((&figures["refused"], &figures["undecided"]), (&json!(20), &json!(20)), "{figures}");
+    let stats: Value = serde_json::from_str(&failed.stdout).unwrap();
+    assert_eq!((&stats["refused"], &stats["undecided"]), (&json!(20), &json!(20)), "{stats}");
     std::fs::remove_dir_all(&folder).unwrap();
     let done = builder.command(&["sync", &relay.url(), "--json"]).await.json();
     assert_eq!((&done["added"], &done["undecided"]), (&json!(20), &json!(0)), "{done}");
@@ -224,9 +224,9 @@ async fn sync_reveals_nothing_of_a_private_topic() {
     let counts = relay.counts();
     assert_eq!(counts.events.keys().collect::<Vec<_>>(), [&open.id.to_hex()]);
     // A few ids are requested directly instead of reconciled.
-    let asked = format!("{:?}", counts.asked);
-    assert!(asked.contains(&open.id.to_hex()), "{asked}");
-    assert!(!asked.contains(&secret.id.to_hex()), "{asked}");
+    let requests = format!("{:?}", counts.asked);
+    assert!(requests.contains(&open.id.to_hex()), "{requests}");
+    assert!(!requests.contains(&secret.id.to_hex()), "{requests}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -264,7 +264,7 @@ async fn sync_reports_invalid_arguments_and_refusals() {
     let refused = gateway.command(&["sync", &url, "--direction", "up", "--json"]).await;
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.stderr.contains("the relay refuses everything"), "{refused:?}");
-    let figures: Value = serde_json::from_str(&refused.stdout).unwrap();
-    assert!(figures["not_taken"].as_u64().unwrap() >= 20, "{figures}");
-    assert_eq!(figures["sent"], 0, "{figures}");
+    let stats: Value = serde_json::from_str(&refused.stdout).unwrap();
+    assert!(stats["not_taken"].as_u64().unwrap() >= 20, "{stats}");
+    assert_eq!(stats["sent"], 0, "{stats}");
 }

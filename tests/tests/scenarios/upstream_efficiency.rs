@@ -21,7 +21,7 @@ fn notes(text: &str, count: u64) -> Vec<Event> {
 }
 
 /// Reconnects the relay and waits for a complete backfill. Returns the relay's status.
-async fn once_more(gateway: &Gateway, relay: &ScriptedRelay) -> Value {
+async fn reconnect(gateway: &Gateway, relay: &ScriptedRelay) -> Value {
     // The progress is saved when the backfill ends, after the last event.
     let is_done = |stream: &Value| stream["relays"][0]["catch_up"]["completed_at"].is_u64();
     gateway.wait_for_stream("s", "caught up", SOON, is_done).await;
@@ -53,12 +53,12 @@ async fn refused_events_are_not_fetched_again_after_reconnect() {
         .table(&format!("[[upstream]]\nname = \"s\"\nurls = [{url:?}]\n"))
         .start()
         .await;
-    let is_judged = |stream: &Value| {
+    let is_checked = |stream: &Value| {
         let refused = stream["refused"]["blocked"].as_u64().unwrap_or_default();
         stream["new"] == 150 && refused >= 40 && stream["relays"][0]["state"] == "live"
     };
-    let first = gateway.wait_for_stream("s", "all events checked", SOON, is_judged).await;
-    let again = once_more(&gateway, &relay).await;
+    let first = gateway.wait_for_stream("s", "all events checked", SOON, is_checked).await;
+    let again = reconnect(&gateway, &relay).await;
     assert_eq!(again["catch_up"]["way"], "negentropy", "{again}");
     assert_eq!(again["catch_up"]["fetched"], 0, "{again}");
     assert_eq!(again["refused"]["blocked"], first["refused"]["blocked"], "{again}");
@@ -66,7 +66,7 @@ async fn refused_events_are_not_fetched_again_after_reconnect() {
     // With other rules the events may be accepted.
     gateway.command(&["plugin", "disable", "blocklist"]).await.assert_success();
     poll_until("the rejected events are accepted", SOON, async || {
-        let relay = once_more(&gateway, &relay).await;
+        let relay = reconnect(&gateway, &relay).await;
         (relay["new"] == 190).then_some(())
     })
     .await;

@@ -21,20 +21,20 @@ fn stream(name: &str, relays: &[&ReferenceRelay], more: &str) -> String {
 }
 
 /// The ids of these events that a relay has.
-async fn held(relay: &ReferenceRelay, all: &[String]) -> Vec<String> {
+async fn stored(relay: &ReferenceRelay, all: &[String]) -> Vec<String> {
     let mut client = RawClient::connect(&relay.url()).await;
-    let mut held = Vec::new();
+    let mut stored = Vec::new();
     for ids in all.chunks(200) {
-        held.extend(client.stored_ids(&[json!({"ids": ids})]).await);
+        stored.extend(client.stored_ids(&[json!({"ids": ids})]).await);
     }
-    held.sort();
-    held
+    stored.sort();
+    stored
 }
 
-async fn wait_until_held(relay: &ReferenceRelay, events: &[Event]) {
+async fn wait_until_stored(relay: &ReferenceRelay, events: &[Event]) {
     let all = events::ids(events);
     poll_until("the relay has all events", SOON, async || {
-        (held(relay, &all).await == all).then_some(())
+        (stored(relay, &all).await == all).then_some(())
     })
     .await;
 }
@@ -59,7 +59,7 @@ async fn events_published_while_the_relay_was_down_arrive_later() {
     let mut gateway = builder("A").table(&table).start().await;
     let first = notes(20);
     publish(&gateway, &first).await;
-    wait_until_held(&relay, &first).await;
+    wait_until_stored(&relay, &first).await;
     // The relay has also acknowledged them.
     gateway
         .wait_for_stream("out", "all events acknowledged", SOON, |stream| stream["waiting"] == 0)
@@ -78,8 +78,8 @@ async fn events_published_while_the_relay_was_down_arrive_later() {
     let third = notes(100);
     publish(&gateway, &third).await;
     relay.restart().await;
-    wait_until_held(&relay, &second).await;
-    wait_until_held(&relay, &third).await;
+    wait_until_stored(&relay, &second).await;
+    wait_until_stored(&relay, &third).await;
     let status = gateway
         .wait_for_stream("out", "all events sent", SOON, |stream| stream["waiting"] == 0)
         .await;
@@ -90,7 +90,7 @@ async fn events_published_while_the_relay_was_down_arrive_later() {
 /// filter does not include their kinds.
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_and_vanish_requests_cross_both_ways() {
-    let [ours, theirs, gone] = [(); 3].map(|()| Keys::generate());
+    let [local, remote, gone] = [(); 3].map(|()| Keys::generate());
     let relay = ReferenceRelay::start(&[]).await;
     let more = "direction = \"both\"\nfilter = { kinds = [1] }\ntopics = [\"town\"]";
     let gateway = builder("A").table(&stream("s", &[&relay], more)).start().await;
@@ -99,12 +99,12 @@ async fn deletion_and_vanish_requests_cross_both_ways() {
         .await;
     let mut here = RawClient::connect(&gateway.topic_url("town")).await;
     let mut there = RawClient::connect(&relay.url()).await;
-    let (note, other) = (events::note(&ours, "ours"), events::note(&theirs, "theirs"));
+    let (note, other) = (events::note(&local, "ours"), events::note(&remote, "theirs"));
     let last = events::note(&gone, "who wants to be forgotten");
     here.publish_accepted(&note).await;
     here.publish_accepted(&last).await;
     there.publish_accepted(&other).await;
-    wait_until_held(&relay, &[note.clone(), last.clone()]).await;
+    wait_until_stored(&relay, &[note.clone(), last.clone()]).await;
     let is_here = async |event: &Event| {
         let mut client = RawClient::connect(&gateway.url()).await;
         !client.stored_ids(&[json!({"ids": [event.id.to_hex()]})]).await.is_empty()
@@ -115,20 +115,20 @@ async fn deletion_and_vanish_requests_cross_both_ways() {
         let tags: &[&[&str]] = &[&["e", &event.id.to_hex()], &["k", "1"]];
         events::event(keys, 5, "", tags, events::now())
     };
-    let reaction = events::event(&ours, 7, "+", &[&["e", &note.id.to_hex()]], events::now());
+    let reaction = events::event(&local, 7, "+", &[&["e", &note.id.to_hex()]], events::now());
     let vanish = events::event(&gone, 62, "", &[&["relay", "ALL_RELAYS"]], events::now());
-    let (deletion, theirs) = (delete(&ours, &note), delete(&theirs, &other));
+    let (deletion, remote) = (delete(&local, &note), delete(&remote, &other));
     here.publish_accepted(&reaction).await;
     here.publish_accepted(&deletion).await;
     here.publish_accepted(&vanish).await;
-    there.publish_accepted(&theirs).await;
-    wait_until_held(&relay, &[deletion, vanish]).await;
+    there.publish_accepted(&remote).await;
+    wait_until_stored(&relay, &[deletion, vanish]).await;
     poll_until("the relay deleted ours", SOON, async || {
-        held(&relay, &events::ids([&note])).await.is_empty().then_some(())
+        stored(&relay, &events::ids([&note])).await.is_empty().then_some(())
     })
     .await;
     poll_until("theirs deleted here", SOON, async || (!is_here(&other).await).then_some(())).await;
-    assert!(held(&relay, &events::ids([&reaction])).await.is_empty(), "the filter excludes it");
+    assert!(stored(&relay, &events::ids([&reaction])).await.is_empty(), "the filter excludes it");
 }
 
 /// Two gateways bridge the same relay and the same topic, and send each event only once.
@@ -156,7 +156,7 @@ async fn two_bridges_send_each_event_to_the_relay_once() {
         there.publish_accepted(&of_relay[n]).await;
     }
     for events in [&of_a, &of_b] {
-        wait_until_held(&relay, events).await;
+        wait_until_stored(&relay, events).await;
     }
     let mut sent = 0;
     let mut known = 0;

@@ -39,7 +39,7 @@ fn survived(name: &'static str, script: Script) -> Case {
 }
 
 /// A stream of the usual event kinds, into the topic of the same name.
-fn asking(name: &str, url: &str) -> String {
+fn stream(name: &str, url: &str) -> String {
     format!(
         "[[upstream]]\nname = {name:?}\nurls = [{url:?}]\ntopics = [{name:?}]\n\
          filter = {{ kinds = [0, 1, 3, 6, 7, 10002, 30078] }}\n"
@@ -113,13 +113,13 @@ fn cases() -> Vec<Case> {
 async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
     let cases = cases();
     let mut relays = Vec::new();
-    let mut held: Vec<Vec<Event>> = Vec::new();
+    let mut stored: Vec<Vec<Event>> = Vec::new();
     for case in &cases {
         // A relay that always returns the same page needs all events on it.
         let count = if case.name == "same-page" { 50 } else { 120 };
         let own = realistic_events(count, events::now() - 3_600);
         relays.push(ScriptedRelay::holding(case.script.clone(), &own).await);
-        held.push(own);
+        stored.push(own);
     }
     let good_events = realistic_events(300, events::now() - 3_600);
     let good = ReferenceRelay::start(&good_events).await;
@@ -127,18 +127,18 @@ async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
     names.push("good");
     let mut gateway = builder("bridge").topics(&names);
     for (case, relay) in cases.iter().zip(&relays) {
-        gateway = gateway.table(&asking(case.name, &relay.url()));
+        gateway = gateway.table(&stream(case.name, &relay.url()));
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let gateway = gateway.upstream("good", &good.url(), "good").start().await;
 
     // Meanwhile, the correct relay is backfilled and live.
-    let latencies = watch_the_good_one(&gateway, &good, &good_events);
+    let latencies = measure_correct_relay(&gateway, &good, &good_events);
     let survivors = async {
-        for (case, own) in cases.iter().zip(&held).filter(|(case, _)| case.is_survived) {
+        for (case, own) in cases.iter().zip(&stored).filter(|(case, _)| case.is_survived) {
             arrives(&gateway, case.name, own).await;
         }
-        begun.elapsed()
+        started_at.elapsed()
     };
     let (mut latencies, all_came) = tokio::join!(latencies, survivors);
     latencies.sort();
@@ -169,7 +169,7 @@ async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
 }
 
 /// Waits for the backfill, then measures the latency of 100 live events from relay to client.
-async fn watch_the_good_one(
+async fn measure_correct_relay(
     gateway: &Gateway,
     good: &ReferenceRelay,
     past: &[Event],
@@ -214,7 +214,7 @@ async fn topic_size(gateway: &Gateway, topic: &str) -> u64 {
 }
 
 /// The problem that is shown for a relay: errors, notices, rejected events and invalid messages.
-fn trouble(relay: &Value) -> Option<String> {
+fn problem(relay: &Value) -> Option<String> {
     let mut words: Vec<String> = ["error", "notice"]
         .iter()
         .filter_map(|field| Some(relay[field].as_str()?.to_owned()))
@@ -225,9 +225,9 @@ fn trouble(relay: &Value) -> Option<String> {
     if let Some(why) = relay["catch_up"]["trouble"].as_str() {
         words.push(why.to_owned());
     }
-    for figure in ["mismatched", "unasked", "malformed"] {
-        if let Some(count) = relay[figure].as_u64().filter(|count| *count > 0) {
-            words.push(format!("{count} {figure}"));
+    for counter in ["mismatched", "unasked", "malformed"] {
+        if let Some(count) = relay[counter].as_u64().filter(|count| *count > 0) {
+            words.push(format!("{count} {counter}"));
         }
     }
     (!words.is_empty()).then(|| words.join("; "))
@@ -244,21 +244,21 @@ async fn is_shown(gateway: &Gateway, case: &Case) {
     let end = Instant::now() + SHOWN;
     loop {
         let (stream, relay) = shown(gateway, case.name).await;
-        if let Some(trouble) = trouble(&relay)
-            && trouble.contains(case.word)
+        if let Some(problem) = problem(&relay)
+            && problem.contains(case.word)
         {
             report(&format!(
-                "{:<20} {:<12} {trouble}",
+                "{:<20} {:<12} {problem}",
                 case.name,
                 relay["state"].as_str().unwrap()
             ));
             // The text output shows the problem, too.
-            let told = gateway.command(&["upstream", "show", case.name]).await.stdout;
+            let output = gateway.command(&["upstream", "show", case.name]).await.stdout;
             for field in [&relay["error"], &relay["catch_up"]["trouble"]] {
-                let is_told = field.as_str().is_none_or(|trouble| told.contains(trouble));
+                let is_printed = field.as_str().is_none_or(|problem| output.contains(problem));
                 assert!(
-                    is_told || has_changed(gateway, case.name, &relay).await,
-                    "{field}: {told}"
+                    is_printed || has_changed(gateway, case.name, &relay).await,
+                    "{field}: {output}"
                 );
             }
             return;
@@ -287,10 +287,10 @@ async fn a_flooding_relay_is_throttled() {
     let names = ["endless", "unasked", "forged"];
     let mut gateway = builder("bridge").topics(&["good", "endless", "unasked", "forged"]);
     for (name, relay) in names.iter().zip(&floods) {
-        gateway = gateway.table(&asking(name, &relay.url()));
+        gateway = gateway.table(&stream(name, &relay.url()));
     }
     let gateway = gateway.upstream("good", &good.url(), "good").start().await;
-    let mut took = watch_the_good_one(&gateway, &good, &good_events).await;
+    let mut took = measure_correct_relay(&gateway, &good, &good_events).await;
     took.sort();
     let megabytes = proc::private_bytes(gateway.pid()) as f64 / 1e6;
     report(&format!(
@@ -304,7 +304,7 @@ async fn a_flooding_relay_is_throttled() {
     for (name, relay) in names[1..].iter().zip(&floods[1..]) {
         let what = format!("{name} is shown");
         let found =
-            poll_until(&what, SHOWN, async || trouble(&shown(&gateway, name).await.1)).await;
+            poll_until(&what, SHOWN, async || problem(&shown(&gateway, name).await.1)).await;
         report(&format!("{name}: {found}"));
         assert!(relay.counts().connections < 30, "{}", relay.counts().connections);
     }

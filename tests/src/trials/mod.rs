@@ -1,5 +1,5 @@
 //! Trials of topics on difficult networks. Scenarios run their short forms and assert the results;
-//! `topic-bench` runs the long ones.
+//! `measure topics` runs the long ones.
 
 mod meetings;
 mod outages;

@@ -6,6 +6,7 @@ pub mod inbox;
 pub mod interop;
 pub mod load_and_faults;
 pub mod malformed_peers;
+pub mod measure;
 pub mod plugin_authoring;
 pub mod plugin_host;
 pub mod plugin_programs;

@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command, time::Duration};
 use nostr_gateway_tests::{Child, GatewayBuilder, RawClient, free_port};
 use serde_json::Value;
 
-use crate::{DHT_TESTNET, GATEWAY};
+use crate::{GATEWAY, common::measure::measure};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -182,26 +182,6 @@ async fn bench_stops_on_sigint() {
     assert_eq!(fs::read_dir(cache.path()).unwrap().count(), 0, "unfinished files are left");
 }
 
-/// Runs `measure --quick`, and checks that it prints `count` rows with figures and that no event is lost.
-async fn measure(arguments: &str, count: usize) -> Vec<Value> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_measure"));
-    command.args(["--gateway", GATEWAY, "--dht-testnet", DHT_TESTNET, "--quick", "--json=-"]);
-    command.args(arguments.split(' '));
-    let mut child = Child::spawn("measure", command);
-    let status = child.exit(Duration::from_secs(600)).await;
-    assert!(status.success(), "{:#?}", child.stderr());
-    let report: Value = serde_json::from_str(&child.stdout().join("\n")).unwrap();
-    assert_eq!(report["quick"], true);
-    let rows = report["rows"].as_array().unwrap();
-    assert_eq!(rows.len(), count, "{rows:#?}");
-    for row in rows {
-        assert!(row["failure"].is_null() && row["met"].is_null(), "{row}");
-        assert!(!row["figures"].as_object().unwrap().is_empty(), "{row}");
-        assert_eq!(row["figures"]["missing"].as_f64().unwrap_or(0.0), 0.0, "{row}");
-    }
-    rows.clone()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn measure_reports_topics_on_loopback() {
     measure("topics latency twenty sustained frozen memory unread", 7).await;
@@ -232,7 +212,18 @@ async fn measure_reports_streams() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn measure_reports_plugins() {
-    measure("plugins call alone chain swap traps", 15).await;
+    let rows = measure("plugins call alone chain swap traps", 15).await;
+    for (prefix, count) in [
+        ("a call: ", 2),
+        ("alone: ", 2),
+        ("publishing through five ", 2),
+        ("refused, ", 4),
+        ("stored, ", 4),
+        ("50 traps", 1),
+    ] {
+        let matching = rows.iter().filter(|row| row["name"].as_str().unwrap().starts_with(prefix));
+        assert_eq!(matching.count(), count, "{prefix}: {rows:?}");
+    }
     // All rows except the reference contain misbehaving calls.
     for row in measure("plugins hostile", 9).await {
         let calls = row["figures"]["bad_calls"].as_f64().unwrap();

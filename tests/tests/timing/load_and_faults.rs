@@ -111,7 +111,7 @@ async fn publish_steadily(gateways: &[Gateway], all: &[Vec<Event>], pause: Durat
     begun.elapsed()
 }
 
-/// `topic-bench sustained` publishes four times as much for a minute.
+/// `measure topics sustained` publishes four times as much for a minute.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn five_gateways_converge_within_seconds_after_a_steady_load() {

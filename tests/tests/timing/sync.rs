@@ -12,7 +12,10 @@ use serde_json::json;
 
 use crate::{
     DHT_TESTNET, GATEWAY,
-    common::sync::{SOON, held, notes, publish},
+    common::{
+        measure::measure,
+        sync::{SOON, held, notes, publish},
+    },
     medians,
 };
 
@@ -101,4 +104,18 @@ async fn partitioned_gateways_converge() {
 /// Number of events that a gateway has stored since it started.
 async fn stored(gateway: &Gateway) -> usize {
     gateway.metric(r#"nostr_gateway_events_total{outcome="stored""#).await as usize
+}
+
+/// A timing test although it counts bytes, because on a busy machine packets are sent more than once.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an optimized build and an idle machine: just timing"]
+async fn a_late_joiner_transfers_little_more_than_its_events() {
+    let mut ratios = Vec::new();
+    for _ in 0..3 {
+        let rows = measure("topics late", 1).await;
+        ratios.push(rows[0]["figures"]["wire_×_events"].as_f64().unwrap());
+    }
+    ratios.sort_by(f64::total_cmp);
+    report(&format!("a late joiner needs {:.2} × the bytes of its events on the wire", ratios[1]));
+    assert!((1.0..=1.3).contains(&ratios[1]), "{ratios:?}");
 }

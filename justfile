@@ -14,6 +14,7 @@ run *FLAGS:
 fmt:
     cargo fmt --all
     cd plugins && cargo fmt --all
+    cd gateway/fuzz && cargo fmt
 
 # Formatting and lints, as CI checks them
 lint:
@@ -23,17 +24,24 @@ lint:
 test *FILTER:
     cargo test {{FILTER}}
 
-# The system tests, too; as root with those in network namespaces
+# The system tests, too. Needs root and the programs that .ci/run installs
 test-all *FILTER:
-    cargo test --workspace {{FILTER}}
+    cargo test {{FILTER}}
+    cargo test --workspace --test scenarios --test faults -- --include-ignored {{FILTER}}
+
+# The speed goals, against an optimized build. Needs root and an idle machine
+timing *FILTER:
+    cargo build --locked --release
+    NOSTR_GATEWAY_BINARY="$(realpath "$CI_TARGET")/release/nostr-gateway" \
+        cargo test --locked --workspace --test timing --no-fail-fast -- --ignored --test-threads=1 {{FILTER}}
 
 # The scenarios alone, with their figures: first neighbor, latency
 scenarios *FILTER:
-    cargo test --workspace --test scenarios -- --nocapture {{FILTER}}
+    cargo test --workspace --test scenarios -- --include-ignored --nocapture {{FILTER}}
 
 # Kills, power failures and disk errors, so many of each; the tests have a few: docs/reliability.md
 faults ROUNDS="200":
-    FAULT_ROUNDS={{ROUNDS}} cargo test --workspace --test faults -- --nocapture
+    FAULT_ROUNDS={{ROUNDS}} cargo test --workspace --test faults -- --include-ignored --nocapture
 
 # Not `--cfg fuzzing`: dependencies react to it, and noq-proto then needs another feature.
 # Looks for inputs that break a parser: `just fuzz event 600`. Needs cargo-fuzz

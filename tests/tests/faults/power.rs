@@ -9,8 +9,9 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use nostr_gateway_tests::{GatewayBuilder, RawClient, events, poll_until, report};
+use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, poll_until, report};
 use nostr_sdk::Keys;
+use rusqlite::Connection;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -20,7 +21,7 @@ use crate::{
     clients::Author,
     gateway,
     image::{Disk, Flushes},
-    ledger::{Accepted, Ids, Ledger},
+    ledger::{Accepted, Fate, Ids, Ledger},
     random::Random,
     rounds, tables,
     trace::{self, Step},
@@ -45,17 +46,22 @@ struct Recording {
     steps: Vec<Step>,
 }
 
+/// Starts a gateway under strace. `inject` is an option of strace that makes system calls fail.
+async fn start_traced(record: &Path, inject: &str) -> Gateway {
+    gateway(TRACED, "recorded")
+        .env("TRACE_GATEWAY", GATEWAY)
+        .env("TRACE_RECORD", record.to_str().unwrap())
+        .env("TRACE_INJECT", inject)
+        .start()
+        .await
+}
+
 /// Records a gateway under load. Its write-ahead log is truncated during a pause, and restarts while events
-/// arrive. `inject` is an option of strace that makes system calls fail.
+/// arrive.
 async fn record(random: &mut Random, inject: &str) -> Recording {
     let place = TempDir::with_prefix("nostr-gateway-trace-").unwrap();
     let record = place.path().join("record");
-    let builder = gateway(TRACED, "recorded")
-        .env("TRACE_GATEWAY", GATEWAY)
-        .env("TRACE_RECORD", record.to_str().unwrap())
-        .env("TRACE_INJECT", inject);
-    let data_dir = builder.data_dir();
-    let mut recorded = builder.start().await;
+    let recorded = start_traced(&record, inject).await;
     let (ledger, accepted) = (Ledger::default(), Accepted::default());
     let urls = [recorded.url(), recorded.topic_url("town")];
     let mut authors: Vec<Author> = (0..PUBLISHERS).map(|_| Author::new(random.fork())).collect();
@@ -68,7 +74,7 @@ async fn record(random: &mut Random, inject: &str) -> Recording {
     };
     let _ = timeout(Duration::from_secs(1), clients(&mut authors)).await;
     sleep(PAUSE).await;
-    let log = data_dir.join("gateway.db-wal");
+    let log = recorded.data_dir().join("gateway.db-wal");
     let has_enough = async {
         log_restarts(&log).await;
         // A slow machine needs longer for these.
@@ -82,9 +88,58 @@ async fn record(random: &mut Random, inject: &str) -> Recording {
         () = clients(&mut authors) => panic!("the gateway has closed its connections"),
         _ = timeout(2 * SOON, has_enough) => {}
     }
+    finish(recorded, &record, ledger, &accepted).await
+}
+
+/// Records a gateway that gets all events from a neighbor. A client publishes some of them again and searches
+/// for others, right after they have arrived.
+async fn record_with_neighbor(random: &mut Random) -> Recording {
+    let place = TempDir::with_prefix("nostr-gateway-trace-").unwrap();
+    let record = place.path().join("record");
+    let recorded = start_traced(&record, "").await;
+    let peers = format!("[{:?}]", recorded.as_peer().await);
+    let neighbor = gateway(GATEWAY, "neighbor").set("discovery", "peers", &peers).start().await;
+    neighbor.wait_for_neighbors("town", 1, SOON).await;
+    recorded.wait_for_neighbors("town", 1, SOON).await;
+    let mut publisher = RawClient::connect(&neighbor.topic_url("town")).await;
+    let mut client = RawClient::connect(&recorded.topic_url("town")).await;
+    client.req("live", &[json!({"kinds": [1]})]).await;
+    let (keys, ledger, accepted) = (Keys::generate(), Ledger::default(), Accepted::default());
+    let mut number = 0;
+    while accepted.ids().len() <= 200 {
+        number += 1;
+        let word = format!("number{number}x");
+        let note = events::note(&keys, &word);
+        let id = note.id.to_hex();
+        ledger.sent(id.clone(), events::now(), Fate::Note);
+        publisher.publish_accepted(&note).await;
+        assert_eq!(client.live("live").await["id"], id);
+        if random.percent(60) {
+            let (is_accepted, message) = client.publish(&note).await;
+            assert!(is_accepted && message.starts_with("duplicate:"), "{message}");
+            accepted.add(id);
+        } else if random.percent(20) {
+            poll_until("the note is found", SOON, async || {
+                let found = client.stored_ids(&[json!({"search": word, "limit": 5})]).await;
+                found.contains(&id).then_some(())
+            })
+            .await;
+        }
+    }
+    finish(recorded, &record, ledger, &accepted).await
+}
+
+/// Kills the gateway and reads its record.
+async fn finish(
+    mut recorded: Gateway,
+    record: &Path,
+    ledger: Ledger,
+    accepted: &Accepted,
+) -> Recording {
+    let data_dir = recorded.data_dir();
     recorded.sigkill().await;
     let steps = poll_until("strace has written everything", SOON, async || {
-        trace::is_complete(&record).then(|| trace::read(&record, &data_dir))
+        trace::is_complete(record).then(|| trace::read(record, &data_dir))
     })
     .await;
     let answered: Ids = steps.iter().filter_map(accepted_in).cloned().collect();
@@ -127,6 +182,18 @@ fn accepted_in(step: &Step) -> Option<&String> {
         Step::Accepted(id) => Some(id),
         _ => None,
     }
+}
+
+/// Reads a value of the table `state` from a copy of a database; `None` if there is none to read.
+fn state(data_dir: &Path, database: &str, name: &str) -> Option<i64> {
+    let copy = TempDir::with_prefix("nostr-gateway-copy-").unwrap();
+    for file in [database.to_owned(), format!("{database}-wal")] {
+        if data_dir.join(&file).exists() {
+            std::fs::copy(data_dir.join(&file), copy.path().join(&file)).unwrap();
+        }
+    }
+    let connection = Connection::open(copy.path().join(database)).ok()?;
+    connection.query_row("SELECT value FROM state WHERE name = ?1", [name], |row| row.get(0)).ok()
 }
 
 impl Recording {
@@ -178,6 +245,10 @@ impl Recording {
             let Outage { number, last, rebuilt, accepted } = outage;
             let what = format!("power failure {number} after{last}\n");
             tables::assert_sound(&what, &rebuilt.data_dir(), &self.ledger, &accepted);
+            // The lost sequence numbers are assigned again, so the index must not contain them.
+            let indexed = state(&rebuilt.data_dir(), "search.db", "cursor").unwrap_or(0);
+            let head = state(&rebuilt.data_dir(), "gateway.db", "head").unwrap_or(0);
+            assert!(indexed <= head, "{what}the search index is at {indexed}, the log at {head}");
             // Without events, the power failed during the first start.
             if accepted.is_empty() || number.is_multiple_of(START_EVERY) {
                 self.serves(rebuilt, &accepted).await;
@@ -222,6 +293,20 @@ async fn accepted_events_survive_a_power_failure() {
         };
         recording.fail_power(10, Flushes::SkipLogs, &mut random, check).await;
         assert!(noticed > 0, "the checks do not detect lost events");
+    }
+    let time = started.elapsed().as_secs();
+    report(&format!("{test}: {rounds} power failures, {time} s"));
+}
+
+/// A `duplicate:` is an acknowledgement too, although events of peers are flushed with a delay.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
+async fn acknowledged_duplicates_survive_a_power_failure() {
+    let test = "acknowledged_duplicates_survive_a_power_failure";
+    let (mut random, rounds, started) = (crate::random(test), rounds(ROUNDS), Instant::now());
+    for count in portions(rounds) {
+        let recording = record_with_neighbor(&mut random).await;
+        recording.survives(count, &mut random).await;
     }
     let time = started.elapsed().as_secs();
     report(&format!("{test}: {rounds} power failures, {time} s"));

@@ -69,7 +69,8 @@ pub struct Write {
     /// how many more writes to expect.
     pub in_flight: usize,
     pub origin: Origin,
-    /// Called once, after the commit or on failure.
+    /// Called once, after the commit or on failure. The event is on disk by then, unless it is public and
+    /// from a peer.
     pub done: Box<dyn FnOnce(Result<WriteOutcome, StoreError>) + Send>,
 }
 

@@ -32,7 +32,7 @@ section! {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
-    /// A power failure: each group commit is synced to disk.
+    /// A power failure: commits are synced to disk before they are acknowledged.
     #[default]
     Full,
     /// A crash of the gateway; a power failure may lose the last commits.

@@ -27,7 +27,7 @@ pub(super) fn open(path: &Path) -> Result<(Connection, Vec<Connection>), OpenErr
     .map_err(failed)?;
     write.busy_timeout(Duration::from_secs(5)).map_err(failed)?;
     write.pragma_update(None, "journal_mode", "WAL").map_err(failed)?;
-    // The writer syncs the log itself after each commit (`wal_sync::WalSync`).
+    // The writer syncs the log itself (`wal_sync::WalSync`).
     write.pragma_update(None, "synchronous", "NORMAL").map_err(failed)?;
     sqlite::flush_checkpoints(&write).map_err(failed)?;
     PageCache::configure(&write).map_err(failed)?;

@@ -257,9 +257,7 @@ impl EventWriter for Store {
             })?,
         };
         if presence == Presence::Known && !self.on_disk.has(position) {
-            // An empty command is answered when all earlier commits are on disk, also after a failed flush.
-            self.writes
-                .send_and_wait(|answer| WriteCommand::Run(Box::new(|_, _| Ok(0)), answer))?;
+            self.writes.send_and_wait(WriteCommand::flush)?;
         }
         Ok(presence)
     }

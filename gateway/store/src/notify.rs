@@ -12,7 +12,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-/// Notified after each commit.
+/// Notified after each commit and flush, and when the search index is requested.
 #[derive(Default)]
 pub(super) struct CommitNotifier {
     lock: Mutex<()>,

@@ -70,6 +70,8 @@ impl Store {
         };
         let instance = instance.transpose().map_err(|e| OpenError::sqlite(&path, &e))?;
         let head = open::head(&read[0]).map_err(|e| OpenError::sqlite(&path, &e))?;
+        // `open::migrate` has flushed what a killed gateway left in the log.
+        on_disk.set_newest(head);
         LastEvents::load(&read[0], &metrics).map_err(|e| OpenError::sqlite(&path, &e))?;
         metrics.events_held.set(i64::try_from(stored_at_start).unwrap_or(i64::MAX));
         let recent_log = Arc::new(RecentLog::new(head));

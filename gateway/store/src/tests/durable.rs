@@ -76,6 +76,74 @@ async fn events_are_visible_before_the_flush_and_acknowledged_after_it() {
     assert_eq!(slow.store.problem(), None);
 }
 
+fn peer() -> Origin {
+    Origin::Gossip { topic: topic("t"), peer: nostr_gateway_pipeline::PeerId([7; 32]) }
+}
+
+/// Opens a store that counts its flushes.
+async fn open_counting(dir: &tempfile::TempDir) -> (Arc<Store>, impl Fn() -> u64) {
+    let flushes = Arc::new(AtomicU64::new(0));
+    let counted = flushes.clone();
+    let flush = move || {
+        counted.fetch_add(1, Ordering::SeqCst);
+        io::Result::Ok(())
+    };
+    let disk = |_: &Path, _, on_disk| Ok(WalSync::with(flush, on_disk));
+    let (config, metrics) = (StorageConfig::default(), Arc::new(Metrics::default()));
+    let store = Store::open_on(dir.path(), &config, metrics, disk).await.unwrap();
+    (Arc::new(store), move || flushes.load(Ordering::SeqCst))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_of_peers_are_flushed_for_a_duplicate_after_a_delay_and_at_the_stop() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, flushes) = open_counting(&dir).await;
+    let notes = [1, 2, 3, 4].map(|at| Author::new(1).verified(at, 1, &[], "note"));
+    for note in &notes[..2] {
+        write_from(&store, note, &["t"], false, peer()).await;
+    }
+    assert_eq!(flushes(), 0);
+    let (shared, copy) = (store.clone(), notes[0].clone());
+    let presence = tasks::blocking(move || shared.presence(&copy, &[topic("t")]));
+    assert_eq!(presence.await.unwrap().unwrap(), Presence::Known);
+    assert_eq!(flushes(), 1);
+
+    write_from(&store, &notes[2], &["t"], false, peer()).await;
+    let started_at = std::time::Instant::now();
+    while !store.on_disk.has(3) {
+        assert!(started_at.elapsed() < Duration::from_secs(60), "it was never flushed");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    write_from(&store, &notes[3], &["t"], false, peer()).await;
+    assert_eq!(flushes(), 2);
+    store.close().await;
+    assert_eq!(flushes(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_new_public_events_of_peers_are_answered_before_the_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = open_counting(&dir).await;
+    let author = Author::new(1);
+    let inbox = Origin::Upstream { stream: "s".into(), url: "s".into() };
+    for (what, at, kind, name, is_private, origin, is_flushed) in [
+        ("a peer's note", 1, 1, "t", false, peer(), false),
+        ("a further topic", 1, 1, "u", false, peer(), true),
+        ("a private note", 2, 1, "p", true, peer(), true),
+        ("a client's note", 3, 1, "t", false, client(), true),
+        ("an imported note", 4, 1, "t", false, Origin::Import, true),
+        ("a note of a relay or inbox", 5, 1, "t", false, inbox, true),
+        ("a deletion request", 6, kinds::DELETION, "t", false, peer(), true),
+        ("a peer's profile", 7, 0, "t", false, peer(), false),
+        ("a replacement", 8, 0, "t", false, peer(), true),
+    ] {
+        let event = author.verified(at, kind, &[], "");
+        write_from(&store, &event, &[name], is_private, origin).await;
+        assert_eq!(store.on_disk.has(store.recent_log.newest()), is_flushed, "{what}");
+    }
+    store.close().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_failed_flush_duplicates_are_not_acknowledged() {
     let slow = Slow::open().await;

@@ -21,6 +21,13 @@ pub(crate) enum WriteCommand {
     Run(Change, Answer),
 }
 
+impl WriteCommand {
+    /// An empty command. It is answered when all earlier commits are on disk, also after a failed flush.
+    pub fn flush(answer: Answer) -> Self {
+        Self::Run(Box::new(|_, _| Ok(0)), answer)
+    }
+}
+
 /// Returns the number of removed rows, and marks the topics whose discarded events it changed.
 pub(crate) type Change = Box<dyn Fn(&Connection, &ChangeTracker) -> rusqlite::Result<u64> + Send>;
 

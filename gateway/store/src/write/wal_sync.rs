@@ -1,13 +1,17 @@
-//! Syncs the write-ahead log (WAL) to disk after each commit.
+//! Syncs the write-ahead log (WAL) to disk after commits.
 //!
 //! With `synchronous = FULL`, SQLite would sync within the commit, and live subscriptions and topics would
 //! wait for the disk. So SQLite runs with `NORMAL`, and this module syncs once the events are visible, but
 //! before they are acknowledged. A power failure still loses only the newest commits, never earlier ones.
 //!
+//! The flush is delayed for commits that no acknowledgement depends on. Cursors in other tables need no care:
+//! they are later in the same log, so they cannot survive without these commits.
+//!
 //! After a failed sync, the kernel considers the lost pages written, and the next sync succeeds without them.
 //! So the whole log is rewritten before the next commit or checkpoint.
 
 use std::{
+    cell::Cell,
     fs::{self, File},
     io,
     path::Path,
@@ -15,7 +19,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nostr_gateway_pipeline::Seq;
@@ -45,6 +49,9 @@ type Flush = Box<dyn Fn() -> io::Result<()> + Send>;
 const REWRITE_CHUNK: usize = 256 << 10;
 /// How long the start waits for another program's write lock.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limits for commits that are not flushed: their age, and their number of log entries.
+const MAX_FLUSH_DELAY: Duration = Duration::from_secs(5);
+pub(crate) const MAX_UNFLUSHED: Seq = 1_000;
 
 /// Syncs the writer's commits to disk.
 pub(crate) struct WalSync {
@@ -52,6 +59,8 @@ pub(crate) struct WalSync {
     flush: Option<Flush>,
     log: Option<Arc<Log>>,
     on_disk: DurableSeq,
+    /// When the next flush is due; `None` while all commits are flushed.
+    deadline: Cell<Option<Instant>>,
 }
 
 struct Log {
@@ -72,17 +81,25 @@ pub(crate) struct DurableSeq(Arc<State>);
 
 #[derive(Default)]
 struct State {
-    /// Everything up to this sequence number is on disk. 0 until a flush succeeds, at the start and after a
-    /// failure.
+    /// Everything up to this sequence number is on disk. 0 after a failure, until a flush succeeds.
     newest: AtomicU64,
     /// A flush has failed, and the log was not rewritten since.
     is_in_doubt: AtomicBool,
 }
 
 impl DurableSeq {
+    /// Everything up to this sequence number is on disk.
+    pub fn newest(&self) -> Seq {
+        self.0.newest.load(Ordering::Acquire)
+    }
+
+    pub fn set_newest(&self, newest: Seq) {
+        self.0.newest.store(newest, Ordering::Release);
+    }
+
     /// Whether this sequence number is on disk. Later events must not be acknowledged yet.
     pub fn has(&self, position: Seq) -> bool {
-        position <= self.0.newest.load(Ordering::Acquire)
+        position <= self.newest()
     }
 
     /// Whether the disk may lack a part of the log. A power failure during a checkpoint would then damage the
@@ -122,7 +139,7 @@ impl WalSync {
         let file = File::options().read(true).write(true).open(log)?;
         let log = Arc::new(Log { counts_names: names(&file)? > 0, file });
         if durability == Durability::Normal {
-            return Ok(Self { flush: None, log: Some(log), on_disk });
+            return Ok(Self { flush: None, log: Some(log), on_disk, deadline: Cell::default() });
         }
         let flushed = log.clone();
         let flush = move || {
@@ -132,7 +149,12 @@ impl WalSync {
             }
             Ok(())
         };
-        Ok(Self { flush: Some(Box::new(flush)), log: Some(log), on_disk })
+        Ok(Self {
+            flush: Some(Box::new(flush)),
+            log: Some(log),
+            on_disk,
+            deadline: Cell::default(),
+        })
     }
 
     /// Syncs all commits to disk; `newest` is the last sequence number.
@@ -144,8 +166,23 @@ impl WalSync {
         if flushed.is_err() {
             self.on_disk.doubt();
         }
-        self.on_disk.0.newest.store(if flushed.is_ok() { newest } else { 0 }, Ordering::Release);
+        self.on_disk.set_newest(if flushed.is_ok() { newest } else { 0 });
+        // No delay after a failure, because only a flush shows that the disk works again.
+        self.deadline.set(flushed.is_err().then(Instant::now));
         flushed
+    }
+
+    /// Delays the flush of the commits up to `newest`. Returns false if it is due now.
+    pub fn delay_flush(&self, newest: Seq) -> bool {
+        let now = Instant::now();
+        let deadline = self.deadline.get().unwrap_or(now + MAX_FLUSH_DELAY);
+        self.deadline.set(Some(deadline));
+        now < deadline && newest.saturating_sub(self.on_disk.newest()) < MAX_UNFLUSHED
+    }
+
+    /// When the delayed flush is due.
+    pub fn flush_deadline(&self) -> Option<Instant> {
+        self.deadline.get()
     }
 
     /// Rewrites the log if a flush has failed.
@@ -170,7 +207,7 @@ impl WalSync {
 
     #[cfg(test)]
     pub fn with(flush: impl Fn() -> io::Result<()> + Send + 'static, on_disk: DurableSeq) -> Self {
-        Self { flush: Some(Box::new(flush)), log: None, on_disk }
+        Self { flush: Some(Box::new(flush)), log: None, on_disk, deadline: Cell::default() }
     }
 }
 
@@ -280,6 +317,22 @@ mod tests {
         for durability in [Durability::Full, Durability::Normal] {
             assert!(WalSync::open(&elsewhere, durability, on_disk.clone()).is_err());
         }
+    }
+
+    #[test]
+    fn a_flush_is_delayed_within_limits_and_not_after_a_failure() {
+        let disk = WalSync::with(|| Ok(()), DurableSeq::default());
+        assert!(disk.delay_flush(1));
+        let deadline = disk.flush_deadline();
+        assert!(disk.delay_flush(MAX_UNFLUSHED - 1) && !disk.delay_flush(MAX_UNFLUSHED));
+        assert_eq!(disk.flush_deadline(), deadline, "the oldest commit sets it");
+        disk.flush(MAX_UNFLUSHED).unwrap();
+        assert_eq!(disk.flush_deadline(), None);
+        assert!(disk.delay_flush(MAX_UNFLUSHED + 1));
+
+        let failing = WalSync::with(|| Err(io::Error::other("no")), DurableSeq::default());
+        failing.flush(1).unwrap_err();
+        assert!(!failing.delay_flush(2));
     }
 
     #[cfg(unix)]

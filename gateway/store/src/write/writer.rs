@@ -16,7 +16,8 @@ use super::{
 };
 use crate::memory::{MemoryIndex, recent_log::RecentLog, topic_versions::ChangeTracker};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use nostr_gateway_pipeline::{StoreError, WriteOutcome, metrics::Metrics};
+use nostr_gateway_pipeline::{Audience, StoreError, WriteOutcome, metrics::Metrics};
+use nostr_gateway_protocol::kinds;
 use rusqlite::{Connection, config::DbConfig};
 
 /// What the writer shares with the rest of the store.
@@ -59,7 +60,9 @@ pub(crate) fn run(
         outage.failed(Cause::DiskFull, &LITTLE_SPACE);
     }
     loop {
-        let received = next(queue, &connection, &mut cache, outage.next_attempt());
+        // During an outage, the retry flushes.
+        let deadline = outage.next_attempt().or(disk.flush_deadline());
+        let received = next(queue, &connection, &mut cache, deadline);
         if outage.next_attempt().is_some_and(|attempt| Instant::now() >= attempt) {
             // First, because `recover` copies no log that is in doubt. `store` reports a failure.
             let _ = disk.recover_after_failure(&mut connection);
@@ -76,6 +79,11 @@ pub(crate) fn run(
         }
         let first = match received {
             Ok(order) => order,
+            Err(RecvTimeoutError::Timeout)
+                if outage.next_attempt().is_none() && disk.flush_deadline().is_some() =>
+            {
+                WriteCommand::flush(Box::new(drop))
+            }
             Err(RecvTimeoutError::Timeout) => continue,
             Err(RecvTimeoutError::Disconnected) => break,
         };
@@ -134,6 +142,10 @@ pub(crate) fn run(
     // Leaves everything in the database file. An active reader prevents this; then the next start does it.
     let copied = disk
         .recover_after_failure(&mut connection)
+        .and_then(|()| match disk.flush_deadline() {
+            Some(_) => disk.flush(shared.recent_log.newest()).map_err(Unsettled::Disk),
+            None => Ok(()),
+        })
         .and_then(|()| Ok(connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?));
     if let Err(error) = copied {
         tracing::warn!(%error, "cannot copy the write-ahead log; the next start tries again");
@@ -145,15 +157,15 @@ pub(crate) fn run(
     }
 }
 
-/// Waits for the next command; during an outage, only until the next retry.
+/// Waits for the next command, at most until the deadline.
 fn next(
     queue: &Receiver<WriteCommand>,
     connection: &Connection,
     cache: &mut PageCache,
-    attempt: Option<Instant>,
+    deadline: Option<Instant>,
 ) -> Result<WriteCommand, RecvTimeoutError> {
-    if let Some(attempt) = attempt {
-        return queue.recv_deadline(attempt);
+    if let Some(deadline) = deadline {
+        return queue.recv_deadline(deadline);
     }
     if let Some(delay) = cache.release_delay() {
         match queue.recv_timeout(delay) {
@@ -205,8 +217,19 @@ fn event_bytes(order: &WriteCommand) -> u64 {
     }
 }
 
+/// Whether a command may be answered before it is on disk. True for public events of peers, because peers get
+/// no acknowledgement, and reconciliation restores what a power failure takes.
+fn may_delay_flush((order, result): (&WriteCommand, &WriteResult)) -> bool {
+    let WriteCommand::Write(write) = order else { return false };
+    write.origin.topic().is_some()
+        && write.placement.audience == Audience::Public
+        && !matches!(write.event.kind, kinds::DELETION | kinds::VANISH)
+        // The duplicate check only knows whether an event's first log entry is on disk.
+        && !matches!(result, WriteResult::Written(WriteOutcome::AddedToTopic(_)))
+}
+
 impl Writer<'_> {
-    /// Commits a group and syncs it to disk.
+    /// Commits a group, and syncs it to disk unless that may be delayed.
     fn store(
         &mut self,
         connection: &mut Connection,
@@ -229,8 +252,16 @@ impl Writer<'_> {
         if let Some(search) = shared.memory.search.get() {
             search.lag().committed(shared.recent_log.newest());
         }
-        // After a failure, `recover_after_failure` must succeed before the next commit.
-        disk.flush(shared.recent_log.newest()).map_err(Unsettled::Disk)?;
+        let newest = shared.recent_log.newest();
+        // The search index drops removed rows for good, so a power failure must not bring them back.
+        let is_delayed = commit.removed.is_empty()
+            && group.iter().zip(&commit.outcomes).all(may_delay_flush)
+            && disk.delay_flush(newest);
+        if !is_delayed {
+            // After a failure, `recover_after_failure` must succeed before the next commit.
+            disk.flush(newest).map_err(Unsettled::Disk)?;
+            shared.recent_log.notifier.notify();
+        }
         Ok(commit.outcomes)
     }
 

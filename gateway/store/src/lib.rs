@@ -201,9 +201,30 @@ impl Store {
         Ok(self.query(ask).await?.is_some())
     }
 
-    /// Events up to this sequence number are in the search index; `None` if search is disabled.
+    /// Events up to this sequence number are in the search index; `None` if search is disabled. Later ones
+    /// are then indexed without delay, so a caller can poll this.
     pub fn indexed(&self) -> Option<Seq> {
+        self.request_index();
         self.memory.search.get().map(search::Search::cursor)
+    }
+
+    /// Has all committed events flushed and indexed without delay. Does not block.
+    fn request_index(&self) {
+        let head = self.recent_log.newest();
+        if self.memory.search.get().is_some_and(|search| search.request(head)) {
+            if !self.on_disk.has(head) {
+                // With a full queue, the writer flushes soon anyway.
+                self.writes.try_send(WriteCommand::flush(Box::new(drop)));
+            }
+            self.recent_log.notifier.notify();
+        }
+    }
+
+    /// The same if one of the filters searches for words.
+    fn request_index_for(&self, filters: &[Filter]) {
+        if filters.iter().any(|filter| filter.words().is_some()) {
+            self.request_index();
+        }
     }
 
     /// Updates the metrics of the disk and the search index, which are only computed on request.
@@ -314,6 +335,7 @@ impl EventReader for Store {
     }
 
     fn scan(&self, filters: Vec<Filter>, scope: Scope, viewer: Arc<Viewer>) -> Scan {
+        self.request_index_for(&filters);
         let (mut out, scan) = Scan::new();
         let memory = self.memory.clone();
         let client = viewer.client().unwrap_or_else(|| self.readers.own());
@@ -337,6 +359,7 @@ impl EventReader for Store {
         scope: Scope,
         viewer: Arc<Viewer>,
     ) -> BoxFuture<'_, Result<Count, StoreError>> {
+        self.request_index_for(&filters);
         let (memory, client) = (self.memory.clone(), viewer.client());
         self.query_on(&self.readers.long, client, move |connection, gone| {
             query::count(connection, &memory, &filters, &scope, &viewer, gone)
@@ -350,6 +373,7 @@ impl EventReader for Store {
         viewer: Arc<Viewer>,
         max: usize,
     ) -> BoxFuture<'_, Result<IdSet, StoreError>> {
+        self.request_index_for(std::slice::from_ref(&filter));
         let (memory, client) = (self.memory.clone(), viewer.client());
         self.query_on(&self.readers.long, client, move |connection, gone| {
             query::ids(connection, &memory, &filter, &scope, &viewer, max, gone)

@@ -120,6 +120,7 @@ impl Store {
                 data_dir: data_dir.to_owned(),
                 instance,
                 recent_log: recent_log.clone(),
+                on_disk: on_disk.clone(),
                 writes: writes.clone(),
                 metrics: metrics.clone(),
             };

@@ -1,4 +1,7 @@
 //! The thread that updates the search index from the event log.
+//!
+//! It indexes only what is on disk. Otherwise a power failure could leave the index ahead of the log, whose
+//! lost sequence numbers are assigned again.
 
 use std::{
     io,
@@ -24,15 +27,20 @@ use crate::{
     write::{
         disk_space,
         queue::{WriteCommand, WriteQueue},
+        wal_sync::{DurableSeq, MAX_UNFLUSHED},
     },
 };
 
 /// Log entries per transaction.
 const BATCH: usize = 4_096;
-/// How long new events are collected before they are indexed: a transaction costs about as much as a hundred
-/// events.
+/// Minimum time between two runs: a transaction costs about as much as a hundred events.
 const BATCH_DELAY: Duration = Duration::from_millis(150);
-/// How often the thread checks for removed rows when nothing is committed.
+/// Time between two runs without searches and with few events: a transaction writes 22 to 60 kB.
+const INDEX_INTERVAL: Duration = Duration::from_secs(30);
+/// This many flushed entries are indexed at once. With the unflushed ones, they are too few to throttle the
+/// writer.
+const MAX_DELAYED: Seq = MAX_UNFLUSHED;
+/// How often the thread checks for removed rows when no entries are due.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// From this lag on, progress is logged, and the writer does not wait for an index that is being built.
 pub(super) const FAR: Seq = 20_000;
@@ -46,6 +54,7 @@ pub(crate) struct IndexerConfig {
     /// See [`super::switch_on`].
     pub instance: i64,
     pub recent_log: Arc<RecentLog>,
+    pub on_disk: DurableSeq,
     pub writes: Arc<WriteQueue>,
     pub metrics: Arc<Metrics>,
 }
@@ -81,6 +90,7 @@ impl IndexerConfig {
             follow: self,
             search: search.clone(),
             stop: stop.clone(),
+            indexed_at: None,
             tidied: false,
             clearing: None,
         };
@@ -93,6 +103,8 @@ struct Indexer {
     follow: IndexerConfig,
     search: Search,
     stop: StopFlag,
+    /// The end of the last run; `None` until the first one after opening the index.
+    indexed_at: Option<Instant>,
     /// No old part is left to merge.
     tidied: bool,
     /// The writer's pending reply about deleting the records of rows that left the index.
@@ -140,12 +152,21 @@ impl Indexer {
         let mut index = Index::open(path, self.follow.instance, head)?;
         self.search.0.generation.fetch_add(1, Ordering::AcqRel);
         let database = open::reader(&self.follow.database)?;
+        self.indexed_at = None;
         self.tidied = false;
         self.clearing = None;
         let mut cursor = index.cursor();
-        self.search.reached(cursor, head);
+        self.search.lag().reached(cursor, head);
         loop {
-            let is_flood = self.catch_up(&mut index, &database, &mut cursor)?;
+            let mut is_flood = false;
+            if self.is_due(cursor) {
+                if let Some(indexed_at) = self.indexed_at {
+                    self.stop.sleep(BATCH_DELAY.saturating_sub(indexed_at.elapsed()));
+                }
+                is_flood = self.catch_up(&mut index, &database, &mut cursor)?;
+                self.indexed_at = Some(Instant::now());
+                self.tidied = false;
+            }
             let removed = self.remove(&mut index, &database, cursor)?;
             if self.stop.is_set() {
                 return Ok(());
@@ -155,21 +176,17 @@ impl Indexer {
             } else if !self.tidied && !is_flood {
                 // One step at a time, so that new events become searchable soon.
                 self.tidied = !index.merge_step()?;
-                if self.follow.recent_log.newest() > cursor {
-                    self.stop.sleep(BATCH_DELAY);
-                }
             } else if self.clearing.is_some() {
                 // More rows may be waiting for their removal.
                 self.stop.sleep(BATCH_DELAY);
                 self.tidied = false;
-            } else if self.changed(cursor) {
-                self.stop.sleep(BATCH_DELAY);
-                self.tidied = false;
+            } else {
+                self.wait_until_due(cursor);
             }
         }
     }
 
-    /// Indexes up to the head. Returns whether there were so many entries that merging must wait.
+    /// Indexes all that is on disk. Returns whether there were so many entries that merging must wait.
     fn catch_up(
         &mut self,
         index: &mut Index,
@@ -177,7 +194,7 @@ impl Indexer {
         cursor: &mut Seq,
     ) -> Result<bool, Failure> {
         let started = Instant::now();
-        let mut head = self.follow.recent_log.newest();
+        let mut head = self.follow.on_disk.newest().max(*cursor);
         let first = *cursor;
         let far = head.saturating_sub(first) >= FAR;
         if far {
@@ -185,16 +202,17 @@ impl Indexer {
         }
         let (mut logged_at, mut is_flood) = (Instant::now(), false);
         while *cursor < head && !self.stop.is_set() {
-            let entries = match self.follow.recent_log.after(*cursor) {
+            let mut entries = match self.follow.recent_log.after(*cursor) {
                 Some(entries) => entries,
                 None => query::log_after(database, *cursor, BATCH)?,
             };
+            entries.retain(|entry| entry.seq <= head);
             is_flood |= entries.len() >= index::BULK;
             for batch in entries.chunks(BATCH) {
                 let until = batch.last().map_or(*cursor, |entry: &LogEntry| entry.seq);
                 index.add(batch, until, is_flood)?;
                 *cursor = until;
-                self.search.reached(until, head);
+                self.search.lag().reached(until, head);
                 self.follow.metrics.search_indexed.inc_by(batch.len() as u64);
             }
             if entries.is_empty() {
@@ -205,7 +223,7 @@ impl Indexer {
             if is_flood && self.remove(index, database, *cursor)? {
                 index.drop_empty()?;
             }
-            head = self.follow.recent_log.newest();
+            head = self.follow.on_disk.newest().max(head);
             if far && logged_at.elapsed() > Duration::from_secs(5) {
                 logged_at = Instant::now();
                 let share = (*cursor - first) * 100 / (head - first).max(1);
@@ -215,7 +233,7 @@ impl Indexer {
         if far && *cursor >= head {
             tracing::info!(seconds = started.elapsed().as_secs(), "search index is up to date");
         }
-        self.search.reached(*cursor, head);
+        self.search.lag().reached(*cursor, head);
         Ok(is_flood)
     }
 
@@ -259,11 +277,19 @@ impl Indexer {
         Ok(true)
     }
 
-    /// Waits for a commit; returns false if there is none for a while.
-    fn changed(&self, cursor: Seq) -> bool {
-        let recent_log = &self.follow.recent_log;
-        recent_log
-            .notifier
-            .wait(IDLE_CHECK_INTERVAL, || self.stop.is_set() || recent_log.newest() > cursor)
+    /// Whether the entries after `cursor` must be indexed now. Requested ones are due once all are on disk.
+    fn is_due(&self, cursor: Seq) -> bool {
+        let flushed = self.follow.on_disk.newest();
+        flushed > cursor
+            && ((cursor + 1..=flushed).contains(&self.search.requested())
+                || flushed - cursor >= MAX_DELAYED
+                || self.indexed_at.is_none_or(|at| at.elapsed() >= INDEX_INTERVAL))
+    }
+
+    /// Waits until entries are due, or until the next check for removed rows.
+    fn wait_until_due(&self, cursor: Seq) {
+        let notifier = &self.follow.recent_log.notifier;
+        let has_work = || self.stop.is_set() || self.is_due(cursor);
+        self.search.lag().excluding(|| notifier.wait(IDLE_CHECK_INTERVAL, has_work));
     }
 }

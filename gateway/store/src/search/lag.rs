@@ -2,6 +2,8 @@
 //!
 //! Events can arrive faster than they are indexed. The writer then waits briefly before its next group, which
 //! gives the index time and a CPU core.
+//!
+//! Few events are indexed with a delay, which does not count as lag. A search ends the delay and waits.
 
 use std::{
     collections::VecDeque,
@@ -21,11 +23,15 @@ const MAX_LAG: Duration = Duration::from_millis(400);
 const MIN_ENTRIES_BEHIND: Seq = 2_048;
 /// Maximum wait before each group, so that a stalled index cannot stop the writer.
 const MAX_WAIT: Duration = Duration::from_millis(250);
+/// A search waits for entries of this age. Frequent searches keep the index fresher than that, and never wait.
+const STALE_AFTER: Duration = Duration::from_millis(250);
+/// Limit on that wait, because it occupies a reader thread.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(750);
 /// Limit on marks, and their minimum distance in time.
 const MARKS: usize = 64;
 const MIN_MARK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Shared by the writer and the indexing thread.
+/// Shared by the writer, the indexing thread and searches.
 #[derive(Default)]
 pub(crate) struct Lag {
     state: Mutex<State>,
@@ -62,10 +68,32 @@ impl Lag {
         tracing::debug!(waited = ?started_at.elapsed(), "the writer waited for the search index");
     }
 
-    /// The number of unindexed entries, and the age of the oldest.
+    /// Blocks a search while entries up to `until` are missing because their indexing was delayed.
+    pub fn wait_for_delayed(&self, until: Seq) {
+        let (mut state, now) = (self.lock(), Instant::now());
+        let is_stale = |state: &mut State| state.cursor < until && state.is_stale(now);
+        self.moved.wait_while_for(&mut state, is_stale, SEARCH_TIMEOUT);
+    }
+
+    /// Runs `wait`, in which the indexing thread delays entries on purpose. Their lag starts afterwards.
+    pub fn excluding<T>(&self, wait: impl FnOnce() -> T) -> T {
+        self.lock().is_idle = true;
+        let result = wait();
+        let mut state = self.lock();
+        state.is_idle = false;
+        state.resumed_at = Some(Instant::now());
+        result
+    }
+
+    /// Everything up to this position is indexed.
+    pub fn cursor(&self) -> Seq {
+        self.lock().cursor
+    }
+
+    /// The number of entries that are due to be indexed, and for how long the oldest has been.
     pub fn now(&self) -> (Seq, Duration) {
         let state = self.lock();
-        (state.entries(), state.age(Instant::now()))
+        (if state.is_idle { 0 } else { state.entries() }, state.age(Instant::now()))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -81,6 +109,9 @@ struct State {
     cursor: Seq,
     /// Whether the index has caught up once. An index that is being built does not throttle the writer.
     follows: bool,
+    /// Whether the indexing thread waits until entries are due, and when it last stopped waiting.
+    is_idle: bool,
+    resumed_at: Option<Instant>,
 }
 
 impl State {
@@ -112,7 +143,19 @@ impl State {
     }
 
     fn age(&self, now: Instant) -> Duration {
-        self.marks.front().map_or(Duration::ZERO, |(_, at)| now.duration_since(*at))
+        match self.marks.front() {
+            Some(&(_, at)) if !self.is_idle => {
+                now.duration_since(at.max(self.resumed_at.unwrap_or(at)))
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Whether a few old entries are missing. Many indicate a flood, in which searches do not wait.
+    fn is_stale(&self, now: Instant) -> bool {
+        self.follows
+            && self.entries() < MIN_ENTRIES_BEHIND
+            && self.marks.front().is_some_and(|(_, at)| now.duration_since(*at) >= STALE_AFTER)
     }
 
     fn is_too_long(&self, now: Instant) -> bool {
@@ -145,6 +188,19 @@ mod tests {
         assert!(state.age(end) >= Duration::from_secs(100), "{:?}", state.age(end));
         state.reach(200_000, 200_000, end);
         assert_eq!((state.entries(), state.age(end)), (0, Duration::ZERO));
+    }
+
+    #[test]
+    fn the_delay_is_no_lag_but_a_search_waits_for_it() {
+        let lag = Lag::default();
+        lag.reached(0, 0);
+        let long_ago = Instant::now().checked_sub(2 * MAX_LAG).unwrap();
+        lag.lock().mark(1, long_ago);
+        assert_eq!(lag.excluding(|| lag.now()), (0, Duration::ZERO));
+        let state = lag.lock();
+        let resumed_at = state.resumed_at.unwrap();
+        assert_eq!(state.age(resumed_at + MAX_LAG), MAX_LAG);
+        assert!(state.is_stale(resumed_at) && !state.is_stale(long_ago));
     }
 
     /// The index processes 17 entries per millisecond, and the writer could commit 28.

@@ -52,7 +52,8 @@ struct Shared {
     path: PathBuf,
     /// Changes when the file is rebuilt, which invalidates older connections.
     generation: AtomicU64,
-    cursor: AtomicU64,
+    /// Log entries up to this position are indexed without delay.
+    requested: AtomicU64,
     lag: Lag,
     kept: Mutex<Vec<(u64, Connection)>>,
 }
@@ -62,7 +63,7 @@ impl Search {
         Self(Arc::new(Shared {
             path,
             generation: AtomicU64::new(0),
-            cursor: AtomicU64::new(0),
+            requested: AtomicU64::new(0),
             lag: Lag::default(),
             kept: Mutex::default(),
         }))
@@ -74,22 +75,27 @@ impl Search {
         search: &search::Search,
         ranked: bool,
     ) -> rusqlite::Result<Candidates> {
+        self.0.lag.wait_for_delayed(self.requested());
         Candidates::new(self.lend()?, search, ranked)
+    }
+
+    /// Ends the delay of the log entries up to `head`. Returns whether that is news to the indexing thread.
+    pub fn request(&self, head: Seq) -> bool {
+        self.0.requested.fetch_max(head, Ordering::AcqRel) < head
+    }
+
+    fn requested(&self) -> Seq {
+        self.0.requested.load(Ordering::Acquire)
     }
 
     /// All log entries up to this position are searchable.
     pub fn cursor(&self) -> Seq {
-        self.0.cursor.load(Ordering::Acquire)
+        self.0.lag.cursor()
     }
 
     /// The lag of the index, which can throttle the writer.
     pub fn lag(&self) -> &Lag {
         &self.0.lag
-    }
-
-    fn reached(&self, cursor: Seq, head: Seq) {
-        self.0.lag.reached(cursor, head);
-        self.0.cursor.store(cursor, Ordering::Release);
     }
 
     fn lend(&self) -> rusqlite::Result<PooledConnection> {

@@ -34,10 +34,9 @@ async fn write(store: &Arc<Store>, events: &[VerifiedEvent]) {
 /// Waits until everything committed is indexed.
 async fn indexed(store: &Store) {
     let head = *store.head().borrow();
-    let search = store.memory.search.get().unwrap();
     let started = Instant::now();
-    while search.cursor() < head {
-        assert!(started.elapsed() < Duration::from_secs(60), "{} of {head}", search.cursor());
+    while store.indexed() < Some(head) {
+        assert!(started.elapsed() < Duration::from_secs(60), "{:?} of {head}", store.indexed());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -145,6 +145,29 @@ async fn only_new_public_events_of_peers_are_answered_before_the_flush() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_search_flushes_and_indexes_delayed_events() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, flushes) = open_counting(&dir).await;
+    let author = Author::new(1);
+    // The first run of the indexing thread is not delayed.
+    write(&store, &author.verified(1, 1, &[], "first"), &["t"]).await;
+    let search = store.memory.search.get().unwrap();
+    let started_at = std::time::Instant::now();
+    while search.cursor() < 1 {
+        assert!(started_at.elapsed() < Duration::from_secs(60), "it was never indexed");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    write(&store, &author.verified(2, 1, &[], "word"), &["t"]).await;
+    write_from(&store, &author.verified(3, 1, &[], "word"), &["t"], false, peer()).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!((search.cursor(), flushes()), (1, 2));
+    let (found, _) = query(&store, &[r#"{"search":"word"}"#], Scope::All).await;
+    assert_eq!((found.len(), flushes()), (2, 3));
+    store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_failed_flush_duplicates_are_not_acknowledged() {
     let slow = Slow::open().await;
     let author = Author::new(1);

@@ -124,7 +124,7 @@ fn store() -> (tempfile::TempDir, Store) {
         write(&store, &event, topics, &PrivateTopics::default());
     }
     let (head, begun) = (*store.head().borrow(), Instant::now());
-    while store.memory.search.get().unwrap().cursor() < head {
+    while store.indexed() < Some(head) {
         assert!(begun.elapsed() < Duration::from_secs(60), "the index did not catch up");
         std::thread::sleep(Duration::from_millis(5));
     }

@@ -244,13 +244,12 @@ impl World {
 
     /// Waits until everything is indexed and replaced events have left the index.
     fn wait_for_the_index(&self, connection: &Connection) {
-        let search = self.store.memory.search.get().unwrap();
         let head = *self.store.head().borrow();
         let begun = Instant::now();
         let removed = || -> i64 {
             connection.query_row("SELECT count(*) FROM removed_rows", [], |row| row.get(0)).unwrap()
         };
-        while search.cursor() < head || removed() > 0 {
+        while self.store.indexed() < Some(head) || removed() > 0 {
             assert!(begun.elapsed() < Duration::from_secs(60), "the index did not catch up");
             std::thread::sleep(Duration::from_millis(5));
         }

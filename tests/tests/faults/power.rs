@@ -35,7 +35,8 @@ const ROUNDS_EACH: usize = 50;
 /// A gateway is started on one in this many rebuilt directories.
 const START_EVERY: usize = 6;
 const PUBLISHERS: usize = 3;
-/// After two seconds without writes, the gateway copies and truncates the write-ahead log.
+/// After two seconds without writes, the gateway copies and truncates a write-ahead log of this size.
+const LARGE_LOG: u64 = 8 << 20;
 const PAUSE: Duration = Duration::from_millis(2_600);
 const SOON: Duration = Duration::from_secs(60);
 
@@ -72,9 +73,17 @@ async fn record(random: &mut Random, inject: &str) -> Recording {
         let publishing = authors.iter_mut().zip(urls.iter().cycle());
         join_all(publishing.map(|(author, url)| author.publish(url, &ledger, &accepted))).await;
     };
-    let _ = timeout(Duration::from_secs(1), clients(&mut authors)).await;
-    sleep(PAUSE).await;
     let log = recorded.data_dir().join("gateway.db-wal");
+    let is_large = async {
+        while std::fs::metadata(&log).unwrap().len() < LARGE_LOG {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        () = clients(&mut authors) => panic!("the gateway has closed its connections"),
+        _ = timeout(SOON, is_large) => {}
+    }
+    sleep(PAUSE).await;
     let has_enough = async {
         log_restarts(&log).await;
         // A slow machine needs longer for these.

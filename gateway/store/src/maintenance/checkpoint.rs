@@ -1,7 +1,7 @@
 //! The checkpoint thread: copies the write-ahead log into the database file, so that commits do not have to.
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     thread::{self, JoinHandle},
@@ -32,8 +32,10 @@ const TRIES_IN_A_ROW: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Interval between checks while events arrive.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// After this time without commits, the whole log is copied and truncated.
+/// After this time without commits, memory is released, and disk space if there is much to gain.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
+/// After this time, even a short log is copied and truncated. Doing it sooner writes each lone event twice.
+const TRUNCATE_AFTER: Duration = Duration::from_secs(300);
 /// Delay after a failure.
 const FAILURE_DELAY: Duration = Duration::from_secs(10);
 /// Number of attempts to get a lock, [`POLL_INTERVAL`] apart: about ten milliseconds in total.
@@ -131,14 +133,16 @@ impl Checkpointer {
             let length = i64::try_from(log.length).unwrap_or(i64::MAX);
             self.metrics.wal_bytes.set(length);
             if !committed && last_commit.elapsed() >= IDLE_AFTER {
-                if log.length > 0 {
+                self.recent_log.shrink();
+                if log.length > 0
+                    && (last_commit.elapsed() >= TRUNCATE_AFTER || self.frees_space(&connection)?)
+                {
                     self.copy(&connection, "PASSIVE")?;
                     if self.restart_wal(&connection, "TRUNCATE", &mut wal_restart)? {
                         self.metrics.wal_bytes.set(0);
                     }
+                    continue;
                 }
-                self.recent_log.shrink();
-                continue;
             }
             if log.length.saturating_sub(log.copied) >= CHECKPOINT_BYTES {
                 self.copy(&connection, "PASSIVE")?;
@@ -159,6 +163,14 @@ impl Checkpointer {
             }
         }
         Ok(())
+    }
+
+    /// Whether the log file is large, or a vacuum needs a checkpoint to shrink the database file.
+    fn frees_space(&self, connection: &Connection) -> rusqlite::Result<bool> {
+        let size = |path: &Path| fs::metadata(path).map_or(0, |file| file.len());
+        let pages: u32 = connection.query_row("PRAGMA page_count", [], |row| row.get(0))?;
+        Ok(size(&sqlite::log_of(connection)) >= CHECKPOINT_BYTES
+            || size(&self.database) > u64::from(pages) * PAGE)
     }
 
     /// Tries to restart the log, and pauses long queries until that succeeds or is given up.

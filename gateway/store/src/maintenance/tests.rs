@@ -387,6 +387,15 @@ async fn log_entries_of_removed_events_are_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lone_event_stays_in_the_write_ahead_log() {
+    let bench = Bench::with(&[]).await;
+    bench.write(vec![hours_old(1, 1, 1)]).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(std::fs::metadata(bench.dir.path().join("gateway.db-wal")).unwrap().len() > 0);
+    bench.store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_write_ahead_log_shrinks_after_a_long_read() {
     let bench = Bench::with(&[]).await;
     let wal = bench.dir.path().join("gateway.db-wal");

@@ -73,7 +73,8 @@ section! {
     /// Gateways in a topic exchange missing events: when they connect, after missed messages, and
     /// periodically.
     SyncConfig ["sync"] {
-        /// Seconds between two synchronizations with a neighbor.
+        /// Seconds between two periodic synchronizations of a topic. Each goes to one neighbor in turn and
+        /// covers the events of the last hour; one per hour covers all events.
         interval_s: u64 = 60, Number(1, 86_400);
         /// Bytes of events per minute exchanged with one other gateway, for each direction.
         max_bytes_per_minute: u64 = 268_435_456, Number(1_048_576, MAX_BYTES);

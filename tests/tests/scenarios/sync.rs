@@ -106,7 +106,7 @@ async fn a_change_in_one_topic_causes_no_sync_in_others() {
         if rounds != since.0 || sum(LED).await < TOPICS {
             since = (rounds, unchanged);
         }
-        (unchanged >= since.1 + 3 * TOPICS).then_some(())
+        (unchanged >= since.1 + 6 * TOPICS).then_some(())
     })
     .await;
 
@@ -122,7 +122,7 @@ async fn a_change_in_one_topic_causes_no_sync_in_others() {
     })
     .await;
     poll_until("every topic was checked at least once", SOON, async || {
-        (sum(UNCHANGED).await >= unchanged + 3 * TOPICS).then_some(())
+        (sum(UNCHANGED).await >= unchanged + 6 * TOPICS).then_some(())
     })
     .await;
     let led = sum(LED).await - led;

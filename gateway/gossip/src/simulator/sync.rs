@@ -1,5 +1,5 @@
 //! Reconciliation between simulated nodes. Our own schedule, session locks and id sets decide. The frames are
-//! not encoded, but take their time.
+//! not encoded, but take their time. Simulations are shorter than `RECENT_S`, so each round covers all events.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -102,21 +102,21 @@ impl World {
         let gained =
             need.filter(|_| self.answers(node, peer)).map(|need| self.pull(node, peer, &need));
         let ended = match gained {
-            Some(gained) => SessionOutcome::Done { gained: gained > 0, lost: false },
+            Some(gained) => SessionOutcome::Done { gained: gained.is_some(), lost: false },
             None => SessionOutcome::Failed,
         };
         let here = &mut self.nodes[node];
         here.turns.release(&id, true);
         here.plans.ended(&id, ended, now, &mut self.random);
-        self.gained(node, id, gained.unwrap_or(0));
+        self.gained(node, id, gained.flatten());
     }
 
     pub fn followed(&mut self, node: usize, by: usize, need: &[EventId]) {
         let (now, id) = (self.instant(), self.nodes[by].id);
-        let gained = if self.answers(node, by) { self.pull(node, by, need) } else { 0 };
+        let gained = if self.answers(node, by) { self.pull(node, by, need) } else { None };
         let here = &mut self.nodes[node];
         here.turns.release(&id, false);
-        here.plans.followed(&id, now, &mut self.random);
+        here.plans.followed(&id, true, now);
         self.gained(node, id, gained);
     }
 
@@ -126,22 +126,25 @@ impl World {
         self.compare(node);
     }
 
-    /// Copies the given events that the other node has. Returns how many were new.
-    fn pull(&mut self, node: usize, from: usize, ids: &[EventId]) -> usize {
-        let mut gained = 0;
+    /// Copies the given events that the other node has. Returns the age of the oldest new one.
+    fn pull(&mut self, node: usize, from: usize, ids: &[EventId]) -> Option<u64> {
+        let mut max_age_s = None;
         for id in ids {
             if let Some(event) = self.nodes[from].events.get(id).cloned() {
-                gained += usize::from(self.nodes[node].events.insert(*id, event).is_none());
+                let age_s = self.unix().saturating_sub(event.created_at);
+                if self.nodes[node].events.insert(*id, event).is_none() {
+                    self.pulled += 1;
+                    max_age_s = max_age_s.max(Some(age_s));
+                }
             }
         }
-        self.pulled += gained as u64;
-        gained
+        max_age_s
     }
 
-    fn gained(&mut self, node: usize, from: EndpointId, gained: usize) {
-        if gained > 0 {
+    fn gained(&mut self, node: usize, from: EndpointId, max_age_s: Option<u64>) {
+        if let Some(age_s) = max_age_s {
             let now = self.instant();
-            self.nodes[node].plans.hint_others(&from, now, |_| true);
+            self.nodes[node].plans.gained(&from, age_s, now, |_| true);
         }
         self.compare(node);
     }

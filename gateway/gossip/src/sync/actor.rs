@@ -1,25 +1,29 @@
 //! Runs the reconciliations of one topic, with each neighbor when its schedule says so.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
+use nostr_gateway_pipeline::{LogEntry, Seq, origin::swarm_name};
+use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
     context::{SyncContext, SyncError},
     initiator::SessionReport,
-    schedule::{SessionOutcome, SyncSchedule},
+    schedule::{OLD_S, SessionOutcome, SyncSchedule},
     topic_state::{SyncTrigger, TopicSyncState, WatchedOutcome},
 };
 use crate::topics::state::Activity;
 
 /// A neighbor that was busy this many times in a row is reported as failed to watching clients.
 const BUSY: u32 = 3;
+/// Log entries read at a time.
+const PAGE: usize = 500;
 
 /// The actor that reconciles one topic.
 pub struct TopicSync {
@@ -35,11 +39,13 @@ impl TopicSync {
             SyncSchedule::new(self.sync_context.start.me, self.sync_context.start.interval);
         let mut running = FuturesUnordered::new();
         let mut hints = FuturesUnordered::new();
+        let mut old_events = pin!(this.report_old_events());
         loop {
             let now = Instant::now();
             self.follow_neighbors(&mut plans, now);
             while let Some((peer, deep)) = plans.start(now, &mut rand::rng()) {
-                running.push(async move { (peer, this.initiate(peer, deep).await) });
+                let deep = deep || self.topic_sync.watched().contains(&peer);
+                running.push(async move { (peer, deep, this.initiate(peer, deep).await) });
             }
             while let Some(peer) = plans.schedule_hint(now) {
                 hints.push(this.sync_context.hint(peer, this.topic_sync.topic()));
@@ -47,10 +53,11 @@ impl TopicSync {
             let wake = plans.wake();
             tokio::select! {
                 () = token.cancelled() => break,
-                Some((peer, initiated)) = running.next(), if !running.is_empty() => {
-                    self.ended(&mut plans, peer, initiated);
+                Some((peer, deep, initiated)) = running.next(), if !running.is_empty() => {
+                    self.ended(&mut plans, peer, deep, initiated);
                 }
                 Some(()) = hints.next(), if !hints.is_empty() => {}
+                () = &mut old_events => {}
                 (arrived, lagged) = self.topic_sync.state.wait_for_sync_trigger() => {
                     let now = Instant::now();
                     arrived.into_iter().for_each(|peer| plans.arrived(peer, now));
@@ -66,6 +73,48 @@ impl TopicSync {
             }
         }
         self.sync_context.close(&self.topic_sync);
+    }
+
+    /// Reports old events that entered the topic at this gateway, at most once per interval. They are gossiped,
+    /// but periodic rounds would not find those that gossip loses. Never returns.
+    async fn report_old_events(&self) {
+        let (start, topic) = (&self.sync_context.start, self.topic_sync.topic());
+        let position = || {
+            let head = *start.reader.head().borrow();
+            (head, start.reader.version(topic))
+        };
+        let (mut cursor, mut checked) = position();
+        loop {
+            sleep(start.interval).await;
+            let (head, version) = position();
+            if version != checked && self.has_old_event(cursor, head).await {
+                let _ = self.topic_sync.calls.send(SyncTrigger::Gained(start.me, OLD_S)).await;
+            }
+            (cursor, checked) = (head, version);
+        }
+    }
+
+    /// Searches this part of the log for an old event of the topic that did not come from its swarm.
+    async fn has_old_event(&self, mut cursor: Seq, head: Seq) -> bool {
+        let (reader, topic) = (&self.sync_context.start.reader, self.topic_sync.topic());
+        let (swarm, until) = (swarm_name(topic), unix_now().saturating_sub(OLD_S));
+        let is_old = |entry: &LogEntry| {
+            entry.topic.as_ref() == Some(topic)
+                && entry.event.created_at <= until
+                && *entry.origin != *swarm
+        };
+        while cursor < head {
+            let entries = match reader.recent_log_after(cursor) {
+                Some(entries) => entries,
+                // After an error, the hourly deep round finds the events.
+                None => reader.log_after(cursor, PAGE).await.unwrap_or_default(),
+            };
+            if entries.iter().any(is_old) {
+                return true;
+            }
+            cursor = entries.last().map_or(head, |entry| entry.seq);
+        }
+        false
     }
 
     fn follow_neighbors(&self, plans: &mut SyncSchedule, now: Instant) {
@@ -87,11 +136,15 @@ impl TopicSync {
         &self,
         plans: &mut SyncSchedule,
         peer: EndpointId,
+        deep: bool,
         initiated: Result<SessionReport, SyncError>,
     ) {
         let now = Instant::now();
         let busy = matches!(initiated, Err(SyncError::NotNow)) && plans.failures(&peer) < BUSY;
-        if !busy || !plans.has(&peer) {
+        // A client that began to watch meanwhile waits for the deep reconciliation that follows.
+        let partial = !deep && initiated.as_ref().is_ok_and(|report| report.pulled.lost == 0);
+        let is_pending = (busy || partial) && plans.has(&peer);
+        if !is_pending {
             self.topic_sync.finish_watched(
                 peer,
                 match initiated {
@@ -101,14 +154,13 @@ impl TopicSync {
                 },
             );
         }
-        let (ended, gained) = match &initiated {
-            Ok(report) => {
-                let (gained, lost) = (report.pulled.gained, report.pulled.lost > 0);
-                (SessionOutcome::Done { gained: gained > 0, lost }, gained)
+        let ended = match &initiated {
+            Ok(SessionReport { pulled, .. }) => {
+                SessionOutcome::Done { gained: pulled.gained > 0, lost: pulled.lost > 0 }
             }
-            Err(SyncError::NotTaken) => (SessionOutcome::Done { gained: false, lost: true }, 0),
-            Err(SyncError::GossipOnly) => (SessionOutcome::GossipOnly, 0),
-            Err(_) => (SessionOutcome::Failed, 0),
+            Err(SyncError::NotTaken) => SessionOutcome::Done { gained: false, lost: true },
+            Err(SyncError::GossipOnly) => SessionOutcome::GossipOnly,
+            Err(_) => SessionOutcome::Failed,
         };
         plans.ended(&peer, ended, now, &mut rand::rng());
         let supports_sync = match &initiated {
@@ -132,15 +184,6 @@ impl TopicSync {
                 tracing::debug!(peer = %peer.fmt_short(), %error, "synchronization failed");
             }
         }
-        self.notify_others(plans, &peer, gained);
-    }
-
-    fn notify_others(&self, plans: &mut SyncSchedule, from: &EndpointId, gained: usize) {
-        if gained > 0 {
-            let supports_sync =
-                |peer: &EndpointId| self.topic_sync.state.supports_sync(peer) != Some(false);
-            plans.hint_others(from, Instant::now(), supports_sync);
-        }
     }
 
     fn call(&self, plans: &mut SyncSchedule, call: SyncTrigger) {
@@ -150,12 +193,15 @@ impl TopicSync {
                 self.topic_sync.state.set_supports_sync(peer, true);
                 plans.hinted(&peer, now, &mut rand::rng());
             }
-            SyncTrigger::Followed(peer, gained) => {
+            SyncTrigger::Followed(peer, deep) => {
                 self.topic_sync.state.set_supports_sync(peer, true);
-                plans.followed(&peer, now, &mut rand::rng());
-                self.notify_others(plans, &peer, gained);
+                plans.followed(&peer, deep, now);
             }
-            SyncTrigger::Gained(peer, gained) => self.notify_others(plans, &peer, gained),
+            SyncTrigger::Gained(from, age_s) => {
+                let supports_sync =
+                    |peer: &EndpointId| self.topic_sync.state.supports_sync(peer) != Some(false);
+                plans.gained(&from, age_s, now, supports_sync);
+            }
             SyncTrigger::All => plans.all(now),
         }
     }

@@ -94,6 +94,9 @@ pub struct SyncContext {
     pub takes: PeerLimiter,
     /// Permits for computations on id sets: half of the cores.
     pub turns: Arc<Semaphore>,
+    /// Ids read from the store.
+    #[cfg(test)]
+    pub ids_read: Mutex<usize>,
 }
 
 /// Why a reconciliation ended early.
@@ -170,6 +173,8 @@ impl SyncContext {
             followed_by: PeerLimiter::new(MAX_PER_PEER),
             takes: PeerLimiter::new(TAKES_FROM_ONE_PEER),
             turns: Arc::new(Semaphore::new(turns)),
+            #[cfg(test)]
+            ids_read: Mutex::default(),
         })
     }
 
@@ -289,6 +294,10 @@ impl SyncContext {
         let found =
             self.start.reader.topic_ids(topic_sync.topic().clone(), part, span, RANGE).await?;
         let (mut ids, from) = (found.ids, found.from);
+        #[cfg(test)]
+        {
+            *self.ids_read.lock() += ids.len();
+        }
         ids.extend(topic_sync.peer_discards(peer, part, Span { from, until: span.until }));
         let sorting =
             tasks::blocking_with_permit(&self.turns, move || IdSet::new(&ids, MAX_MESSAGE));

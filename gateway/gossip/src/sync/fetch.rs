@@ -56,16 +56,34 @@ pub struct FetchTotals {
     pub gone: usize,
     /// Events that were offered but neither sent nor reported as discarded, or that could not be stored.
     pub lost: usize,
+    /// The age of the oldest new event, in seconds.
+    pub max_age_s: u64,
 }
 
-/// The JSON of an event, and the pipeline's decision. The event itself was moved into the pipeline.
-type Submitted = (Arc<str>, Outcome);
+impl FetchTotals {
+    pub fn merge(&mut self, other: &Self) {
+        self.fetched += other.fetched;
+        self.gained += other.gained;
+        self.gone += other.gone;
+        self.lost += other.lost;
+        self.max_age_s = self.max_age_s.max(other.max_age_s);
+    }
+}
+
+/// The JSON and `created_at` of an event, and the pipeline's decision. The event itself was moved there.
+type Submitted = (Arc<str>, u64, Outcome);
 type Refused = (Arc<str>, Prefix);
 
 /// Counts the result of one event. Returns the event if the store must record it as refused.
-fn count_outcome((json, outcome): Submitted, pulled: &mut FetchTotals) -> Option<Refused> {
+fn count_outcome(
+    (json, created_at, outcome): Submitted,
+    pulled: &mut FetchTotals,
+) -> Option<Refused> {
     match outcome {
-        Outcome::Stored(_) | Outcome::AddedToTopic(_) => pulled.gained += 1,
+        Outcome::Stored(_) | Outcome::AddedToTopic(_) => {
+            pulled.gained += 1;
+            pulled.max_age_s = pulled.max_age_s.max(unix_now().saturating_sub(created_at));
+        }
         Outcome::Refused(reason) | Outcome::Forged(reason) => match reason.prefix {
             Prefix::Error | Prefix::RateLimited => pulled.lost += 1,
             // The store records these itself.
@@ -160,10 +178,7 @@ impl SyncContext {
             if let Some(failure) = broken {
                 break failure;
             }
-            sum.fetched += pulled.fetched;
-            sum.gained += pulled.gained;
-            sum.gone += pulled.gone;
-            sum.lost += pulled.lost;
+            sum.merge(&pulled);
             if sum.gained == 0 && sum.lost > MAX_UNSTORABLE {
                 break SyncError::NotTaken;
             }
@@ -303,7 +318,7 @@ impl SyncContext {
         let target = Target::Topics(vec![topic.clone()]);
         let origin = Origin::Sync { topic, peer: peer_id(&peer) };
         // The event is moved into the pipeline, and copied only for a rebroadcast.
-        let json = event.json().clone();
+        let (json, created_at) = (event.json().clone(), event.created_at);
         let to_rebroadcast =
             topic_sync.rebroadcaster.should_rebroadcast_synced(&event).then(|| event.clone());
         let outcome = self.start.ingest.submit(Candidate { event, origin, target }).await;
@@ -312,7 +327,7 @@ impl SyncContext {
         {
             topic_sync.rebroadcaster.try_send(event.into());
         }
-        (json, outcome)
+        (json, created_at, outcome)
     }
 
     /// Records refused events in the store if their signatures are valid. Events from the future are left

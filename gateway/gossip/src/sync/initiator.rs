@@ -13,13 +13,14 @@ use nostr_gateway_protocol::{
     id_set::{Difference, IdSet},
     kinds::TopicPart,
 };
-use nostr_gateway_sys::tasks;
+use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::time::timeout;
 
 use super::{
     context::{MAX_DIFFERENCES, SyncContext, SyncError},
     fetch::{FetchTotals, MAX_UNSTORABLE},
     keep_alive::with_keep_alive,
+    schedule::RECENT_S,
     topic_state::{ReceivedCounter, TopicSyncState},
     wire::{self, Frame, MAX_OFFERED},
 };
@@ -47,7 +48,7 @@ pub struct SessionReport {
 
 impl SyncContext {
     /// Reconciles with one peer, and fetches what is missing here while the peer does the same. Unless
-    /// `deep`, this covers only the newest range of [`TopicPart::Rest`].
+    /// `deep`, this covers only the last [`RECENT_S`] seconds, and of [`TopicPart::Rest`] at most one range.
     ///
     /// # Errors
     /// If the reconciliation fails. Events received before are kept.
@@ -70,9 +71,6 @@ impl SyncContext {
             timeout(SESSION_TIMEOUT, session).await.unwrap_or(Err(SyncError::Slow))
         };
         let initiated = initiated.await;
-        if initiated.is_ok() {
-            gained.settled();
-        }
         if let Err(SyncError::Violation(_)) = initiated {
             self.start.trust.report_violation(peer, "comparison");
         }
@@ -131,13 +129,14 @@ impl SyncContext {
         topic_sync.state.set_supports_sync(peer, true);
         let mut report = SessionReport::default();
         let mut whole = true;
-        if topic_sync.is_unchanged(peer, local, remote) {
+        if topic_sync.is_unchanged(peer, local, remote, deep) {
             report.unchanged = true;
             let _ = talk.send.finish();
             return Ok(report);
         }
+        let since = if deep { 0 } else { unix_now().saturating_sub(RECENT_S) };
         for ((part, local_span), remote_span) in TopicPart::ALL.into_iter().zip(spans).zip(other) {
-            let from = local_span.from.max(remote_span.from);
+            let from = local_span.from.max(remote_span.from).max(since);
             let mut until = local_span.until.min(remote_span.until);
             while from <= until {
                 let reached =
@@ -152,7 +151,7 @@ impl SyncContext {
         }
         let _ = talk.send.finish();
         if whole && report.pulled.lost == 0 {
-            topic_sync.mark_in_sync(peer, local, remote);
+            topic_sync.mark_in_sync(peer, local, remote, deep);
         }
         Ok(report)
     }
@@ -189,10 +188,7 @@ impl InitiatorSession<'_> {
         self.sync_context.events("gone there", pulled.gone);
         report.ranges += 1;
         report.offered += offered;
-        report.pulled.fetched += pulled.fetched;
-        report.pulled.gained += pulled.gained;
-        report.pulled.gone += pulled.gone;
-        report.pulled.lost += pulled.lost;
+        report.pulled.merge(&pulled);
         if report.pulled.gained == 0 && report.pulled.lost > MAX_UNSTORABLE {
             return Err(SyncError::NotTaken);
         }
@@ -263,7 +259,7 @@ impl InitiatorSession<'_> {
         let sync_context = self.sync_context;
         let gained = self.gained;
         let on_result = |pulled: &FetchTotals| {
-            gained.add(pulled.gained);
+            gained.add(pulled);
             topic_sync.update_watchers(peer, |p| p.fetched += pulled.fetched);
         };
         let mut pull = pin!(sync_context.fetch(topic_sync, peer, part, found.need, &on_result));

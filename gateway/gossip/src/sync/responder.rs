@@ -13,7 +13,7 @@ use nostr_gateway_protocol::{
     id_set::{self, IdSet},
     kinds::TopicPart,
 };
-use nostr_gateway_sys::tasks;
+use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::{
     sync::{OwnedSemaphorePermit, SemaphorePermit},
     time::timeout,
@@ -23,6 +23,7 @@ use super::{
     context::{MAX_DIFFERENCES, SyncContext, SyncError},
     fetch::FetchTotals,
     keep_alive::with_keep_alive,
+    schedule::OLD_S,
     topic_state::{ReceivedCounter, SessionGuard, SyncTrigger, TopicSyncState},
     wire::{self, Frame},
 };
@@ -65,9 +66,14 @@ impl Agreement {
         }
     }
 
-    /// Whether the ranges covered the whole topic without a difference.
+    /// Whether the ranges covered the common time.
+    fn is_covered(&self) -> bool {
+        self.unreached.iter().all(Option::is_none)
+    }
+
+    /// Whether the ranges covered the common time without a difference.
     fn is_complete(&self) -> bool {
-        !self.differs && self.unreached.iter().all(Option::is_none)
+        !self.differs && self.is_covered()
     }
 }
 
@@ -117,22 +123,19 @@ impl SyncContext {
             }
             () = topic_sync.closed.cancelled() => Err(SyncError::Broken("the topic was left".to_owned())),
         };
-        if followed.is_ok() {
-            gained.settled();
-        }
         self.ended(match &followed {
             Ok(_) => "followed",
             Err(failure) => failure.label(),
         });
         match followed {
-            Ok(pulled) => {
+            Ok((pulled, deep)) => {
                 if pulled.gained > 0 {
                     tracing::info!(
                         %topic, peer = %peer.fmt_short(), gained = pulled.gained,
                         "fetched missing events that another gateway offered"
                     );
                 }
-                let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, pulled.gained));
+                let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, deep));
                 Ok(())
             }
             Err(SyncError::Violation(error)) => Err(error),
@@ -183,17 +186,21 @@ struct ResponderSession<'a> {
 }
 
 impl ResponderSession<'_> {
+    /// Returns what was fetched, and whether the reconciliation covered the whole topic.
     async fn session(
         &mut self,
         topic_sync: &TopicSyncState,
         peer: EndpointId,
         (remote_state, remote): ([u8; 16], [Span; 3]),
         gained: &ReceivedCounter<'_>,
-    ) -> Result<FetchTotals, SyncError> {
+    ) -> Result<(FetchTotals, bool), SyncError> {
         let spans = self.sync_context.spans(topic_sync.topic());
         let state = self.sync_context.state(topic_sync.topic());
         self.write(&Frame::Hello { state, spans }).await?;
         let mut agreement = Agreement::new(&spans, &remote);
+        let since = unix_now().saturating_sub(OLD_S);
+        let recent_spans = spans.map(|span| Span { from: span.from.max(since), ..span });
+        let mut recent = Agreement::new(&recent_spans, &remote);
         let mut sum = FetchTotals::default();
         let mut range: Option<Range> = None;
         let mut ranges = 0;
@@ -225,6 +232,7 @@ impl ResponderSession<'_> {
                     } else {
                         let is_equal = self.compare(open, message).await?;
                         agreement.compared(part, span.from, is_equal);
+                        recent.compared(part, span.from, is_equal);
                     }
                 }
                 Frame::Compare(message) => {
@@ -242,18 +250,17 @@ impl ResponderSession<'_> {
                     let open = range.as_mut().ok_or_else(|| violation("no range is open"))?;
                     let offered = std::mem::take(&mut open.offered);
                     let pulled = self.settle(topic_sync, peer, open.part, offered, gained).await?;
-                    sum.gained += pulled.gained;
-                    sum.fetched += pulled.fetched;
+                    sum.merge(&pulled);
                     self.write(&Frame::Settled).await?;
                 }
                 _ => return Err(violation("unexpected frame")),
             }
         }
         // Otherwise each side would compare everything once more after every change.
-        if agreement.is_complete() && topic_sync.state.neighbors().contains(&peer) {
-            topic_sync.mark_in_sync(peer, state, remote_state);
+        if recent.is_complete() && topic_sync.state.neighbors().contains(&peer) {
+            topic_sync.mark_in_sync(peer, state, remote_state, agreement.is_complete());
         }
-        Ok(sum)
+        Ok((sum, agreement.is_covered()))
     }
 
     /// Answers a negentropy message. For the first one about a range, returns whether both sides are equal.
@@ -286,7 +293,7 @@ impl ResponderSession<'_> {
         offered.sort_unstable();
         offered.dedup();
         let sync_context = self.sync_context;
-        let on_result = |pulled: &FetchTotals| gained.add(pulled.gained);
+        let on_result = |pulled: &FetchTotals| gained.add(pulled);
         let pull = sync_context.fetch(topic_sync, peer, part, offered, &on_result);
         let pulled =
             with_keep_alive(pull, self, |talk| talk.write(&Frame::Pulling).boxed()).await?;

@@ -1,5 +1,8 @@
 //! Schedule of one topic: when to reconcile with which neighbor, and which neighbors get hints about new
 //! events. It only decides; callers provide the time, the random numbers and the network.
+//!
+//! A *deep* reconciliation covers the whole topic, any other only the last [`RECENT_S`] seconds. Periodic rounds
+//! go to one neighbor in turn, and one of them per hour is deep.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -11,6 +14,17 @@ use nostr_gateway_sys::backoff::doubled;
 use rand::Rng;
 use tokio::time::Instant;
 
+/// The seconds of `created_at` that a reconciliation covers unless it is deep.
+pub const RECENT_S: u64 = 3_600;
+/// Events of this age need a deep reconciliation. The margin is for delays and clocks that differ.
+pub const OLD_S: u64 = RECENT_S / 2;
+/// Gossip may still be delivering events that are younger than this.
+const IN_FLIGHT_S: u64 = 20;
+/// Such events are passed on only if none were gained for this time. While events stream in, each
+/// reconciliation finds some, and passing them on would cause endless reconciliations.
+const IN_FLIGHT_QUIET_TIME: Duration = Duration::from_secs(300);
+/// The time between two deep periodic rounds.
+const DEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Concurrent reconciliations of one topic that we initiate. A slow neighbor must not delay the others.
 const MAX_CONCURRENT_SESSIONS: usize = 5;
 /// Of two new neighbors, the one with the lower endpoint id initiates at once. The other one initiates after
@@ -21,7 +35,7 @@ const MAX_HINT_JITTER: Duration = Duration::from_millis(200);
 /// The shortest time between two reconciliations with one peer.
 const MIN_SESSION_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two hints to one peer. It doubles with each hint, at most [`MAX_BACKOFF_STEPS`]
-/// times. While events stream in, each reconciliation finds some that gossip is just delivering, and a hint
+/// times. While old events stream in, each reconciliation finds some that gossip is just delivering, and a hint
 /// for each would cause endless reconciliations.
 const MIN_HINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The same applies to reconciliations that were caused by hints and found nothing.
@@ -34,8 +48,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// A gossip-only neighbor is tried again after this time.
 const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_secs(600);
-/// At least one in this many reconciliations covers the whole topic.
-const SYNCS_PER_FULL_SYNC: u32 = 10;
 
 /// Exponential backoff for repeated events.
 #[derive(Default)]
@@ -62,20 +74,25 @@ impl Backoff {
     }
 }
 
+/// A reconciliation in flight that we initiated.
+struct Session {
+    deep: bool,
+    on_hint: bool,
+    periodic: bool,
+}
+
 /// The schedule of one neighbor.
+#[derive(Default)]
 struct PeerSchedule {
-    /// When to reconcile next.
-    due: Instant,
+    /// When to reconcile next, apart from the periodic rounds.
+    due: Option<Instant>,
     /// When the last reconciliation ended.
     last: Option<Instant>,
-    running: bool,
+    running: Option<Session>,
     /// The next reconciliation covers the whole topic.
     deep: bool,
-    /// There are changes that a reconciliation initiated by the peer may have missed.
+    /// A reconciliation that the peer initiates does not replace ours: it may miss changes, or a user waits.
     has_changes: bool,
-    /// A user waits for the result of a reconciliation that we initiate.
-    requested: bool,
-    count: u32,
     failures: u32,
     /// When to send a hint to the neighbor.
     hint: Option<Instant>,
@@ -84,39 +101,35 @@ struct PeerSchedule {
     hint_backoff: Backoff,
     /// Backoff of reconciliations that its hints caused and that found nothing.
     empty_syncs: Backoff,
-    /// A hint caused the next reconciliation, or the one in progress.
+    /// Backoff of reconciliations that pass on recent events.
+    offer_backoff: Backoff,
+    /// A hint caused the next reconciliation.
     hint_pending: bool,
-    on_hint: bool,
     /// Its events could not be stored here. Until then, only a user's request starts a reconciliation.
     paused_until: Option<Instant>,
 }
 
 impl PeerSchedule {
     fn new(due: Instant) -> Self {
-        Self {
-            due,
-            last: None,
-            running: false,
-            deep: true,
-            has_changes: false,
-            requested: false,
-            count: 0,
-            failures: 0,
-            hint: None,
-            hinted: None,
-            hint_backoff: Backoff::default(),
-            empty_syncs: Backoff::default(),
-            hint_pending: false,
-            on_hint: false,
-            paused_until: None,
-        }
+        Self { due: Some(due), deep: true, ..Self::default() }
     }
 
     /// Schedules a reconciliation for `at`, or later if the last one was too recent. An earlier one stays.
     fn soon(&mut self, at: Instant, apart: Duration) {
         let earliest = self.last.map_or(at, |last| at.max(last + apart));
         let earliest = self.paused_until.map_or(earliest, |until| earliest.max(until));
-        self.due = self.due.min(earliest);
+        self.due = Some(self.due.map_or(earliest, |due| due.min(earliest)));
+    }
+
+    /// Schedules a reconciliation that offers recent events. A hint would cause a deep one.
+    fn next_offer(&mut self, now: Instant) {
+        self.offer_backoff.touch(now);
+        let apart = self.offer_backoff.times(MIN_SESSION_INTERVAL);
+        if self.due.is_none() {
+            self.offer_backoff.grow();
+        }
+        self.soon(now, apart);
+        self.has_changes = true;
     }
 
     fn next_hint(&mut self, now: Instant) {
@@ -144,17 +157,30 @@ pub struct SyncSchedule {
     me: EndpointId,
     interval: Duration,
     plans: BTreeMap<EndpointId, PeerSchedule>,
+    /// When the next periodic round is due. `None` without neighbors.
+    next_round: Option<Instant>,
+    /// The first periodic round from this time on is deep.
+    next_deep: Option<Instant>,
+    /// When we last gained only events that gossip may still have been delivering.
+    gained_in_flight: Option<Instant>,
 }
 
 impl SyncSchedule {
-    /// `interval` is the time between two reconciliations with a neighbor if nothing else causes one.
+    /// `interval` is the time between two periodic rounds.
     pub const fn new(me: EndpointId, interval: Duration) -> Self {
-        Self { me, interval, plans: BTreeMap::new() }
+        Self {
+            me,
+            interval,
+            plans: BTreeMap::new(),
+            next_round: None,
+            next_deep: None,
+            gained_in_flight: None,
+        }
     }
 
     /// Updates the neighbors.
     pub fn follow(&mut self, neighbors: &HashSet<EndpointId>, now: Instant) {
-        self.plans.retain(|peer, plan| plan.running || neighbors.contains(peer));
+        self.plans.retain(|peer, plan| plan.running.is_some() || neighbors.contains(peer));
         for peer in neighbors {
             self.plans.entry(*peer).or_insert_with(|| PeerSchedule::new(now + HIGHER_ID_DELAY));
         }
@@ -171,20 +197,45 @@ impl SyncSchedule {
 
     /// Starts the next reconciliation that is due. Returns the peer, and whether to cover the whole topic.
     pub fn start(&mut self, now: Instant, random: &mut impl Rng) -> Option<(EndpointId, bool)> {
+        if self.plans.is_empty() {
+            self.next_round = None;
+            return None;
+        }
         if !self.has_room() {
             return None;
         }
-        let interval = self.interval(random);
-        let mut due = self.plans.iter_mut().filter(|(_, plan)| !plan.running && plan.due <= now);
-        let (peer, plan) = due.next()?;
-        plan.running = true;
-        plan.has_changes = false;
-        plan.on_hint = std::mem::take(&mut plan.hint_pending);
+        let periodic = self.start_round(now, random);
+        let (peer, plan) = self.plans.iter_mut().find(|(peer, plan)| match periodic {
+            Some(chosen) => **peer == chosen,
+            None => plan.running.is_none() && plan.due.is_some_and(|due| due <= now),
+        })?;
         // Triggers that arrive from here on are not lost.
-        plan.due = now + interval;
-        plan.count += 1;
-        let deep = std::mem::take(&mut plan.deep) || plan.count % SYNCS_PER_FULL_SYNC == 0;
+        plan.due = None;
+        plan.has_changes = false;
+        let deep = std::mem::take(&mut plan.deep);
+        let on_hint = std::mem::take(&mut plan.hint_pending);
+        plan.running = Some(Session { deep, on_hint, periodic: periodic.is_some() });
         Some((*peer, deep))
+    }
+
+    /// Starts the periodic round if it is due. Returns the neighbor whose last reconciliation is the oldest.
+    fn start_round(&mut self, now: Instant, random: &mut impl Rng) -> Option<EndpointId> {
+        if self.next_round.is_some_and(|at| now < at) {
+            return None;
+        }
+        let next_deep = *self.next_deep.get_or_insert(now + DEEP_INTERVAL);
+        let next_round = now + self.interval(random);
+        // The first neighbor only starts the timer.
+        self.next_round.replace(next_round)?;
+        // After a failure, a neighbor has a retry of its own.
+        let ready =
+            self.plans.iter_mut().filter(|(_, plan)| plan.running.is_none() && plan.failures == 0);
+        let (peer, plan) = ready.min_by_key(|(_, plan)| plan.last)?;
+        if next_deep <= now {
+            self.next_deep = Some(now + DEEP_INTERVAL);
+            plan.deep = true;
+        }
+        Some(*peer)
     }
 
     /// Returns the next peer that needs a hint.
@@ -204,8 +255,9 @@ impl SyncSchedule {
     /// Returns when the next reconciliation or hint is due.
     pub fn wake(&self) -> Option<Instant> {
         let has_room = self.has_room();
-        let pending = self.plans.values().filter(|plan| has_room && !plan.running);
-        let compare = pending.map(|plan| plan.due);
+        let pending = self.plans.values().filter(|plan| plan.running.is_none());
+        let compare =
+            pending.filter_map(|plan| plan.due).chain(self.next_round).filter(|_| has_room);
         compare.chain(self.plans.values().filter_map(|plan| plan.hint)).min()
     }
 
@@ -216,8 +268,9 @@ impl SyncSchedule {
         plan.deep = true;
     }
 
-    /// Gossip messages were missed. They are recent, so the whole topic need not be covered.
+    /// Handles missed gossip messages. Most are recent; the next periodic round finds the old ones.
     pub fn lagged(&mut self, now: Instant) {
+        self.next_deep = Some(now);
         for plan in self.plans.values_mut() {
             plan.soon(now, MIN_SESSION_INTERVAL);
             plan.has_changes = true;
@@ -237,23 +290,23 @@ impl SyncSchedule {
         }
     }
 
-    /// Records that a neighbor reconciled with us.
-    pub fn followed(&mut self, peer: &EndpointId, now: Instant, random: &mut impl Rng) {
-        let interval = self.interval(random);
+    /// Records that a neighbor reconciled with us. That replaces a pending reconciliation that covers no more.
+    pub fn followed(&mut self, peer: &EndpointId, deep: bool, now: Instant) {
         if let Some(plan) = self.plans.get_mut(peer) {
             plan.last = Some(now);
             plan.failures = 0;
-            if !plan.has_changes && !plan.requested {
-                plan.due = now + interval;
+            if !plan.has_changes && (deep || !plan.deep) {
+                plan.due = None;
+                plan.deep = false;
             }
         }
     }
 
-    /// Schedules a complete reconciliation with all neighbors now.
+    /// Schedules a deep reconciliation with all neighbors now.
     pub fn all(&mut self, now: Instant) {
         self.plans.values_mut().for_each(|plan| {
-            plan.due = plan.due.min(now);
-            plan.requested = true;
+            plan.due = Some(now);
+            plan.has_changes = true;
             plan.paused_until = None;
             plan.deep = true;
         });
@@ -269,57 +322,71 @@ impl SyncSchedule {
     ) {
         let interval = self.interval(random);
         let Some(plan) = self.plans.get_mut(peer) else { return };
-        plan.running = false;
-        plan.requested &= ended == SessionOutcome::Failed;
+        let Some(session) = plan.running.take() else { return };
         plan.last = Some(now);
-        match ended {
+        // Keep a trigger that arrived meanwhile.
+        plan.due = plan.due.map(|due| due.max(now + MIN_SESSION_INTERVAL));
+        let retry = match ended {
             SessionOutcome::Done { gained, lost } => {
                 if gained {
                     plan.empty_syncs.count = 0;
-                } else if plan.on_hint {
+                } else if session.on_hint {
                     plan.empty_syncs.grow();
                 }
-                if lost {
-                    // Otherwise the same events would be fetched again and again.
-                    let pause = doubled(RETRY_DELAY, plan.failures, MAX_BACKOFF);
-                    plan.failures += 1;
-                    plan.deep = true;
-                    plan.due = now + pause;
-                    plan.paused_until = Some(plan.due);
-                } else {
+                if !lost {
                     plan.failures = 0;
                     plan.paused_until = None;
-                    // Keep a trigger that arrived meanwhile.
-                    plan.due = plan.due.max(now + MIN_SESSION_INTERVAL);
+                    return;
                 }
+                // Otherwise the same events would be fetched again and again.
+                let retry = now + doubled(RETRY_DELAY, plan.failures, MAX_BACKOFF);
+                plan.paused_until = Some(retry);
+                retry
             }
-            SessionOutcome::GossipOnly => plan.due = now + UNSUPPORTED_RETRY_INTERVAL,
+            SessionOutcome::GossipOnly => now + UNSUPPORTED_RETRY_INTERVAL,
             SessionOutcome::Failed => {
-                let pause = doubled(RETRY_DELAY, plan.failures, interval);
-                plan.failures += 1;
-                plan.deep = true;
-                // Keep a trigger that arrived meanwhile.
-                plan.due = (now + pause).min(plan.due.max(now + MIN_SESSION_INTERVAL));
+                plan.has_changes = true;
+                let retry = now + doubled(RETRY_DELAY, plan.failures, interval);
+                plan.due.map_or(retry, |due| due.min(retry))
             }
+        };
+        plan.due = Some(retry);
+        plan.failures += 1;
+        plan.deep |= session.deep;
+        if session.periodic {
+            // Another neighbor takes this turn.
+            self.next_round = self.next_round.map(|at| at.min(now + RETRY_DELAY));
         }
     }
 
-    /// Schedules hints about the events of one neighbor to all others that may support our protocol.
-    pub fn hint_others(
+    /// Passes new events on to the other neighbors that may support our protocol: old ones by a hint, recent
+    /// ones by a reconciliation. `age_s` is the age of the oldest.
+    pub fn gained(
         &mut self,
         from: &EndpointId,
+        age_s: u64,
         now: Instant,
         supports_sync: impl Fn(&EndpointId) -> bool,
     ) {
+        if age_s < IN_FLIGHT_S {
+            let before = self.gained_in_flight.replace(now);
+            if before.is_some_and(|at| now < at + IN_FLIGHT_QUIET_TIME) {
+                return;
+            }
+        }
         for (_, plan) in
             self.plans.iter_mut().filter(|(peer, _)| *peer != from && supports_sync(peer))
         {
-            plan.next_hint(now);
+            if age_s >= OLD_S {
+                plan.next_hint(now);
+            } else {
+                plan.next_offer(now);
+            }
         }
     }
 
     fn has_room(&self) -> bool {
-        self.plans.values().filter(|plan| plan.running).count() < MAX_CONCURRENT_SESSIONS
+        self.plans.values().filter(|plan| plan.running.is_some()).count() < MAX_CONCURRENT_SESSIONS
     }
 
     /// Varies the interval by up to a fifth, so that gateways do not act at the same time.
@@ -351,6 +418,110 @@ mod tests {
         iroh::SecretKey::generate().public()
     }
 
+    /// Returns a schedule with six neighbors, after the first reconciliation with each.
+    fn six_neighbors(random: &mut StdRng) -> (SyncSchedule, Vec<EndpointId>, Instant) {
+        let peers: Vec<_> = (0..6).map(|_| key()).collect();
+        let (mut plans, mut now) = (SyncSchedule::new(key(), INTERVAL), Instant::now());
+        plans.follow(&peers.iter().copied().collect(), now);
+        let first = run_for(&mut plans, &mut now, HIGHER_ID_DELAY * 2, random);
+        assert_eq!((first.len(), count_deep(&first)), (6, 6));
+        (plans, peers, now)
+    }
+
+    /// Completes the reconciliations of this time, and returns them.
+    fn run_for(
+        plans: &mut SyncSchedule,
+        now: &mut Instant,
+        time: Duration,
+        random: &mut StdRng,
+    ) -> Vec<(EndpointId, bool)> {
+        let (end, mut sessions) = (*now + time, Vec::new());
+        while *now < end {
+            while let Some((peer, deep)) = plans.start(*now, random) {
+                plans.ended(
+                    &peer,
+                    SessionOutcome::Done { gained: false, lost: false },
+                    *now,
+                    random,
+                );
+                sessions.push((peer, deep));
+            }
+            assert!(plans.wake().is_some_and(|at| at > *now), "the actor sleeps");
+            *now += QUICK;
+        }
+        sessions
+    }
+
+    fn count_deep(sessions: &[(EndpointId, bool)]) -> usize {
+        sessions.iter().filter(|(_, deep)| *deep).count()
+    }
+
+    #[test]
+    fn periodic_rounds_go_to_one_neighbor_in_turn_and_one_per_hour_is_deep() {
+        let random = &mut StdRng::seed_from_u64(6);
+        let (mut plans, _, mut now) = six_neighbors(random);
+        let rounds = run_for(&mut plans, &mut now, INTERVAL * 150, random);
+        assert!((140..=160).contains(&rounds.len()), "{}", rounds.len());
+        assert_eq!(count_deep(&rounds), 2);
+        for turn in rounds.windows(6) {
+            assert_eq!(turn.iter().map(|(peer, _)| *peer).collect::<HashSet<_>>().len(), 6);
+        }
+        plans.follow(&HashSet::new(), now);
+        assert_eq!((plans.start(now, random), plans.wake()), (None, None));
+    }
+
+    #[test]
+    fn a_failed_round_is_retried_and_another_neighbor_takes_its_turn() {
+        let random = &mut StdRng::seed_from_u64(7);
+        let (mut plans, _, mut now) = six_neighbors(random);
+        now += INTERVAL * 2;
+        let (failed, _) = plans.start(now, random).unwrap();
+        plans.ended(&failed, SessionOutcome::Failed, now, random);
+        let next = run_for(&mut plans, &mut now, RETRY_DELAY * 2, random);
+        assert!(
+            matches!(next[..], [(other, false), (again, false)] if other != failed && again == failed)
+        );
+    }
+
+    #[test]
+    fn recent_events_are_offered_and_old_ones_cause_hints() {
+        let random = &mut StdRng::seed_from_u64(8);
+        let (mut plans, peers, mut now) = six_neighbors(random);
+        // The second gain of events in flight indicates a stream that gossip is delivering.
+        for (age_s, expected) in [(0, 5), (0, 0), (IN_FLIGHT_S, 5)] {
+            plans.gained(&peers[0], age_s, now, |_| true);
+            assert_eq!(plans.schedule_hint(now), None);
+            let offers = run_for(&mut plans, &mut now, MIN_SESSION_INTERVAL * 5, random);
+            assert_eq!((offers.len(), count_deep(&offers)), (expected, 0), "{age_s}");
+        }
+        plans.gained(&peers[0], OLD_S, now, |_| true);
+        assert_eq!(std::iter::from_fn(|| plans.schedule_hint(now)).count(), 5);
+        plans.hinted(&peers[1], now, random);
+        assert_eq!(run_for(&mut plans, &mut now, RETRY_DELAY, random), [(peers[1], true)]);
+    }
+
+    #[test]
+    fn lag_causes_recent_reconciliations_at_once_and_one_deep_round() {
+        let random = &mut StdRng::seed_from_u64(9);
+        let (mut plans, _, mut now) = six_neighbors(random);
+        plans.lagged(now);
+        let at_once = run_for(&mut plans, &mut now, RETRY_DELAY, random);
+        assert_eq!((at_once.len(), count_deep(&at_once)), (6, 0));
+        assert_eq!(count_deep(&run_for(&mut plans, &mut now, INTERVAL * 5, random)), 1);
+    }
+
+    #[test]
+    fn only_a_deep_reconciliation_of_a_new_neighbor_replaces_ours() {
+        let random = &mut StdRng::seed_from_u64(10);
+        for (deep, expected) in [(true, 0), (false, 1)] {
+            let (mut plans, peer, mut now) = plans(random);
+            plans.arrived(peer, now);
+            plans.followed(&peer, deep, now);
+            let sessions = run_for(&mut plans, &mut now, HIGHER_ID_DELAY * 2, random);
+            assert_eq!(sessions, vec![(peer, true); expected]);
+        }
+    }
+
     #[test]
     fn hints_about_a_steady_stream_of_events_become_rarer() {
         let random = &mut StdRng::seed_from_u64(1);
@@ -359,14 +530,14 @@ mod tests {
         let mut hint_backoff = Vec::new();
         let start = now;
         while now < start + Duration::from_secs(100) {
-            plans.hint_others(&from, now, |_| true);
+            plans.gained(&from, OLD_S, now, |_| true);
             hint_backoff.extend(plans.schedule_hint(now).map(|_| now - start));
             now += QUICK;
         }
         assert_eq!(hint_backoff.first(), Some(&Duration::ZERO), "the first goes at once");
         assert!(hint_backoff.len() <= 8, "{hint_backoff:?}");
         now += BACKOFF_RESET_AFTER;
-        plans.hint_others(&from, now, |_| true);
+        plans.gained(&from, OLD_S, now, |_| true);
         assert_eq!(plans.schedule_hint(now), Some(peer), "after a quiet time at once again");
     }
 
@@ -414,16 +585,15 @@ mod tests {
         let random = &mut StdRng::seed_from_u64(5);
         let (mut plans, peer, mut now) = plans(random);
         plans.all(now);
-        plans.followed(&peer, now, random);
+        plans.followed(&peer, true, now);
         assert_eq!(plans.start(now, random), Some((peer, true)));
         // Refused, because the peer's own session is running.
         plans.ended(&peer, SessionOutcome::Failed, now, random);
-        plans.followed(&peer, now, random);
+        plans.followed(&peer, true, now);
         now += RETRY_DELAY;
         assert_eq!(plans.start(now, random), Some((peer, true)));
         plans.ended(&peer, SessionOutcome::Done { gained: false, lost: false }, now, random);
-        now += INTERVAL * 2;
-        plans.followed(&peer, now, random);
+        now += INTERVAL / 2;
         assert_eq!(plans.start(now, random), None, "the request is done");
     }
 

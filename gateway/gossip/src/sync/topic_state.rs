@@ -2,10 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,7 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::session_lock::SessionLocks;
+use super::{fetch::FetchTotals, session_lock::SessionLocks};
 use crate::{broadcast::rebroadcast::Rebroadcaster, topics::state::TopicState};
 
 /// Ids that a neighbor reported as discarded. Beyond that, its oldest ones are removed.
@@ -73,10 +70,10 @@ pub enum WatchedOutcome {
 pub enum SyncTrigger {
     /// A neighbor has new events.
     Hint(EndpointId),
-    /// A neighbor reconciled with us, which brought this many new events.
-    Followed(EndpointId, usize),
-    /// A reconciliation with this peer failed after bringing this many new events.
-    Gained(EndpointId, usize),
+    /// A neighbor reconciled with us, and whether that covered the whole topic.
+    Followed(EndpointId, bool),
+    /// New events came from this peer, or from us. The oldest has this age in seconds.
+    Gained(EndpointId, u64),
     /// A client requested a reconciliation with all neighbors.
     All,
 }
@@ -108,6 +105,8 @@ struct PeerDiscards {
 struct InSyncMark {
     at: Instant,
     states: ([u8; 16], [u8; 16]),
+    /// This holds for the whole topic, not only for its recent events.
+    deep: bool,
 }
 
 struct Watcher {
@@ -128,34 +127,29 @@ impl Drop for SessionGuard<'_> {
     }
 }
 
-/// Counts the new events of a reconciliation. Other neighbors get hints about them even if it fails: dropping
-/// this reports them, unless [`Self::settled`] was called.
+/// Counts the new events of a reconciliation. Dropping this reports them, so that they are passed on however
+/// it ends.
 pub struct ReceivedCounter<'a> {
     topic_sync: &'a TopicSyncState,
     peer: EndpointId,
-    events: AtomicUsize,
+    totals: Mutex<FetchTotals>,
 }
 
 impl<'a> ReceivedCounter<'a> {
     pub fn new(topic_sync: &'a TopicSyncState, peer: EndpointId) -> Self {
-        Self { topic_sync, peer, events: AtomicUsize::new(0) }
+        Self { topic_sync, peer, totals: Mutex::default() }
     }
 
-    pub fn add(&self, events: usize) {
-        self.events.fetch_add(events, Ordering::Relaxed);
-    }
-
-    /// The reconciliation succeeded, and its result includes these events.
-    pub fn settled(mut self) {
-        *self.events.get_mut() = 0;
+    pub fn add(&self, pulled: &FetchTotals) {
+        self.totals.lock().merge(pulled);
     }
 }
 
 impl Drop for ReceivedCounter<'_> {
     fn drop(&mut self) {
-        let gained = *self.events.get_mut();
+        let FetchTotals { gained, max_age_s, .. } = *self.totals.get_mut();
         if gained > 0 {
-            let _ = self.topic_sync.calls.try_send(SyncTrigger::Gained(self.peer, gained));
+            let _ = self.topic_sync.calls.try_send(SyncTrigger::Gained(self.peer, max_age_s));
         }
     }
 }
@@ -243,19 +237,27 @@ impl TopicSyncState {
         })
     }
 
-    /// Records that both sides have the same events in these states.
-    pub fn mark_in_sync(&self, peer: EndpointId, local: [u8; 16], remote: [u8; 16]) {
+    /// Records that both sides have the same events in these states: all if `deep`, else the recent ones.
+    pub fn mark_in_sync(&self, peer: EndpointId, local: [u8; 16], remote: [u8; 16], deep: bool) {
         let mut kept = self.kept();
         if kept.equal.len() >= PEERS {
             kept.equal.clear();
         }
-        kept.equal.insert(peer, InSyncMark { at: Instant::now(), states: (local, remote) });
+        kept.equal.insert(peer, InSyncMark { at: Instant::now(), states: (local, remote), deep });
     }
 
     /// Whether neither side has changed since both had the same events.
-    pub fn is_unchanged(&self, peer: EndpointId, local: [u8; 16], remote: [u8; 16]) -> bool {
+    pub fn is_unchanged(
+        &self,
+        peer: EndpointId,
+        local: [u8; 16],
+        remote: [u8; 16],
+        deep: bool,
+    ) -> bool {
         self.kept().equal.get(&peer).is_some_and(|equal| {
-            equal.states == (local, remote) && equal.at.elapsed() < IN_SYNC_TTL
+            equal.states == (local, remote)
+                && (equal.deep || !deep)
+                && equal.at.elapsed() < IN_SYNC_TTL
         })
     }
 
@@ -380,16 +382,14 @@ mod tests {
         let (calls, mut called) = mpsc::channel(4);
         let topic_sync = TopicSyncState::new(state.clone(), Rebroadcaster::off(state), calls);
         drop(ReceivedCounter::new(&topic_sync, peer));
-        let well = ReceivedCounter::new(&topic_sync, peer);
-        well.add(1);
-        well.settled();
         assert!(called.try_recv().is_err());
         let gained = ReceivedCounter::new(&topic_sync, peer);
         let following = async {
-            gained.add(2);
-            gained.add(3);
+            for max_age_s in [5, 3] {
+                gained.add(&FetchTotals { gained: 1, max_age_s, ..FetchTotals::default() });
+            }
             std::future::pending::<()>().await;
-            gained.settled();
+            drop(gained);
         };
         assert!(futures_util::FutureExt::now_or_never(following).is_none());
         assert!(matches!(called.try_recv(), Ok(SyncTrigger::Gained(from, 5)) if from == peer));

@@ -176,6 +176,62 @@ async fn a_large_topic_is_reconciled_in_ranges() {
     follower.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_periodic_round_reads_only_recent_ids_on_both_sides() {
+    let topic = name("test");
+    let responder = Gateway::start(alone(), std::slice::from_ref(&topic)).await;
+    let peers = vec![responder.address()];
+    // It is in another topic, so only these reconciliations bring it events.
+    let initiator = Gateway::start(DiscoveryConfig { peers, ..alone() }, &[name("other")]).await;
+    initiator.joined.insert(topic.clone());
+    let [local, remote] =
+        [&initiator, &responder].map(|gateway| &gateway.gossip.membership.launcher.sync_context);
+    let state = Arc::new(TopicState::new(topic.clone(), initiator.metrics.clone()));
+    let (topic_sync, _calls) = local.open(state.clone(), Rebroadcaster::off(state));
+    // Returns the new events, and the ids that each side has read.
+    let reconcile = async |deep: bool| {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let report = local.initiate(&topic_sync, responder.gossip.id, deep).await.unwrap();
+        (
+            report.pulled.gained,
+            [local, remote].map(|side| std::mem::take(&mut *side.ids_read.lock())),
+        )
+    };
+    for n in 0..300 {
+        responder.publish(&event_at(1_700_000_000 + n, 1, "old")).await;
+    }
+    assert_eq!(reconcile(true).await, (300, [0, 300]));
+    responder.publish(&event(1, "recent")).await;
+    responder.publish(&event_at(1_600_000_000, 1, "older")).await;
+    assert_eq!(reconcile(false).await, (1, [0, 1]));
+    assert_eq!(reconcile(false).await, (0, [1, 1]));
+    assert_eq!(reconcile(false).await, (0, [0, 0]), "nothing has changed");
+    assert_eq!(reconcile(true).await, (1, [301, 302]), "equal recent events prove no more");
+    initiator.stop().await;
+    responder.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_event_that_gossip_lost_reaches_the_neighbor_by_a_hint() {
+    let topic = name("test");
+    let topics = std::slice::from_ref(&topic);
+    let often = SyncConfig { interval_s: 1, ..SyncConfig::default() };
+    let a = Gateway::start_with(alone(), topics, often.clone()).await;
+    let peers = vec![a.address()];
+    let b = Gateway::start_with(DiscoveryConfig { peers, ..alone() }, topics, often).await;
+    b.waits_for_neighbors().await;
+    // Let the deep reconciliations of new neighbors end.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    // An event from the swarm is not gossiped again, so to B it is lost.
+    let lost = event_at(1_700_000_000, 1, "lost");
+    let origin = Origin::Sync { topic: topic.clone(), peer: crate::peer_id(&b.gossip.id) };
+    a.log.commit(&lost, vec![topic.clone()], origin);
+    a.publish(&event_at(1_700_000_000, 1, "gossiped")).await;
+    b.log.waits_for(&[lost.id], &topic).await;
+    b.stop().await;
+    a.stop().await;
+}
+
 /// The peer remembers for an hour which events we discarded. If we have forgotten that and request them, the
 /// peer's refusal is no violation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

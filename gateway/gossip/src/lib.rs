@@ -20,6 +20,7 @@ mod private;
 mod probe;
 #[cfg(test)]
 mod simulator;
+mod swarm;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -28,7 +29,7 @@ mod topics;
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use ed25519_dalek::SigningKey;
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use iroh::{EndpointId, SecretKey, Watcher as _, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
     EventReader, EventWriter, Ingest, JoinedTopics, PeerId, PeerStore, PrivateTopics,
@@ -38,7 +39,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{TopicName, limits::Limits, private::MemberId};
 use nostr_gateway_sys::tasks::Tasks;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::mpsc, time::timeout};
+use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 pub use directory::Directory;
@@ -56,16 +57,11 @@ pub use topics::{
 use broadcast::publisher::LogPublisher;
 use config::{DiscoveryConfig, EndpointConfig, SyncConfig};
 use directory::DirectoryServer;
-use discovery::{dht_client::DhtHandle, join_retry::JoinRetrier, reconnect::Reconnector};
+use discovery::{dht_client::DhtHandle, reconnect::Reconnector};
 use fetch::{ConnectionPool, SyncServer, reputation::PeerReputation};
 use net::{
-    address_filter::Published,
-    connection_tracker::ConnectionTracker,
-    health::StackHealth,
-    monitor::NetworkMonitor,
-    port_mapping::PortMapping,
-    stack::{StackBuilder, StackHandle, StackSupervisor},
-    watchdog::GossipWatchdog,
+    address_filter::Published, connection_tracker::ConnectionTracker, monitor::NetworkMonitor,
+    port_mapping::PortMapping, stack::StackHandle,
 };
 use private::PrivateTopicRegistry;
 use sync::{SyncContext, SyncContextConfig};
@@ -76,17 +72,12 @@ use topics::{
     registry::{TopicEntry, TopicRegistry},
 };
 
-/// The largest gossip message in bytes, header included. All members must use the same limit, because a
-/// larger message breaks the neighbor that receives it.
-const GOSSIP_MESSAGE: usize = 4_096;
-
 /// How much longer a fetched event may be than `limits.max_event_bytes`: a peer's JSON may have fields that
 /// our canonical form drops.
 const MAX_EXTRA_BYTES: usize = 1_024;
 
-/// Shutdown deadlines: for our tasks, for leaving the topics, for closing the endpoint.
+/// Shutdown deadlines: for our tasks, and for closing the endpoint.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configuration and services for [`Gossip::start`].
@@ -125,13 +116,13 @@ pub struct StartGossip<'a> {
 pub struct Gossip {
     id: EndpointId,
     stack: Arc<StackHandle>,
-    supervisor: Arc<StackSupervisor>,
     membership: Arc<Membership>,
     connection_tracker: ConnectionTracker,
     dht: Option<DhtHandle>,
-    health: Arc<StackHealth>,
     metrics: Arc<Metrics>,
     tasks: Tasks,
+    /// The connections, which outlive the topics.
+    network: Tasks,
 }
 
 /// A peer that is a neighbor in at least one topic.
@@ -161,15 +152,12 @@ impl Gossip {
         let known = addresses.clone();
         let connection_tracker = ConnectionTracker::default();
         let hints = MemoryLookup::with_provenance("remembered");
-        let plan = StackBuilder {
-            endpoint: start.endpoint.clone(),
-            discovery: start.discovery.clone(),
-            key: key.clone(),
-            configured: addresses,
-            remembered: hints.clone(),
-            connection_tracker: connection_tracker.clone(),
-        };
-        let stack = StackHandle::new(plan.build().await?, connection_tracker.clone());
+        let tracker = connection_tracker.clone();
+        let endpoint =
+            net::endpoint::bind(start.endpoint, start.discovery, key.clone(), addresses, tracker)
+                .await?;
+        net::endpoint::add_hints(&endpoint, hints.clone());
+        let stack = StackHandle::new(endpoint, connection_tracker.clone(), start.metrics.clone());
         let id = stack.endpoint().id();
         let tasks = start.tasks.child();
         let trust =
@@ -200,34 +188,17 @@ impl Gossip {
             start.metrics.clone(),
         );
         let registry: Arc<TopicRegistry> = Arc::default();
-        let health: Arc<StackHealth> = Arc::default();
-        let metrics = start.metrics.clone();
         tasks.spawn("connections", server.clone().listen(opened, tasks.clone()));
-        let supervisor = StackSupervisor::new(
-            plan,
-            stack.clone(),
-            (server, DirectoryServer::new(start.listed, registry.clone(), start.reader.clone())),
-            registry.clone(),
-            health.clone(),
-            metrics,
-        );
+        let network = Tasks::new();
+        network.spawn("gossip", stack.gossip.clone().run(server.clone(), network.clone()));
+        let directory = DirectoryServer::new(start.listed, registry.clone(), start.reader.clone());
+        tasks.spawn("accept", stack.clone().accept(server, directory, tasks.clone()));
         tracing::info!(%id, addresses = ?stack.endpoint().bound_sockets(), "endpoint open");
 
         let token = || tasks.token().clone();
-        tasks.spawn(
-            "join requests",
-            stack.join_requests().clone().listen(connection_tracker.clone(), token()),
-        );
         let monitor = NetworkMonitor::new(stack.clone(), registry.clone());
         tasks
             .spawn("network monitor", monitor.run(start.endpoint.bind.ip().is_loopback(), token()));
-        let watchdog = GossipWatchdog {
-            stack: stack.clone(),
-            topics: registry.clone(),
-            health: health.clone(),
-            metrics: start.metrics.clone(),
-        };
-        tasks.spawn("gossip watchdog", watchdog.run(token()));
         let published = Published::of(start.endpoint, start.discovery);
         let dht = (start.discovery.dht)
             .then(|| DhtHandle::start(start.discovery, stack.clone(), published, &tasks));
@@ -239,7 +210,6 @@ impl Gossip {
         }
         let local = (start.discovery.mdns)
             .then(|| discovery::mdns::start(stack.clone(), &start.discovery.mdns_service, &tasks));
-        let (join_retries, retry_requests) = mpsc::channel(discovery::join_retry::QUEUE);
         let launcher = TopicLauncher {
             stack: stack.clone(),
             connections,
@@ -259,13 +229,9 @@ impl Gossip {
             ingest: start.ingest.clone(),
             reader: start.reader.clone(),
             metrics: start.metrics.clone(),
-            join_retries,
             budgets: Arc::default(),
-            health,
             tasks: tasks.clone(),
         };
-        let health = launcher.health.clone();
-        tasks.spawn("watch", supervisor.clone().run(tasks.token().clone()));
         let (publisher, queues) = LogPublisher::new(
             start.reader,
             start.ingest.subscribe_ephemeral(),
@@ -273,13 +239,10 @@ impl Gossip {
             start.metrics.clone(),
         );
         tasks.spawn("publisher", publisher.run(tasks.token().clone()));
-        let join_retrier = JoinRetrier { stack: stack.clone(), registry: registry.clone() };
-        tasks.spawn("join retries", join_retrier.run(retry_requests, tasks.token().clone()));
         let reconnector = Reconnector {
             stack: stack.clone(),
             registry: registry.clone(),
             connection_tracker: connection_tracker.clone(),
-            join_retries: launcher.join_retries.clone(),
         };
         tasks.spawn("lost neighbors", reconnector.run(tasks.token().clone()));
         let membership = Arc::new(Membership {
@@ -311,17 +274,7 @@ impl Gossip {
             tasks.spawn("rotation policy", asking);
         }
         let metrics = start.metrics;
-        Ok(Self {
-            id,
-            stack,
-            supervisor,
-            membership,
-            connection_tracker,
-            dht,
-            health,
-            metrics,
-            tasks,
-        })
+        Ok(Self { id, stack, membership, connection_tracker, dht, metrics, tasks, network })
     }
 
     /// Joins and leaves topics.
@@ -403,12 +356,12 @@ impl Gossip {
         self.membership.failed.measure();
     }
 
-    /// The part that has failed and is being replaced, if any. For health checks.
+    /// What keeps all topics from working, if anything does. For health checks.
     pub fn problem(&self) -> Option<&'static str> {
-        self.health.problem()
+        self.stack.endpoint().is_closed().then_some("the endpoint takes no more connections")
     }
 
-    /// Leaves the topics, notifies the neighbors, and closes the endpoint. Takes at most seven seconds.
+    /// Leaves the topics, notifies the neighbors, and closes the endpoint. Takes at most about seven seconds.
     pub async fn shutdown(&self) {
         // First cancel the parent token, so that all topics stop at the same time.
         let ended = self.tasks.stop(STOP_TIMEOUT).await;
@@ -417,14 +370,10 @@ impl Gossip {
         if !ended || topics.contains(&false) {
             tracing::warn!("some tasks of the topics did not stop in time");
         }
-        // Before the endpoint closes, so that the neighbors do not have to wait for a timeout.
-        match timeout(LEAVE_TIMEOUT, self.stack.gossip().shutdown()).await {
-            Ok(Ok(())) => tracing::info!("left all topics"),
-            _ => tracing::warn!("could not notify neighbors before leaving"),
-        }
-        // Also directly, because the router first waits for gossip, which may be blocked.
-        let (router, endpoint) = (self.supervisor.router(), self.stack.endpoint());
-        if timeout(CLOSE_TIMEOUT, join(router.shutdown(), endpoint.close())).await.is_err() {
+        self.stack.gossip.flush().await;
+        tracing::info!("left all topics");
+        self.network.stop(STOP_TIMEOUT).await;
+        if timeout(CLOSE_TIMEOUT, self.stack.endpoint().close()).await.is_err() {
             tracing::debug!("some peers did not confirm that their connections are closed");
         }
     }

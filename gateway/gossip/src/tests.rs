@@ -1,32 +1,31 @@
 //! Tests of the complete peer-to-peer network over loopback, with real endpoints, gossip, pipeline and DHT.
 //! Only the store is a list in memory.
 
-mod absent;
 mod leaving;
+mod library;
 mod reconciling;
 mod strangers;
-mod wedged;
 
-use futures_util::{FutureExt, StreamExt as _, future::BoxFuture};
+use futures_util::{FutureExt, future::BoxFuture};
 use iroh::Endpoint;
 use nostr_gateway_pipeline::{
     Audience, Candidate, Context, Count, Decision, Direction, DiscardReason, EventWriter, IdSet,
     JoinSource, LogEntry, MemorySecrets, Origin, Outcome, Placement, Policy, PolicyWorker,
     Presence, Reach, Removal, Routes, Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan,
     Scope, Seq, Span, StartIngest, StoreError, Target, TopicIds, Viewer, Visit, VisitHandler,
-    VisitPolicy, WayOut, Withheld, Write, WriteOutcome,
+    VisitPolicy, Withheld, Write, WriteOutcome,
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, VerifiedEvent,
     event::compute_id,
-    frame::{MAX_GOSSIP_BYTES, SYNC_ALPN},
+    frame::{MAX_EPHEMERAL_BYTES, MAX_GOSSIP_BYTES, SYNC_ALPN},
     hex,
     kinds::TopicPart,
 };
 use parking_lot::{Mutex, MutexGuard};
 use secp256k1::{Keypair, Message, SECP256K1};
 use tempfile::TempDir;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use iroh::EndpointAddr;
 
@@ -304,7 +303,7 @@ impl PeerStore for MemoryPeers {
     }
 }
 
-/// Accepts all events.
+/// Accepts all events, unless they say "unwanted".
 struct Open;
 
 impl Policy for Open {
@@ -314,8 +313,8 @@ impl Policy for Open {
 }
 
 impl PolicyWorker for Open {
-    fn evaluate(&mut self, _event: &VerifiedEvent, _context: &Context<'_>) -> Decision {
-        Decision::Accept
+    fn evaluate(&mut self, event: &VerifiedEvent, _context: &Context<'_>) -> Decision {
+        if event.json().contains("unwanted") { Decision::ShadowReject } else { Decision::Accept }
     }
 
     fn has_plugins_for(&self, _direction: Direction<'_>) -> bool {
@@ -574,24 +573,11 @@ async fn events_of_every_size_and_in_any_number_arrive() {
     assert_eq!(sent(&b), 1);
     assert!(sent(&a) < 300, "under load ids go out, not events: {} frames", sent(&a));
 
-    // What a topic does after a lag: a second subscription reports the neighbors, and its end does not end
-    // the first.
-    let id = RecordKeys::public(&topic).gossip_id();
-    let (_, mut receiver) =
-        super::topics::actor::subscribe(&b.gossip.stack.gossip(), id).await.unwrap();
-    let told = async {
-        while receiver.neighbors().next().is_none() {
-            receiver.next().await.unwrap().unwrap();
-        }
-    };
-    timeout(Duration::from_secs(30), told).await.expect("it reports the neighbors");
-    let soon = tokio::time::Instant::now() + Duration::from_millis(50);
-    let mut second = Some((receiver, soon));
-    assert_eq!(super::topics::actor::collect_neighbors(&mut second).await.unwrap(), [a.gossip.id]);
-    drop(second);
-    let after = event(1, "after");
-    a.publish(&after).await;
-    b.log.waits_for(&[after.id], &topic).await;
+    let overhead = event(20_001, "").json().len();
+    let longest = event(20_001, &"x".repeat(MAX_EPHEMERAL_BYTES - overhead));
+    assert_eq!(a.publish(&longest).await, Outcome::Ephemeral);
+    let passed = timeout(Duration::from_secs(30), ephemerals.recv()).await.unwrap().unwrap();
+    assert_eq!(passed.event.id, longest.id);
 
     let status = &b.gossip.status()[0];
     assert_eq!(status.neighbors[0].found_by, FoundBy::Configured);

@@ -24,7 +24,7 @@ use super::{
     placement::WayIn,
     recent_ephemeral::RecentEphemeral,
     refusals::{Cause, Grounds, Refusals, Subject},
-    worker::{self, Evaluation, Job, Shared},
+    worker::{self, Evaluation, Forward, Job, Shared},
 };
 use crate::metrics::Metrics;
 
@@ -191,9 +191,23 @@ impl Ingest {
 
     /// Like [`Self::submit`], with a remark if the event was accepted but did not go the usual way.
     pub async fn submit_explained(&self, candidate: Candidate) -> (Outcome, Option<Remark>) {
+        self.submit_with(candidate, None).await
+    }
+
+    /// Like [`Self::submit`] for an event of a topic. Calls `forward` before the commit, if this very copy has
+    /// a valid signature, has passed all checks, and belongs in that topic. Otherwise drops it.
+    pub async fn submit_and_forward(&self, candidate: Candidate, forward: Forward) -> Outcome {
+        self.submit_with(candidate, Some(forward)).await.0
+    }
+
+    async fn submit_with(
+        &self,
+        candidate: Candidate,
+        forward: Option<Forward>,
+    ) -> (Outcome, Option<Remark>) {
         let arrival = Arrival::new(&candidate.event, &candidate.origin);
         let subject = Subject::of(&candidate.event, &candidate.origin);
-        let Answer { outcome, grounds, remark } = self.process(candidate).await;
+        let Answer { outcome, grounds, remark } = self.process(candidate, forward).await;
         if let Some(grounds) = grounds {
             self.refusals.record(subject, *grounds);
         }
@@ -238,7 +252,7 @@ impl Ingest {
         Ok(is_dismissed)
     }
 
-    async fn process(&self, candidate: Candidate) -> Answer {
+    async fn process(&self, candidate: Candidate, forward: Option<Forward>) -> Answer {
         let Candidate { event, origin, target } = candidate;
         let now = unix_now();
         if let Some(reason) = self.limits.refusal(&event, now) {
@@ -294,7 +308,7 @@ impl Ingest {
         let (reply, outcome) = oneshot::channel();
         let evaluation = move |event, reply, permits| {
             let way = WayIn { origin, target, topics, received_at: now };
-            Job::Evaluate(Box::new(Evaluation { event, way, vanish, reply, permits }))
+            Job::Evaluate(Box::new(Evaluation { event, way, vanish, forward, reply, permits }))
         };
         let _pending = match self.try_acquire(&event, is_imported) {
             Some(permits) => {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use nostr_gateway_protocol::{Event, TopicName, kinds};
+use nostr_gateway_protocol::{Event, TopicName, frame::MAX_EPHEMERAL_BYTES, kinds};
 
 use super::{Audience, LocalReason, Placement, PrivateTopics};
 
@@ -29,6 +29,12 @@ impl Remark {
         now: u64,
     ) -> Option<Self> {
         let why = match placement.audience {
+            _ if event.json().len() > MAX_EPHEMERAL_BYTES
+                && event.class() == kinds::Class::Ephemeral
+                && !placement.topics.is_empty() =>
+            {
+                "an ephemeral event of more than 100,000 bytes does not reach other gateways"
+            }
             Audience::Public => return None,
             Audience::Local(LocalReason::Barred) | Audience::Parties
                 if placement.topics.is_empty() =>

@@ -45,6 +45,9 @@ pub(super) struct Shared {
     pub permits: Arc<Semaphore>,
 }
 
+/// Passes an event on to the neighbors in its topic. Must not block.
+pub type Forward = Box<dyn FnOnce() + Send + Sync>;
+
 /// A job for a worker thread.
 pub(super) enum Job {
     Evaluate(Box<Evaluation>),
@@ -58,6 +61,7 @@ pub(super) struct Evaluation {
     pub way: WayIn,
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
+    pub forward: Option<Forward>,
     pub reply: oneshot::Sender<Answer>,
     pub permits: IngestPermits,
 }
@@ -121,6 +125,7 @@ pub(super) struct PendingDecision {
     is_hidden: bool,
     obstacle: Option<Obstacle>,
     vanish: bool,
+    forward: Option<Forward>,
     reply: oneshot::Sender<Answer>,
     permits: IngestPermits,
 }
@@ -169,7 +174,7 @@ fn evaluate(
     verifier: &mut Verifier,
     policy: &mut dyn PolicyWorker,
 ) {
-    let Evaluation { event, way, vanish, reply, permits } = job;
+    let Evaluation { event, way, vanish, forward, reply, permits } = job;
     let (origin, is_ephemeral) = (&way.origin, event.class() == kinds::Class::Ephemeral);
     // Skip verification for known ids: most gossip traffic ends here.
     let presence = if is_ephemeral {
@@ -186,6 +191,10 @@ fn evaluate(
         && is_public(&event, &way.topics, shared)
         && !matches!(way.target, Target::Shared(_))
     {
+        // A forged copy can have the id of a stored event.
+        if let Some(forward) = forward.filter(|_| verifier.verify(event).is_ok()) {
+            forward();
+        }
         return answer(reply, Answer::accepted(Outcome::Duplicate));
     }
     let refusal = match presence {
@@ -265,6 +274,7 @@ fn evaluate(
         is_hidden,
         obstacle,
         vanish,
+        forward,
         reply,
         permits,
     };

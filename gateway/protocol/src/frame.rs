@@ -2,7 +2,9 @@
 //!
 //! `docs/protocol.md` specifies the format for other implementations.
 
-use super::EventId;
+use sha2::{Digest, Sha256};
+
+use super::{EventId, private::seal::MAX_SEALABLE_BYTES};
 
 /// The ALPN of the gateways' sync protocol.
 pub const SYNC_ALPN: &[u8] = b"/nostr-gateway/sync/1";
@@ -14,7 +16,52 @@ pub const MAX_GOSSIP_BYTES: usize = 4_000;
 /// Maximum number of ids in an announcement.
 pub const MAX_ANNOUNCED: usize = 100;
 
+/// Maximum size of an ephemeral event that reaches other gateways, in bytes. It fits the longest message of
+/// NIP-44.
+pub const MAX_EPHEMERAL_BYTES: usize = 100_000;
+/// The bytes of an event in one part, so that a part fits into a frame of a private topic.
+const PART_BYTES: usize = MAX_SEALABLE_BYTES - 1 - 2 * size_of::<Hash>();
+pub const MAX_PARTS: usize = MAX_EPHEMERAL_BYTES.div_ceil(PART_BYTES);
+
 const ANNOUNCE: u8 = 0x01;
+const FIRST_PART: u8 = 0x02;
+const FURTHER_PART: u8 = 0x03;
+
+/// SHA-256.
+pub type Hash = [u8; 32];
+
+pub fn hash(bytes: &[u8]) -> Hash {
+    Sha256::digest(bytes).into()
+}
+
+/// A piece of the JSON of an ephemeral event. Such an event is not stored, so it cannot be fetched.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Part<'a> {
+    pub is_first: bool,
+    /// Of this frame, of the whole JSON, and of the next frame.
+    pub hash: Hash,
+    pub whole: Hash,
+    pub next: Option<Hash>,
+    pub text: &'a [u8],
+}
+
+impl<'a> Part<'a> {
+    /// `None` for any other frame, which [`GossipFrame::decode`] reads.
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let [kind @ (FIRST_PART | FURTHER_PART), rest @ ..] = bytes else { return None };
+        let (whole, rest) = rest.split_first_chunk()?;
+        let (next, text) = rest.split_first_chunk()?;
+        let (is_first, next) =
+            (*kind == FIRST_PART, Some(*next).filter(|next| *next != Hash::default()));
+        (1..=PART_BYTES).contains(&text.len()).then(|| Self {
+            is_first,
+            hash: hash(bytes),
+            whole: *whole,
+            next,
+            text,
+        })
+    }
+}
 
 /// A gossip message of a public topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +113,18 @@ pub fn announce(ids: &[EventId]) -> Vec<u8> {
     bytes.push(ANNOUNCE);
     ids.iter().for_each(|id| bytes.extend_from_slice(&id.0));
     bytes
+}
+
+/// Encodes an event of at most [`MAX_EPHEMERAL_BYTES`] as parts, in their order.
+pub fn parts(json: &str) -> Vec<Vec<u8>> {
+    let (whole, mut next, mut parts) = (hash(json.as_bytes()), Hash::default(), Vec::new());
+    for (index, text) in json.as_bytes().chunks(PART_BYTES).enumerate().rev() {
+        let kind = if index == 0 { FIRST_PART } else { FURTHER_PART };
+        let part = [&[kind][..], &whole, &next, text].concat();
+        next = hash(&part);
+        parts.insert(0, part);
+    }
+    parts
 }
 
 /// Splits concatenated 32-byte ids.

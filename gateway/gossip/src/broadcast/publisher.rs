@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
     metrics::{CauseLabels, Metrics},
     origin::swarm_name,
 };
-use nostr_gateway_protocol::{Event, TopicName, frame::MAX_GOSSIP_BYTES};
+use nostr_gateway_protocol::{Event, TopicName, frame::MAX_EPHEMERAL_BYTES};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::{broadcast, mpsc, oneshot, watch},
@@ -26,7 +26,7 @@ const COMMAND_QUEUE_LEN: usize = 8;
 /// Retry interval for topics that fell behind, and for a log that could not be read.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A topic counts as alone after this time without neighbors. Replacing gossip causes shorter gaps.
+/// A topic counts as alone after this time without neighbors.
 const ALONE_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 
 /// Follows the log for all topics. A topic that is stuck does not hold up the others: it falls behind, and
@@ -244,7 +244,7 @@ impl LogPublisher {
             {
                 continue;
             }
-            if ephemerals.event.json().len() > MAX_GOSSIP_BYTES {
+            if ephemerals.event.json().len() > MAX_EPHEMERAL_BYTES {
                 self.dropped("ephemeral too long");
             } else if topic_queue
                 .queue

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use nostr_gateway_pipeline::WayOut;
 use nostr_gateway_protocol::{
     Event,
-    frame::{self, MAX_ANNOUNCED},
+    frame::{self, MAX_ANNOUNCED, MAX_EPHEMERAL_BYTES},
 };
 use nostr_gateway_sys::leaky_bucket::LeakyBucket;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ pub(super) const EPHEMERAL_TTL: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub struct Outgoing {
     pub event: Arc<Event>,
-    /// Not stored, so peers cannot fetch it: it is sent in full or not at all.
+    /// Not stored, so peers cannot fetch it: it is sent in full, if necessary in parts.
     pub is_ephemeral: bool,
     pub way_out: WayOut,
     /// When it was queued.
@@ -74,7 +74,8 @@ impl Outgoing {
 /// One message to send.
 pub(super) enum Frame {
     Whole(Outgoing),
-    Ids(Bytes),
+    /// Ids, or a part of an ephemeral event.
+    Encoded(Bytes),
 }
 
 /// The pending frames in order, and when the next one may be sent. Only decides; the caller has the clock and
@@ -159,7 +160,7 @@ impl SendQueue {
         while let Some(frame) = self.frames.front() {
             self.line = QueueKind::Frames;
             match frame {
-                Frame::Ids(bytes) => return Some((bytes.clone(), self.rate_limit.next(now))),
+                Frame::Encoded(bytes) => return Some((bytes.clone(), self.rate_limit.next(now))),
                 // Planned frames become outdated, too, while they wait for the rate limit or a neighbor.
                 Frame::Whole(event) if event.is_due(now, unix, &mut dropped) => {
                     return Some((full_event(event), self.rate_limit.next(now)));
@@ -226,7 +227,11 @@ fn plan(batch: Vec<Outgoing>, longest: usize, gossip_only: bool, under_load: boo
         // An oversize message silently breaks the neighbor that receives it, so none may pass here.
         let fits = event.event.json().len() <= longest;
         match (event.is_ephemeral, fits) {
-            (true, false) => plan.too_long += 1,
+            (true, false) if event.event.json().len() > MAX_EPHEMERAL_BYTES => plan.too_long += 1,
+            (true, false) => {
+                let parts = frame::parts(event.event.json()).into_iter();
+                plan.frames.extend(parts.map(|part| Frame::Encoded(part.into())));
+            }
             (true, true) => plan.frames.push(Frame::Whole(event)),
             (false, true) if !under_load => plan.frames.push(Frame::Whole(event)),
             (false, _) => {
@@ -238,7 +243,7 @@ fn plan(batch: Vec<Outgoing>, longest: usize, gossip_only: bool, under_load: boo
         }
     }
     let announcements = ids.chunks(MAX_ANNOUNCED).map(frame::announce);
-    plan.frames.extend(announcements.map(|frame| Frame::Ids(frame.into())));
+    plan.frames.extend(announcements.map(|frame| Frame::Encoded(frame.into())));
     plan
 }
 
@@ -312,11 +317,11 @@ pub mod tests {
     }
 
     pub(in crate::broadcast) fn announced(frame: &Frame) -> usize {
-        let Frame::Ids(bytes) = frame else { return 0 };
+        let Frame::Encoded(bytes) = frame else { return 0 };
         assert!(bytes.len() <= MAX_GOSSIP_BYTES);
         match GossipFrame::decode(bytes).unwrap() {
             GossipFrame::Announce(ids) => ids.len() / 32,
-            GossipFrame::Event(_) => 0,
+            _ => 0,
         }
     }
 
@@ -338,9 +343,10 @@ pub mod tests {
 
     #[test]
     fn ephemeral_events_are_never_announced() {
-        let batch = (0..30).map(|n| event(n, if n == 0 { 5_000 } else { 300 }, true)).collect();
+        let batch =
+            (0..30).map(|n| event(n, *[100_001, 5_000].get(n).unwrap_or(&300), true)).collect();
         let plan = plan(batch, MAX_GOSSIP_BYTES, true, true);
-        assert_eq!((plan.frames.len(), plan.too_long, plan.whole_too.len()), (29, 1, 0));
+        assert_eq!((plan.frames.len(), plan.too_long, plan.whole_too.len()), (30, 1, 0));
         assert!(plan.frames.iter().all(|frame| announced(frame) == 0));
     }
 
@@ -370,7 +376,7 @@ pub mod tests {
                     now += Duration::from_secs_f64(1.0 / per_second);
                     send_queue.frames.clear();
                     send_queue.add(vec![event(*n, 300, false)], MAX_GOSSIP_BYTES, now, 0, |_| ());
-                    matches!(send_queue.frames[0], Frame::Ids(_))
+                    matches!(send_queue.frames[0], Frame::Encoded(_))
                 })
                 .count()
         };

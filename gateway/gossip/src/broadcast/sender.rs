@@ -1,49 +1,20 @@
-//! Sends the events of one topic to iroh-gossip, with a bounded queue, a rate limit and a timeout.
+//! Sends the events of one topic to its swarm, with a bounded queue and a rate limit.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use iroh_gossip::api::{ApiError, GossipSender};
 use nostr_gateway_pipeline::metrics::{CauseLabels, Metrics, TopicLabels};
 use nostr_gateway_protocol::{
     frame::MAX_GOSSIP_BYTES,
     private::seal::{MAX_SEALABLE_BYTES, Sealer},
 };
 use nostr_gateway_sys::clock::unix_now;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, timeout},
-};
+use tokio::{sync::mpsc, time::Instant};
 
 use super::send_queue::{ANNOUNCE_INTERVAL, Outgoing, SendQueue};
 use crate::topics::state::TopicState;
 
-/// Timeout of one broadcast. After it, gossip counts as stuck.
-const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Why sending ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SendError {
-    /// Gossip closed the topic.
-    Closed,
-    /// Gossip accepted no message in time.
-    Wedged,
-}
-
-/// Sends frames to the neighbors.
-pub trait FrameSink {
-    /// # Errors
-    /// When the topic is closed.
-    fn send(&self, frame: Bytes) -> impl Future<Output = Result<(), ApiError>> + Send;
-}
-
-impl FrameSink for GossipSender {
-    fn send(&self, frame: Bytes) -> impl Future<Output = Result<(), ApiError>> + Send {
-        self.broadcast(frame)
-    }
-}
-
-/// The sending side of one topic. It outlives a subscription: the next one sends what is left.
+/// The sending side of one topic.
 pub struct TopicSender {
     queue: mpsc::Receiver<Outgoing>,
     /// Fetched events, which gossip-only neighbors need in full.
@@ -76,8 +47,8 @@ impl TopicSender {
         self.seal = Some(seal);
     }
 
-    /// Sends until gossip fails. Cancel safe: no frame is lost.
-    pub async fn run(&mut self, frame_sink: &impl FrameSink) -> SendError {
+    /// Sends until `send` refuses a frame, which stays queued. Cancel safe.
+    pub async fn run(&mut self, send: impl Fn(Bytes) -> bool) {
         let labels = TopicLabels { topic: self.state.name().to_string() };
         // Created once, so that a frame sent just after the topic was left does not recreate its metric.
         let sent = self.metrics.frames_sent.get_or_create_owned(&labels);
@@ -98,23 +69,11 @@ impl TopicSender {
             if at > Instant::now() {
                 tokio::time::sleep_until(at).await;
             }
-            match timeout(BROADCAST_TIMEOUT, frame_sink.send(bytes)).await {
-                Ok(Ok(())) => {
-                    self.send_queue.sent(Instant::now());
-                    sent.inc();
-                }
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, "gossip closed the topic");
-                    return SendError::Closed;
-                }
-                Err(_) => {
-                    self.dropped("broadcast timed out");
-                    tracing::warn!(
-                        "gossip accepted no message for {BROADCAST_TIMEOUT:?}; rejoining"
-                    );
-                    return SendError::Wedged;
-                }
+            if !send(bytes) {
+                return;
             }
+            self.send_queue.sent(Instant::now());
+            sent.inc();
         }
     }
 
@@ -206,16 +165,6 @@ mod tests {
         TopicSender::new(queue, mpsc::channel(1).1, state, Arc::default())
     }
 
-    /// Accepts everything, but the topic is left meanwhile.
-    struct LeftMeanwhile(Arc<TopicState>);
-
-    impl FrameSink for LeftMeanwhile {
-        async fn send(&self, _: Bytes) -> Result<(), ApiError> {
-            self.0.remove_metrics();
-            Ok(())
-        }
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_frame_sent_while_leaving_does_not_recreate_metrics() {
         let metrics = Arc::new(Metrics::default());
@@ -226,8 +175,11 @@ mod tests {
         let mut outbound =
             TopicSender::new(receiver, mpsc::channel(1).1, state.clone(), metrics.clone());
         queue.try_send(event(1, 500, false)).unwrap();
-        let saying = LeftMeanwhile(state);
-        let _ = timeout(BROADCAST_TIMEOUT / 2, outbound.run(&saying)).await;
+        let leave_meanwhile = |_| {
+            state.remove_metrics();
+            true
+        };
+        let _ = tokio::time::timeout(EPHEMERAL_TTL, outbound.run(leave_meanwhile)).await;
         assert!(outbound.send_queue.is_empty(), "it was sent");
         assert!(!metrics.render().contains("left"), "{}", metrics.render());
     }
@@ -258,26 +210,15 @@ mod tests {
         assert!(outbound.next().is_none());
     }
 
-    /// Accepts nothing, like gossip that waits for a frozen neighbor.
-    struct Stuck;
-
-    impl FrameSink for Stuck {
-        async fn send(&self, _: Bytes) -> Result<(), ApiError> {
-            std::future::pending().await
-        }
-    }
-
     #[tokio::test(start_paused = true)]
-    async fn a_send_timeout_ends_the_subscription_and_keeps_the_frame() {
+    async fn a_refused_frame_stays_queued() {
         let state = state();
         state.up(iroh::SecretKey::from_bytes(&[1; 32]).public());
         let (queue, receiver) = mpsc::channel(8);
         let mut outbound = outbound(receiver, state);
         queue.try_send(event(1, 500, false)).unwrap();
-        let started_at = Instant::now();
-        assert_eq!(outbound.run(&Stuck).await, SendError::Wedged);
-        assert_eq!(started_at.elapsed().as_secs(), BROADCAST_TIMEOUT.as_secs());
-        assert_eq!(outbound.send_queue.frames.len(), 1, "the next subscription sends it");
+        outbound.run(|_| false).await;
+        assert_eq!(outbound.send_queue.frames.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -118,10 +118,13 @@ async fn build(
             Ok(client) => {
                 tracing::info!("the Mainline DHT client is ready");
                 drop(ready.send_replace(Ok(client.clone())));
-                return tokio::select! {
-                    () = add_to_endpoints(&client, stack, published) => {}
-                    never = client.stop_when_unused() => match never {},
-                };
+                endpoint::add_dht(
+                    &stack.endpoint(),
+                    stack.connection_tracker(),
+                    client.clone(),
+                    published,
+                );
+                match client.stop_when_unused().await {}
             }
             Err(reason) => {
                 if !std::mem::replace(&mut has_warned, true) {
@@ -134,21 +137,6 @@ async fn build(
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(MAX_BACKOFF);
-    }
-}
-
-/// Adds the address lookup to the endpoint, and to each one that replaces it.
-async fn add_to_endpoints(client: &SharedDht, stack: &StackHandle, published: Published) {
-    let mut stacks = stack.subscribe();
-    loop {
-        {
-            // Dropped before waiting, so that the old endpoint can close.
-            let endpoint = stacks.borrow_and_update().endpoint.clone();
-            endpoint::add_dht(&endpoint, stack.connection_tracker(), client.clone(), published);
-        }
-        if stacks.changed().await.is_err() {
-            return;
-        }
     }
 }
 

@@ -66,18 +66,16 @@ pub fn start(stack: Arc<StackHandle>, service: &str, tasks: &Tasks) -> LocalPeer
     let (service, token) = (service.to_owned(), tasks.token().clone());
     tasks.spawn("mdns", async move {
         let (id, lookup) = (stack.endpoint().id(), Restartable::default());
-        let (mut stacks, mut changes) = (stack.subscribe(), stack.network_changes());
-        let mut is_new_endpoint = true;
+        let mut changes = stack.network_changes();
+        if let Ok(lookups) = stack.endpoint().address_lookup() {
+            lookups.add(lookup.clone());
+        }
         loop {
-            if is_new_endpoint && let Ok(lookups) = stack.endpoint().address_lookup() {
-                lookups.add(lookup.clone());
-            }
-            is_new_endpoint = tokio::select! {
+            tokio::select! {
                 () = token.cancelled() => return,
-                () = listen(id, &service, &lookup, &seen) => false,
-                _ = changes.changed() => false,
-                _ = stacks.changed() => true,
-            };
+                () = listen(id, &service, &lookup, &seen) => {}
+                _ = changes.changed() => {}
+            }
             lookup.replace(None);
         }
     });

@@ -9,7 +9,6 @@ pub(super) mod dht_record;
 mod dht_search;
 pub(super) mod dht_slot;
 pub(super) mod join_attempts;
-pub(super) mod join_retry;
 pub(super) mod mdns;
 pub(super) mod method;
 pub(super) mod reconnect;

@@ -14,13 +14,9 @@ use std::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
 use rand::Rng;
-use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    join_retry::{self, JOIN_TIMEOUT, Unanswered},
-    rounds,
-};
+use super::rounds;
 use crate::{
     net::{connection_tracker::ConnectionTracker, stack::StackHandle},
     topics::registry::{TopicHandle, TopicRegistry},
@@ -30,7 +26,7 @@ use crate::{
 #[cfg(test)]
 pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// Dial timeout. A peer is dialed in every second round.
-const DIAL_TIMEOUT: Duration = Duration::from_millis(1_800);
+pub const DIAL_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// Concurrent dials, over all topics.
 const MAX_CONCURRENT_DIALS: usize = 32;
 
@@ -39,8 +35,6 @@ pub struct Reconnector {
     pub stack: Arc<StackHandle>,
     pub registry: Arc<TopicRegistry>,
     pub connection_tracker: ConnectionTracker,
-    /// Unanswered joins to retry.
-    pub join_retries: mpsc::Sender<Unanswered>,
 }
 
 impl Reconnector {
@@ -89,21 +83,13 @@ impl Reconnector {
     async fn reconnect(&self, peer: EndpointId, topics: Vec<TopicHandle>) {
         // Another topic may have reconnected already.
         let is_reached = self.connection_tracker.path(&peer).is_some()
-            || join_retry::connect(&self.stack, peer, DIAL_TIMEOUT).await.is_some();
+            || self.stack.gossip.connect(peer, DIAL_TIMEOUT).await;
         if !is_reached {
             return;
         }
         tracing::debug!(peer = %peer.fmt_short(), "reconnected to a lost neighbor");
         for (_, join) in &topics {
             let _ = join.try_send(vec![peer]);
-        }
-        sleep(JOIN_TIMEOUT).await;
-        // The peer did not notice the loss: it still holds us as a neighbor, and does not answer.
-        for (state, _) in topics {
-            if !state.neighbors().contains(&peer) {
-                let topic = state.name().clone();
-                let _ = self.join_retries.try_send(Unanswered { topic, peer, needed: true });
-            }
         }
     }
 }

@@ -45,7 +45,7 @@ fn a_topic_is_discovering_until_the_first_dht_lookup_ends() {
     {
         let state = discovery.state.clone();
         drop(discovery.run(CancellationToken::new()));
-        state.subscribed(true);
+        state.subscribed();
         assert_eq!(state.phase(), TopicPhase::Discovering);
         state.step(DiscoveryMethod::Remembered, Instant::now(), Ok("asked no peers".into()));
         assert_eq!(state.phase(), expected);

@@ -91,11 +91,22 @@ impl ConnectionPool {
         inbound.insert(connection.remote_id(), (connection.weak_handle(), Instant::now()));
     }
 
-    /// Returns an open connection to a peer, or connects.
+    /// Returns the gossip connection if the peer serves requests there, and otherwise one for requests alone.
     ///
     /// # Errors
     /// If the peer cannot be reached in time. The text is for debug logs.
     pub async fn connect(&self, peer: EndpointId) -> Result<Connection, String> {
+        match self.stack.gossip.shared_connection(&peer) {
+            Some(connection) => Ok(connection),
+            None => self.connect_separately(peer).await,
+        }
+    }
+
+    /// Returns a connection that gossip does not use, for transfers that could delay it.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn connect_separately(&self, peer: EndpointId) -> Result<Connection, String> {
         let line = self.line(peer);
         let dial = async {
             let endpoint = self.stack.endpoint();

@@ -112,6 +112,13 @@ impl SyncServer {
 }
 
 impl SyncServer {
+    /// Serves requests until the connection is closed. A peer that is banned meanwhile gets no answers.
+    pub async fn serve_on(&self, connection: &Connection) {
+        while connection.close_reason().is_none() {
+            self.0.serve(connection).await;
+        }
+    }
+
     /// Serves requests on the connections that we opened, until shutdown.
     pub async fn listen(self, mut opened: mpsc::Receiver<OutboundConnection>, tasks: Tasks) {
         let token = tasks.token().clone();
@@ -123,7 +130,7 @@ impl SyncServer {
                 tokio::select! {
                     () = token.cancelled() => {}
                     () = over.cancelled() => {}
-                    () = server.0.serve_on(&connection) => {}
+                    () = server.serve_on(&connection) => {}
                 }
             });
         }
@@ -156,14 +163,6 @@ impl ProtocolHandler for SyncServer {
 }
 
 impl Shared {
-    /// Serves requests until the connection is closed or the peer is banned.
-    async fn serve_on(&self, connection: &Connection) {
-        while connection.close_reason().is_none() && !self.trust.is_banned(&connection.remote_id())
-        {
-            self.serve(connection).await;
-        }
-    }
-
     /// Serves requests until the connection has been idle for a while.
     async fn serve(&self, connection: &Connection) {
         let peer = connection.remote_id();

@@ -1,11 +1,6 @@
-//! Tracks all open connections by peer, because iroh-gossip does not expose its own.
+//! Tracks all open connections by peer, whatever their protocol.
 
-use std::{
-    borrow::Cow,
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use iroh::{
@@ -16,7 +11,6 @@ use iroh::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
 
 /// Limits on tracked peers, beyond which newer ones are not shown, and on the connections of each.
 const MAX_PEERS: usize = 1_024;
@@ -37,7 +31,6 @@ pub struct Path {
 #[derive(Debug, Clone, Default)]
 pub struct ConnectionTracker {
     tracked: Arc<Mutex<TrackedConnections>>,
-    opened: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -45,8 +38,6 @@ struct TrackedConnections {
     peers: HashMap<EndpointId, Peer>,
     /// Resolve when a connection ends, and tell whether it was lost.
     ends: FuturesUnordered<BoxFuture<'static, (EndpointId, Option<bool>)>>,
-    /// Until when gossip connections with these peers are refused.
-    banned: HashMap<EndpointId, Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +48,9 @@ struct Peer {
 }
 
 impl ConnectionTracker {
+    /// The reason with which a connection that does not work is closed.
+    pub const LOST: &[u8] = b"not responding";
+
     /// Whether a peer was lost: it is not connected, and did not close its last connection.
     pub fn is_lost(&self, peer: &EndpointId) -> bool {
         let mut noted = self.lock();
@@ -72,35 +66,15 @@ impl ConnectionTracker {
 
     /// Closes a connection that does not work. The peer is dialed again, like one that timed out.
     pub fn close_as_lost(&self, connection: &Connection) {
-        connection.close(0_u32.into(), b"not responding");
+        connection.close(0_u32.into(), Self::LOST);
         if let Some(peer) = self.lock().peers.get_mut(&connection.remote_id()) {
             peer.went_silent = true;
-        }
-    }
-
-    /// Closes the gossip connections with this peer, and refuses new ones for a time.
-    pub fn ban_from_gossip(&self, peer: EndpointId, time: Duration) {
-        let now = Instant::now();
-        self.lock().banned.retain(|_, until| now < *until);
-        self.lock().banned.insert(peer, now + time);
-        while let Some(connection) = self.gossip_connection(&peer) {
-            connection.close(1_u32.into(), b"banned");
         }
     }
 
     /// All open connections.
     pub fn connections(&self) -> Vec<Connection> {
         self.lock().peers.values().flat_map(|peer| &peer.handles).filter_map(open).collect()
-    }
-
-    /// The newest gossip connection with a peer.
-    pub fn gossip_connection(&self, peer: &EndpointId) -> Option<Connection> {
-        self.of(peer).iter().filter_map(open).rfind(|open| open.alpn() == iroh_gossip::ALPN)
-    }
-
-    /// Waits until a connection was opened since the last call. For a single caller; cancel safe.
-    pub async fn opened(&self) {
-        self.opened.notified().await;
     }
 
     /// The path of the newest open connection; `None` if there is none.
@@ -150,7 +124,7 @@ impl ConnectionTracker {
         peer.went_silent = false;
         peer.handles.retain(|link| open(link).is_some());
         if peer.handles.len() >= CONNECTIONS {
-            // An untracked connection could block gossip unnoticed.
+            // The monitor would not notice when an untracked connection is dead.
             open(&peer.handles.remove(0)).inspect(|oldest| oldest.close(0_u32.into(), b"not used"));
         }
         let link = connection.weak_handle();
@@ -158,7 +132,6 @@ impl ConnectionTracker {
             link.closed().map(move |end| (id, end.and_then(|end| was_lost(&end.reason)))).boxed(),
         );
         peer.handles.push(link);
-        self.opened.notify_one();
     }
 
     fn of(&self, peer: &EndpointId) -> Vec<WeakConnectionHandle> {
@@ -203,11 +176,6 @@ fn open(link: &WeakConnectionHandle) -> Option<Connection> {
 
 impl EndpointHooks for ConnectionTracker {
     async fn after_handshake<'a>(&'a self, connection: &'a Connection) -> AfterHandshakeOutcome {
-        let ban = self.lock().banned.get(&connection.remote_id()).copied();
-        if connection.alpn() == iroh_gossip::ALPN && ban.is_some_and(|end| Instant::now() < end) {
-            let (error_code, reason) = (1_u32.into(), b"banned".to_vec());
-            return AfterHandshakeOutcome::Reject { error_code, reason };
-        }
         self.track(connection);
         AfterHandshakeOutcome::Accept
     }

@@ -2,6 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    ops::Range,
     time::Duration,
 };
 
@@ -23,7 +24,9 @@ use crate::{
     config::{DiscoveryConfig, EndpointConfig, IrohRelays},
 };
 
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// iroh pings each path after 5 s anyway. The interval is random, because two gateways with the same one would
+/// often ping at the same time.
+const KEEP_ALIVE_MS: Range<u32> = 4_500..5_000;
 
 /// Limits on unread data, in bytes: per connection, and per stream. The library's default is unlimited.
 const RECEIVE_WINDOW: u32 = 4 << 20;
@@ -46,9 +49,11 @@ pub async fn bind(
     configured: MemoryLookup,
     connection_tracker: ConnectionTracker,
 ) -> Result<Endpoint, GossipError> {
+    let idle_timeout_ms = config.idle_timeout_s * 1_000;
+    let keep_alive_ms = rand::random_range(KEEP_ALIVE_MS).min(idle_timeout_ms / 3);
     let transport = QuicTransportConfig::builder()
-        .max_idle_timeout(Some(VarInt::from_u32(config.idle_timeout_s * 1_000).into()))
-        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .max_idle_timeout(Some(VarInt::from_u32(idle_timeout_ms).into()))
+        .keep_alive_interval(Duration::from_millis(keep_alive_ms.into()))
         .receive_window(VarInt::from_u32(RECEIVE_WINDOW))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .max_concurrent_bidi_streams(VarInt::from_u32(BIDI_STREAMS))

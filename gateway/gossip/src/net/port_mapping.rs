@@ -42,7 +42,7 @@ impl PortMapping {
     }
 
     async fn renew_loop(&self, client: &mut Client) {
-        let (mut outside, mut stacks) = (client.watch_external_address(), self.stack.subscribe());
+        let mut outside = client.watch_external_address();
         let (mut published, mut here) = (None, local_address());
         // The DHT is asked only once per interval. Sooner, it would repeat its last answer.
         let (mut seen, mut is_due) = (ExternalAddress::default(), true);
@@ -54,7 +54,7 @@ impl PortMapping {
                 *client = Client::default();
                 outside = client.watch_external_address();
             }
-            let bound = stacks.borrow_and_update().endpoint.bound_sockets();
+            let bound = self.stack.endpoint().bound_sockets();
             let now = outside.borrow_and_update().map(SocketAddr::V4);
             self.update_addresses(published, now).await;
             published = now;
@@ -68,7 +68,6 @@ impl PortMapping {
             is_due = false;
             tokio::select! {
                 changed = outside.changed() => if changed.is_err() { return },
-                changed = stacks.changed() => if changed.is_err() { return },
                 () = sleep(RENEW_INTERVAL) => is_due = true,
             }
         }

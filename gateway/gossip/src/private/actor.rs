@@ -260,7 +260,7 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
         .find(|epoch_swarm| Some(epoch_swarm.epoch) == publishes)
         .map(EpochSwarm::place);
     let same = |old: &Option<PublishTarget>| match (old, &place) {
-        (Some(old), Some(new)) => Arc::ptr_eq(&old.line, &new.line),
+        (Some(old), Some(new)) => Arc::ptr_eq(&old.state, &new.state),
         (None, None) => true,
         _ => false,
     };

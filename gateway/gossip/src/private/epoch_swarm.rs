@@ -4,20 +4,20 @@ use std::{sync::Arc, time::Duration};
 
 use ed25519_dalek::SigningKey;
 use iroh::EndpointId;
-use nostr_gateway_pipeline::{Ingest, metrics::Metrics};
+use nostr_gateway_pipeline::{EventReader, Ingest, metrics::Metrics};
 use nostr_gateway_protocol::private::{self, derive::EpochKeys, epochs::EpochId, seal::Sealer};
 use nostr_gateway_sys::tasks::Tasks;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::epoch_sender::{EpochChannel, PublishTarget, TopicOutput};
+use super::epoch_sender::PublishTarget;
 use crate::{
     broadcast::receive_limits::ReceiveLimiter,
     config::DiscoveryConfig,
     discovery::{Discovery, dht_client::DhtHandle, dht_record::RecordKeys},
     fetch::Announcement,
-    net::{health::StackHealth, stack::StackHandle},
+    net::stack::StackHandle,
     topics::{
         actor::{JOIN_QUEUE, TopicActor},
         state::TopicState,
@@ -37,10 +37,9 @@ pub struct SwarmContext {
     pub config: Arc<DiscoveryConfig>,
     pub dht: Option<DhtHandle>,
     pub ingest: Ingest,
-    pub join_retries: mpsc::Sender<crate::discovery::join_retry::Unanswered>,
+    pub reader: Arc<dyn EventReader>,
     pub announced: mpsc::Sender<Announcement>,
     pub budgets: Arc<ReceiveLimiter>,
-    pub health: Arc<StackHealth>,
     pub metrics: Arc<Metrics>,
     /// The topic as the rest of the gateway sees it.
     pub state: Arc<TopicState>,
@@ -73,20 +72,16 @@ impl SwarmContext {
         let state = Arc::new(state);
         let (join, found) = mpsc::channel(JOIN_QUEUE);
         let records = RecordKeys::private(keys);
-        let (line, seal) = (EpochChannel::new(), Sealer::new(topic, epoch.number, keys));
+        let (id, seal) = (records.gossip_id(), Sealer::new(topic, epoch.number, keys));
         let swarm = TopicActor {
-            me: self.id,
-            id: records.gossip_id(),
+            id,
             stack: self.stack.clone(),
             state: state.clone(),
             ingest: self.ingest.clone(),
-            topic_output: TopicOutput::shared(line.clone()),
+            reader: self.reader.clone(),
             seal: Some(seal.clone()),
-            join: found,
-            join_retries: self.join_retries.clone(),
             announced: self.announced.clone(),
             budgets: self.budgets.clone(),
-            health: self.health.clone(),
             metrics: self.metrics.clone(),
         };
         // Peers are joined only after a handshake, because a join reveals the id of the swarm. Configured
@@ -106,10 +101,16 @@ impl SwarmContext {
         let tasks = self.tasks.child();
         let token = || tasks.token().clone();
         let span = tracing::info_span!("epoch", number = epoch.number);
-        tasks.spawn("epoch", swarm.run(token()).instrument(span.clone()));
+        tasks.spawn("epoch", swarm.run(found, token()).instrument(span.clone()));
         tasks.spawn("discovery", discovery.run(token()).instrument(span));
         tasks.spawn("neighbors", mirror(state.clone(), self.state.clone(), number, token()));
-        let place = PublishTarget { epoch, line, state: state.clone(), seal };
+        let place = PublishTarget {
+            epoch,
+            gossip: self.stack.gossip.clone(),
+            id,
+            state: state.clone(),
+            seal,
+        };
         EpochSwarm { epoch, state, join, place, tasks }
     }
 }

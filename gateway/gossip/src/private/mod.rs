@@ -23,9 +23,6 @@ mod rotation;
 mod state;
 
 pub use actor::PrivateTopicActor;
-#[cfg(test)]
-pub use epoch_sender::EpochChannel;
-pub use epoch_sender::TopicOutput;
 pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
 pub use handshake::{HandshakeError, initiate, respond};

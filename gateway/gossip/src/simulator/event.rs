@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use iroh::EndpointId;
-use iroh_gossip::proto::{Message, Timer};
 use nostr_gateway_protocol::EventId;
 
-use crate::{discovery::dht_slot::Slot, fetch::schedule::FetchRequest};
+use crate::{discovery::dht_slot::Slot, fetch::schedule::FetchRequest, swarm::wire::MessageId};
 
 /// An event at one node.
 pub enum SimEvent {
@@ -14,28 +14,25 @@ pub enum SimEvent {
         peer: usize,
         since: Duration,
     },
-    Dialed {
-        peer: usize,
-        conn: usize,
-    },
-    Accepted {
-        peer: usize,
-        conn: usize,
+    Opened {
+        end: usize,
     },
     Closed {
-        conn: usize,
+        end: usize,
     },
     Idle {
-        conn: usize,
+        end: usize,
     },
     Message {
-        from: usize,
-        conn: usize,
-        message: Message<EndpointId>,
+        end: usize,
+        bytes: Vec<u8>,
     },
-    Timer(Timer<EndpointId>),
-    /// Checks for overdue joins.
-    Tick,
+    Check {
+        id: MessageId,
+        from: EndpointId,
+        content: Bytes,
+    },
+    Timer,
     Configured {
         number: u64,
     },
@@ -51,15 +48,6 @@ pub enum SimEvent {
     },
     /// Reconnects to lost neighbors.
     Seek,
-    RetryJoin {
-        peer: usize,
-        forget: bool,
-        since: Duration,
-    },
-    HandOver {
-        peer: usize,
-        conn: usize,
-    },
     Send,
     Answered {
         job: Box<FetchRequest>,
@@ -81,34 +69,4 @@ pub enum SimEvent {
     Hinted {
         by: usize,
     },
-}
-
-impl SimEvent {
-    pub const fn number(&self) -> u64 {
-        match self {
-            Self::Dial { .. } => 1,
-            Self::Dialed { .. } => 2,
-            Self::Accepted { .. } => 3,
-            Self::Closed { .. } => 4,
-            Self::Idle { .. } => 5,
-            Self::Message { .. } => 6,
-            Self::Timer(_) => 7,
-            Self::Tick => 8,
-            Self::Configured { .. } => 9,
-            Self::Look { .. } => 10,
-            Self::Looked { .. } => 11,
-            Self::Publish { .. } => 12,
-            Self::RetryJoin { .. } => 13,
-            Self::HandOver { .. } => 14,
-            Self::Send => 15,
-            Self::Answered { .. } => 16,
-            Self::Fetch => 17,
-            Self::Compare => 18,
-            Self::Greets { .. } => 19,
-            Self::Led { .. } => 20,
-            Self::Followed { .. } => 21,
-            Self::Hinted { .. } => 22,
-            Self::Seek => 23,
-        }
-    }
 }

@@ -1,10 +1,8 @@
-//! The gateway around the state machine of iroh-gossip. It applies our own rules.
+//! The gateway around the swarms: discovery, sending, checking and fetching.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use iroh::EndpointId;
-use iroh_gossip::proto::{Command, DeliveryScope, InEvent, Scope};
 use nostr_gateway_pipeline::{Outcome, WayOut};
 use nostr_gateway_protocol::{
     Event, EventId,
@@ -14,12 +12,13 @@ use rand::Rng;
 
 use super::{
     event::SimEvent,
-    world::{TOPIC, World},
+    world::{Node, TOPIC, World},
 };
 use crate::{
     broadcast::send_queue::{self, Outgoing},
-    discovery::{dht_slot::Slot, join_retry, reconnect, rounds},
+    discovery::{dht_slot::Slot, reconnect, rounds},
     fetch::schedule::FetchRequest,
+    swarm::wire::MessageId,
 };
 
 /// Duration of a DHT operation, in milliseconds.
@@ -57,26 +56,6 @@ impl World {
 
     // Discovery.
 
-    pub fn tick(&mut self, node: usize) {
-        self.plan(node, join_retry::CHECK_INTERVAL, SimEvent::Tick);
-        let now = self.instant();
-        let here = &mut self.nodes[node];
-        let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
-        for peer in here.pending_joins.overdue(&neighbors, now) {
-            if self.rules.retries_joins
-                && self.nodes[node].retry_backoff.try_acquire(peer, now, &mut self.random)
-            {
-                let (peer, forget) =
-                    (self.index[&peer], join_retry::must_reconnect(neighbors.is_empty(), false));
-                self.plan(
-                    node,
-                    Duration::ZERO,
-                    SimEvent::RetryJoin { peer, forget, since: self.now },
-                );
-            }
-        }
-    }
-
     /// Publishes the records that are due, and schedules the next round.
     fn end_round(&mut self, node: usize, number: u64) {
         let (minute, now, status) = (self.unix() / 60, self.instant(), self.status(node));
@@ -105,7 +84,7 @@ impl World {
 
     /// Schedules a lookup in place of the planned one.
     pub fn look_after(&mut self, node: usize, after: Duration) {
-        if self.rules.dht {
+        if self.has_dht {
             self.nodes[node].look += 1;
             let number = self.nodes[node].look;
             self.plan(node, after, SimEvent::Look { number });
@@ -171,17 +150,13 @@ impl World {
     /// The loop of `Reconnector::run`.
     pub fn seek(&mut self, node: usize) {
         self.plan(node, reconnect::RECONNECT_INTERVAL, SimEvent::Seek);
-        if !self.rules.retries_joins {
-            return;
-        }
+        self.close_unused(node);
         let (now, here) = (self.instant().into_std(), &mut self.nodes[node]);
         let is_silent = |peer: &EndpointId| here.silent.contains(peer);
         for peer in here.lost.due(&here.neighbors, now, is_silent, &mut self.random) {
-            let peer = self.index[&peer];
             // A peer that does not answer is dialed again in the next round.
-            if self.answers(node, peer) {
-                let since = self.now;
-                self.plan(node, Duration::ZERO, SimEvent::RetryJoin { peer, forget: false, since });
+            if self.answers(node, self.index[&peer]) {
+                self.join_new(node, [peer]);
             }
         }
     }
@@ -196,65 +171,12 @@ impl World {
         Duration::from_millis(self.random.random_range(DHT_MS))
     }
 
-    // Joins and their retries.
-
     fn join_new(&mut self, node: usize, peers: impl IntoIterator<Item = EndpointId>) {
         let here = &self.nodes[node];
         let neighbors: Vec<_> = here.neighbors.iter().copied().collect();
-        let new = rounds::unconnected(here.id, &neighbors, peers);
-        if !new.is_empty() {
-            self.join(node, new);
+        for peer in rounds::unconnected(here.id, &neighbors, peers) {
+            self.gossip(node, |swarms, now| swarms.join(TOPIC, peer, now));
         }
-    }
-
-    fn join(&mut self, node: usize, peers: Vec<EndpointId>) {
-        let now = self.instant();
-        self.nodes[node].pending_joins.ask(&peers, now);
-        self.gossip(node, InEvent::Command(TOPIC, Command::Join(peers)));
-    }
-
-    // `JoinRetrier::retry`, step by step.
-
-    pub fn join_retries(&mut self, node: usize, peer: usize, forget: bool, since: Duration) {
-        let latency = self.network.latency(node, peer);
-        if !self.answers(node, peer) {
-            if self.now + join_retry::CHECK_INTERVAL < since + join_retry::DIAL_TIMEOUT {
-                self.plan(
-                    node,
-                    join_retry::CHECK_INTERVAL,
-                    SimEvent::RetryJoin { peer, forget, since },
-                );
-            } else {
-                let id = self.nodes[peer].id;
-                self.nodes[node].retry_backoff.reset(&id);
-            }
-        } else if forget {
-            if let Some(conn) = self.nodes[node].handed.remove(&peer) {
-                self.close(node, conn);
-                self.closed_here(node, conn);
-            }
-            let conn = self.open(node, peer);
-            self.conns[conn].end(node).open = false;
-            self.plan(peer, latency * 3, SimEvent::Accepted { peer: node, conn });
-            self.plan(peer, latency * 3, SimEvent::Closed { conn });
-            let after = latency * 2 + join_retry::CLOSE_DELAY;
-            self.plan(node, after, SimEvent::RetryJoin { peer, forget: false, since });
-        } else if let Some(conn) = self.nodes[node].handed.get(&peer).copied()
-            && self.conns[conn].end(node).open
-        {
-            self.join(node, vec![self.nodes[peer].id]);
-        } else if self.rules.dials_peers {
-            let conn = self.open(node, peer);
-            self.plan(node, latency * 2, SimEvent::HandOver { peer, conn });
-        } else {
-            self.join(node, vec![self.nodes[peer].id]);
-        }
-    }
-
-    pub fn hand_over(&mut self, node: usize, peer: usize, conn: usize) {
-        self.nodes[node].handed.insert(peer, conn);
-        self.connected(node, peer, conn);
-        self.join(node, vec![self.nodes[peer].id]);
     }
 
     // Sending and receiving.
@@ -298,31 +220,39 @@ impl World {
                 return;
             }
             here.send_queue.sent(now);
-            self.gossip(node, InEvent::Command(TOPIC, Command::Broadcast(bytes, Scope::Swarm)));
+            self.gossip(node, |swarms, now| swarms.broadcast(TOPIC, bytes, now));
         }
     }
 
-    pub fn hears(&mut self, node: usize, content: &Bytes, from: EndpointId, scope: DeliveryScope) {
-        let now = self.instant();
+    /// What `TopicActor` and the pipeline do with a message.
+    pub fn check(&mut self, node: usize, id: MessageId, from: EndpointId, content: &[u8]) {
+        let (now, here) = (self.instant(), &mut self.nodes[node]);
+        let is_accepted = !here.refuses;
         match GossipFrame::decode(content) {
+            _ if !is_accepted => {}
             Ok(GossipFrame::Event(json)) => {
                 let event = Event::parse(json).expect("simulated nodes send valid events");
-                let heard = (event.id, hops(scope), self.now);
-                let here = &mut self.nodes[node];
-                here.heard.push(heard);
+                here.heard.push((event.id, here.hops[&id], self.now));
                 here.events.entry(event.id).or_insert(event);
             }
             Ok(GossipFrame::Announce(ids)) => {
-                self.nodes[node].fetches.add(from, frame::ids(ids), now);
-                self.fetch(node);
+                here.held.push((id, frame::ids(ids)));
+                here.fetches.add(from, frame::ids(ids), now);
+                return self.fetch(node);
             }
-            Err(error) => panic!("a gateway sent a bad frame: {error}"),
+            other => panic!("a gateway sent a bad frame: {other:?}"),
         }
+        self.gossip(node, |swarms, now| swarms.decide(TOPIC, id, is_accepted, now));
     }
 
     // Fetches: the loop of `AnnouncementFetcher::run`.
 
     pub fn fetch(&mut self, node: usize) {
+        let Node { held, events, .. } = &mut self.nodes[node];
+        let stored = held.extract_if(.., |(_, ids)| ids.iter().any(|id| events.contains_key(id)));
+        for (id, _) in Vec::from_iter(stored) {
+            self.gossip(node, |swarms, now| swarms.decide(TOPIC, id, true, now));
+        }
         let now = self.instant();
         let neighbors: Vec<_> = self.nodes[node].neighbors.iter().copied().collect();
         while let Some(mut job) = self.nodes[node].fetches.start(&neighbors, now) {
@@ -367,11 +297,4 @@ impl World {
         self.nodes[node].fetches.ended(job, now);
         self.fetch(node);
     }
-}
-
-/// Returns how many links a message has passed. The library counts from zero and keeps the number private,
-/// but can compare it.
-fn hops(scope: DeliveryScope) -> u32 {
-    let is_at = |round: &u16| scope == DeliveryScope::Swarm((*round).into());
-    (0..u16::MAX).find(is_at).map_or(1, |round| u32::from(round) + 1)
 }

@@ -74,12 +74,7 @@ impl World {
 
     /// Returns the largest number of open connections of any node.
     pub fn most_connections(&self) -> usize {
-        let mut open = vec![0; self.nodes.len()];
-        for end in self.conns.iter().flat_map(|conn| &conn.ends) {
-            let node = &self.nodes[end.node];
-            open[end.node] += usize::from(node.alive && end.open && end.life == node.life);
-        }
-        open.into_iter().max().unwrap_or(0)
+        self.living().map(|(_, node)| node.ends.len()).max().unwrap_or(0)
     }
 }
 

@@ -15,8 +15,8 @@ pub struct SimNetwork {
     seed: u64,
     /// The side of a partition that each node is on.
     sides: BTreeMap<usize, u8>,
-    /// The share of gossip messages that are lost. QUIC repeats lost packets, so this stands for readers that
-    /// lag and connections that break.
+    /// The share of Plumtree's messages that are lost. QUIC repeats lost packets, so this stands for messages
+    /// that are dropped under load.
     pub loss: f64,
 }
 

@@ -9,10 +9,7 @@ use nostr_gateway_protocol::{Event, EventId, hex};
 use rand::Rng;
 use sha2::{Digest, Sha256};
 
-use super::{
-    measure::quantile,
-    world::{Rules, World},
-};
+use super::{measure::quantile, world::World};
 use crate::discovery::dht_slot::Slot;
 
 /// Size of the large swarm, unless `SIM_NODES` is set.
@@ -85,7 +82,7 @@ struct Published {
 fn say(world: &World, started_at: Instant, what: &str) {
     println!(
         "{what}: {} nodes, {} s in {:.1} s, {} happenings, {} components ({} to reconcile), {} one-sided links, \
-         up to {} connections, {} messages swallowed, {} stuck, {} refused, {} comparisons, {} pulled",
+         up to {} connections, {} comparisons, {} pulled",
         world.living().count(),
         world.now.as_secs(),
         started_at.elapsed().as_secs_f64(),
@@ -94,9 +91,6 @@ fn say(world: &World, started_at: Instant, what: &str) {
         world.reconciling_components(),
         world.one_sided(),
         world.most_connections(),
-        world.swallowed,
-        world.stuck,
-        world.refused,
         world.compared,
         world.pulled,
     );
@@ -131,7 +125,7 @@ fn a_swarm_of_a_hundred_delivers_all_events_in_few_hops() {
         say(&world, started_at, "hundred");
     }
     assert!(medians.iter().all(|median| *median <= 4), "{medians:?}");
-    // A perfect tree with six neighbors for each node has the same median. `overlay.rs` explains the cost of
+    // A perfect tree with six neighbors for each node has the same median. `swarm/overlay.rs` explains the cost of
     // more neighbors.
     hops.sort_unstable();
     assert!(quantile(&hops, 0.5) <= 5, "{}", quantile(&hops, 0.5));
@@ -172,9 +166,9 @@ fn a_swarm_that_started_together_has_a_record_in_every_minute() {
 }
 
 /// Two nodes that know each other only by their configuration.
-fn pair(seed: u64, rules: Rules) -> World {
+fn pair(seed: u64) -> World {
     let mut world = World::new(seed);
-    world.rules = Rules { dht: false, ..rules };
+    world.has_dht = false;
     world.add(&[]);
     world.add(&[0]);
     let second = world.nodes[1].id;
@@ -191,44 +185,88 @@ fn healing(world: &mut World) -> Option<Duration> {
     healed.then(|| world.now - begin)
 }
 
-/// The killed node had either joined the other, or been joined by it. In one of the two cases, the library
-/// does not answer a second join.
+/// The killed node had either joined the other, or been joined by it.
 #[test]
-fn a_restarted_gateway_with_the_same_key_rejoins() {
-    let times = |retries_joins| {
-        let cases = (0..10).flat_map(|seed| [(seed, 0), (seed, 1)]);
-        let time = |(seed, node)| {
-            let mut world = pair(seed, Rules { retries_joins, ..Rules::default() });
-            world.kill(node);
-            world.run(seconds(1));
-            world.restart(node);
-            healing(&mut world)
-        };
-        cases.map(time).collect::<Vec<_>>()
-    };
-    let (without, with) = (times(false), times(true));
-    println!("without: {without:?}\nwith: {with:?}");
-    assert!(without.contains(&None), "the library handles this itself now");
-    assert!(with.iter().all(|time| time.is_some_and(|time| time < seconds(15))));
+fn a_restarted_gateway_with_the_same_key_rejoins_at_once() {
+    for (seed, node) in (0..10).flat_map(|seed| [(seed, 0), (seed, 1)]) {
+        let mut world = pair(seed);
+        world.kill(node);
+        world.run(seconds(1));
+        world.restart(node);
+        assert!(healing(&mut world).unwrap() < seconds(1), "seed {seed}");
+        world.run(seconds(40));
+        assert_eq!((world.components(), world.most_connections()), (1, 1), "seed {seed}");
+    }
 }
 
-/// Each node was unreachable when the other dialed it, and the library does not dial again.
+/// Each node was unreachable when the other dialed it.
 #[test]
 fn two_nodes_that_wait_for_each_other_reconnect() {
-    let times = |dials_peers| {
-        let time = |seed| {
-            let mut world = pair(seed, Rules { dials_peers, ..Rules::default() });
-            world.part([1], 1);
-            world.run(seconds(60));
-            world.part([1], 0);
-            healing(&mut world)
-        };
-        (0..10).map(time).collect::<Vec<_>>()
+    for seed in 0..10 {
+        let mut world = pair(seed);
+        world.part([1], 1);
+        world.run(seconds(60));
+        world.part([1], 0);
+        assert!(healing(&mut world).unwrap() < seconds(3), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_tree_settles_with_many_publishers_and_again_after_loss_and_kills() {
+    let mut world = grown(11, 100, Duration::from_millis(100));
+    world.run(seconds(30));
+    let mut first = 0;
+    let mut load = |world: &mut World, what: &str| {
+        let (frames, control, links) =
+            (world.frames, world.control, world.living().count() as f64 - 1.0);
+        let published = publish(world, first, 250, Duration::from_millis(40), None);
+        first += 250;
+        let [copies, others] =
+            [world.frames - frames, world.control - control].map(|n| n as f64 / 250.0 / links);
+        println!(
+            "{what}: for each event and node {copies:.2} copies and {others:.2} other messages"
+        );
+        world.run(seconds(2));
+        say_deliveries(world, what, &published);
+        (
+            copies,
+            others,
+            quantile(&world.deliveries(&published.at).1, 0.99),
+            world.missing(&published.events),
+        )
     };
-    let (without, with) = (times(false), times(true));
-    println!("without: {without:?}\nwith: {with:?}");
-    assert!(without.contains(&None), "the library dials again now");
-    assert!(with.iter().all(|time| time.is_some_and(|time| time < seconds(10))));
+    load(&mut world, "new");
+    for (what, loss, kills) in [("settled", 0.0, 0), ("loss", 0.01, 0), ("kills", 0.0, 10)] {
+        world.network.loss = loss;
+        (0..kills).for_each(|node| world.kill(node * 7));
+        if kills > 0 {
+            assert_eq!(load(&mut world, "just killed").3, 0);
+        }
+        let (copies, others, p99_ms, missing) = load(&mut world, what);
+        assert!(
+            copies < 1.5 && others < 1.2 && p99_ms < 1_000,
+            "{what}: {copies}, {others}, {p99_ms}"
+        );
+        assert!(missing == 0 || loss > 0.0, "{what}: {missing}");
+    }
+}
+
+#[test]
+fn an_event_gets_around_the_gateways_that_refuse_it() {
+    for (seed, count, interval_ms) in [(51, 8, 1_000), (52, 8, 40), (53, 100, 1_000), (54, 100, 40)]
+    {
+        let mut world = grown(seed, count, Duration::from_millis(100));
+        world.run(seconds(30));
+        publish(&mut world, 0, 20, seconds(1), None);
+        let refusing = Vec::from_iter((1..count).step_by(5));
+        refusing.iter().for_each(|node| world.nodes[*node].refuses = true);
+        let published = publish(&mut world, 100, 30, Duration::from_millis(interval_ms), Some(0));
+        world.run(seconds(2));
+        say_deliveries(&world, "refused by a fifth", &published);
+        let millis = world.deliveries(&published.at).1;
+        assert_eq!(millis.len(), 30 * (count - 1 - refusing.len()), "seed {seed}");
+        assert!(quantile(&millis, 1.0) < 1_000, "seed {seed}: {}", quantile(&millis, 1.0));
+    }
 }
 
 #[test]

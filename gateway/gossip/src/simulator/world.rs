@@ -7,58 +7,31 @@ use std::{
 };
 
 use iroh::{EndpointId, SecretKey};
-use iroh_gossip::{
-    TopicId,
-    proto::{Command, Config, InEvent, PeerData, State},
-};
+use iroh_gossip::TopicId;
 use nostr_gateway_protocol::{Event, EventId};
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use rand_of_gossip::{SeedableRng as _, rngs::StdRng as GossipRandom};
 use tokio::time::Instant;
 
 use super::{
-    connection::{Conn, Peer},
     event::SimEvent,
+    links::End,
     network::{Dht, SimNetwork, mix},
 };
 use crate::{
-    GOSSIP_MESSAGE,
     broadcast::send_queue::{Outgoing, SendQueue},
     config::{DiscoveryConfig, SyncConfig},
-    discovery::{
-        advertisement::PeerAdvertisement,
-        dht_slot::PublishedRecords,
-        join_retry::{PendingJoins, RetryBackoff},
-        reconnect,
-    },
+    discovery::{advertisement::PeerAdvertisement, dht_slot::PublishedRecords, reconnect},
     fetch::schedule::Schedule,
-    net::connection_limits::InboundConnections,
+    swarm::{ConnectionId, Swarms, wire::MessageId},
     sync::{schedule::SyncSchedule, session_lock::SessionLocks},
-    topics::{lost_neighbors::LostNeighbors, overlay},
+    topics::lost_neighbors::LostNeighbors,
 };
 
 pub const TOPIC: TopicId = TopicId::from_bytes([7; 32]);
 /// Unix time at the start.
 const UNIX: u64 = 1_800_000_000;
-/// The idle timeout with a peer of the first release. Like that one, simulated nodes ignore join requests.
+/// How long it takes to notice that a peer is gone.
 pub const IDLE: Duration = Duration::from_secs(6);
-
-/// Rules that a test can switch off to show their effect.
-#[derive(Debug, Clone, Copy)]
-pub struct Rules {
-    /// Joins without an answer are repeated.
-    pub retries_joins: bool,
-    /// For that, we dial the peers ourselves and hand the connections to gossip.
-    pub dials_peers: bool,
-    /// The DHT is available.
-    pub dht: bool,
-}
-
-impl Default for Rules {
-    fn default() -> Self {
-        Self { retries_joins: true, dials_peers: true, dht: true }
-    }
-}
 
 /// One gateway in one topic.
 pub struct Node {
@@ -66,23 +39,21 @@ pub struct Node {
     /// Counts the starts. Events planned for an earlier life are ignored.
     pub life: u32,
     pub alive: bool,
-    // State of iroh-gossip.
-    pub gossip: State<EndpointId, GossipRandom>,
-    pub peers: BTreeMap<usize, Peer>,
-    pub dialing: BTreeSet<usize>,
-    // Our own state.
-    pub inbound: InboundConnections,
-    /// The connections that our limits accepted.
-    pub inside: BTreeMap<u64, usize>,
+    pub swarms: Swarms,
+    pub timer_at: Option<Instant>,
+    /// The index of each open connection in [`World::ends`].
+    pub ends: BTreeMap<ConnectionId, usize>,
+    /// Its policy refuses all events.
+    pub refuses: bool,
+    /// The hops of the first copy of each message.
+    pub hops: HashMap<MessageId, u32>,
+    /// Announcements that wait for one of their events.
+    pub held: Vec<(MessageId, Vec<EventId>)>,
     pub neighbors: BTreeSet<EndpointId>,
     pub changed_at: Duration,
-    pub pending_joins: PendingJoins,
-    pub retry_backoff: RetryBackoff,
     pub lost: LostNeighbors,
     /// Peers whose last connection timed out.
     pub silent: BTreeSet<EndpointId>,
-    /// Connections that we handed to gossip.
-    pub handed: BTreeMap<usize, usize>,
     /// The peers that a user configured.
     pub configured: Vec<EndpointId>,
     /// The number of the current lookup. Earlier ones are ignored.
@@ -118,9 +89,9 @@ pub struct World {
     pub nodes: Vec<Node>,
     pub index: HashMap<EndpointId, usize>,
     pub network: SimNetwork,
-    pub conns: Vec<Conn>,
+    pub ends: Vec<End>,
     pub dht: Dht,
-    pub rules: Rules,
+    pub has_dht: bool,
     pub discovery: DiscoveryConfig,
     /// Time, order, and index in `planned`.
     queue: BinaryHeap<Reverse<(Duration, u64, usize)>>,
@@ -133,11 +104,6 @@ pub struct World {
     /// Gossip messages with an event or ids, and all others.
     pub frames: u64,
     pub control: u64,
-    /// Messages lost in closed connections, and joins that wait for a dial that never happens.
-    pub swallowed: u64,
-    pub stuck: u64,
-    /// Connections that our limits refused.
-    pub refused: u64,
     /// Reconciliations, and the events that they brought.
     pub compared: u64,
     pub pulled: u64,
@@ -152,9 +118,9 @@ impl World {
             nodes: Vec::new(),
             index: HashMap::new(),
             network: SimNetwork::new(mix(seed)),
-            conns: Vec::new(),
+            ends: Vec::new(),
             dht: Dht::default(),
-            rules: Rules::default(),
+            has_dht: true,
             discovery: DiscoveryConfig::default(),
             queue: BinaryHeap::new(),
             planned: Vec::new(),
@@ -164,9 +130,6 @@ impl World {
             happened: 0,
             frames: 0,
             control: 0,
-            swallowed: 0,
-            stuck: 0,
-            refused: 0,
             compared: 0,
             pulled: 0,
         }
@@ -195,28 +158,20 @@ impl World {
     }
 
     fn fresh(&mut self, id: EndpointId, configured: Vec<EndpointId>) -> Node {
-        let config = Config {
-            max_message_size: GOSSIP_MESSAGE,
-            membership: overlay::membership(),
-            broadcast: overlay::broadcast(),
-        };
-        let random = GossipRandom::seed_from_u64(self.random.random());
         Node {
             id,
             life: 0,
             alive: true,
-            gossip: State::new(id, PeerData::default(), config, random),
-            peers: BTreeMap::new(),
-            dialing: BTreeSet::new(),
-            inbound: InboundConnections::default(),
-            inside: BTreeMap::new(),
+            swarms: Swarms::new(id, self.random.random()),
+            timer_at: None,
+            ends: BTreeMap::new(),
+            refuses: false,
+            hops: HashMap::new(),
+            held: Vec::new(),
             neighbors: BTreeSet::new(),
             changed_at: self.now,
-            pending_joins: PendingJoins::new(id),
-            retry_backoff: RetryBackoff::default(),
             lost: LostNeighbors::default(),
             silent: BTreeSet::new(),
-            handed: BTreeMap::new(),
             configured,
             look: 0,
             ask: 0,
@@ -235,9 +190,7 @@ impl World {
     }
 
     fn begin(&mut self, node: usize) {
-        self.gossip(node, InEvent::Command(TOPIC, Command::Join(Vec::new())));
-        let phase = Duration::from_micros(self.random.random_range(0..1_000_000));
-        self.plan(node, phase, SimEvent::Tick);
+        self.gossip(node, |swarms, now| swarms.subscribe(TOPIC, now));
         self.plan(node, reconnect::RECONNECT_INTERVAL, SimEvent::Seek);
         self.ask_configured_after(node, Duration::ZERO);
         self.look_after(node, Duration::ZERO);
@@ -248,10 +201,8 @@ impl World {
         let killed = &mut self.nodes[node];
         killed.alive = false;
         killed.life += 1;
-        let of_it = |conn: &Conn| conn.ends.iter().any(|end| end.node == node);
-        let broken: Vec<_> = (0..self.conns.len()).filter(|n| of_it(&self.conns[*n])).collect();
-        for conn in broken {
-            self.goes_idle(conn);
+        for end in std::mem::take(&mut killed.ends).into_values() {
+            self.plan(self.ends[end ^ 1].node, IDLE, SimEvent::Idle { end: end ^ 1 });
         }
     }
 
@@ -271,17 +222,11 @@ impl World {
     /// Moves nodes to one side of a partition. At first, all nodes are on side 0.
     pub fn part(&mut self, nodes: impl IntoIterator<Item = usize>, side: u8) {
         nodes.into_iter().for_each(|node| self.network.put(node, side));
-        for conn in 0..self.conns.len() {
-            let [a, b] = self.conns[conn].ends.each_ref().map(|end| end.node);
-            if !self.network.connects(a, b) {
-                self.goes_idle(conn);
+        for end in 0..self.ends.len() {
+            let (node, peer) = (self.ends[end].node, self.ends[end ^ 1].node);
+            if !self.network.connects(node, peer) {
+                self.plan(node, IDLE, SimEvent::Idle { end });
             }
-        }
-    }
-
-    fn goes_idle(&mut self, conn: usize) {
-        for node in self.conns[conn].ends.each_ref().map(|end| end.node) {
-            self.plan(node, IDLE, SimEvent::Idle { conn });
         }
     }
 
@@ -341,28 +286,22 @@ impl World {
         self.happened += 1;
         self.note(self.now.as_nanos() as u64);
         self.note(node as u64);
-        self.note(what.number());
         match what {
             SimEvent::Dial { peer, since } => self.dial(node, peer, since),
-            SimEvent::Dialed { peer, conn } => self.dialed(node, peer, conn),
-            SimEvent::Accepted { peer, conn } => self.accepts(node, peer, conn),
-            SimEvent::Closed { conn } => self.closed(node, conn),
-            SimEvent::Idle { conn } => self.idle(node, conn),
-            SimEvent::Message { from, conn, message } => {
-                self.note(from as u64);
-                self.receives(node, from, conn, message);
+            SimEvent::Opened { end } => self.opened(node, end),
+            SimEvent::Closed { end } => self.closed(node, end, false),
+            SimEvent::Idle { end } => self.idle(node, end),
+            SimEvent::Message { end, bytes } => {
+                self.note(end as u64);
+                self.receives(node, end, &bytes);
             }
-            SimEvent::Timer(timer) => self.gossip(node, InEvent::TimerExpired(timer)),
-            SimEvent::Tick => self.tick(node),
+            SimEvent::Check { id, from, content } => self.check(node, id, from, &content),
+            SimEvent::Timer => self.timer(node),
             SimEvent::Configured { number } => self.ask_configured(node, number),
             SimEvent::Look { number } => self.look(node, number),
             SimEvent::Looked { number, minute } => self.looked(node, number, minute),
             SimEvent::Publish { slot } => self.put_record(node, slot),
             SimEvent::Seek => self.seek(node),
-            SimEvent::RetryJoin { peer, forget, since } => {
-                self.join_retries(node, peer, forget, since)
-            }
-            SimEvent::HandOver { peer, conn } => self.hand_over(node, peer, conn),
             SimEvent::Send => {
                 self.nodes[node].sending = false;
                 self.send(node);

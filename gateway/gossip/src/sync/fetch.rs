@@ -230,7 +230,12 @@ impl SyncContext {
         let FetchSession { topic_sync, peer, part, on_result, ref stop } = *pull;
         let start = &self.start;
         let until = Instant::now() + REQUEST_TIMEOUT;
-        let connection = start.connections.connect(peer).await.map_err(SyncError::Broken)?;
+        let connection = if ids.len() > wire::MAX_IDS {
+            start.connections.connect_separately(peer).await
+        } else {
+            start.connections.connect(peer).await
+        };
+        let connection = connection.map_err(SyncError::Broken)?;
         let request = Request { topic: topic_sync.topic().clone(), ids };
         let bytes = wire::encode_request(&request, Some(start.max_event_bytes));
         let asking =

@@ -125,7 +125,6 @@ async fn the_gossip_connections_of_one_peer_are_limited() {
     let again = endpoint.connect(address, iroh_gossip::ALPN).await.unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(is_open(&again));
-    assert_eq!(a.gossip.problem(), None);
     endpoint.close().await;
     a.stop().await;
 }
@@ -137,7 +136,8 @@ async fn only_neighbors_keep_their_gossip_connections() {
     let knowing = DiscoveryConfig { peers: vec![a.address()], ..alone() };
     let b = Gateway::start(knowing, std::slice::from_ref(&topic)).await;
     a.waits_for_neighbors().await;
-    let used = a.gossip.connection_tracker.gossip_connection(&b.gossip.id).unwrap();
+    assert!(looks(500, || a.gossip.stack.gossip.shared_connection(&b.gossip.id).is_some()).await);
+    let used = a.gossip.stack.gossip.shared_connection(&b.gossip.id).unwrap();
     let endpoint = stranger().await;
     let address = discovery::configured_peers::parse(&a.address()).unwrap();
     let unused = endpoint.connect(address, iroh_gossip::ALPN).await.unwrap();
@@ -145,40 +145,6 @@ async fn only_neighbors_keep_their_gossip_connections() {
     assert!(reason.to_string().contains("not used"), "{reason}");
     assert_eq!(used.close_reason(), None);
     endpoint.close().await;
-    a.stop().await;
-    b.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_or_stuck_gossip_instance_or_endpoint_is_replaced() {
-    let topics = [name("one"), name("two")];
-    let a = Gateway::start(alone(), &topics).await;
-    let peers = vec![a.address()];
-    let b = Gateway::start(DiscoveryConfig { peers, ..alone() }, &topics).await;
-    b.waits_for_neighbors().await;
-    // Each of these breaks a part of B, and appears in its metrics.
-    for (n, trouble) in ["gossip has ended", "takes no more connections", "takes no messages"]
-        .into_iter()
-        .enumerate()
-    {
-        let mut stacks = b.gossip.stack.subscribe();
-        match n {
-            0 => b.gossip.stack.gossip().shutdown().await.unwrap(),
-            1 => b.gossip.stack.endpoint().close().await,
-            _ => (0..3).for_each(|_| b.gossip.supervisor.health.send_timed_out()),
-        }
-        timeout(Duration::from_secs(30), stacks.changed()).await.expect("it is replaced").unwrap();
-        assert!(nonzero(&b.metrics).contains(trouble), "{}", b.metrics.render());
-        assert_eq!(b.gossip.problem(), None);
-        // All topics continue in both directions, without a restart.
-        for (from, to, way) in [(&a, &b, "to"), (&b, &a, "from")] {
-            let event = event(1, &format!("{way} {n}"));
-            from.publish(&event).await;
-            for topic in &topics {
-                to.log.waits_for(&[event.id], topic).await;
-            }
-        }
-    }
     a.stop().await;
     b.stop().await;
 }

@@ -24,12 +24,12 @@ use crate::{
     },
     config::DiscoveryConfig,
     discovery::{
-        Discovery, dht_client::DhtHandle, dht_record::RecordKeys, join_retry::Unanswered,
-        mdns::LocalPeers, saved_peer_method::SavedPeerMethod, saved_peers::SavedPeers,
+        Discovery, dht_client::DhtHandle, dht_record::RecordKeys, mdns::LocalPeers,
+        saved_peer_method::SavedPeerMethod, saved_peers::SavedPeers,
     },
     fetch::{AnnouncementFetcher, ConnectionPool, reputation::PeerReputation},
-    net::{connection_tracker::ConnectionTracker, health::StackHealth, stack::StackHandle},
-    private::{InviteRecords, PrivateTopic, PrivateTopicActor, SwarmContext, TopicOutput},
+    net::{connection_tracker::ConnectionTracker, stack::StackHandle},
+    private::{InviteRecords, PrivateTopic, PrivateTopicActor, SwarmContext},
     sync::{SyncContext, TopicSync},
 };
 
@@ -57,9 +57,7 @@ pub struct TopicLauncher {
     pub ingest: Ingest,
     pub reader: Arc<dyn EventReader>,
     pub metrics: Arc<Metrics>,
-    pub join_retries: mpsc::Sender<Unanswered>,
     pub budgets: Arc<ReceiveLimiter>,
-    pub health: Arc<StackHealth>,
     pub tasks: Tasks,
 }
 
@@ -77,24 +75,22 @@ impl TopicLauncher {
         let (join, found) = mpsc::channel(JOIN_QUEUE);
         let (announced, announcements) = mpsc::channel(ANNOUNCED_QUEUE);
         let (rebroadcaster, rebroadcasts) = Rebroadcaster::new(state.clone());
+        let mut sender =
+            TopicSender::new(outgoing, rebroadcasts, state.clone(), self.metrics.clone());
+        let (gossip, id) = (self.stack.gossip.clone(), keys.gossip_id());
+        let broadcast = move |frame| {
+            gossip.broadcast(id, frame);
+            true
+        };
         let topic = TopicActor {
-            me: self.id,
-            id: keys.gossip_id(),
+            id,
             stack: self.stack.clone(),
             state: state.clone(),
             ingest: self.ingest.clone(),
-            topic_output: TopicOutput::Own(Box::new(TopicSender::new(
-                outgoing,
-                rebroadcasts,
-                state.clone(),
-                self.metrics.clone(),
-            ))),
+            reader: self.reader.clone(),
             seal: None,
-            join: found,
-            join_retries: self.join_retries.clone(),
             announced,
             budgets: self.budgets.clone(),
-            health: self.health.clone(),
             metrics: self.metrics.clone(),
         };
         let fetcher = self.fetcher(&state, &rebroadcaster);
@@ -116,7 +112,11 @@ impl TopicLauncher {
         let tasks = self.tasks.child();
         let token = || tasks.token().clone();
         let span = tracing::info_span!("topic", %name);
-        tasks.spawn("topic", topic.run(token()).instrument(span.clone()));
+        let stopped = token();
+        tasks.spawn("send", async move {
+            stopped.run_until_cancelled(sender.run(broadcast)).await.unwrap_or(())
+        });
+        tasks.spawn("topic", topic.run(found, token()).instrument(span.clone()));
         tasks.spawn("fetch", fetcher.run(announcements, token()).instrument(span.clone()));
         tasks.spawn("sync", sync.run(calls, token()).instrument(span.clone()));
         tasks.spawn("discovery", discovery.run(token()).instrument(span.clone()));
@@ -179,10 +179,9 @@ impl TopicLauncher {
             config: self.config.clone(),
             dht: self.dht.clone(),
             ingest: self.ingest.clone(),
-            join_retries: self.join_retries.clone(),
+            reader: self.reader.clone(),
             announced,
             budgets: self.budgets.clone(),
-            health: self.health.clone(),
             metrics: self.metrics.clone(),
             state: state.clone(),
             meet: meet.clone(),

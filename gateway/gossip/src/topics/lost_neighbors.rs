@@ -8,8 +8,8 @@ use std::{
 use iroh::EndpointId;
 use rand::Rng;
 
-use super::overlay::ACTIVE_VIEW_CAPACITY;
 use crate::discovery::rounds;
+use crate::swarm::overlay::ACTIVE_VIEW_CAPACITY;
 
 /// Lost neighbors are dialed for this long.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(300);

@@ -6,7 +6,6 @@ pub(super) mod launcher;
 pub(super) mod left;
 pub(super) mod lost_neighbors;
 pub(super) mod membership;
-pub(super) mod overlay;
 pub(super) mod phase;
 pub(super) mod registry;
 pub(super) mod search;

@@ -103,8 +103,6 @@ pub struct TopicState {
 #[derive(Default)]
 struct TopicStateInner {
     subscribed: bool,
-    /// Why subscribing failed the last time.
-    failure: Option<String>,
     /// The swarms of a private topic's epochs, each with its neighbors.
     epoch_neighbors: BTreeMap<u64, BTreeSet<EndpointId>>,
     syncs: usize,
@@ -185,14 +183,13 @@ impl TopicState {
                 seen.neighbors.clone(),
                 seen.sources.clone(),
                 seen.subscribed,
-                seen.failure.clone(),
                 seen.started_methods.clone(),
                 seen.steps.clone(),
             )
         });
         let mut known = self.known();
         match seen {
-            Some((neighbors, sources, subscribed, failure, started_methods, steps)) => {
+            Some((neighbors, sources, subscribed, started_methods, steps)) => {
                 for id in &neighbors {
                     let source = sources.get(id).copied().unwrap_or(FoundBy::Incoming);
                     known.sources.entry(*id).or_insert(source);
@@ -203,7 +200,6 @@ impl TopicState {
                 known.epoch_neighbors.insert(number, neighbors);
                 if known.epoch_neighbors.keys().next_back() == Some(&number) {
                     known.subscribed = subscribed;
-                    known.failure = failure;
                     known.started_methods.extend(started_methods);
                     known.steps.extend(steps);
                 }
@@ -270,10 +266,10 @@ impl TopicState {
 
     pub fn up(&self, peer: EndpointId) {
         let mut known = self.known();
-        if !known.neighbors.insert(peer) {
-            return;
-        }
         known.arrive(peer);
+        if !known.neighbors.insert(peer) {
+            return self.publish(known);
+        }
         let found_by = self.count_found(&mut known, &peer);
         if known.first_neighbor.is_none() {
             let took = self.joining_since.elapsed();
@@ -321,16 +317,6 @@ impl TopicState {
             lost.keep(|peer| private_topic.is_member(MemberId(*peer.as_bytes())));
         }
         lost.due(neighbors, Instant::now(), is_silent, &mut rand::rng())
-    }
-
-    /// Replaces all neighbors after a new subscription.
-    pub fn reset(&self, neighbors: impl IntoIterator<Item = EndpointId>) {
-        let mut known = self.known();
-        let before = std::mem::replace(&mut known.neighbors, neighbors.into_iter().collect());
-        known.miss(&before);
-        let new: Vec<_> = known.neighbors.difference(&before).copied().collect();
-        new.into_iter().for_each(|peer| known.arrive(peer));
-        self.publish(known);
     }
 
     /// Starts measuring how long events take. Only for public topics.
@@ -390,17 +376,8 @@ impl TopicState {
         known.neighbors.iter().any(|peer| known.supports_sync.get(peer) != Some(&true))
     }
 
-    pub fn subscribed(&self, yes: bool) {
-        let mut known = self.known();
-        known.subscribed = yes;
-        if yes {
-            known.failure = None;
-        }
-    }
-
-    /// Records that subscribing failed.
-    pub fn failed(&self, why: &str) {
-        self.known().failure = Some(why.to_owned());
+    pub fn subscribed(&self) {
+        self.known().subscribed = true;
     }
 
     /// Starts an activity, which lasts until the returned guard is dropped.
@@ -459,7 +436,7 @@ impl TopicState {
             how,
             joined_at,
             state: known.phase(self.joining_since),
-            reason: known.failure.clone(),
+            reason: None,
             neighbors,
             first_neighbor_ms: known.first_neighbor.map(millis),
             steps: known.steps(),
@@ -497,7 +474,6 @@ impl TopicStateInner {
         let has_searched = !self.steps.is_empty()
             && self.started_methods.iter().all(|step| self.steps.contains_key(step));
         match () {
-            () if self.failure.is_some() => TopicPhase::Failed,
             () if !self.subscribed => TopicPhase::Starting,
             () if self.rotations > 0 => TopicPhase::Rotating,
             () if !self.neighbors.is_empty() && self.syncs > 0 => TopicPhase::Syncing,

@@ -71,6 +71,7 @@ pub(super) fn conclude(
         is_hidden,
         obstacle,
         vanish,
+        forward,
         reply,
         permits,
         ..
@@ -89,6 +90,11 @@ pub(super) fn conclude(
         }
         // The store refuses it, and must not record it as discarded in these topics.
         Some(Obstacle::Deleted) => placement.topics.clear(),
+    }
+    if let Some(forward) = forward
+        && origin.topic().is_some_and(|own| placement.topics.contains(own))
+    {
+        forward();
     }
     if is_ephemeral {
         let Some((topics, reach)) = shared.recent.record(&event.id, placement) else {

@@ -29,8 +29,8 @@ const CHUNK: usize = 32;
 const CHUNK_TAKEN: usize = 64;
 /// The longest delay for a peer over its quota. If more is needed, it gets an empty response, marked as cut.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// How long the response to a fetch waits for events that are not here yet. We forward announcements before
-/// we have fetched the events ourselves.
+/// How long the response to a fetch waits for events that are not here yet. We forward an announcement as soon
+/// as we have one of its events.
 const MISSING_EVENTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks while waiting. They read the recent log in memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -9,13 +9,8 @@ fn a_topic_goes_through_its_phases() {
     let state = Arc::new(TopicState::new(TopicName::new("t").unwrap(), Default::default()));
     let peer = SecretKey::from_bytes(&[1; 32]).public();
     assert_eq!(state.phase(), TopicPhase::Starting);
-    state.failed("gossip did not answer");
-    assert_eq!(state.phase(), TopicPhase::Failed);
-    let status = state.status(JoinSource::Command, 7);
-    assert_eq!(status.reason.as_deref(), Some("gossip did not answer"));
-    state.subscribed(true);
+    state.subscribed();
     assert_eq!(state.phase(), TopicPhase::Discovering);
-    state.reset([]);
     state.step(
         DiscoveryMethod::DhtLookup,
         Instant::now(),
@@ -57,7 +52,7 @@ fn a_slow_first_lookup_does_not_prolong_the_discovering_phase() {
     let state = TopicState::new(TopicName::new("t").unwrap(), Default::default());
     let since = Instant::now().checked_sub(MAX_DISCOVERING_TIME).unwrap();
     let state = TopicState { joining_since: since, ..state };
-    state.subscribed(true);
+    state.subscribed();
     state.begin(DiscoveryMethod::DhtLookup);
     assert_eq!(state.phase(), TopicPhase::Alone);
 }
@@ -75,7 +70,6 @@ fn late_updates_do_not_recreate_the_metrics_of_a_left_topic() {
     left.remove_metrics();
     left.up(peers[1]);
     left.down(peers[0]);
-    left.reset(peers);
     left.mirror(1, Some(&*stays));
     left.mirror(1, None);
     let stats = metrics.render();

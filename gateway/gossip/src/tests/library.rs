@@ -1,18 +1,51 @@
-//! Tests with real endpoints and peers that were offline when they were dialed. They confirm how the
-//! simulator treats iroh-gossip's connections.
+//! Tests with neighbors that run iroh-gossip's own actor, as released gateways and stock nodes do.
 
 use std::net::UdpSocket;
 
 use futures_util::StreamExt as _;
-use iroh::protocol::Router;
+use iroh::{
+    endpoint::{BeforeConnectOutcome, EndpointHooks},
+    protocol::Router,
+};
 use iroh_gossip::api::GossipTopic;
 
+use nostr_gateway_protocol::frame;
+
 use super::*;
+
+/// Waits for the next message of a topic.
+async fn next_message(topic: &mut GossipTopic) -> Vec<u8> {
+    loop {
+        let next = timeout(Duration::from_secs(30), topic.next()).await.expect("a message arrives");
+        if let iroh_gossip::api::Event::Received(message) = next.unwrap().unwrap() {
+            return message.content.into();
+        }
+    }
+}
+
+/// Keeps a member from connecting with another one.
+#[derive(Debug)]
+struct Avoid(Option<EndpointId>);
+
+impl EndpointHooks for Avoid {
+    async fn before_connect<'a>(
+        &'a self,
+        peer: &'a EndpointAddr,
+        _: &'a [u8],
+    ) -> BeforeConnectOutcome {
+        if Some(peer.id) == self.0 {
+            BeforeConnectOutcome::Reject
+        } else {
+            BeforeConnectOutcome::Accept
+        }
+    }
+}
 
 /// A gossip-only member of a topic, whose address is known before it starts.
 struct Member {
     key: SecretKey,
     port: u16,
+    avoids: Option<EndpointId>,
 }
 
 impl Member {
@@ -21,7 +54,7 @@ impl Member {
         let random = || 20_000 + rand::random::<u16>() % 10_000;
         let is_free = |port: &u16| UdpSocket::bind(("127.0.0.1", *port)).is_ok();
         let port = std::iter::repeat_with(random).find(is_free).unwrap();
-        Self { key: SecretKey::generate(), port }
+        Self { key: SecretKey::generate(), port, avoids: None }
     }
 
     fn address(&self) -> String {
@@ -32,6 +65,7 @@ impl Member {
         let endpoint = Endpoint::builder(iroh::endpoint::presets::Minimal)
             .relay_mode(iroh::RelayMode::Disabled)
             .secret_key(self.key.clone())
+            .hooks(Avoid(self.avoids))
             .clear_ip_transports()
             .bind_addr(format!("127.0.0.1:{}", self.port))
             .unwrap()
@@ -39,7 +73,7 @@ impl Member {
             .await
             .unwrap();
         let gossip = iroh_gossip::net::Gossip::builder()
-            .max_message_size(GOSSIP_MESSAGE)
+            .max_message_size(crate::swarm::wire::MAX_FRAME)
             .spawn(endpoint.clone());
         let router = Router::builder(endpoint).accept(iroh_gossip::ALPN, gossip.clone()).spawn();
         let id = RecordKeys::public(topic).gossip_id();
@@ -48,7 +82,6 @@ impl Member {
     }
 }
 
-/// By then gossip's own dial has failed, and it does not dial again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_starts_late_is_reached() {
     let (topic, member) = (name("test"), Member::new());
@@ -111,23 +144,68 @@ async fn recent_events_of_a_reconciliation_are_rebroadcast_to_gossip_only_neighb
     b.gossip.membership.join_by_link(link).await.unwrap();
     b.log.waits_for(&[old.id, news.id], &topic).await;
     let last = event(1, "last");
-    let mut told = Vec::new();
-    let hears = async {
-        while told.last().is_none_or(|told| told != last.json().as_bytes()) {
-            let said = heard.next().await.expect("the topic is open").unwrap();
-            if let iroh_gossip::api::Event::Received(message) = said {
-                if told.is_empty() {
-                    // Any other rebroadcasts have arrived by then.
-                    tokio::time::sleep(Duration::from_secs(2)).await;
-                    b.publish(&last).await;
-                }
-                told.push(message.content);
-            }
-        }
-    };
-    timeout(Duration::from_secs(60), hears).await.expect("it is rebroadcast");
-    assert_eq!(told, [news.json().as_bytes(), last.json().as_bytes()]);
+    assert_eq!(next_message(&mut heard).await, news.json().as_bytes());
+    // Any other rebroadcasts have arrived by then.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    b.publish(&last).await;
+    assert_eq!(next_message(&mut heard).await, last.json().as_bytes());
     router.shutdown().await.unwrap();
     a.stop().await;
     b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_accepted_events_pass_from_one_neighbor_to_another() {
+    let (topic, mut members) = (name("test"), [Member::new(), Member::new()]);
+    (members[0].avoids, members[1].avoids) =
+        (Some(members[1].key.public()), Some(members[0].key.public()));
+    let (left_router, _left, mut left) = members[0].start(&topic).await;
+    let (right_router, _right, mut right) = members[1].start(&topic).await;
+    let peers = members.iter().map(Member::address).collect();
+    let a =
+        Gateway::start(DiscoveryConfig { peers, ..alone() }, std::slice::from_ref(&topic)).await;
+    left.joined().await.unwrap();
+    right.joined().await.unwrap();
+    assert!(looks(500, || a.gossip.status()[0].neighbors.len() == 2).await);
+
+    let own = event(1, "own");
+    a.publish(&own).await;
+    for side in [&mut left, &mut right] {
+        assert_eq!(next_message(side).await, own.json().as_bytes());
+    }
+    let forged =
+        |event: &Event| event.json().replace(r#""tags":[]"#, r#""tags":[["t","x"]]"#).into_bytes();
+    let long = "x".repeat(10_000);
+    let mut refused = vec![
+        b"no event".to_vec(),
+        event(1, "unwanted").json().as_bytes().into(),
+        event(20_001, "unwanted").json().as_bytes().into(),
+        event_at(u64::from(u32::MAX), 1, "from the future").json().as_bytes().into(),
+        forged(&event(1, "new")),
+        forged(&own),
+        frame::announce(&[event(1, "nobody has it").id]),
+    ];
+    refused.extend(frame::parts(event(20_001, &format!("unwanted {long}")).json()));
+    let mut accepted = frame::parts(event(20_001, &long).json());
+    accepted.extend(
+        [event(1, "stored"), event(20_001, "ephemeral")]
+            .map(|event| event.json().as_bytes().into()),
+    );
+    for message in refused.iter().chain(&accepted) {
+        left.broadcast(message.clone().into()).await.unwrap();
+    }
+    while !accepted.is_empty() {
+        let message = next_message(&mut right).await;
+        let index = accepted.iter().position(|wanted| *wanted == message);
+        accepted.remove(index.unwrap_or_else(|| panic!("passed on: {}", message.escape_ascii())));
+    }
+    // The other way, and nothing that was refused comes late.
+    let (answer, last) = (event(1, "answer"), event(1, "last"));
+    right.broadcast(Vec::from(answer.json().as_bytes()).into()).await.unwrap();
+    assert_eq!(next_message(&mut left).await, answer.json().as_bytes());
+    a.publish(&last).await;
+    assert_eq!(next_message(&mut right).await, last.json().as_bytes());
+    left_router.shutdown().await.unwrap();
+    right_router.shutdown().await.unwrap();
+    a.stop().await;
 }

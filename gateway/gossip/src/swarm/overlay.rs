@@ -1,44 +1,43 @@
 //! Parameters of the gossip overlay (HyParView and Plumtree), which the simulator uses, too.
 //!
-//! Measured in the simulator with 100 nodes that all publish: the median number of hops and the median time
-//! until an event arrives, and the messages per event that only announce it.
-//!
-//! | neighbors | optimization threshold | hops | ms | announcements | |
-//! |---|---|---|---|---|---|
-//! | 5 | 7 (default of the library) | 6 | 171 | 310 | |
-//! | 5 | 2 | 6 | 168 | 330 | |
-//! | **6** | **2** | 5 | 143 | 390 | gaps are closed in 7 s instead of 12 |
-//! | 8 | 2 | 5 | 146 | 550 | |
-//! | 12 | 2 | 4 to 5 | 116 | 930 | |
-//! | 15 | 2 | 4 | 105 | 1,230 | partitions take 40 s to merge: no node has few neighbors |
-//!
-//! Each announcement costs a packet and a wake-up at both ends, so four hops are not worth four times as
-//! many. With a single publisher, the tree forms around it, and the median is 3 hops.
-//!
-//! Announcements are not batched for longer than the library's 5 ms. The tree only switches to a shorter path
-//! whose announcement arrives before the event, and with 50 ms the median exceeds 5 hops.
+//! More than six neighbors save less than one hop among 100 gateways, and each costs keep-alives and
+//! announcements.
 
 use std::time::Duration;
 
-use iroh_gossip::proto::{HyparviewConfig, PlumtreeConfig};
+use iroh_gossip::proto::{Config, HyparviewConfig, PlumtreeConfig};
+
+use super::wire::MAX_FRAME;
 
 /// Neighbors that gossip keeps in one topic, if there are enough peers.
 pub const ACTIVE_VIEW_CAPACITY: usize = 6;
 
-/// How many hops shorter another path must be before the tree switches to it.
-const OPTIMIZATION_THRESHOLD: u16 = 2;
+/// How many messages per second may prune the tree, and the time over which a topic's rate is averaged.
+pub const PRUNING_MESSAGES_PER_S: f64 = 0.5;
+pub const RATE_WINDOW_S: f64 = 4.0;
+
+/// Neighbors that are not in the tree get the ids of messages: after a pause at once, otherwise in batches.
+/// No other timer may have this delay, because it tells which one is meant.
+pub const ANNOUNCE_DELAY: Duration = Duration::from_millis(5);
+pub const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The round-trip time of a link with 150 ms of latency, with some jitter.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(350);
 
+pub fn config() -> Config {
+    Config { membership: membership(), broadcast: broadcast(), max_message_size: MAX_FRAME }
+}
+
 /// HyParView: which peers are neighbors.
-pub fn membership() -> HyparviewConfig {
+fn membership() -> HyparviewConfig {
     HyparviewConfig {
         active_view_capacity: ACTIVE_VIEW_CAPACITY,
-        // Shuffles and their replies carry all addresses of each peer, and a message over the limit breaks its
-        // connection. With the sender, these are four peers: about 50 IPv6 addresses each fit.
+        // Shuffles and their replies carry all addresses of each peer, and a message over the limit is
+        // dropped. With the sender, these are four peers: about 50 IPv6 addresses each fit.
         shuffle_active_view_count: 1,
         shuffle_passive_view_count: 2,
+        // In a large topic, nearly every reply needs a new connection.
+        shuffle_interval: Duration::from_secs(600),
         // Dialing and the request itself.
         neighbor_request_timeout: 4 * SLOW_ROUND_TRIP,
         ..HyparviewConfig::default()
@@ -46,9 +45,13 @@ pub fn membership() -> HyparviewConfig {
 }
 
 /// Plumtree: which connections carry events, and which only announce them.
-pub fn broadcast() -> PlumtreeConfig {
+fn broadcast() -> PlumtreeConfig {
     PlumtreeConfig {
-        optimization_threshold: OPTIMIZATION_THRESHOLD.into(),
+        // The shortest path differs for each publisher, so switching to it would never end.
+        optimization_threshold: u16::MAX.into(),
+        dispatch_timeout: ANNOUNCE_DELAY,
+        // How long an announced message may take through the tree before it is requested.
+        graft_timeout_1: Duration::from_millis(250),
         // Otherwise a missing event is requested from all neighbors before the first can answer.
         graft_timeout_2: SLOW_ROUND_TRIP,
         // Each topic has its own timer, which also runs while the topic is idle.
@@ -63,13 +66,12 @@ mod tests {
 
     use iroh_gossip::{
         TopicId,
-        proto::{Command, Config, InEvent, OutEvent, PeerData, State, state::MessageKind},
+        proto::{Command, InEvent, OutEvent, PeerData, State, state::MessageKind},
     };
     use rand_of_gossip::{SeedableRng, rngs::StdRng};
     use tokio::time::Instant;
 
     use super::*;
-    use crate::GOSSIP_MESSAGE;
 
     const NODES: u8 = 20;
     const EVENTS: u8 = 50;
@@ -87,7 +89,9 @@ mod tests {
     /// Lets the nodes join and shuffle for five minutes. Then one publishes, and every tenth copy is lost.
     fn traffic(membership: HyparviewConfig, broadcast: PlumtreeConfig) -> Traffic {
         let (start, topic) = (Instant::now(), TopicId::from_bytes([1; 32]));
-        let config = Config { max_message_size: GOSSIP_MESSAGE, membership, broadcast };
+        let membership =
+            HyparviewConfig { shuffle_interval: Duration::from_secs(60), ..membership };
+        let config = Config { max_message_size: MAX_FRAME, membership, broadcast };
         let new = |node: u8| {
             let (data, random) = (vec![0; ADDRESS_BYTES], StdRng::seed_from_u64(node.into()));
             State::new([node; 32], PeerData::new(data), config.clone(), random)
@@ -138,7 +142,7 @@ mod tests {
     fn shuffles_of_hosts_with_many_addresses_fit_into_a_message() {
         let tuned = traffic(membership(), broadcast()).longest_message;
         let default = traffic(HyparviewConfig::default(), broadcast()).longest_message;
-        assert!(tuned <= GOSSIP_MESSAGE && default > GOSSIP_MESSAGE, "{tuned}, {default}");
+        assert!(tuned <= MAX_FRAME && default > MAX_FRAME, "{tuned}, {default}");
     }
 
     #[test]

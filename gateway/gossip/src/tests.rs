@@ -659,7 +659,7 @@ async fn a_stuck_topic_does_not_delay_others_and_loses_no_events() {
     }
     assert!(slow_end.try_recv().is_err() && fast_end.try_recv().is_err(), "each was sent once");
 
-    // There are no neighbors for a moment whenever gossip is replaced.
+    // A short time without neighbors does not count as alone.
     neighbors.send_replace(0);
     let between: Vec<_> = (0..200).map(|n| event(1, &format!("between {n}"))).collect();
     between.iter().for_each(|event| commit(event, client()));
@@ -849,7 +849,7 @@ async fn visited_topics_are_limited_and_left_without_visitors() {
     a.stop().await;
 }
 
-/// iroh-gossip keeps sending over a connection that ended before the peer became a neighbor.
+/// A connection that ends before the peer becomes a neighbor must not be used again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gateways_with_ended_connections_to_each_other_become_neighbors() {
     let topic = name("test");

@@ -280,12 +280,12 @@ impl Default for Metrics {
             blocking_peers: register(
                 &mut registry,
                 "gossip_blocking_peers",
-                "Connections closed because gossip was blocked",
+                "Gossip connections closed because the peer did not read",
             ),
             rebuilds: register(
                 &mut registry,
                 "gossip_rebuilds",
-                "Endpoints recreated after a failure",
+                "Always 0; kept for existing queries",
             ),
             records_published: register(
                 &mut registry,

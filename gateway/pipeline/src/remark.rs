@@ -12,6 +12,8 @@ pub enum Remark {
     Local(LocalReason),
     /// It reaches no other gateway, for this reason.
     Undeliverable(&'static str),
+    /// It is ephemeral, and too long for gossip.
+    TooLong,
     /// It answers an event of this private topic.
     Answer(TopicName),
     /// It answers events of several private topics, which the text must not name.
@@ -33,7 +35,7 @@ impl Remark {
                 && event.class() == kinds::Class::Ephemeral
                 && !placement.topics.is_empty() =>
             {
-                "an ephemeral event of more than 100,000 bytes does not reach other gateways"
+                return Some(Self::TooLong);
             }
             Audience::Public => return None,
             Audience::Local(LocalReason::Barred) | Audience::Parties
@@ -61,6 +63,7 @@ impl fmt::Display for Remark {
         match self {
             Self::Local(reason) => write!(f, "stored here only: {}", reason.text()),
             Self::Undeliverable(why) => write!(f, "stored here only: {why}"),
+            Self::TooLong => write!(f, "delivered here only: an ephemeral event of more than {MAX_EPHEMERAL_BYTES} bytes does not reach other gateways"),
             Self::Answer(topic) => {
                 write!(
                     f,

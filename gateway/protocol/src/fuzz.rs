@@ -241,6 +241,9 @@ pub fn frame(input: &[u8]) {
         Ok(GossipFrame::Announce(ids)) => assert_eq!(frame::announce(&frame::ids(ids)), input),
         Err(_) => {}
     }
+    if let Some(part) = frame::Part::decode(input) {
+        assert!(GossipFrame::decode(input).is_err() && input.ends_with(part.text));
+    }
     // Each content has exactly one sealed frame.
     if let Ok(content) = SEALER.open(input) {
         assert_eq!(SEALER.seal(&content).as_deref(), Ok(input));

@@ -70,7 +70,7 @@ pub fn parse(mut request: Value) -> Result<Box<dyn AnyCommand>, CommandError> {
     }
     let entry = GROUPS.iter().copied().flatten().find(|entry| entry.name == name);
     let entry = entry.ok_or_else(|| invalid(format!("there is no command {name:?}")))?;
-    (entry.parse)(request).map_err(CommandError::invalid)
+    (entry.parse)(request).map_err(|error| invalid(error.to_string()))
 }
 
 /// The request that [`parse`] reads.

@@ -254,7 +254,7 @@ async fn a_gateway_killed_during_a_restore_has_old_or_new_data() {
     gateway.command(&["import", &path]).await.assert_success();
     gateway.interrupt().await;
     for (moment, outcomes) in [
-        ("command=Restore", [10, 25]),
+        (r#"command="restore""#, [10, 25]),
         ("restarting to restore a backup", [10, 25]),
         ("finished restoring a backup", [10, 10]),
     ] {

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{EventReader, Seq, StoreError};
 use nostr_gateway_protocol::{EventId, TopicName};
 use tokio::{sync::watch, time::Instant};
@@ -24,7 +25,12 @@ pub struct HeldAnnouncements<V> {
     cursor: Seq,
     /// Oldest first.
     held: VecDeque<Held<V>>,
+    /// Kept here, because a busy topic cancels [`Self::stored`] more often than a read takes.
+    reading: Option<BoxFuture<'static, Result<Read, StoreError>>>,
 }
+
+/// Stored ids, and how far the log has been read for them.
+type Read = (HashSet<EventId>, Seq);
 
 struct Held<V> {
     ids: Vec<EventId>,
@@ -36,7 +42,7 @@ struct Held<V> {
 
 impl<V> HeldAnnouncements<V> {
     pub fn new(reader: Arc<dyn EventReader>, topic: TopicName) -> Self {
-        Self { head: reader.head(), reader, topic, cursor: 0, held: VecDeque::new() }
+        Self { head: reader.head(), reader, topic, cursor: 0, held: VecDeque::new(), reading: None }
     }
 
     pub fn add(&mut self, ids: Vec<EventId>, verdict: V, now: Instant) {
@@ -60,11 +66,19 @@ impl<V> HeldAnnouncements<V> {
             if self.held.is_empty() {
                 return pending().await;
             }
-            let stored = self.next_ids().await.unwrap_or_else(|error| {
+            let reading = match &mut self.reading {
+                Some(reading) => reading,
+                None => {
+                    let next = self.next_read().await;
+                    self.reading.insert(next)
+                }
+            };
+            let (stored, cursor) = reading.await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot look up announced events");
                 self.held.clear();
-                HashSet::new()
+                Read::default()
             });
+            (self.reading, self.cursor) = (None, self.cursor.max(cursor));
             if stored.is_empty() {
                 continue;
             }
@@ -78,22 +92,27 @@ impl<V> HeldAnnouncements<V> {
     }
 
     /// Some events of the topic: those of a new announcement, or the next ones in the log.
-    async fn next_ids(&mut self) -> Result<HashSet<EventId>, StoreError> {
+    async fn next_read(&mut self) -> BoxFuture<'static, Result<Read, StoreError>> {
+        let (reader, topic, cursor) = (self.reader.clone(), self.topic.clone(), self.cursor);
         if let Some(new) = self.held.iter_mut().find(|held| !held.is_looked_up) {
-            let stored = self.reader.fetch(self.topic.clone(), new.ids.clone()).await?;
             new.is_looked_up = true;
-            return Ok(stored.iter().map(|event| event.id).collect());
+            let ids = new.ids.clone();
+            return async move {
+                Ok((reader.fetch(topic, ids).await?.iter().map(|event| event.id).collect(), cursor))
+            }
+            .boxed();
         }
-        let cursor = self.cursor;
         let Ok(head) = self.head.wait_for(|head| *head > cursor).await.map(|head| *head) else {
-            return pending().await;
+            return pending().boxed();
         };
-        let entries = match self.reader.recent_log_after(cursor) {
-            Some(entries) => entries,
-            None => self.reader.log_after(cursor, PAGE).await?,
-        };
-        self.cursor = entries.last().map_or(head, |entry| entry.seq);
-        let own = entries.iter().filter(|entry| entry.topic.as_ref() == Some(&self.topic));
-        Ok(own.map(|entry| entry.event.id).collect())
+        async move {
+            let entries = match reader.recent_log_after(cursor) {
+                Some(entries) => entries,
+                None => reader.log_after(cursor, PAGE).await?,
+            };
+            let own = entries.iter().filter(|entry| entry.topic.as_ref() == Some(&topic));
+            Ok((own.map(|entry| entry.event.id).collect(), entries.last().map_or(head, |entry| entry.seq)))
+        }
+        .boxed()
     }
 }

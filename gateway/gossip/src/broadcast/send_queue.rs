@@ -319,8 +319,8 @@ pub mod tests {
     pub(in crate::broadcast) fn announced(frame: &Frame) -> usize {
         let Frame::Encoded(bytes) = frame else { return 0 };
         assert!(bytes.len() <= MAX_GOSSIP_BYTES);
-        match GossipFrame::decode(bytes).unwrap() {
-            GossipFrame::Announce(ids) => ids.len() / 32,
+        match GossipFrame::decode(bytes) {
+            Ok(GossipFrame::Announce(ids)) => ids.len() / 32,
             _ => 0,
         }
     }

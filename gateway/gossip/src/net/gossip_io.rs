@@ -32,7 +32,7 @@ use super::{
 use crate::{
     broadcast::receive_limits::ResyncThrottle,
     fetch::SyncServer,
-    swarm::{ConnectionId, MAX_PENDING, Outbound, Output, Swarms, TopicEvent, wire},
+    swarm::{ConnectionId, Decision, MAX_PENDING, Outbound, Output, Swarms, TopicEvent, wire},
     topics::state::TopicState,
 };
 
@@ -179,7 +179,10 @@ impl GossipIo {
             tracing::debug!(peer = %peer.fmt_short(), "too many gossip connections");
             return connection.close(CLOSE_TOO_MANY, b"busy");
         };
-        inner.dials.remove(&peer);
+        // The peer may be using our own dial already, so only a dial that succeeds cancels the others.
+        if let Some((_, guard)) = inner.dials.remove(&peer) && connection.side().is_server() {
+            guard.disarm();
+        }
         inner.to_serve.push((id, connection.clone()));
         inner.links.insert(
             id,
@@ -361,7 +364,7 @@ impl Subscription {
     }
 
     pub fn verdict(&self, id: wire::MessageId) -> Verdict {
-        Verdict { io: self.io.clone(), topic: self.topic, id, is_accepted: false }
+        Verdict { io: self.io.clone(), topic: self.topic, id, decision: Decision::Refuse }
     }
 }
 
@@ -386,18 +389,23 @@ pub struct Verdict {
     io: Arc<GossipIo>,
     topic: TopicId,
     id: wire::MessageId,
-    is_accepted: bool,
+    decision: Decision,
 }
 
 impl Verdict {
     /// Forwards the message.
     pub fn accept(mut self) {
-        self.is_accepted = true;
+        self.decision = Decision::Accept;
+    }
+
+    /// Drops the message unchecked.
+    pub fn skip(mut self) {
+        self.decision = Decision::Skip;
     }
 }
 
 impl Drop for Verdict {
     fn drop(&mut self) {
-        self.io.change(|swarms, now| swarms.decide(self.topic, self.id, self.is_accepted, now));
+        self.io.change(|swarms, now| swarms.decide(self.topic, self.id, self.decision, now));
     }
 }

@@ -191,7 +191,9 @@ impl NetworkMonitor {
             let own = activity(connection);
             // The peer may have restarted or moved. iroh would go on dialing it at the old address.
             let has_successor = self.activity.values().any(|other| {
-                other.peer == own.peer && other.opened_at > own.heard_at && !other.is_silent(now)
+                let is_newer = other.opened_at > own.opened_at && other.opened_at >= own.heard_at;
+                let works_instead = own.is_silent(now) && other.heard_at > own.heard_at;
+                other.peer == own.peer && !other.is_silent(now) && (is_newer || works_instead)
             });
             if has_successor && own.is_silent(now) || is_cut_off(&own) || lost.contains(&own.peer) {
                 tracker.close_as_lost(connection);

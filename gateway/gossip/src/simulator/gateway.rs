@@ -15,6 +15,7 @@ use super::{
     world::{Node, TOPIC, World},
 };
 use crate::{
+ swarm::Decision,
     broadcast::send_queue::{self, Outgoing},
     discovery::{dht_slot::Slot, reconnect, rounds},
     fetch::schedule::FetchRequest,
@@ -242,7 +243,8 @@ impl World {
             }
             other => panic!("a gateway sent a bad frame: {other:?}"),
         }
-        self.gossip(node, |swarms, now| swarms.decide(TOPIC, id, is_accepted, now));
+        let decision = if is_accepted { Decision::Accept } else { Decision::Refuse };
+        self.gossip(node, |swarms, now| swarms.decide(TOPIC, id, decision, now));
     }
 
     // Fetches: the loop of `AnnouncementFetcher::run`.
@@ -251,7 +253,7 @@ impl World {
         let Node { held, events, .. } = &mut self.nodes[node];
         let stored = held.extract_if(.., |(_, ids)| ids.iter().any(|id| events.contains_key(id)));
         for (id, _) in Vec::from_iter(stored) {
-            self.gossip(node, |swarms, now| swarms.decide(TOPIC, id, true, now));
+            self.gossip(node, |swarms, now| swarms.decide(TOPIC, id, Decision::Accept, now));
         }
         let now = self.instant();
         let neighbors: Vec<_> = self.nodes[node].neighbors.iter().copied().collect();

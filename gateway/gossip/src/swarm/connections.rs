@@ -163,7 +163,9 @@ impl Connections {
         now: Instant,
         outputs: &mut Vec<Output>,
     ) {
-        if peer == self.me || self.dialing.len() >= MAX_DIALING && !self.dialing.contains_key(&peer)
+        // Other peers can cause dials, but must not crowd out our joins.
+        let max = if outbound.is_join() { 2 * MAX_DIALING } else { MAX_DIALING };
+        if peer == self.me || self.dialing.len() >= max && !self.dialing.contains_key(&peer)
         {
             return;
         }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 pub use connections::ConnectionId;
 use connections::Connections;
-pub use topic::{MAX_PENDING, TopicEvent};
+pub use topic::{Decision, MAX_PENDING, TopicEvent};
 use topic::{Step, Swarm};
 use wire::MessageId;
 
@@ -51,6 +51,12 @@ pub struct Outbound {
     pub bytes: Vec<u8>,
     /// The topic's stream ends after it.
     pub is_last: bool,
+}
+
+impl Outbound {
+    fn is_join(&self) -> bool {
+        wire::membership(&self.bytes) == Some(wire::Membership::Join)
+    }
 }
 
 enum Timer {
@@ -132,8 +138,8 @@ impl Swarms {
     }
 
     /// Answers a [`TopicEvent::Check`]. Only an accepted message is forwarded.
-    pub fn decide(&mut self, topic: TopicId, id: MessageId, is_accepted: bool, now: Instant) {
-        self.step(topic, now, |swarm, steps| swarm.decide(id, is_accepted, now, steps));
+    pub fn decide(&mut self, topic: TopicId, id: MessageId, decision: Decision, now: Instant) {
+        self.step(topic, now, |swarm, steps| swarm.decide(id, decision, now, steps));
     }
 
     /// Adds a connection; `None` if there are too many.
@@ -190,9 +196,13 @@ impl Swarms {
         self.connections.remove(connection);
         let newest = self.connections.newest_opened_at(&peer);
         for topic in self.topic_ids() {
-            let Some(since) = self.topics[&topic].since(&peer) else { continue };
-            // After a restart, the peer has a new connection, but has forgotten its neighbors.
-            if newest.is_none_or(|opened_at| is_lost && since < opened_at) {
+            let (swarm, since) = (&self.topics[&topic], self.topics[&topic].since(&peer));
+            let is_gone = match newest {
+                None => since.is_some() || swarm.has_asked(&peer),
+                // After a restart, the peer has a new connection, but has forgotten its neighbors.
+                Some(opened_at) => is_lost && since.is_some_and(|since| since < opened_at),
+            };
+            if is_gone {
                 self.handle(topic, InEvent::PeerDisconnected(peer), now);
                 if newest.is_some() {
                     self.join(topic, peer, now);
@@ -290,7 +300,7 @@ impl Swarms {
             return self.connections.queue(peer, outbound, now, &mut self.outputs);
         };
         self.connections.used(connection, now);
-        if wire::is_join(&outbound.bytes) {
+        if outbound.is_join() {
             self.set_timer(outbound.topic, now + JOIN_TIMEOUT, Timer::Join(peer, 0));
         }
         self.outputs.push(Output::Send(connection, outbound));

@@ -2,7 +2,7 @@
 //! only after the gateway has accepted it.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     time::Duration,
 };
 
@@ -49,6 +49,14 @@ pub enum TopicEvent {
     Lagged,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decision {
+    Accept,
+    Refuse,
+    /// It was not checked, so another copy may still be accepted.
+    Skip,
+}
+
 pub(super) enum Step {
     /// With whether it is the last message to that peer.
     Send(EndpointId, Vec<u8>, bool),
@@ -62,6 +70,8 @@ pub(super) struct Swarm {
     neighbors: BTreeMap<EndpointId, Neighbor>,
     /// Peers that have not answered a join, oldest first.
     joining: VecDeque<EndpointId>,
+    /// Peers that have not answered a request to become a neighbor. Each takes a place until it is forgotten.
+    asked: BTreeSet<EndpointId>,
     pending: HashMap<MessageId, Pending>,
     /// By neighbor; `None` for all other peers.
     pending_counts: HashMap<Option<EndpointId>, usize>,
@@ -94,6 +104,7 @@ impl Swarm {
             state: State::with_rng(me, Some(addresses), overlay::config(), random),
             neighbors: BTreeMap::new(),
             joining: VecDeque::new(),
+            asked: BTreeSet::new(),
             pending: HashMap::new(),
             pending_counts: HashMap::new(),
             decisions: HashMap::new(),
@@ -113,6 +124,10 @@ impl Swarm {
         self.joining.contains(peer) && !self.neighbors.contains_key(peer)
     }
 
+    pub fn has_asked(&self, peer: &EndpointId) -> bool {
+        self.asked.contains(peer)
+    }
+
     pub fn has_few_neighbors(&self) -> bool {
         self.neighbors.len() < LOW_NEIGHBORS
     }
@@ -126,8 +141,14 @@ impl Swarm {
                 self.neighbors.remove(&from);
                 self.handle(InEvent::PeerDisconnected(from), now, steps);
             }
+            // They make us dial.
+            Ok(wire::Message::Membership(Membership::ForwardJoin | Membership::Shuffle)) if !self.neighbors.contains_key(&from) => return,
             Ok(wire::Message::Membership(_)) => {}
-            Ok(wire::Message::Broadcast(Broadcast::Gossip { id, content })) => {
+            Ok(wire::Message::Broadcast(Broadcast::Gossip { id, content, scope })) => {
+                // A copy for neighbors only would keep the others from being forwarded.
+                let scope = scope.for_swarm();
+                let gossip = wire::Message::Broadcast(Broadcast::Gossip { id, content, scope });
+                let bytes = filtered.insert(postcard::to_stdvec(&gossip).unwrap_or_default());
                 match self.decisions.get(&id) {
                     None => return self.hold(from, id, content, bytes, now, steps),
                     Some(true) if self.prunes(&from, &id, now) => {}
@@ -199,7 +220,7 @@ impl Swarm {
     pub fn decide(
         &mut self,
         id: MessageId,
-        is_accepted: bool,
+        decision: Decision,
         now: Instant,
         steps: &mut Vec<Step>,
     ) {
@@ -210,10 +231,11 @@ impl Swarm {
         if let Some(count) = self.pending_counts.remove(&counted_for).filter(|count| *count > 1) {
             self.pending_counts.insert(counted_for, count - 1);
         }
-        // This gateway has sent the same content meanwhile.
-        if self.decisions.contains_key(&id) {
+        // This gateway may have sent the same content meanwhile.
+        if decision == Decision::Skip || self.decisions.contains_key(&id) {
             return;
         }
+        let is_accepted = decision == Decision::Accept;
         self.remember(id, is_accepted, now);
         if is_accepted {
             copies.retain(|peer| self.neighbors.contains_key(peer));
@@ -254,6 +276,9 @@ impl Swarm {
 
     pub fn handle(&mut self, event: InEvent<EndpointId>, now: Instant, steps: &mut Vec<Step>) {
         let was_disconnect = matches!(event, InEvent::PeerDisconnected(_));
+        if let InEvent::PeerDisconnected(peer) = &event {
+            self.asked.remove(peer);
+        }
         let mut to_forget = Vec::new();
         if let InEvent::Command(Command::Join(peers)) = &event {
             self.joining.retain(|peer| !peers.contains(peer));
@@ -271,12 +296,16 @@ impl Swarm {
                 OutEvent::SendMessage(peer, message) => {
                     let bytes =
                         postcard::to_stdvec(&message).ok().filter(|bytes| bytes.len() < MAX_FRAME);
+                    if bytes.as_deref().and_then(wire::membership) == Some(Membership::Neighbor) && !self.neighbors.contains_key(&peer) {
+                        self.asked.insert(peer);
+                    }
                     steps.extend(
                         bytes.map(|bytes| Step::Send(peer, bytes, message.is_disconnect())),
                     );
                 }
                 OutEvent::EmitEvent(Event::NeighborUp(peer)) => {
                     self.joining.retain(|other| *other != peer);
+                    self.asked.remove(&peer);
                     self.neighbors
                         .insert(peer, Neighbor { since: now, announced: LeakyBucket::new(now) });
                     steps.push(Step::Event(TopicEvent::NeighborUp(peer)));

@@ -28,7 +28,7 @@ pub enum Message<'a> {
     Broadcast(Broadcast<'a>),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, PartialEq, Eq)]
 pub enum Membership {
     Join,
     ForwardJoin,
@@ -42,7 +42,7 @@ pub enum Membership {
 pub enum Broadcast<'a> {
     Gossip {
         id: MessageId,
-        content: &'a [u8],
+        content: &'a [u8], scope: Scope,
     },
     Prune,
     Graft,
@@ -50,8 +50,28 @@ pub enum Broadcast<'a> {
     IHave(Vec<(MessageId, u16)>),
 }
 
-pub fn is_join(message: &[u8]) -> bool {
-    matches!(postcard::from_bytes(message), Ok(Message::Membership(Membership::Join)))
+#[derive(Serialize, Deserialize, Clone, Copy)]
+pub enum Scope {
+    /// With the number of hops.
+    Swarm(u16),
+    Neighbors,
+}
+
+impl Scope {
+    /// The library adds a hop without checking for an overflow.
+    pub fn for_swarm(self) -> Self {
+        match self {
+            Self::Swarm(hops) => Self::Swarm(hops.min(u8::MAX.into())),
+            Self::Neighbors => Self::Swarm(0),
+        }
+    }
+}
+
+pub fn membership(message: &[u8]) -> Option<Membership> {
+    match postcard::from_bytes(message) {
+        Ok(Message::Membership(kind)) => Some(kind),
+        _ => None,
+    }
 }
 
 #[derive(Serialize, Deserialize)]

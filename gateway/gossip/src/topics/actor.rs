@@ -13,6 +13,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{
     Event,
     frame::{self, FrameError, GossipFrame, Part},
+    kinds::Class,
     private::seal::Sealer,
 };
 use tokio::{
@@ -110,14 +111,15 @@ impl TopicActor {
         held: &mut Held,
     ) -> Result<Option<(Event, Vec<Verdict>)>, &'static str> {
         let now = Instant::now();
-        let mut missed = |cause| {
+        let mut missed = |verdict: Verdict, cause| {
+ verdict.skip();
             if held.resyncs.is_due(now) {
                 self.state.lagged();
             }
             cause
         };
         if !self.budgets.allow(*from, content.len(), now) {
-            return Err(missed("over budget"));
+            return Err(missed(verdict, "over budget"));
         }
         let opened = self.seal.as_ref().map(|seal| seal.open(content)).transpose();
         let opened = opened.map_err(|_| "not sealed for this epoch")?;
@@ -127,15 +129,16 @@ impl TopicActor {
             let Some((json, verdicts)) = held.parts.add(part, verdict, now) else {
                 return Ok(None);
             };
-            return Ok(Some((parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?, verdicts)));
+            let event = parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?;
+            // Other events are announced, so that each gateway fetches them once.
+            let is_ephemeral = event.class() == Class::Ephemeral;
+            return if is_ephemeral { Ok(Some((event, verdicts))) } else { Err("no event") };
         }
         match GossipFrame::decode(frame).map_err(cause)? {
             GossipFrame::Event(json) => Ok(Some((parse(json)?, vec![verdict]))),
             GossipFrame::Announce(ids) => {
                 let announcement = Announcement { peer: *from, ids: frame::ids(ids) };
-                self.announced
-                    .try_send(announcement)
-                    .map_err(|_| missed("too many announcements"))?;
+                if self.announced.try_send(announcement).is_err() { return Err(missed(verdict, "too many announcements")); }
                 held.announcements.add(frame::ids(ids), verdict, now);
                 Ok(None)
             }

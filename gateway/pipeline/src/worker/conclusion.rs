@@ -91,9 +91,10 @@ pub(super) fn conclude(
         // The store refuses it, and must not record it as discarded in these topics.
         Some(Obstacle::Deleted) => placement.topics.clear(),
     }
-    if let Some(forward) = forward
-        && origin.topic().is_some_and(|own| placement.topics.contains(own))
-    {
+    let mut forward = forward.filter(|_| origin.topic().is_some_and(|own| placement.topics.contains(own)));
+    // Only the store knows whether a version is the newest.
+    let has_versions = matches!(event.class(), kinds::Class::Replaceable | kinds::Class::Addressable);
+    if let Some(forward) = forward.take_if(|_| !has_versions) {
         forward();
     }
     if is_ephemeral {
@@ -138,6 +139,9 @@ pub(super) fn conclude(
             Ok(WriteOutcome::Removed) => Answer::verified(Cause::Deleted, removed()),
             Err(error) => not_stored(&error),
         };
+        if let Some(forward) = forward.filter(|_| !matches!(outcome.outcome, Outcome::Refused(_))) {
+            forward();
+        }
         answer(outcome);
         // Release the permits here: the submitter may be stalled while other copies wait.
         drop(permits);

@@ -28,7 +28,7 @@ pub fn table_of(topics: &[TopicStatus]) -> String {
     table(&["TOPIC", "STATE", "NEIGHBORS", "JOINED BY"], &Vec::from_iter(topics.iter().map(row)))
 }
 
-/// Like `joined 3`, `alone` or `failed: gossip did not answer`.
+/// Like `joined 3`, `alone` or `failed: REASON`.
 fn state(topic: &TopicStatus) -> String {
     let state = plain(topic.state);
     match (topic.state, &topic.reason) {

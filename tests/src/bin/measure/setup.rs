@@ -42,6 +42,9 @@ pub struct Setup {
     /// topics: binary of the private DHT
     #[arg(long, default_value_t = beside("dht-testnet"))]
     pub dht_testnet: String,
+    /// topics: events per second in `forty` and `crowd`, instead of their own
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    pub rate: Option<u8>,
     /// plugins: folder of a plugin to measure in `call` and `alone`, instead of the built-in ones
     #[arg(long)]
     pub plugin: Option<PathBuf>,
@@ -57,7 +60,7 @@ pub struct Setup {
 }
 
 /// Returns the path of a program beside this one. Prefers the build of this package.
-fn beside(name: &str) -> String {
+pub fn beside(name: &str) -> String {
     let here = std::env::current_exe().unwrap();
     let own = here.with_file_name(format!("{name}-under-test"));
     let path = if own.exists() { own } else { here.with_file_name(name) };

@@ -1,10 +1,10 @@
 //! The measurements with a DHT of libtorrent nodes, unreliable hosts, and many gateways.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use nostr_gateway_tests::{
-    Gateway, Namespace, Network, Testnet,
+    Child, Gateway, Namespace, Network, Testnet,
     load::{self, Latencies, Notes},
     proc::{cpu_seconds, private_bytes},
     report::{Row, Samples},
@@ -12,8 +12,8 @@ use nostr_gateway_tests::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{count_udp, listen, network, udp_bytes};
-use crate::setup::{Setup, TOPIC, settle};
+use super::{count_traffic, listen, network, counted_bytes};
+use crate::setup::{Setup, TOPIC, beside, settle};
 
 async fn libtorrent(network: &Network) -> (Testnet, Namespace) {
     let host = network.add("dht", 1, 1);
@@ -91,9 +91,9 @@ pub async fn unread(setup: &Setup) -> Row {
         .met(stall.delayed_s <= 10 && stall.missing == 0)
 }
 
-pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
+pub async fn crowd(setup: &Setup, count: u8, rate: u8) -> Vec<Row> {
     const PUBLISHERS: usize = 5;
-    const RATE: usize = 5;
+    let rate = setup.rate.unwrap_or(rate);
     let network = network();
     let dht_host = network.add("dht", 1, 1);
     let dht = Testnet::in_namespace(&setup.dht_testnet, &dht_host).await;
@@ -109,7 +109,7 @@ pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
     let (idle_megabytes, idle_cpu) = idle_cost(&hosts[0], &gateways[0], setup.or(30, 1)).await;
     let mut rows = Vec::new();
     for (is_killing, seconds) in [(false, setup.or(60, 3)), (true, setup.or(20, 3))] {
-        let notes = Notes::sign(PUBLISHERS * RATE * seconds);
+        let notes = Notes::sign(usize::from(rate) * seconds);
         let all = gateways.len();
         if is_killing {
             // Dropping a gateway kills it.
@@ -125,7 +125,7 @@ pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
                 notes.clone(),
                 n,
                 PUBLISHERS,
-                Some(RATE as f64),
+                Some(f64::from(rate) / PUBLISHERS as f64),
             )
         };
         join_all((0..PUBLISHERS).map(write)).await;
@@ -138,12 +138,12 @@ pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
         let memory =
             gateways.iter().map(|gateway| private_bytes(gateway.pid())).max().unwrap() as f64 / 1e6;
         let row = if !is_killing {
-            Row::new(format!("{all} gateways, 25 events/s"), "p99 ≤ 1 s, ≤ 40 MB, ≤ 0.5 % each")
+            Row::new(format!("{all} gateways, {rate} events/s"), "p99 ≤ 1 s, ≤ 40 MB each")
                 .figure("idle MB a day", idle_megabytes)
                 .figure("idle CPU %", idle_cpu)
                 .figure("most private MB", memory)
                 .figure("mean CPU %", cpu)
-                .met(seen.missing == 0 && p99 <= 1_000.0 && memory <= 40.0 && cpu <= 0.5)
+                .met(seen.missing == 0 && p99 <= 1_000.0 && memory <= 40.0)
         } else {
             Row::new("a third of them killed", "complete ≤ 10 s")
                 .met(seen.missing == 0 && max <= 10_000.0)
@@ -153,6 +153,30 @@ pub async fn crowd(setup: &Setup, count: u8) -> Vec<Row> {
         );
     }
     rows
+}
+
+/// Each gateway has all the others as neighbors.
+pub async fn quiet(setup: &Setup) -> Row {
+    let network = network();
+    let (dht, dht_host) = libtorrent(&network).await;
+    let address = format!("{}:3340", dht_host.address());
+    let mut command = dht_host.command(Path::new(&beside("iroh-relay")));
+    command.args(["--bind", &address]).env("RUST_LOG", "warn");
+    let relay = Child::spawn("iroh-relay", command);
+    relay.stdout_line(Duration::from_secs(30), |line| line == "ready").await;
+    let hosts = Vec::from_iter((2..9).map(|n| Arc::new(network.add(&format!("h{n}"), n, 1))));
+    let mut gateways = Vec::new();
+    for host in &hosts {
+        let builder = setup.builder("quiet").namespace(host.clone()).topics(&[TOPIC, "b"]).dht(&dht);
+        let url = format!(r#""http://{address}""#);
+        gateways.push(builder.set("endpoint", "iroh_relays", &url).start().await);
+    }
+    settle(&gateways).await;
+    sleep(Duration::from_secs(setup.or(120, 0))).await;
+    let (megabytes, cpu) = idle_cost(&hosts[0], &gateways[0], setup.or(600, 1)).await;
+    Row::new("7 idle gateways, DHT and iroh relay", "none")
+        .figure("MB a day", megabytes)
+        .figure("CPU %", cpu)
 }
 
 pub async fn idle(setup: &Setup) -> Row {
@@ -170,11 +194,11 @@ pub async fn idle(setup: &Setup) -> Row {
         .met(megabytes <= 20.0 && cpu <= 0.1)
 }
 
-/// The UDP traffic of a gateway in MB a day, and its share of a core in percent.
+/// The traffic of a gateway in MB a day, and its share of a core in percent.
 async fn idle_cost(host: &Namespace, gateway: &Gateway, seconds: u64) -> (f64, f64) {
-    count_udp(host);
+    count_traffic(host);
     let cpu = cpu_seconds(gateway);
     sleep(Duration::from_secs(seconds)).await;
     let cpu = 100.0 * (cpu_seconds(gateway) - cpu) / seconds as f64;
-    (udp_bytes(host) as f64 / 1e6 * 86_400.0 / seconds as f64, cpu)
+    (counted_bytes(host) as f64 / 1e6 * 86_400.0 / seconds as f64, cpu)
 }

@@ -38,8 +38,9 @@ pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
         named("restarts", internet::restarts(setup)),
         named("outages", internet::outages(setup)),
         named("unread", internet::unread(setup)),
-        named("forty", internet::crowd(setup, 40)),
-        named("crowd", internet::crowd(setup, 150)),
+        named("forty", internet::crowd(setup, 40, 25)),
+        named("crowd", internet::crowd(setup, 150, 5)),
+        named("quiet", internet::quiet(setup)),
         named("idle", internet::idle(setup)),
     ]
 }
@@ -128,13 +129,13 @@ async fn late(setup: &Setup) -> Row {
     let writers = (0..4).map(|n| load::write(a.topic_url(TOPIC), notes.clone(), n, 4, None));
     join_all(writers).await;
     let builder = on(setup.knowing("B", &[&a]).await, 1);
-    hosts.iter().for_each(|hosts| count_udp(&hosts[1]));
+    hosts.iter().for_each(|hosts| count_traffic(&hosts[1]));
     let from = Instant::now();
     let b = builder.start().await;
     let took = has_stored(&b, notes.count(), Duration::from_millis(500)).await - from;
     let counted = b.metric("nostr_gateway_sync_bytes_total").await;
     let share = |bytes: u64| bytes as f64 / notes.bytes as f64;
-    let wire = hosts.as_ref().map_or(counted, |hosts| udp_bytes(&hosts[1]));
+    let wire = hosts.as_ref().map_or(counted, |hosts| counted_bytes(&hosts[1]));
     let wire = share(wire);
     Row::new(format!("late joiner, {} events", notes.count()), "≤ 30 s, ≤ 1.3 × the events' bytes")
         .figure("complete after s", took.as_secs_f64())
@@ -228,11 +229,12 @@ async fn memory(setup: &Setup) -> Row {
         .met(megabytes <= 150.0)
 }
 
-/// Starts counting a host's UDP traffic, IP headers included. Requests for metrics use TCP.
-fn count_udp(host: &Namespace) {
+/// Starts counting a host's traffic with peers, the DHT and the iroh relay, IP headers included.
+fn count_traffic(host: &Namespace) {
     let chain = |hook: &str| {
         format!(
-            "chain {hook} {{ type filter hook {hook} priority 0; meta l4proto udp counter name wire; }}"
+            "chain {hook} {{ type filter hook {hook} priority 0; meta l4proto udp counter name wire; \
+             tcp sport 3340 counter name wire; tcp dport 3340 counter name wire; }}"
         )
     };
     host.nft(&format!(
@@ -242,8 +244,8 @@ fn count_udp(host: &Namespace) {
     ));
 }
 
-/// Bytes counted since [`count_udp`].
-fn udp_bytes(host: &Namespace) -> u64 {
+/// Bytes counted since [`count_traffic`].
+fn counted_bytes(host: &Namespace) -> u64 {
     let output = host.command(Path::new("nft")).args(["list", "counters"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let (_, bytes) = text.split_once(" bytes ").unwrap_or_else(|| panic!("no counter: {text}"));

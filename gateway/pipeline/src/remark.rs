@@ -63,7 +63,10 @@ impl fmt::Display for Remark {
         match self {
             Self::Local(reason) => write!(f, "stored here only: {}", reason.text()),
             Self::Undeliverable(why) => write!(f, "stored here only: {why}"),
-            Self::TooLong => write!(f, "delivered here only: an ephemeral event of more than {MAX_EPHEMERAL_BYTES} bytes does not reach other gateways"),
+            Self::TooLong => write!(
+                f,
+                "delivered here only: an ephemeral event of more than {MAX_EPHEMERAL_BYTES} bytes does not reach other gateways"
+            ),
             Self::Answer(topic) => {
                 write!(
                     f,

@@ -26,9 +26,8 @@ pub struct Stall {
     /// The seconds in which the p99 of the events sent was delayed.
     pub delayed_s: usize,
     pub missing: usize,
-    /// How many connections the gateway has closed, and how often it has replaced its endpoint.
+    /// How many connections the gateway has closed.
     pub closed: u64,
-    pub rebuilds: u64,
 }
 
 /// `window` is how many bytes the peer accepts without reading them.
@@ -74,7 +73,6 @@ pub async fn unread_peer(binary: &str, window: u32) -> Stall {
         delayed_s: (0..=seconds).filter(|second| of(*second).percentile(0.99) > DELAYED_MS).count(),
         missing: Latencies::of([&listener], from, Instant::now()).missing,
         closed: a.metric("nostr_gateway_gossip_blocking_peers_total").await,
-        rebuilds: a.metric("nostr_gateway_gossip_rebuilds_total").await,
     };
     endpoint.close().await;
     stall

@@ -198,7 +198,7 @@ async fn measure_reports_topics_in_namespaces() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, libtorrent and faketime"]
 async fn measure_reports_topics_on_difficult_networks() {
-    measure("topics meetings blocked restarts outages idle", 9).await;
+    measure("topics meetings blocked restarts outages quiet idle", 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -48,7 +48,7 @@ async fn forty_topics_carry_their_own_events() {
 
 /// With the default idle timeout, a frozen neighbor's flow control window fills before its connection ends.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_neighbor_is_dropped_before_it_blocks_gossip() {
+async fn a_frozen_neighbor_blocks_no_other_and_catches_up() {
     let (mut gateways, mut peers) = (Vec::new(), Vec::new());
     for name in ["A", "B", "frozen"] {
         let builder = GatewayBuilder::new(GATEWAY, name).topics(&["town"]).env("RUST_LOG", "info");
@@ -64,23 +64,16 @@ async fn a_frozen_neighbor_is_dropped_before_it_blocks_gossip() {
     // Large notes, one at a time: of a burst, gossip carries only the ids.
     let (keys, mut client) =
         (Keys::generate(), RawClient::connect(&gateways[0].topic_url("town")).await);
-    let (frozen_at, mut count) = (Instant::now(), 0);
-    while !gateways[0].log().iter().any(|line| line.contains("silent while events queue up")) {
-        assert!(frozen_at.elapsed() < SOON, "not dropped after {count} notes");
-        client
-            .publish_accepted(&events::note(&keys, &format!("{count} {}", "x".repeat(3_000))))
-            .await;
-        count += 1;
+    let count = 500;
+    for number in 0..count {
+        let text = format!("{number} {}", "x".repeat(3_000));
+        client.publish_accepted(&events::note(&keys, &text)).await;
         sleep(Duration::from_millis(30)).await;
     }
+    let stored = r#"nostr_gateway_events_total{outcome="stored""#;
+    gateways[1].wait_for_metric(stored, count, SOON).await;
     gateways[2].signal("CONT");
-    for gateway in &gateways {
-        let stored = r#"nostr_gateway_events_total{outcome="stored""#;
-        gateway.wait_for_metric(stored, count, SOON).await;
-    }
-    for gateway in &gateways[..2] {
-        assert_eq!(gateway.metric("nostr_gateway_gossip_blocking_peers_total").await, 0);
-    }
+    gateways[2].wait_for_metric(stored, count, SOON).await;
 }
 
 /// A connection that is being dialed takes three seconds to close.

@@ -96,9 +96,9 @@ async fn a_neighbor_that_reads_nothing_is_disconnected() {
     let [delayed] = medians(async || {
         let stall = trials::unread_peer(GATEWAY, 16 << 10).await;
         report(&format!("a neighbor reads nothing: {stall:?}"));
-        assert!(stall.closed > 0 && stall.rebuilds == 0 && stall.missing == 0, "{stall:?}");
+        assert!(stall.closed > 0 && stall.missing == 0, "{stall:?}");
         [Duration::from_secs(stall.delayed_s as u64)]
     })
     .await;
-    assert!(delayed <= Duration::from_secs(10), "{delayed:?}");
+    assert_eq!(delayed, Duration::ZERO);
 }

@@ -111,7 +111,10 @@ impl<V> HeldAnnouncements<V> {
                 None => reader.log_after(cursor, PAGE).await?,
             };
             let own = entries.iter().filter(|entry| entry.topic.as_ref() == Some(&topic));
-            Ok((own.map(|entry| entry.event.id).collect(), entries.last().map_or(head, |entry| entry.seq)))
+            Ok((
+                own.map(|entry| entry.event.id).collect(),
+                entries.last().map_or(head, |entry| entry.seq),
+            ))
         }
         .boxed()
     }

@@ -180,7 +180,9 @@ impl GossipIo {
             return connection.close(CLOSE_TOO_MANY, b"busy");
         };
         // The peer may be using our own dial already, so only a dial that succeeds cancels the others.
-        if let Some((_, guard)) = inner.dials.remove(&peer) && connection.side().is_server() {
+        if let Some((_, guard)) = inner.dials.remove(&peer)
+            && connection.side().is_server()
+        {
             guard.disarm();
         }
         inner.to_serve.push((id, connection.clone()));

@@ -15,10 +15,10 @@ use super::{
     world::{Node, TOPIC, World},
 };
 use crate::{
- swarm::Decision,
     broadcast::send_queue::{self, Outgoing},
     discovery::{dht_slot::Slot, reconnect, rounds},
     fetch::schedule::FetchRequest,
+    swarm::Decision,
     swarm::wire::MessageId,
 };
 

@@ -165,8 +165,7 @@ impl Connections {
     ) {
         // Other peers can cause dials, but must not crowd out our joins.
         let max = if outbound.is_join() { 2 * MAX_DIALING } else { MAX_DIALING };
-        if peer == self.me || self.dialing.len() >= max && !self.dialing.contains_key(&peer)
-        {
+        if peer == self.me || self.dialing.len() >= max && !self.dialing.contains_key(&peer) {
             return;
         }
         let dialing = self.dialing.entry(peer).or_default();

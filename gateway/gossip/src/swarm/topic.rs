@@ -142,7 +142,11 @@ impl Swarm {
                 self.handle(InEvent::PeerDisconnected(from), now, steps);
             }
             // They make us dial.
-            Ok(wire::Message::Membership(Membership::ForwardJoin | Membership::Shuffle)) if !self.neighbors.contains_key(&from) => return,
+            Ok(wire::Message::Membership(Membership::ForwardJoin | Membership::Shuffle))
+                if !self.neighbors.contains_key(&from) =>
+            {
+                return;
+            }
             Ok(wire::Message::Membership(_)) => {}
             Ok(wire::Message::Broadcast(Broadcast::Gossip { id, content, scope })) => {
                 // A copy for neighbors only would keep the others from being forwarded.
@@ -296,7 +300,9 @@ impl Swarm {
                 OutEvent::SendMessage(peer, message) => {
                     let bytes =
                         postcard::to_stdvec(&message).ok().filter(|bytes| bytes.len() < MAX_FRAME);
-                    if bytes.as_deref().and_then(wire::membership) == Some(Membership::Neighbor) && !self.neighbors.contains_key(&peer) {
+                    if bytes.as_deref().and_then(wire::membership) == Some(Membership::Neighbor)
+                        && !self.neighbors.contains_key(&peer)
+                    {
                         self.asked.insert(peer);
                     }
                     steps.extend(

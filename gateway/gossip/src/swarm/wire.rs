@@ -42,7 +42,8 @@ pub enum Membership {
 pub enum Broadcast<'a> {
     Gossip {
         id: MessageId,
-        content: &'a [u8], scope: Scope,
+        content: &'a [u8],
+        scope: Scope,
     },
     Prune,
     Graft,

@@ -112,7 +112,7 @@ impl TopicActor {
     ) -> Result<Option<(Event, Vec<Verdict>)>, &'static str> {
         let now = Instant::now();
         let mut missed = |verdict: Verdict, cause| {
- verdict.skip();
+            verdict.skip();
             if held.resyncs.is_due(now) {
                 self.state.lagged();
             }
@@ -138,7 +138,9 @@ impl TopicActor {
             GossipFrame::Event(json) => Ok(Some((parse(json)?, vec![verdict]))),
             GossipFrame::Announce(ids) => {
                 let announcement = Announcement { peer: *from, ids: frame::ids(ids) };
-                if self.announced.try_send(announcement).is_err() { return Err(missed(verdict, "too many announcements")); }
+                if self.announced.try_send(announcement).is_err() {
+                    return Err(missed(verdict, "too many announcements"));
+                }
                 held.announcements.add(frame::ids(ids), verdict, now);
                 Ok(None)
             }

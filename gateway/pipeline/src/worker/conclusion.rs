@@ -91,9 +91,11 @@ pub(super) fn conclude(
         // The store refuses it, and must not record it as discarded in these topics.
         Some(Obstacle::Deleted) => placement.topics.clear(),
     }
-    let mut forward = forward.filter(|_| origin.topic().is_some_and(|own| placement.topics.contains(own)));
+    let mut forward =
+        forward.filter(|_| origin.topic().is_some_and(|own| placement.topics.contains(own)));
     // Only the store knows whether a version is the newest.
-    let has_versions = matches!(event.class(), kinds::Class::Replaceable | kinds::Class::Addressable);
+    let has_versions =
+        matches!(event.class(), kinds::Class::Replaceable | kinds::Class::Addressable);
     if let Some(forward) = forward.take_if(|_| !has_versions) {
         forward();
     }

@@ -12,7 +12,7 @@ use nostr_gateway_tests::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{count_traffic, listen, network, counted_bytes};
+use super::{count_traffic, counted_bytes, listen, network};
 use crate::setup::{Setup, TOPIC, beside, settle};
 
 async fn libtorrent(network: &Network) -> (Testnet, Namespace) {
@@ -85,10 +85,10 @@ pub async fn outages(setup: &Setup) -> Vec<Row> {
 
 pub async fn unread(setup: &Setup) -> Row {
     let stall = trials::unread_peer(&setup.gateway, setup.or(1 << 20, 1 << 14)).await;
-    Row::new("a neighbor reads nothing", "others delayed ≤ 10 s")
+    Row::new("a neighbor reads nothing", "others not delayed")
         .figure("delayed s", stall.delayed_s as f64)
         .figure("missing", stall.missing as f64)
-        .met(stall.delayed_s <= 10 && stall.missing == 0)
+        .met(stall.delayed_s == 0 && stall.missing == 0)
 }
 
 pub async fn crowd(setup: &Setup, count: u8, rate: u8) -> Vec<Row> {
@@ -167,7 +167,8 @@ pub async fn quiet(setup: &Setup) -> Row {
     let hosts = Vec::from_iter((2..9).map(|n| Arc::new(network.add(&format!("h{n}"), n, 1))));
     let mut gateways = Vec::new();
     for host in &hosts {
-        let builder = setup.builder("quiet").namespace(host.clone()).topics(&[TOPIC, "b"]).dht(&dht);
+        let builder =
+            setup.builder("quiet").namespace(host.clone()).topics(&[TOPIC, "b"]).dht(&dht);
         let url = format!(r#""http://{address}""#);
         gateways.push(builder.set("endpoint", "iroh_relays", &url).start().await);
     }

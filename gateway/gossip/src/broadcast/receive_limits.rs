@@ -4,7 +4,7 @@
 //! No peer is banned for this: released gateways forward messages unchecked, so the neighbor that
 //! delivers a bad message may be honest.
 
-use std::{collections::HashMap, time::Duration};
+use std::collections::HashMap;
 
 use iroh::EndpointId;
 use nostr_gateway_sys::leaky_bucket::LeakyBucket;
@@ -52,27 +52,10 @@ impl ReceiveLimiter {
     }
 }
 
-/// Limits how often dropped frames start a reconciliation.
-#[derive(Default)]
-pub struct ResyncThrottle(Option<Instant>);
-
-/// Minimum time between two such reconciliations.
-const MIN_RESYNC_INTERVAL: Duration = Duration::from_secs(5);
-
-impl ResyncThrottle {
-    /// Whether a reconciliation may start now. If so, it counts as started.
-    pub fn is_due(&mut self, now: Instant) -> bool {
-        let is_due =
-            self.0.is_none_or(|at| now.saturating_duration_since(at) >= MIN_RESYNC_INTERVAL);
-        if is_due {
-            self.0 = Some(now);
-        }
-        is_due
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use iroh::SecretKey;
 
     use super::*;
@@ -108,13 +91,5 @@ mod tests {
         let kept = budgets.0.lock();
         assert_eq!(kept.len(), NEIGHBORS);
         assert!(!kept.contains_key(&peer(0)) && kept.contains_key(&peer(NEIGHBORS as u16)));
-    }
-
-    #[test]
-    fn reconciliations_after_floods_have_a_minimum_interval() {
-        let (mut missed, start) = (ResyncThrottle::default(), Instant::now());
-        assert!(missed.is_due(start));
-        assert!(!missed.is_due(start + MIN_RESYNC_INTERVAL / 2));
-        assert!(missed.is_due(start + MIN_RESYNC_INTERVAL));
     }
 }

@@ -30,7 +30,6 @@ use super::{
     gossip_connection,
 };
 use crate::{
-    broadcast::receive_limits::ResyncThrottle,
     fetch::SyncServer,
     swarm::{ConnectionId, Decision, MAX_PENDING, Outbound, Output, Swarms, TopicEvent, wire},
     topics::state::TopicState,
@@ -73,7 +72,6 @@ struct Inner {
 struct Subscriber {
     state: Arc<TopicState>,
     unchecked: mpsc::Sender<Unchecked>,
-    resyncs: ResyncThrottle,
     span: Span,
 }
 
@@ -201,12 +199,7 @@ impl GossipIo {
         state: Arc<TopicState>,
     ) -> (Subscription, mpsc::Receiver<Unchecked>) {
         let (unchecked, receiver) = mpsc::channel(MAX_PENDING);
-        let subscriber = Subscriber {
-            state: state.clone(),
-            unchecked,
-            resyncs: Default::default(),
-            span: Span::current(),
-        };
+        let subscriber = Subscriber { state: state.clone(), unchecked, span: Span::current() };
         let inner = &mut *self.inner.lock();
         inner.swarms.subscribe(topic, Instant::now());
         self.carry_out(inner);
@@ -312,7 +305,9 @@ impl GossipIo {
                     links.get(&id).inspect(|link| link.connection.close(0_u32.into(), b"not used"));
                 }
                 Output::Event(topic, event) => {
-                    subscribers.entry(topic).and_modify(|subscriber| subscriber.deliver(event));
+                    if let Some(subscriber) = subscribers.get(&topic) {
+                        subscriber.deliver(event);
+                    }
                 }
                 Output::Addresses(peer, data) => {
                     let Some(address) = wire::decode_addresses(peer, &data) else { continue };
@@ -335,7 +330,7 @@ impl GossipIo {
 }
 
 impl Subscriber {
-    fn deliver(&mut self, event: TopicEvent) {
+    fn deliver(&self, event: TopicEvent) {
         match event {
             // The channel has room for all that the swarm holds.
             TopicEvent::Check { id, from, content } => {
@@ -345,9 +340,7 @@ impl Subscriber {
             TopicEvent::NeighborDown(peer) => self.span.in_scope(|| self.state.down(peer)),
             TopicEvent::Lagged => {
                 self.state.frame_dropped("lagged");
-                if self.resyncs.is_due(Instant::now()) {
-                    self.state.lagged();
-                }
+                self.state.lagged();
             }
         }
     }

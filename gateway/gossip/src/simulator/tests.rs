@@ -240,6 +240,9 @@ fn the_tree_settles_with_many_publishers_and_again_after_loss_and_kills() {
         (0..kills).for_each(|node| world.kill(node * 7));
         if kills > 0 {
             assert_eq!(load(&mut world, "just killed").3, 0);
+            // The dead neighbors are replaced, and each new link begins in the tree.
+            world.run(seconds(20));
+            load(&mut world, "replaced");
         }
         let (copies, others, p99_ms, missing) = load(&mut world, what);
         // Each lost message adds links to the tree.

@@ -24,8 +24,10 @@ use crate::discovery::rounds::LOW_NEIGHBORS;
 
 /// Messages that wait for a decision: in total, of one neighbor, and of all other peers together.
 pub const MAX_PENDING: usize = 4_096;
-const MAX_PENDING_OF_NEIGHBOR: usize = 1_024;
+const MAX_PENDING_OF_NEIGHBOR: usize = 2_048;
 const MAX_PENDING_OF_OTHERS: usize = 64;
+/// Beyond this total, a neighbor gets no more places than the other peers, so that some stay free for each.
+const MAX_PENDING_SHARED: usize = 3_072;
 /// Decisions are remembered for as long as the library remembers messages.
 const DECISION_LIFETIME: Duration = Duration::from_secs(90);
 const MAX_DECISIONS: usize = 65_536;
@@ -206,8 +208,8 @@ impl Swarm {
             return;
         };
         let counted_for = self.neighbors.contains_key(&from).then_some(from);
-        let max =
-            if counted_for.is_some() { MAX_PENDING_OF_NEIGHBOR } else { MAX_PENDING_OF_OTHERS };
+        let has_room = counted_for.is_some() && self.pending.len() < MAX_PENDING_SHARED;
+        let max = if has_room { MAX_PENDING_OF_NEIGHBOR } else { MAX_PENDING_OF_OTHERS };
         if self.pending.len() >= MAX_PENDING || self.pending_counts.get(&counted_for) >= Some(&max)
         {
             return steps.push(Step::Event(TopicEvent::Lagged));

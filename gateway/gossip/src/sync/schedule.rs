@@ -101,8 +101,8 @@ struct PeerSchedule {
     hint_backoff: Backoff,
     /// Backoff of reconciliations that its hints caused and that found nothing.
     empty_syncs: Backoff,
-    /// Backoff of reconciliations that pass on recent events.
-    offer_backoff: Backoff,
+    /// Backoff of reconciliations of recent events that gossip has missed.
+    catch_up_backoff: Backoff,
     /// A hint caused the next reconciliation.
     hint_pending: bool,
     /// Its events could not be stored here. Until then, only a user's request starts a reconciliation.
@@ -121,12 +121,12 @@ impl PeerSchedule {
         self.due = Some(self.due.map_or(earliest, |due| due.min(earliest)));
     }
 
-    /// Schedules a reconciliation that offers recent events. A hint would cause a deep one.
-    fn next_offer(&mut self, now: Instant) {
-        self.offer_backoff.touch(now);
-        let apart = self.offer_backoff.times(MIN_SESSION_INTERVAL);
+    /// Schedules a reconciliation of recent events, later each time. A hint would cause a deep one.
+    fn next_catch_up(&mut self, now: Instant) {
+        self.catch_up_backoff.touch(now);
+        let apart = self.catch_up_backoff.times(MIN_SESSION_INTERVAL);
         if self.due.is_none() {
-            self.offer_backoff.grow();
+            self.catch_up_backoff.grow();
         }
         self.soon(now, apart);
         self.has_changes = true;
@@ -271,10 +271,7 @@ impl SyncSchedule {
     /// Handles missed gossip messages. Most are recent; the next periodic round finds the old ones.
     pub fn lagged(&mut self, now: Instant) {
         self.next_deep = Some(now);
-        for plan in self.plans.values_mut() {
-            plan.soon(now, MIN_SESSION_INTERVAL);
-            plan.has_changes = true;
-        }
+        self.plans.values_mut().for_each(|plan| plan.next_catch_up(now));
     }
 
     /// Handles a neighbor's hint that it has new events.
@@ -380,7 +377,7 @@ impl SyncSchedule {
             if age_s >= OLD_S {
                 plan.next_hint(now);
             } else {
-                plan.next_offer(now);
+                plan.next_catch_up(now);
             }
         }
     }
@@ -508,6 +505,20 @@ mod tests {
         let at_once = run_for(&mut plans, &mut now, RETRY_DELAY, random);
         assert_eq!((at_once.len(), count_deep(&at_once)), (6, 0));
         assert_eq!(count_deep(&run_for(&mut plans, &mut now, INTERVAL * 5, random)), 1);
+    }
+
+    #[test]
+    fn constant_lag_causes_few_reconciliations_and_one_after_its_end() {
+        let random = &mut StdRng::seed_from_u64(9);
+        let (mut plans, peer, mut now) = plans(random);
+        plans.arrived(peer, now);
+        let mut count = 0;
+        for _ in 0..40 {
+            count += run_for(&mut plans, &mut now, MIN_SESSION_INTERVAL, random).len();
+            plans.lagged(now);
+        }
+        assert!((3..=8).contains(&count), "{count}");
+        assert!(plans.plans[&peer].due.is_some_and(|due| due <= now + Duration::from_secs(32)));
     }
 
     #[test]

@@ -25,9 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::state::TopicState;
 use crate::{
     broadcast::{
-        announcements::HeldAnnouncements,
-        parts::Assembly,
-        receive_limits::{ReceiveLimiter, ResyncThrottle},
+        announcements::HeldAnnouncements, parts::Assembly, receive_limits::ReceiveLimiter,
     },
     fetch::Announcement,
     net::{
@@ -62,7 +60,6 @@ pub struct TopicActor {
 struct Held {
     announcements: HeldAnnouncements<Verdict>,
     parts: Assembly<Verdict>,
-    resyncs: ResyncThrottle,
 }
 
 impl TopicActor {
@@ -75,8 +72,7 @@ impl TopicActor {
         let labels = TopicLabels { topic: self.state.name().to_string() };
         let received = self.metrics.frames_received.get_or_create_owned(&labels);
         let announcements = HeldAnnouncements::new(self.reader.clone(), self.state.name().clone());
-        let mut held =
-            Held { announcements, parts: Assembly::default(), resyncs: ResyncThrottle::default() };
+        let mut held = Held { announcements, parts: Assembly::default() };
         let mut submissions = FuturesUnordered::new();
         loop {
             let expiry =
@@ -111,11 +107,9 @@ impl TopicActor {
         held: &mut Held,
     ) -> Result<Option<(Event, Vec<Verdict>)>, &'static str> {
         let now = Instant::now();
-        let mut missed = |verdict: Verdict, cause| {
+        let missed = |verdict: Verdict, cause| {
             verdict.skip();
-            if held.resyncs.is_due(now) {
-                self.state.lagged();
-            }
+            self.state.lagged();
             cause
         };
         if !self.budgets.allow(*from, content.len(), now) {

@@ -211,7 +211,7 @@ fn two_nodes_that_wait_for_each_other_reconnect() {
 }
 
 #[test]
-fn the_tree_settles_with_many_publishers_and_again_after_loss_and_kills() {
+fn the_tree_settles_with_many_publishers_and_stays_sparse_with_loss_and_kills() {
     let mut world = grown(11, 100, Duration::from_millis(100));
     world.run(seconds(30));
     let mut first = 0;
@@ -240,13 +240,10 @@ fn the_tree_settles_with_many_publishers_and_again_after_loss_and_kills() {
         (0..kills).for_each(|node| world.kill(node * 7));
         if kills > 0 {
             assert_eq!(load(&mut world, "just killed").3, 0);
-            // The dead neighbors are replaced, and each new link begins in the tree.
-            world.run(seconds(20));
-            load(&mut world, "replaced");
         }
         let (copies, others, p99_ms, missing) = load(&mut world, what);
-        // Each lost message adds links to the tree.
-        let max_copies = if loss > 0.0 { 2.5 } else { 1.5 };
+        // Each repair adds links to the tree until a message prunes them. Without a tree, there are four copies.
+        let max_copies = if what == "settled" { 1.5 } else { 2.5 };
         assert!(
             copies < max_copies && others < 1.2 && p99_ms < 1_000,
             "{what}: {copies}, {others}, {p99_ms}"

@@ -112,7 +112,7 @@ impl SyncServer {
 }
 
 impl SyncServer {
-    /// Serves requests until the connection is closed. A peer that is banned meanwhile gets no answers.
+    /// Serves requests until the connection is closed. A ban also applies to an open connection.
     pub async fn serve_on(&self, connection: &Connection) {
         while connection.close_reason().is_none() {
             self.0.serve(connection).await;

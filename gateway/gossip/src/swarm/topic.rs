@@ -237,7 +237,7 @@ impl Swarm {
         if let Some(count) = self.pending_counts.remove(&counted_for).filter(|count| *count > 1) {
             self.pending_counts.insert(counted_for, count - 1);
         }
-        // This gateway may have sent the same content meanwhile.
+        // This gateway may have sent the same content during the check.
         if decision == Decision::Skip || self.decisions.contains_key(&id) {
             return;
         }

@@ -141,7 +141,7 @@ impl TopicSync {
     ) {
         let now = Instant::now();
         let busy = matches!(initiated, Err(SyncError::NotNow)) && plans.failures(&peer) < BUSY;
-        // A client that began to watch meanwhile waits for the deep reconciliation that follows.
+        // A client that began to watch during this session waits for the deep one that follows.
         let partial = !deep && initiated.as_ref().is_ok_and(|report| report.pulled.lost == 0);
         let is_pending = (busy || partial) && plans.has(&peer);
         if !is_pending {

@@ -14,7 +14,7 @@ const PAGE: u64 = 500;
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Reads matching events page by page. Each page starts again at the second in which the last one ended.
-/// Newer events that arrive meanwhile are not included.
+/// Newer events that arrive later are not included.
 pub(super) struct MatchPager {
     reader: Arc<dyn EventReader>,
     filter: Filter,

@@ -27,7 +27,7 @@ use crate::{
     write::{
         disk_space,
         queue::{WriteCommand, WriteQueue},
-        wal_sync::{DurableSeq, MAX_UNFLUSHED},
+        wal_sync::DurableSeq,
     },
 };
 
@@ -39,7 +39,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(150);
 const INDEX_INTERVAL: Duration = Duration::from_secs(30);
 /// This many flushed entries are indexed at once. With the unflushed ones, they are too few to throttle the
 /// writer.
-const MAX_DELAYED: Seq = MAX_UNFLUSHED;
+const MAX_DELAYED: Seq = 1_000;
 /// How often the thread checks for removed rows when no entries are due.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// From this lag on, progress is logged, and the writer does not wait for an index that is being built.

@@ -49,9 +49,10 @@ type Flush = Box<dyn Fn() -> io::Result<()> + Send>;
 const REWRITE_CHUNK: usize = 256 << 10;
 /// How long the start waits for another program's write lock.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limits for commits that are not flushed: their age, and their number of log entries.
+/// Limits for commits that are not flushed: their age, and their number of log entries. A flush of megabytes
+/// would stall the writer, and other programs on the same disk, for tens of milliseconds.
 const MAX_FLUSH_DELAY: Duration = Duration::from_secs(5);
-pub(crate) const MAX_UNFLUSHED: Seq = 1_000;
+const MAX_UNFLUSHED: Seq = 16;
 
 /// Syncs the writer's commits to disk.
 pub(crate) struct WalSync {

@@ -88,9 +88,6 @@ impl TopicSender {
                 return;
             }
         }
-        // All members of a private topic support the sync protocol.
-        let gossip_only = self.seal.is_none() && self.state.has_gossip_only_neighbor();
-        let max = self.send_queue.set_gossip_only_neighbor(gossip_only);
         let (mut batch, mut rebroadcasts) = (Vec::new(), Vec::new());
         if wait {
             tokio::select! {
@@ -99,6 +96,9 @@ impl TopicSender {
                 else => std::future::pending().await,
             }
         }
+        // After the wait, because neighbors come and go during it. All members of a private topic can fetch.
+        let gossip_only = self.seal.is_none() && self.state.has_gossip_only_neighbor();
+        let max = self.send_queue.set_gossip_only_neighbor(gossip_only);
         while batch.len() < max
             && let Ok(next) = self.queue.try_recv()
         {
@@ -219,6 +219,19 @@ mod tests {
         queue.try_send(event(1, 500, false)).unwrap();
         outbound.run(|_| false).await;
         assert_eq!(outbound.send_queue.frames.len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_gossip_only_neighbor_that_joins_an_idle_topic_gets_the_first_batch() {
+        let state = state();
+        let (rebroadcaster, rebroadcasts) = mpsc::channel(2);
+        let (_queue, receiver) = mpsc::channel(1);
+        let mut outbound = TopicSender::new(receiver, rebroadcasts, state.clone(), Arc::default());
+        tokio::join!(biased; outbound.fill_queue(true), async {
+            state.up(iroh::SecretKey::from_bytes(&[1; 32]).public());
+            rebroadcaster.try_send(event(1, 300, false)).unwrap();
+        });
+        assert_eq!(outbound.send_queue.whole_too.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]

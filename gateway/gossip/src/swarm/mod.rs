@@ -286,6 +286,14 @@ impl Swarms {
                     self.send(peer, Outbound { topic, bytes, is_last }, now)
                 }
                 Step::Timer(at, timer) => self.set_timer(topic, at, Timer::Library(timer)),
+                Step::Announce(timer) => {
+                    let (connections, swarm) = (&self.connections, self.topics.get_mut(&topic));
+                    let is_shared = |peer: &EndpointId| {
+                        connections.current(peer, now).is_some_and(|id| connections.is_shared(id))
+                    };
+                    let at = swarm.map_or(now, |swarm| swarm.next_announcements(is_shared, now));
+                    self.set_timer(topic, at, Timer::Library(timer));
+                }
                 Step::Event(event) => self.outputs.push(Output::Event(topic, event)),
                 Step::Addresses(peer, addresses) => {
                     self.outputs.push(Output::Addresses(peer, addresses))

@@ -63,6 +63,8 @@ pub(super) enum Step {
     /// With whether it is the last message to that peer.
     Send(EndpointId, Vec<u8>, bool),
     Timer(Instant, Timer<EndpointId>),
+    /// The timer of the next announcements; see [`Swarm::next_announcements`].
+    Announce(Timer<EndpointId>),
     Event(TopicEvent),
     Addresses(EndpointId, PeerData),
 }
@@ -132,6 +134,18 @@ impl Swarm {
 
     pub fn has_few_neighbors(&self) -> bool {
         self.neighbors.len() < LOW_NEIGHBORS
+    }
+
+    /// When the next announcements are due. A neighbor may request a whole batch at once, which overflows the
+    /// buffers of other programs. So there are batches only if all neighbors run this code.
+    pub fn next_announcements(
+        &mut self,
+        runs_this_code: impl Fn(&EndpointId) -> bool,
+        now: Instant,
+    ) -> Instant {
+        let last_batch = self.announced_at.filter(|_| self.neighbors.keys().all(runs_this_code));
+        let next_batch = last_batch.map_or(now, |at| at + overlay::ANNOUNCE_INTERVAL);
+        *self.announced_at.insert(next_batch.max(now + overlay::ANNOUNCE_DELAY))
     }
 
     pub fn receive(&mut self, from: EndpointId, bytes: &[u8], now: Instant, steps: &mut Vec<Step>) {
@@ -326,10 +340,7 @@ impl Swarm {
                     to_forget.extend((!was_disconnect).then_some(peer));
                 }
                 OutEvent::ScheduleTimer(delay, timer) if delay == overlay::ANNOUNCE_DELAY => {
-                    let next_batch = self.announced_at.map(|at| at + overlay::ANNOUNCE_INTERVAL);
-                    let at = next_batch.unwrap_or(now).max(now + delay);
-                    self.announced_at = Some(at);
-                    steps.push(Step::Timer(at, timer));
+                    steps.push(Step::Announce(timer));
                 }
                 OutEvent::ScheduleTimer(delay, timer) => {
                     steps.push(Step::Timer(now + delay, timer))

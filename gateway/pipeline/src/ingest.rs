@@ -1,4 +1,4 @@
-//! The event pipeline: limits, duplicate check, signature, policy, store, in this order for every origin.
+//! The event pipeline: budgets, limits, duplicate check, signature, policy, store, in this order for every origin.
 
 use std::{
     num::NonZeroUsize,
@@ -15,9 +15,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    Audience, EphemeralEvent, EventWriter, Moderation, Outcome, PendingReview, Policy, Remark,
-    ReviewQueue, Routing, StoreError, Target, WayOut,
+    Audience, Budgets, EphemeralEvent, EventWriter, Moderation, Outcome, PendingReview, Policy,
+    Remark, ReviewQueue, Routing, StoreError, Target, WayOut,
     answer::Answer,
+    budget::{Account, Admission},
     event_metrics::{self, Arrival},
     in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT},
     origin::Origin,
@@ -62,6 +63,7 @@ pub struct StartIngest {
 #[derive(Clone)]
 pub struct Ingest {
     limits: Arc<Limits>,
+    budgets: Budgets,
     moderation: Arc<Moderation>,
     own_urls: Arc<OwnUrls>,
     routing: Arc<Routing>,
@@ -90,6 +92,10 @@ impl Ingest {
     /// The handle for recording events that are refused before they are submitted.
     pub const fn refusals(&self) -> &Refusals {
         &self.refusals
+    }
+
+    pub const fn budgets(&self) -> &Budgets {
+        &self.budgets
     }
 
     /// The oldest `created_at` that the limits currently accept; Unix seconds.
@@ -125,7 +131,9 @@ impl Ingest {
         let (ephemerals, _) = broadcast::channel(EPHEMERAL_QUEUE);
         let queue = Arc::new(queue);
         let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+        let budgets = writer.budgets();
         let shared = Arc::new(Shared {
+            budgets: budgets.clone(),
             writer,
             moderation: moderation.clone(),
             jobs: Arc::downgrade(&queue),
@@ -150,6 +158,7 @@ impl Ingest {
             .collect::<std::io::Result<Vec<_>>>()?;
         Ok(Self {
             limits: Arc::new(limits),
+            budgets,
             moderation,
             own_urls: Arc::new(own_urls),
             routing,
@@ -207,7 +216,14 @@ impl Ingest {
     ) -> (Outcome, Option<Remark>) {
         let arrival = Arrival::new(&candidate.event, &candidate.origin);
         let subject = Subject::of(&candidate.event, &candidate.origin);
-        let Answer { outcome, grounds, remark } = self.process(candidate, forward).await;
+        let Admission { account, delivery } = self.budgets.admit(&candidate, &self.routing.private);
+        let Answer { outcome, grounds, remark } = match account {
+            Ok(account) => self.process(candidate, account, forward).await,
+            Err(reason) => Answer::unverified(Cause::Limit, reason),
+        };
+        if let Some(delivery) = delivery {
+            self.budgets.settle(delivery, &outcome);
+        }
         if let Some(grounds) = grounds {
             self.refusals.record(subject, *grounds);
         }
@@ -252,7 +268,12 @@ impl Ingest {
         Ok(is_dismissed)
     }
 
-    async fn process(&self, candidate: Candidate, forward: Option<Forward>) -> Answer {
+    async fn process(
+        &self,
+        candidate: Candidate,
+        account: Option<Account>,
+        forward: Option<Forward>,
+    ) -> Answer {
         let Candidate { event, origin, target } = candidate;
         let now = unix_now();
         if let Some(reason) = self.limits.refusal(&event, now) {
@@ -297,7 +318,7 @@ impl Ingest {
         }
         let topics = target.topics(&event, &self.routing, now);
         // A request to delete direct messages is applied, but does not enter the topics.
-        if matches!(target, Target::Topics(_) | Target::Shared(_))
+        if matches!(target, Target::Topics(_) | Target::Found(_) | Target::Shared(_))
             && topics.iter().any(|topic| !self.routing.private.contains(topic))
             && !kinds::deletes_confidential(&event)
             && let Some(why) = WayOut::PublicTopic.bars(&event, now)
@@ -308,7 +329,15 @@ impl Ingest {
         let (reply, outcome) = oneshot::channel();
         let evaluation = move |event, reply, permits| {
             let way = WayIn { origin, target, topics, received_at: now };
-            Job::Evaluate(Box::new(Evaluation { event, way, vanish, forward, reply, permits }))
+            Job::Evaluate(Box::new(Evaluation {
+                event,
+                way,
+                account,
+                vanish,
+                forward,
+                reply,
+                permits,
+            }))
         };
         let _pending = match self.try_acquire(&event, is_imported) {
             Some(permits) => {

@@ -6,6 +6,7 @@
 mod answer;
 mod audience;
 pub mod audit;
+pub mod budget;
 pub mod config;
 mod decision;
 mod event_metrics;
@@ -42,6 +43,7 @@ pub mod viewer;
 mod worker;
 
 pub use audience::{Audience, LocalReason, Placement, Previous, Reach, WayOut, WriterId};
+pub use budget::Budgets;
 pub use decision::{Decision, Outcome};
 pub use follow_store::{FollowStore, SavedGroup};
 pub use in_flight::{MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT, MAX_OTHERS_IN_FLIGHT};

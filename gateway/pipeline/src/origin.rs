@@ -30,6 +30,9 @@ impl fmt::Debug for PeerId {
 const SWARM: &str = "topic/";
 const UPSTREAM: &str = "upstream/";
 
+/// The stream as which plugins see the messages of an inbox. No `[[upstream]]` can have this name.
+pub const INBOX: &str = "@inbox";
+
 /// Where an event came from. It is never sent back there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
@@ -66,10 +69,15 @@ impl Origin {
 
     /// The topic that delivered the event, whose swarm therefore has it.
     pub fn topic(&self) -> Option<&TopicName> {
+        self.peer().map(|(topic, _)| topic)
+    }
+
+    /// The same with the neighbor that delivered it.
+    pub const fn peer(&self) -> Option<(&TopicName, PeerId)> {
         match self {
-            Self::Gossip { topic, .. } | Self::Fetch { topic, .. } | Self::Sync { topic, .. } => {
-                Some(topic)
-            }
+            Self::Gossip { topic, peer }
+            | Self::Fetch { topic, peer }
+            | Self::Sync { topic, peer } => Some((topic, *peer)),
             Self::Client { .. } | Self::Import | Self::Upstream { .. } => None,
         }
     }

@@ -180,6 +180,7 @@ impl Placing<'_> {
                 _,
                 Target::Routed(_)
                 | Target::Topics(_)
+                | Target::Found(_)
                 | Target::Marked(_)
                 | Target::Shared(_)
                 | Target::Released(_),
@@ -221,7 +222,9 @@ impl Placing<'_> {
                 present.writer.is_none()
                     || related.answered.iter().all(|target| target.writer == present.writer)
             }),
-            Target::Marked(_) | Target::Shared(_) | Target::Approved(_) => return None,
+            Target::Found(_) | Target::Marked(_) | Target::Shared(_) | Target::Approved(_) => {
+                return None;
+            }
         };
         if !way.origin.is_explicit()
             || related.present.as_ref().is_some_and(|present| present.audience == Audience::Public)
@@ -330,6 +333,7 @@ impl Placing<'_> {
                 return self.routing.local_reason(self.event).map(|_| LocalReason::Mirrored);
             }
             Target::Topics(_)
+            | Target::Found(_)
             | Target::Marked(_)
             | Target::Shared(_)
             | Target::Released(_)

@@ -10,7 +10,8 @@ use nostr_gateway_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    Hold, Origin, Placement, Previous, Reach, Related, Viewer,
+    Budgets, Hold, Origin, Placement, Previous, Reach, Related, Viewer,
+    budget::{Account, Pool},
     review::{PendingReview, Queued},
     scan::Scan,
 };
@@ -63,6 +64,8 @@ pub struct Write {
     /// was committed since, with another signature.
     pub is_known: bool,
     pub hold: Option<Hold>,
+    /// Who pays for the event if it is new; `None` if it is kept.
+    pub account: Option<Account>,
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
     /// Number of events in flight in the pipeline at that time, including this one. Tells the group commit
@@ -87,6 +90,7 @@ impl Write {
             placement,
             is_known: true,
             hold: None,
+            account: None,
             vanish: false,
             in_flight: 1,
             origin,
@@ -148,6 +152,23 @@ pub trait EventWriter: Send + Sync + 'static {
     /// Looks up an event, which need not be verified yet, among stored events and tombstones. For a stored
     /// one, waits until it is synced to disk.
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError>;
+
+    /// The budgets that the store enforces.
+    fn budgets(&self) -> Budgets {
+        Budgets::default()
+    }
+
+    /// Whether a limit has removed newer events of this pool, so that it would remove this one at once.
+    fn is_past_cutoff(&self, event: &Event, topics: &[TopicName], pool: Pool) -> bool {
+        let _ = (event, topics, pool);
+        false
+    }
+
+    /// Takes a stored event out of the budgets, because it has come again by a way that keeps it.
+    fn keep(&self, id: &EventId) -> Result<(), StoreError> {
+        let _ = id;
+        Ok(())
+    }
 
     /// What is stored of this event and of those that it refers to.
     fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
@@ -320,6 +341,12 @@ pub trait EventReader: Send + Sync + 'static {
 
     /// Retention removes events in [`TopicPart::Rest`] of the topic that are older than this Unix time.
     fn kept_since(&self, topic: &TopicName) -> u64;
+
+    /// The events of strangers in this public topic are evicted if they are older than this Unix time.
+    fn strangers_since(&self, topic: &TopicName) -> u64 {
+        let _ = topic;
+        0
+    }
 
     /// A counter since the start that increases with every change to the topic's stored or discarded events,
     /// and rarely otherwise.

@@ -11,6 +11,8 @@ pub enum Target {
     Routed(SharingRule),
     /// Received from these topics, or sent to them by a client, an import or a stream.
     Topics(Vec<TopicName>),
+    /// A neighbor's answer to a request by filter, with the joined topics in which it has the event.
+    Found(Vec<TopicName>),
     /// Imported with the mark of a private event, or of a public one, which is routed if it has no topics.
     Marked(Placement),
     /// The operator's command `share`.
@@ -55,7 +57,7 @@ impl Target {
             {
                 routing.route(event, now)
             }
-            Self::Topics(topics) => topics.clone(),
+            Self::Topics(topics) | Self::Found(topics) => topics.clone(),
             Self::Shared(topic) => vec![topic.clone()],
             Self::Released(topics)
             | Self::Marked(Placement { topics, .. })

@@ -19,9 +19,10 @@ use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, VerifiedEvent, Ve
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    Context, Decision, Direction, EphemeralEvent, EventWriter, ExternalAnswer, Moderation, Outcome,
-    Policy, PolicyStep, PolicyWorker, Presence, Related, Role, Routing, Target,
+    Budgets, Context, Decision, Direction, EphemeralEvent, EventWriter, ExternalAnswer, Moderation,
+    Outcome, Policy, PolicyStep, PolicyWorker, Presence, Related, Role, Routing, Target,
     answer::Answer,
+    budget::Account,
     in_flight::IngestPermits,
     placement::{self, Placed, PluginChoice, WayIn},
     recent_ephemeral::RecentEphemeral,
@@ -33,6 +34,7 @@ use conclusion::conclude;
 /// State shared by all worker threads.
 pub(super) struct Shared {
     pub writer: Arc<dyn EventWriter>,
+    pub budgets: Budgets,
     pub moderation: Arc<Moderation>,
     pub jobs: Weak<Sender<Job>>,
     /// Number of events that wait for an answer from outside this process.
@@ -59,6 +61,7 @@ pub(super) enum Job {
 pub(super) struct Evaluation {
     pub event: Event,
     pub way: WayIn,
+    pub account: Option<Account>,
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
     pub forward: Option<Forward>,
@@ -118,6 +121,7 @@ fn next(jobs: &Receiver<Job>, woken: &Receiver<()>, worker: &mut dyn PolicyWorke
 pub(super) struct PendingDecision {
     event: VerifiedEvent,
     way: WayIn,
+    account: Option<Account>,
     related: Related,
     placed: Placed,
     presence: Presence,
@@ -174,13 +178,13 @@ fn evaluate(
     verifier: &mut Verifier,
     policy: &mut dyn PolicyWorker,
 ) {
-    let Evaluation { event, way, vanish, forward, reply, permits } = job;
+    let Evaluation { event, way, account, vanish, forward, reply, permits } = job;
     let (origin, is_ephemeral) = (&way.origin, event.class() == kinds::Class::Ephemeral);
     // Skip verification for known ids: most gossip traffic ends here.
     let presence = if is_ephemeral {
         Ok(shared.recent.presence(&event.id, &way.topics))
     } else {
-        shared.writer.presence(&event, &way.topics)
+        stored_presence(&event, &way, account.as_ref(), shared)
     };
     let presence = match presence {
         Ok(presence) => presence,
@@ -268,6 +272,7 @@ fn evaluate(
     let deciding = PendingDecision {
         event,
         way,
+        account,
         related,
         placed,
         presence,
@@ -283,6 +288,29 @@ fn evaluate(
     }
     let evaluated = policy.begin_evaluation(&deciding.event, &deciding.context(Direction::In));
     continue_policy(deciding, evaluated, shared, policy);
+}
+
+/// What the store knows about an event. A stored one leaves the budgets if this way in keeps it.
+fn stored_presence(
+    event: &Event,
+    way: &WayIn,
+    account: Option<&Account>,
+    Shared { writer, .. }: &Shared,
+) -> Result<Presence, super::StoreError> {
+    let presence = writer.presence(event, &way.topics)?;
+    match (presence, account) {
+        (Presence::Known | Presence::KnownElsewhere, None) if !way.target.is_decided() => {
+            writer.keep(&event.id)?;
+        }
+        (Presence::Unknown, Some(account))
+            if !matches!(way.target, Target::Found(_))
+                && writer.is_past_cutoff(event, &way.topics, account.pool) =>
+        {
+            return Ok(Presence::PastRetention);
+        }
+        _ => {}
+    }
+    Ok(presence)
 }
 
 /// Sends the policy's external query, or applies its decision.

@@ -65,6 +65,7 @@ impl GatewayCore {
         let client_options = client_options(config).await?;
         let store = Store::open(data_dir.path(), &config.storage, metrics.clone()).await?;
         store.load_owners(&config.relay.owners).await.context("cannot load the owners")?;
+        store.set_budgets(&config.budget, &config.topic_budget);
         store.start_maintenance(&config.retention)?;
         let store = Arc::new(store);
         let rules = Box::new(store.moderation());
@@ -238,6 +239,7 @@ impl RulesFingerprint {
         // A new version may decide differently.
         let version = env!("CARGO_PKG_VERSION");
         let settings = (version, &config.limits, &config.retention, config.storage.max_bytes);
+        let settings = (settings, &config.budget, &config.topic_budget);
         format!("{settings:?}").hash(&mut hash);
         let (plugins, _) = plugins::dir(&config.plugins, data_dir.path());
         let grants = data_dir.path().join(plugins::package::grants::FILE_NAME);

@@ -129,6 +129,9 @@ fn read_element(
             ("topics".to_owned(), Vec::<Value>::new().into()),
         ]),
         "retention" => Dict::new(),
+        "topic_budget" => {
+            Dict::from([("name".to_owned(), "?".into()), ("max_bytes".to_owned(), 0.into())])
+        }
         // An `[[upstream]]` needs either `urls` or `follow`, which is checked in `validate`.
         _ => Dict::from([("name".to_owned(), "?".into())]),
     };
@@ -198,6 +201,9 @@ mod tests {
             readers: Vec::new(),
             replicas: false,
         };
+        let budget =
+            crate::pipeline::budget::TopicBudgetConfig { name: private.name.clone(), max_bytes: 0 };
+        tree.insert("topic_budget".to_owned(), Value::serialize(budget).unwrap());
         tree.insert("private_topic".to_owned(), Value::serialize(private).unwrap());
         let retention = crate::store::config::RetentionConfig::default();
         tree.insert("retention".to_owned(), Value::serialize(retention).unwrap());

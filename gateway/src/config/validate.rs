@@ -179,6 +179,18 @@ fn topics(config: &Config, problems: &mut Vec<Problem>) {
             problems.push(Problem::new(format!("private_topic[{index}].name"), text));
         }
     }
+    let mut budgeted = BTreeSet::new();
+    for (index, name) in config.topic_budget.iter().map(|budget| &budget.name).enumerate() {
+        let why = if private.contains(name) {
+            "is a private topic, and those have no budget"
+        } else if !budgeted.insert(name) {
+            "is listed twice"
+        } else {
+            continue;
+        };
+        let text = format!("{:?} {why}", name.as_str());
+        problems.push(Problem::new(format!("topic_budget[{index}].name"), text));
+    }
     let mut joined = |key: String, names: &[TopicName]| {
         let known = |name: &TopicName| seen.contains(name) || private.contains(name);
         for (index, name) in names.iter().enumerate().filter(|(_, name)| !known(name)) {

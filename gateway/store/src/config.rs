@@ -16,8 +16,8 @@ section! {
         /// Full-text search for clients (NIP-50). The index is a separate file, `search.db`, and is rebuilt
         /// if missing. `false` deletes it.
         search: bool = true, Switch;
-        /// Maximum size of the database with the search index, in bytes; 0 is unlimited. The oldest events
-        /// are removed first; kinds 0, 3, 5, 62, 10002 and 30050 last; events of owners never.
+        /// Maximum size of the database with the search index, in bytes; 0 is unlimited. Strangers' events
+        /// are removed first, then those of known authors, then the oldest others; events of owners never.
         max_bytes: u64 = 0, Number(0, MAX_BYTES);
         /// Write all pages of a commit to SQLite's write-ahead log at once, which is faster. With `false`,
         /// SQLite writes each page separately.
@@ -40,7 +40,7 @@ pub enum Durability {
 }
 
 section! {
-    /// Rules that remove events, oldest first. Each needs one of the three limits. Such old events are
+    /// Rules that remove events: strangers, known authors, then the others, each oldest first. Each needs one of the three limits. Such old events are
     /// refused from then on. Deletions stay in effect. `nostr-gateway retention --dry-run` shows what would
     /// be removed.
     #[derive(Default)]

@@ -147,7 +147,7 @@ pub(super) fn remember(
     let is_unshared = is_unshared(event, audience);
     if is_unshared {
         for reader in readers(event).take(MAX_READERS) {
-            tombstones::delete_id(connection, &event.id, &complement(&reader), deleted_at)?;
+            tombstones::delete_id(connection, &event.id, &complement(&reader), deleted_at, None)?;
         }
     }
     if let Some(identifier) = event.identifier()
@@ -155,7 +155,7 @@ pub(super) fn remember(
     {
         let address = Deleted::Address { kind: event.kind, identifier };
         let id = mark_id(&event.pubkey, &address);
-        tombstones::delete_id(connection, &id, &complement(&event.pubkey), deleted_at)?;
+        tombstones::delete_id(connection, &id, &complement(&event.pubkey), deleted_at, None)?;
     }
     Ok(())
 }

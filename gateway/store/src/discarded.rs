@@ -291,19 +291,7 @@ pub(super) fn trim(
     let mut total = 0;
     for (topic, mut count) in totals::discarded(connection)? {
         while count > max {
-            let drop = (count - max).min(CHUNK).cast_signed();
-            let change = Box::new(move |connection: &Connection, changed: &ChangeTracker| {
-                changed.topic(topic);
-                let dropped = connection.execute(
-                    "DELETE FROM gone WHERE (topic, part, created_at, id) IN ( \
-                     SELECT topic, part, created_at, id FROM gone WHERE topic = ?1 \
-                     AND part = (SELECT max(part) FROM gone WHERE topic = ?1) \
-                     ORDER BY created_at LIMIT ?2)",
-                    [topic, drop],
-                )?;
-                Ok(dropped as u64)
-            });
-            let dropped = writes.send_and_wait(|answer| WriteCommand::Run(change, answer))?;
+            let (dropped, _) = drop_oldest(writes, topic, count - max)?;
             if dropped == 0 {
                 break;
             }
@@ -312,6 +300,49 @@ pub(super) fn trim(
         total += count;
     }
     Ok(total)
+}
+
+/// The topics whose rows are not private: id, name and number of rows.
+pub(super) fn of_public_topics(
+    connection: &Connection,
+) -> rusqlite::Result<Vec<(i64, TopicName, u64)>> {
+    // One row tells, because a topic rarely changes between public and private.
+    let mut name = connection.prepare_cached(
+        "SELECT name FROM topics WHERE topic = ?1 AND (SELECT cause FROM gone WHERE topic = ?1) < ?2",
+    )?;
+    let mut topics = Vec::new();
+    for (id, rows) in totals::discarded(connection)? {
+        let name: Option<String> = name.query_row([id, PRIVATE], |row| row.get(0)).optional()?;
+        topics
+            .extend(name.and_then(|name| TopicName::new(&name).ok()).map(|name| (id, name, rows)));
+    }
+    Ok(topics)
+}
+
+/// Deletes the oldest rows of a topic, at most one chunk. Returns their number and their latest `created_at`.
+pub(super) fn drop_oldest(
+    writes: &WriteQueue,
+    topic: i64,
+    count: u64,
+) -> Result<(u64, u64), StoreError> {
+    let newest = Arc::new(Mutex::new(0));
+    let reached = newest.clone();
+    let change = Box::new(move |connection: &Connection, changed: &ChangeTracker| {
+        changed.topic(topic);
+        let mut delete = connection.prepare_cached(
+            "DELETE FROM gone WHERE (topic, part, created_at, id) IN ( \
+               SELECT topic, part, created_at, id FROM gone WHERE topic = ?1 \
+               AND part = (SELECT max(part) FROM gone WHERE topic = ?1) \
+               ORDER BY created_at LIMIT ?2) RETURNING created_at",
+        )?;
+        let times = delete.query_map([topic, count.min(CHUNK).cast_signed()], |row| row.get(0))?;
+        let times: Vec<i64> = times.collect::<rusqlite::Result<_>>()?;
+        *reached.lock() = times.iter().max().map_or(0, |at| at.cast_unsigned());
+        Ok(times.len() as u64)
+    });
+    let dropped = writes.send_and_wait(|answer| WriteCommand::Run(change, answer))?;
+    let newest = *newest.lock();
+    Ok((dropped, newest))
 }
 
 /// Deletes some rows of events created before a time, except those that the operator deleted.

@@ -6,6 +6,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests read and damage files"))]
 
+mod accounts;
 mod audience;
 pub mod backup;
 pub mod config;
@@ -45,8 +46,10 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, Origin, Placement, Presence,
-    PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds, Viewer, Write,
+    Budgets, Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, Origin, Placement,
+    Presence, PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds,
+    Viewer, Write,
+    budget::{BudgetConfig, BudgetLimits, Pool, TopicBudgetConfig},
     metrics::Metrics,
     review::{PendingReview, Queued},
 };
@@ -56,6 +59,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 use tokio::sync::watch;
 
+pub use accounts::AccountUse;
 pub use config::{RetentionConfig, StorageConfig};
 pub use maintenance::dry_run::{
     EventSummary, KindSummaries, RetentionForecast, RetentionSettings, forecast_retention,
@@ -133,6 +137,12 @@ impl Store {
 
     fn is_private(&self, topic: &TopicName) -> bool {
         self.private.get().is_some_and(|private| private.contains(topic))
+    }
+
+    /// Sets the budgets, once, before [`Self::start_maintenance`]. Until then there are none.
+    pub fn set_budgets(&self, config: &BudgetConfig, topics: &[TopicBudgetConfig]) {
+        let disk = write::disk_space::disk_size(&self.data_dir);
+        self.memory.budgets.configure(BudgetLimits::new(config, topics, disk));
     }
 
     /// Starts the maintenance thread, which removes expired events and enforces retention.
@@ -281,6 +291,18 @@ impl EventWriter for Store {
             self.writes.send_and_wait(WriteCommand::flush)?;
         }
         Ok(presence)
+    }
+
+    fn budgets(&self) -> Budgets {
+        self.memory.budgets.clone()
+    }
+
+    fn is_past_cutoff(&self, event: &Event, topics: &[TopicName], pool: Pool) -> bool {
+        self.retention_filter.is_past_cutoff(event, topics, pool)
+    }
+
+    fn keep(&self, id: &EventId) -> Result<(), StoreError> {
+        self.keep_event(id)
     }
 
     fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
@@ -448,6 +470,10 @@ impl EventReader for Store {
 
     fn kept_since(&self, topic: &TopicName) -> u64 {
         self.retention_filter.open_since(topic, unix_now())
+    }
+
+    fn strangers_since(&self, topic: &TopicName) -> u64 {
+        self.retention_filter.strangers_since(topic)
     }
 
     fn version(&self, topic: &TopicName) -> u64 {

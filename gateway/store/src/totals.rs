@@ -1,5 +1,7 @@
 //! The table `totals`: number and size of the stored events, by topic and kind.
 //!
+//! An account has one row, with its negative id as topic, and the cost of its events as size.
+//!
 //! The writer collects the changes of a transaction and writes them as part of it. So retention, metrics and
 //! startup read a few rows instead of counting millions.
 
@@ -19,6 +21,9 @@ pub(super) struct Total {
 }
 
 impl Total {
+    /// No limit.
+    pub const ALL: Self = Self { events: u64::MAX, bytes: u64::MAX };
+
     pub fn plus(self, other: Self) -> Self {
         Self { events: self.events + other.events, bytes: self.bytes + other.bytes }
     }
@@ -45,6 +50,15 @@ impl TotalChanges {
         self.change(topic, kind, -1, bytes);
     }
 
+    /// Counts an event of this cost for an account.
+    pub fn charge(&self, account: i64, cost: u32) {
+        self.change(-account, 0, 1, cost as usize);
+    }
+
+    pub fn refund(&self, account: i64, cost: u32) {
+        self.change(-account, 0, -1, cost as usize);
+    }
+
     fn change(&self, topic: i64, kind: u16, sign: i64, bytes: usize) {
         let mut changes = self.0.borrow_mut();
         let (events, size) = changes.entry((topic, kind)).or_default();
@@ -66,11 +80,14 @@ impl TotalChanges {
                 )?
                 .execute(params![topic, kind, events, bytes])?;
             if events < 0 {
-                connection
+                let emptied = connection
                     .prepare_cached(
                         "DELETE FROM totals WHERE topic = ?1 AND kind = ?2 AND events <= 0",
                     )?
                     .execute(params![topic, kind])?;
+                if emptied > 0 && topic < 0 {
+                    connection.execute("DELETE FROM accounts WHERE account = ?1", [-topic])?;
+                }
             }
         }
         Ok(())

@@ -12,7 +12,9 @@ use iroh::{
     Endpoint, SecretKey, Watcher as _,
     endpoint::{Incoming, IncomingAddr},
 };
-use nostr_gateway_pipeline::{Candidate, Ingest, Origin, Outcome, Target, viewer::parties};
+use nostr_gateway_pipeline::{
+    Candidate, Ingest, Origin, Outcome, Target, origin::INBOX, viewer::parties,
+};
 use nostr_gateway_protocol::{
     Event,
     inbox::{Card, InboxReply, MAX_WRAP_BYTES, MAX_WRAPS_PER_CONNECTION, Offer},
@@ -28,8 +30,6 @@ use tokio::time::{sleep, timeout};
 use super::quota::InboxQuota;
 use crate::config::EndpointConfig;
 
-/// The stream as which plugins see received messages. No `[[upstream]]` can have this name.
-const STREAM: &str = "@inbox";
 /// A new connection ends the one that came this many before it, so idle ones cannot block the inbox.
 const MAX_CONNECTIONS: usize = 512;
 const MAX_HANDSHAKES_PER_S: NonZeroU32 = NonZeroU32::new(100).expect("it is not zero");
@@ -152,7 +152,7 @@ impl Receiver {
                 && parties(event).any(|key| key == self.card.user)
         });
         let event = event.ok_or(InboxReply::Refused)?;
-        let origin = Origin::Upstream { stream: STREAM.into(), url: STREAM.into() };
+        let origin = Origin::Upstream { stream: INBOX.into(), url: INBOX.into() };
         let candidate = Candidate { event, origin, target: Target::Topics(Vec::new()) };
         match self.ingest.submit(candidate).await {
             Outcome::Stored(_) => {

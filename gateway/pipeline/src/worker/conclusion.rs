@@ -10,6 +10,7 @@ use crate::{
     MAX_IN_FLIGHT, Origin, Outcome, PendingReview, PolicyWorker, Presence, StoreError, Target,
     Withheld, Write, WriteOutcome,
     answer::Answer,
+    budget::is_by_local_user,
     placement::{Placed, PluginChoice, WayIn},
     refusals::{Cause, Grounds},
 };
@@ -66,6 +67,7 @@ pub(super) fn conclude(
     let PendingDecision {
         event,
         way,
+        account,
         related,
         placed,
         is_hidden,
@@ -76,7 +78,18 @@ pub(super) fn conclude(
         permits,
         ..
     } = deciding;
-    let (WayIn { origin, .. }, Placed { mut placement, hold, remark, .. }) = (way, placed);
+    let WayIn { origin, target, received_at, .. } = way;
+    let Placed { mut placement, hold, remark, wanted } = placed;
+    let is_shared = matches!(wanted.audience, Audience::Public | Audience::Private);
+    // A held event has a writer unless its client was trusted.
+    let is_by_user = match (&target, &related.present) {
+        (Target::Released(_), Some(present)) => present.writer.is_none(),
+        (_, Some(_)) => false,
+        (_, None) => is_by_local_user(&event, &origin, is_shared, received_at),
+    };
+    if is_by_user && !is_ephemeral && obstacle.is_none() {
+        shared.budgets.authors().add_user(event.pubkey, received_at);
+    }
     let hides_newer = origin.viewer().is_some_and(|viewer| {
         related.affected.iter().any(|version| !viewer.may_read_placed(&event, version))
     });
@@ -152,7 +165,9 @@ pub(super) fn conclude(
     let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
         .saturating_sub(shared.aside.load(Ordering::Relaxed));
     let is_known = related.present.is_some();
-    let write = Write { event, placement, is_known, hold, vanish, in_flight, origin, done };
+    let account = account.filter(|_| placement.audience != Audience::Private);
+    let write =
+        Write { event, placement, is_known, hold, account, vanish, in_flight, origin, done };
     if let Err(error) = shared.writer.write(write) {
         // The write took the reply with it, so the submitter sees a closed channel.
         tracing::error!(%error, "the store no longer accepts events");

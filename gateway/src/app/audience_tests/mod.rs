@@ -163,6 +163,7 @@ impl World {
         self.used.insert(match target {
             Target::Routed(_) => "routed",
             Target::Topics(_) => "topics",
+            Target::Found(_) => "found",
             Target::Marked(_) => "marked",
             Target::Shared(_) => "shared",
             Target::Released(_) => "released",

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_pipeline::{StoreError, budget::Class};
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::Connection;
 use serde::Serialize;
@@ -187,12 +187,27 @@ impl<'a> DryRun<'a> {
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX);
         let limit = SizeLimit::load(self.database, max_bytes)?;
         let [ordinary, exempt] = limit.rules();
-        for rule in [ordinary, &size::messages_rule(), exempt] {
+        let over = || {
             let left = stored.minus(self.marked_in(WHOLE_STORE, |_| true)).bytes;
-            let over = left.saturating_sub(fitting);
-            let removed = selection::remove_oldest(self, rule, u64::MAX, u64::MAX, over)?;
-            let rest_of_step = removed.next_multiple_of(CHUNK as u64) - removed;
-            selection::remove_oldest(self, rule, u64::MAX, rest_of_step, u64::MAX)?;
+            Total { bytes: left.saturating_sub(fitting), ..Total::ALL }
+        };
+        // The real removal takes the events of peers by arrival; their amount is about the same.
+        for class in [Class::Stranger, Class::Known] {
+            for rule in [ordinary, exempt] {
+                selection::remove_oldest(self, rule, class, u64::MAX, over())?;
+            }
+        }
+        for rule in [ordinary, &size::messages_rule(), exempt] {
+            let removed =
+                selection::remove_oldest(self, rule, Class::Kept, u64::MAX, over())?.events;
+            let events = removed.next_multiple_of(CHUNK as u64) - removed;
+            selection::remove_oldest(
+                self,
+                rule,
+                Class::Kept,
+                u64::MAX,
+                Total { events, ..Total::ALL },
+            )?;
         }
         Ok(())
     }

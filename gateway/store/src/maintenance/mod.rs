@@ -1,9 +1,11 @@
-//! Background maintenance of the database: checkpoints, expiry, retention and vacuum, in small steps between
+//! Background maintenance of the database: checkpoints, classes, expiry, budgets, retention and vacuum, in small steps between
 //! the writer's commits.
 
 mod checkpoint;
+mod classes;
 mod cleanup;
 pub(super) mod dry_run;
+mod eviction;
 mod retention;
 mod retention_filter;
 mod rule;
@@ -15,6 +17,7 @@ mod tests;
 mod vacuum;
 
 use std::{
+    cell::RefCell,
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
@@ -25,9 +28,10 @@ use std::{
 use crossbeam_channel::{Receiver, Sender, bounded, never, select_biased};
 use nostr_gateway_pipeline::{
     StoreError,
+    budget::{Follows, Pool},
     metrics::{CauseLabels, Metrics},
 };
-use nostr_gateway_protocol::PublicKey;
+use nostr_gateway_protocol::{PublicKey, TopicName};
 use nostr_gateway_sys::{allocator, clock::unix_now, tasks};
 use prometheus_client::metrics::gauge::Gauge;
 use rusqlite::Connection;
@@ -50,7 +54,10 @@ use super::{
     memory::MemoryIndex,
     open,
     totals::{self, WHOLE_STORE},
-    write::queue::{WriteCommand, WriteQueue},
+    write::{
+        disk_space,
+        queue::{WriteCommand, WriteQueue},
+    },
 };
 use rule::Rule;
 use selection::Evictor;
@@ -83,6 +90,13 @@ pub(super) struct Maintenance {
     rules: Vec<Rule>,
 
     size_limit: Option<SizeLimit>,
+    horizons: retention_filter::Horizons,
+    /// The budgets that have evicted events, by pool and topic with a budget of its own.
+    over_budget: RefCell<BTreeSet<(Pool, Option<TopicName>)>>,
+    /// The known authors and the owners whose events were last promoted.
+    promoted: Option<(Arc<Follows>, Vec<PublicKey>)>,
+    /// Has a message when the known authors may have changed.
+    outdated: Receiver<()>,
     joins: vacuum::Joins,
     /// The file is shrunk when it has this many free bytes.
     least_free: u64,
@@ -130,7 +144,11 @@ impl Maintenance {
         retention_filter.set(all.map(Rule::entry).collect());
         let maintenance = Self {
             database,
+            outdated: memory.budgets.authors().outdated(),
             memory,
+            horizons: retention_filter.horizons.clone(),
+            over_budget: RefCell::default(),
+            promoted: None,
             size_limit,
             data_dir: data_dir.to_owned(),
             writes,
@@ -144,6 +162,8 @@ impl Maintenance {
             stop,
         };
         maintenance.measure_files()?;
+        maintenance.load_classes()?;
+        disk_space::update_pressure(data_dir, &maintenance.memory.budgets);
         Ok((maintenance, sender))
     }
 
@@ -156,17 +176,34 @@ impl Maintenance {
             let mut pause = MIN_ROUND_INTERVAL;
             let has_limits = !self.rules.is_empty() || self.size_limit.is_some();
             let due = if has_limits { self.writes.backpressure.due() } else { never() };
+            let (charged, outdated) = (self.memory.charged.due(), self.outdated.clone());
+            // At once after the start; later with pauses, because many lists may arrive in a row.
+            let (mut classes_at, mut next_classes) = (Some(Instant::now()), Instant::now());
+            let mut round_at = Instant::now() + pause;
             loop {
+                let wake = classes_at.map_or(round_at, |at| at.min(round_at));
                 select_biased! {
                     recv(self.stop) -> _ => break,
-                    recv(due) -> _ => {}
-                    default(pause) => {}
+                    recv(outdated) -> _ => classes_at = Some(next_classes),
+                    recv(due) -> _ => round_at = Instant::now(),
+                    recv(charged) -> _ => round_at = Instant::now(),
+                    default(wake.saturating_duration_since(Instant::now())) => {}
                 }
                 let started = Instant::now();
-                if let Err(error) = self.round() {
-                    tracing::error!(%error, "database maintenance failed");
+                if classes_at.take_if(|at| *at <= started).is_some() {
+                    if let Err(error) = self.update_classes() {
+                        tracing::error!(%error, "cannot update the known authors");
+                    }
+                    next_classes = Instant::now() + (started.elapsed() * SHARE).min(MAX_BACKOFF);
                 }
-                pause = (started.elapsed() * SHARE).clamp(MIN_ROUND_INTERVAL, MAX_BACKOFF);
+                let started = Instant::now();
+                if round_at <= started {
+                    if let Err(error) = self.round() {
+                        tracing::error!(%error, "database maintenance failed");
+                    }
+                    pause = (started.elapsed() * SHARE).clamp(MIN_ROUND_INTERVAL, MAX_BACKOFF);
+                    round_at = Instant::now() + pause;
+                }
             }
         })?;
         Ok(MaintenanceHandle { stop: Some(stop), thread: Some(thread) })
@@ -175,7 +212,11 @@ impl Maintenance {
     /// Runs all tasks once.
     fn round(&mut self) -> Result<(), StoreError> {
         self.writes.backpressure.begin_round();
-        let removed = self.expire().and_then(|()| self.retain()).and_then(|()| self.clean_up());
+        disk_space::update_pressure(&self.data_dir, &self.memory.budgets);
+        let removed = (self.charge_existing().and_then(|()| self.expire()))
+            .and_then(|()| self.keep_budgets())
+            .and_then(|()| self.retain())
+            .and_then(|()| self.clean_up());
         self.writes.backpressure.release();
         removed?;
         self.joins.clean(&self.database, &self.writes)?;
@@ -261,7 +302,7 @@ impl Evictor for Maintenance {
     }
 
     fn owners(&self) -> Arc<BTreeSet<PublicKey>> {
-        self.memory.owners.all()
+        self.memory.owners().all()
     }
 
     fn now(&self) -> u64 {

@@ -25,7 +25,9 @@ impl Maintenance {
 
     fn apply(&self, rule: &Rule) -> Result<(), StoreError> {
         let AppliedRule { removed, has_room } = selection::apply(self, rule)?;
-        if has_room && rule.entry.removed_before.swap(0, Ordering::AcqRel) > 0 {
+        let lift =
+            || rule.entry.lift_lower() | (rule.entry.removed_before.swap(0, Ordering::AcqRel) > 0);
+        if has_room && lift() {
             let topic = Some(&*rule.config.topic).filter(|topic| !topic.is_empty());
             self.readmit(topic, rule.cause)?;
         }
@@ -41,6 +43,7 @@ impl Maintenance {
         topic: Option<&str>,
         cause: &'static str,
     ) -> Result<(), StoreError> {
+        self.horizons.write().retain(|name, _| topic.is_some_and(|topic| topic != name.as_str()));
         let events = discarded::forget_evicted(&self.database, &self.writes, topic)?;
         // Older events are now requested again, also in topics without evicted ones.
         let widened = Box::new(|_: &Connection, changed: &ChangeTracker| {

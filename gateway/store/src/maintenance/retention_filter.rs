@@ -1,23 +1,35 @@
 //! Refuses events that retention would remove at once. Otherwise upstream relays and topics would deliver the
 //! same old events again and again.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 use arc_swap::ArcSwap;
-use nostr_gateway_pipeline::Owners;
+use nostr_gateway_pipeline::{
+    Owners,
+    budget::{Class, Pool},
+};
 use nostr_gateway_protocol::{Event, TopicName};
+use parking_lot::RwLock;
 
-use crate::config::RetentionConfig;
+use crate::{config::RetentionConfig, write::tombstones::is_lasting};
 
 /// The retention rules, as checked for new events. Without rules, a check costs one atomic load.
 #[derive(Default)]
 pub(crate) struct RetentionFilter {
     closed: AtomicBool,
     entries: ArcSwap<Vec<Arc<RetentionCutoff>>>,
+    pub(super) horizons: Horizons,
 }
+
+/// For each topic in which strangers' events were evicted by arrival: the `created_at` before which no more
+/// of them are taken. Otherwise a history that does not fit would displace newer events, again and again.
+pub(super) type Horizons = Arc<RwLock<HashMap<TopicName, u64>>>;
 
 /// A rule with its current cutoff.
 pub(super) struct RetentionCutoff {
@@ -26,6 +38,19 @@ pub(super) struct RetentionCutoff {
     pub spares_messages: bool,
     /// Events before this time were removed to enforce a limit on number or size.
     pub removed_before: AtomicU64,
+    /// The same for strangers and for known authors, whose events are removed before all others.
+    pub lower_classes: [AtomicU64; 2],
+}
+
+impl RetentionCutoff {
+    pub fn of(&self, class: Class) -> &AtomicU64 {
+        self.lower_classes.get(class as usize).unwrap_or(&self.removed_before)
+    }
+
+    /// Lifts the cutoffs of the lower classes. Returns whether there were any.
+    pub fn lift_lower(&self) -> bool {
+        self.lower_classes.iter().map(|cutoff| cutoff.swap(0, Ordering::AcqRel)).max() > Some(0)
+    }
 }
 
 impl RetentionFilter {
@@ -49,6 +74,30 @@ impl RetentionFilter {
             by_age.max(entry.removed_before.load(Ordering::Acquire))
         });
         since.max().unwrap_or(0)
+    }
+
+    /// The Unix time since when the ordinary events of strangers in the topic are kept.
+    pub fn strangers_since(&self, topic: &TopicName) -> u64 {
+        let entries = self.entries.load();
+        let rules = entries.iter().filter(|entry| {
+            entry.rule.kinds.is_empty() && entry.rule.concerns(std::slice::from_ref(topic))
+        });
+        let cutoffs = rules.map(|entry| entry.of(Class::Stranger).load(Ordering::Acquire));
+        cutoffs.chain(self.horizons.read().get(topic).copied()).max().unwrap_or(0)
+    }
+
+    /// Whether newer events of this pool were removed in these topics.
+    pub fn is_past_cutoff(&self, event: &Event, topics: &[TopicName], pool: Pool) -> bool {
+        let is_past_horizon = |topic| self.horizons.read().get(topic) > Some(&event.created_at);
+        // Requests to delete concern what is still stored.
+        pool == Pool::Strangers && !is_lasting(event.kind) && topics.iter().any(is_past_horizon)
+            || pool.class() < Class::Kept
+                && self.closed.load(Ordering::Acquire)
+                && self.entries.load().iter().any(|entry| {
+                    event.created_at < entry.of(pool.class()).load(Ordering::Acquire)
+                        && entry.rule.covers(event.kind)
+                        && entry.rule.concerns(topics)
+                })
     }
 
     /// Whether retention would remove an event in these topics. `now` returns the Unix time.

@@ -1,6 +1,9 @@
 //! A retention rule: limits on age, number and size, for some or all kinds, in one topic or all.
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use rusqlite::{Connection, OptionalExtension, params_from_iter};
 
@@ -32,6 +35,7 @@ impl Rule {
             rule: config.clone(),
             spares_messages,
             removed_before: AtomicU64::new(0),
+            lower_classes: Default::default(),
         });
         Self { config, entry, cause }
     }
@@ -50,11 +54,11 @@ impl Rule {
         connection.query_row(sql, [&self.config.topic], |row| row.get(0)).optional()
     }
 
-    /// The oldest covered events before a time, oldest first.
+    /// The oldest covered events of a time, oldest first.
     pub fn oldest(
         &self,
         connection: &Connection,
-        before: i64,
+        Range { start: from, end: before }: Range<i64>,
         max: usize,
         skips: impl Fn(i64) -> bool,
     ) -> rusqlite::Result<Vec<Found>> {
@@ -71,7 +75,7 @@ impl Rule {
             Ok(())
         };
         if topic != WHOLE_STORE && self.config.kinds.is_empty() {
-            read(OLDEST_OF_TOPIC, &[before, topic])?;
+            read(OLDEST_OF_TOPIC, &[before, topic, from])?;
             return Ok(found);
         }
         // Kind by kind, so that old events of other kinds are not read again in every round.
@@ -80,9 +84,9 @@ impl Rule {
                 continue;
             }
             if topic == WHOLE_STORE {
-                read(OLDEST_OF_KIND, &[before, kind.into()])?;
+                read(OLDEST_OF_KIND, &[before, kind.into(), from])?;
             } else {
-                read(OLDEST_OF_KIND_IN_TOPIC, &[before, kind.into(), topic])?;
+                read(OLDEST_OF_KIND_IN_TOPIC, &[before, kind.into(), topic, from])?;
             }
         }
         found.sort_unstable();
@@ -92,13 +96,14 @@ impl Rule {
 }
 
 pub(crate) const OLDEST_OF_KIND: &str = "SELECT created_at, row FROM events INDEXED BY events_by_kind \
-     WHERE kind = ?2 AND created_at < ?1 ORDER BY created_at";
+     WHERE kind = ?2 AND created_at >= ?3 AND created_at < ?1 ORDER BY created_at";
 /// Part 2 contains inbox cards, and all kinds that are not in `EXEMPT` (`config.rs`).
 pub(crate) const OLDEST_OF_TOPIC: &str = "SELECT created_at, event FROM memberships \
-     WHERE topic = ?2 AND part = 2 AND created_at < ?1 ORDER BY created_at";
+     WHERE topic = ?2 AND part = 2 AND created_at >= ?3 AND created_at < ?1 ORDER BY created_at";
 pub(crate) const OLDEST_OF_KIND_IN_TOPIC: &str = "SELECT memberships.created_at, event \
      FROM memberships CROSS JOIN events ON events.row = memberships.event \
-     WHERE memberships.topic = ?3 AND kind = ?2 AND memberships.created_at < ?1 \
+     WHERE memberships.topic = ?3 AND kind = ?2 AND memberships.created_at >= ?4 \
+     AND memberships.created_at < ?1 \
      ORDER BY memberships.created_at";
 
 /// Whether more than a tenth of a limit is free, so that older events can be accepted again.

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_pipeline::{StoreError, budget::Class};
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::{Connection, OptionalExtension};
 
@@ -14,7 +14,14 @@ use super::{
     rule::{Rule, leaves_room},
     spared::SparedEvents,
 };
-use crate::totals::{self, Total};
+use crate::{
+    accounts,
+    totals::{self, Total},
+};
+
+/// The cutoffs of strangers and known authors stay this far behind the present. Otherwise a flood that is dated
+/// ahead would keep out new events, which take some time to arrive.
+pub(super) const CUTOFF_MARGIN_S: u64 = 3_600;
 
 /// Expired events (NIP-40), the earliest expiry first.
 pub(crate) const EXPIRED: &str = "SELECT row FROM events INDEXED BY events_by_expiry \
@@ -82,7 +89,7 @@ pub(super) fn apply(evictor: &impl Evictor, rule: &Rule) -> Result<AppliedRule, 
     let mut removed = 0;
     if rule.config.max_age_s != 0 {
         let before = evictor.now().saturating_sub(rule.config.max_age_s);
-        removed += remove_oldest(evictor, rule, before, u64::MAX, u64::MAX)?;
+        removed += remove_oldest(evictor, rule, Class::Kept, before, Total::ALL)?.events;
     }
     let (max_events, max_bytes) = (rule.config.max_events, rule.config.max_bytes);
     if max_events == 0 && max_bytes == 0 {
@@ -94,62 +101,93 @@ pub(super) fn apply(evictor: &impl Evictor, rule: &Rule) -> Result<AppliedRule, 
     if max_events != 0 {
         has_room &= leaves_room(events, max_events);
         let over = events.saturating_sub(max_events);
-        removed += remove_oldest(evictor, rule, u64::MAX, over, u64::MAX)?;
+        removed += remove_by_class(evictor, rule, Total { events: over, ..Total::ALL })?;
     }
     if max_bytes != 0 {
         has_room &= leaves_room(bytes, max_bytes);
         let over = total(evictor, rule)?.minus(spared).bytes.saturating_sub(max_bytes);
-        removed += remove_oldest(evictor, rule, u64::MAX, u64::MAX, over)?;
+        removed += remove_by_class(evictor, rule, Total { bytes: over, ..Total::ALL })?;
     }
     Ok(AppliedRule { removed, has_room })
 }
 
-/// Removes the oldest events that a rule covers: those before a time, at most `events`, and about `bytes`
-/// bytes.
+/// Removes so many events, or about so many bytes, that a rule covers: the oldest of the lowest class first.
+fn remove_by_class(
+    evictor: &impl Evictor,
+    rule: &Rule,
+    mut left: Total,
+) -> Result<u64, StoreError> {
+    let mut events = 0;
+    for class in [Class::Stranger, Class::Known, Class::Kept] {
+        let removed = remove_oldest(evictor, rule, class, u64::MAX, left)?;
+        (events, left) = (events + removed.events, left.minus(removed));
+    }
+    Ok(events)
+}
+
+/// Removes the oldest events up to a class that a rule covers: those before a time, and no more than `max`.
 pub(super) fn remove_oldest(
     evictor: &impl Evictor,
     rule: &Rule,
+    class: Class,
     before: u64,
-    events: u64,
-    bytes: u64,
-) -> Result<u64, StoreError> {
-    if events == 0 || bytes == 0 {
-        return Ok(0);
+    max: Total,
+) -> Result<Total, StoreError> {
+    let (database, cutoff) = (evictor.database(), rule.entry.of(class));
+    let is_lower = class < Class::Kept;
+    let mut removed = Total::default();
+    if max.events == 0
+        || max.bytes == 0
+        || is_lower
+            && accounts::all(database)?.iter().all(|used| used.account.pool.class() != class)
+    {
+        return Ok(removed);
     }
     let (mut owners, mut kept) = (evictor.owners(), spared(evictor, rule)?);
     let by_time = before != u64::MAX;
     let before = i64::try_from(before).unwrap_or(i64::MAX);
-    let (mut left, mut bytes_left, mut removed) = (events, bytes, 0);
-    while left > 0 && bytes_left > 0 && !evictor.is_stopped() {
+    let latest_cutoff = evictor.now().saturating_sub(if is_lower { CUTOFF_MARGIN_S } else { 0 });
+    // Older events of a lower class are refused, so the higher ones among them need not be read again.
+    let mut from = if is_lower { cutoff.load(Ordering::Acquire).cast_signed() } else { i64::MIN };
+    while removed.events < max.events && removed.bytes < max.bytes && !evictor.is_stopped() {
         if owners != evictor.owners() {
             (owners, kept) = (evictor.owners(), spared(evictor, rule)?);
         }
-        let max = usize::try_from(left).unwrap_or(usize::MAX).min(evictor.chunk());
-        let skips = |row| kept.contains(row) || evictor.is_evicted(row);
-        let mut rows = Vec::new();
-        let (mut newest, mut freed) = (0, 0);
-        for (created_at, row) in rule.oldest(evictor.database(), before, max, skips)? {
-            if freed >= bytes_left {
+        let left = usize::try_from(max.events - removed.events).unwrap_or(usize::MAX);
+        let is_higher = |row| {
+            let account = accounts::of_row(database, row).ok().flatten();
+            account.is_none_or(|account| account.pool.class() > class)
+        };
+        let skips =
+            |row| kept.contains(row) || evictor.is_evicted(row) || is_lower && is_higher(row);
+        let (chunk, mut rows, mut newest) = (left.min(evictor.chunk()), Vec::new(), 0);
+        for (created_at, row) in rule.oldest(database, from..before, chunk, skips)? {
+            if removed.bytes >= max.bytes {
                 break;
             }
-            if bytes != u64::MAX {
-                freed += size(evictor.database(), row)?;
+            if max.bytes != Total::ALL.bytes {
+                removed.bytes += size(database, row)?;
             }
-            newest = created_at.cast_unsigned();
+            newest = created_at;
             rows.push(row);
         }
         let found = rows.len();
         if found == 0 {
+            if is_lower {
+                cutoff.fetch_max(latest_cutoff, Ordering::AcqRel);
+            }
             break;
         }
         if !by_time {
             // Set the cutoff first, so that removed events are refused.
-            rule.entry.removed_before.fetch_max(newest, Ordering::AcqRel);
+            cutoff.fetch_max(newest.cast_unsigned().min(latest_cutoff), Ordering::AcqRel);
         }
-        removed += evictor.evict(rows, rule.cause)?;
-        bytes_left = if bytes == u64::MAX { bytes } else { bytes_left.saturating_sub(freed) };
-        left -= found as u64;
-        if by_time && found < max {
+        if is_lower {
+            from = newest;
+        }
+        evictor.evict(rows, rule.cause)?;
+        removed.events += found as u64;
+        if by_time && found < chunk {
             break;
         }
     }

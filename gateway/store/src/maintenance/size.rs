@@ -1,28 +1,36 @@
 //! Enforces `storage.max_bytes`, the maximum size of the whole database.
 //!
-//! Removes data in this order: ids of discarded events, ordinary events, messages of owners, then profiles,
-//! lists and requests ([`EXEMPT`]) together with tombstones.
-//! From then on, events older than the newest removed one are refused.
+//! Removes data in this order: ids of discarded events that are refused anyway, strangers' events, those of
+//! known authors, kept ordinary events, messages of owners, then kept profiles, lists and requests ([`EXEMPT`])
+//! together with tombstones.
+//! From then on, events of that class that are older than the newest removed one are refused.
 //! So a tombstone can be deleted when all events that it could apply to are older than this cutoff. The
 //! cutoffs are saved in the table `state`, because they must survive a restart.
 
 use std::{path::Path, sync::atomic::Ordering};
 
-use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_pipeline::{
+    StoreError,
+    budget::{Class, Pool},
+};
 use nostr_gateway_protocol::kinds::GIFT_WRAP;
+use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
     CHUNK, Maintenance,
+    eviction::evict_by_arrival,
     rule::{Rule, leaves_room},
     selection::{Evictor, remove_oldest},
     vacuum,
 };
 use crate::{
+    accounts,
     config::{EXEMPT, RetentionConfig},
     discarded,
     memory::topic_versions::ChangeTracker,
     open, search,
+    totals::Total,
     write::{queue::WriteCommand, tombstones},
 };
 
@@ -31,14 +39,18 @@ pub(super) struct SizeLimit {
     max_bytes: u64,
     ordinary: Rule,
     exempt: Rule,
-    /// Tombstones older than this were deleted, so older events are refused permanently.
+    /// Tombstones older than this were deleted, so older events are refused until the limit is raised.
     tombstones_since: u64,
+    /// Strangers' events were evicted by arrival.
+    has_evicted: bool,
 }
 
 /// Names in the table `state`.
 const ORDINARY: &str = "size_cutoff";
 const EXEMPT_KINDS: &str = "size_cutoff_exempt";
 const TOMBSTONES: &str = "size_cutoff_tombstones";
+/// The limit that has caused the cutoffs. Version 0.1.0 did not save it.
+const LIMIT: &str = "size_limit";
 
 impl SizeLimit {
     /// Loads the cutoffs of the last run.
@@ -49,7 +61,11 @@ impl SizeLimit {
                 .optional()?;
             Ok(value.unwrap_or(0).unsigned_abs())
         };
-        let rule = |kinds: Vec<u16>, name: &str| -> rusqlite::Result<Rule> {
+        let is_raised = (1..max_bytes).contains(&read(LIMIT)?);
+        let read = |name| {
+            Ok::<_, rusqlite::Error>(if is_raised { 0 } else { read(name)?.min(unix_now()) })
+        };
+        let rule = |kinds: Vec<u16>, name: &'static str| -> rusqlite::Result<Rule> {
             let rule =
                 Rule::with_cause(RetentionConfig { kinds, ..RetentionConfig::default() }, "size");
             rule.entry.removed_before.store(read(name)?, Ordering::Release);
@@ -60,6 +76,7 @@ impl SizeLimit {
             ordinary: rule(Vec::new(), ORDINARY)?,
             exempt: rule(EXEMPT.to_vec(), EXEMPT_KINDS)?,
             tombstones_since: read(TOMBSTONES)?,
+            has_evicted: false,
         })
     }
 
@@ -107,7 +124,7 @@ impl Maintenance {
             if used <= limit.max_bytes {
                 break;
             }
-            let step = self.evict_step(limit)?;
+            let step = self.evict_step(limit, used - limit.max_bytes)?;
             removed += step;
             if step == 0 {
                 tracing::warn!(
@@ -118,14 +135,20 @@ impl Maintenance {
                 break;
             }
         }
-        if has_room && (before.0, before.1) != (limit.tombstones_since, limit.tombstones_since) {
+        let has_lower_cutoffs = has_room
+            && (limit.ordinary.entry.lift_lower()
+                | limit.exempt.entry.lift_lower()
+                | std::mem::take(&mut limit.has_evicted));
+        if has_lower_cutoffs
+            || has_room && (before.0, before.1) != (limit.tombstones_since, limit.tombstones_since)
+        {
             for rule in limit.rules() {
                 rule.entry.removed_before.store(limit.tombstones_since, Ordering::Release);
             }
             self.readmit(None, "size")?;
         }
         if cutoffs(limit) != before {
-            self.save_cutoffs(cutoffs(limit))?;
+            self.save_cutoffs(limit.max_bytes, cutoffs(limit))?;
         }
         if removed > 0 {
             tracing::info!(rows = removed, cause = "size", "removed by retention");
@@ -133,16 +156,43 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Runs one step. Returns the number of removed rows.
-    fn evict_step(&self, limit: &mut SizeLimit) -> Result<u64, StoreError> {
-        let chunk = CHUNK as u64;
+    /// Runs one step, for a database that is `over` bytes too large. Returns the number of removed rows.
+    fn evict_step(&self, limit: &mut SizeLimit, over: u64) -> Result<u64, StoreError> {
+        let chunk = Total { events: CHUNK as u64, ..Total::ALL };
+        let remove = |rule: &Rule, class| {
+            // A step of large events would take far more than needed.
+            let bytes =
+                if class < Class::Kept { over.max(limit.max_bytes / 100) } else { chunk.bytes };
+            remove_oldest(self, rule, class, u64::MAX, Total { bytes, ..chunk })
+                .map(|total| total.events)
+        };
         // Ids of events that are refused anyway.
         let ordinary = SizeLimit::cutoff(&limit.ordinary);
         let discarded = discarded::drop_older(&self.database, &self.writes, ordinary)?;
         if discarded > 0 {
             return Ok(discarded);
         }
-        let events = remove_oldest(self, &limit.ordinary, u64::MAX, chunk, u64::MAX)?;
+        let mut strangers = accounts::all(&self.database)?;
+        strangers.retain(|used| used.account.pool == Pool::Strangers);
+        let events = evict_by_arrival(self, strangers, over.max(limit.max_bytes / 100), "size")?;
+        if events > 0 {
+            limit.has_evicted = true;
+            return Ok(events);
+        }
+        // Otherwise the ids of a flood would displace the events of others.
+        let discarded = self.trim_discarded(limit.max_bytes / 20)?;
+        if discarded > 0 {
+            return Ok(discarded);
+        }
+        for class in [Class::Stranger, Class::Known] {
+            for rule in [&limit.ordinary, &limit.exempt] {
+                let events = remove(rule, class)?;
+                if events > 0 {
+                    return Ok(events);
+                }
+            }
+        }
+        let events = remove(&limit.ordinary, Class::Kept)?;
         if events > 0 {
             return Ok(events);
         }
@@ -150,30 +200,37 @@ impl Maintenance {
         if discarded > 0 {
             return Ok(discarded);
         }
-        let events = remove_oldest(self, &messages_rule(), u64::MAX, chunk, u64::MAX)?;
+        let events = remove(&messages_rule(), Class::Kept)?;
         if events > 0 {
             return Ok(events);
         }
-        let events = remove_oldest(self, &limit.exempt, u64::MAX, chunk, u64::MAX)?;
+        let events = remove(&limit.exempt, Class::Kept)?;
         let exempt = SizeLimit::cutoff(&limit.exempt);
         // No ordinary events are left, so nothing older than this is stored.
         limit.ordinary.entry.removed_before.fetch_max(exempt, Ordering::AcqRel);
         limit.tombstones_since = limit.tombstones_since.max(exempt);
         // Save the cutoff first: after a crash, events whose tombstones were deleted are still refused.
-        self.save_cutoffs((SizeLimit::cutoff(&limit.ordinary), exempt, limit.tombstones_since))?;
+        self.save_cutoffs(
+            limit.max_bytes,
+            (SizeLimit::cutoff(&limit.ordinary), exempt, limit.tombstones_since),
+        )?;
         Ok(events + tombstones::drop_older(&self.writes, limit.tombstones_since)?)
     }
 
     fn save_cutoffs(
         &self,
+        max_bytes: u64,
         (ordinary, exempt, tombstones): (u64, u64, u64),
     ) -> Result<(), StoreError> {
         let save = move |connection: &Connection, _: &ChangeTracker| {
             let mut insert = connection
                 .prepare_cached("INSERT OR REPLACE INTO state (name, value) VALUES (?1, ?2)")?;
-            for (name, value) in
-                [(ORDINARY, ordinary), (EXEMPT_KINDS, exempt), (TOMBSTONES, tombstones)]
-            {
+            for (name, value) in [
+                (ORDINARY, ordinary),
+                (EXEMPT_KINDS, exempt),
+                (TOMBSTONES, tombstones),
+                (LIMIT, max_bytes),
+            ] {
                 insert.execute(params![name, value.cast_signed()])?;
             }
             Ok(0)

@@ -1,6 +1,7 @@
 //! Data about the database in memory that saves queries, shared by the writer and all readers.
 
 pub(super) mod bloom;
+pub(super) mod charge_alarm;
 pub(super) mod newest;
 pub(super) mod recent_log;
 pub(super) mod topic_versions;
@@ -15,20 +16,22 @@ use std::{
     thread::JoinHandle,
 };
 
-use nostr_gateway_pipeline::Audience;
+use nostr_gateway_pipeline::{Audience, Budgets, Owners};
 use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::tasks;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{discarded, notify::StopFlag, open, search::Search};
 use bloom::{BloomFilter, Rebuild};
+use charge_alarm::ChargeAlarm;
 use newest::{AuthorNumbers, Newest};
 use topic_versions::Versions;
 
 /// Lookup structures in memory. Until the first rebuild is finished, every lookup goes to the database.
 #[derive(Debug, Default)]
 pub(super) struct MemoryIndex {
-    pub owners: nostr_gateway_pipeline::Owners,
+    pub budgets: Budgets,
+    pub charged: ChargeAlarm,
     /// Ids of events that are stored, or deleted by their author or the operator.
     pub ids: BloomFilter,
     /// Authors who vanished (NIP-62).
@@ -54,6 +57,10 @@ pub(super) struct Rebuilding {
 }
 
 impl MemoryIndex {
+    pub fn owners(&self) -> &Owners {
+        self.budgets.owners()
+    }
+
     /// Starts rebuilding everything from the database, which has about this many events. Called before the
     /// writer starts, or by the writer between two events, because the writer adds new events itself.
     pub fn begin_rebuild(&self, events: u64) -> Rebuilding {

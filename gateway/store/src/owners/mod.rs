@@ -18,7 +18,7 @@ use super::{Store, write::queue::WriteCommand};
 impl Store {
     /// The owners; none before [`Self::load_owners`].
     pub fn owners(&self) -> &Owners {
-        &self.memory.owners
+        self.memory.owners()
     }
 
     /// Makes the configured keys and those added by command the owners.
@@ -31,6 +31,7 @@ impl Store {
         let added = saved.iter().filter(|(_, added)| *added).map(|(key, _)| key);
         let owners: BTreeSet<_> = added.chain(configured).copied().collect();
         self.owners().set(owners.clone());
+        self.memory.budgets.authors().mark_outdated();
         if owners != saved.iter().map(|(key, _)| *key).collect() {
             self.change(move |connection| {
                 connection.execute("DELETE FROM owners WHERE NOT added", [])?;

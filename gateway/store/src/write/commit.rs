@@ -2,8 +2,11 @@
 
 mod memberships;
 
-use nostr_gateway_pipeline::{DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome};
-use nostr_gateway_protocol::{Event, EventId, TopicName, kinds, lists};
+use nostr_gateway_pipeline::{
+    DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome,
+    budget::{self, Account},
+};
+use nostr_gateway_protocol::{Event, EventId, kinds, lists};
 use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
 
 use super::{
@@ -17,7 +20,7 @@ use super::{
     wal_batch::WalBatcher,
 };
 use crate::{
-    audience, deletion_targets, discarded, event_rows,
+    accounts, audience, deletion_targets, discarded, event_rows,
     memory::{
         self, MemoryIndex, bloom::prefix, recent_log::RecentLog, topic_versions::ChangeTracker,
     },
@@ -130,6 +133,12 @@ impl Writer<'_> {
         }
         self.memory.count_removed(commit.removed.len());
         self.memory.versions.raise(news);
+        let authors = self.memory.budgets.authors();
+        let new_lists =
+            commit.entries.iter().filter(|entry| entry.event.kind == kinds::FOLLOW_LIST);
+        if new_lists.map(|entry| &entry.event.pubkey).any(|author| authors.is_source(author)) {
+            authors.mark_outdated();
+        }
         Ok(commit)
     }
 
@@ -180,7 +189,7 @@ impl Writer<'_> {
         let identifier = event.identifier();
         if let Some(identifier) = identifier {
             let has_history =
-                lists::has_history(event.kind) && self.memory.owners.contains(&event.pubkey);
+                lists::has_history(event.kind) && self.memory.owners().contains(&event.pubkey);
             match older_version(connection, event, author, identifier)? {
                 PreviousVersion::None => {}
                 PreviousVersion::Newer => {
@@ -206,26 +215,30 @@ impl Writer<'_> {
                 }
             }
         }
+        let row = self.next_position();
+        // The author may have been followed since the pipeline looked.
+        let class = || self.memory.budgets.class_of(&event.pubkey);
+        let account = write.account.clone().and_then(|account| account.for_class(class()));
+        let evicted_with = account.as_ref().map(|_| row);
         // Applied before the request itself has a row.
         match event.kind {
             kinds::DELETION => {
                 self.new_tags.write(connection)?;
                 let gone = |id: &EventId| self.memory.ids.insert(prefix(&id.0));
-                deletion_requests::delete(connection, &self.changed, event, gone)?;
+                deletion_requests::delete(connection, &self.changed, event, evicted_with, gone)?;
             }
             kinds::VANISH if write.vanish => {
                 self.new_tags.write(connection)?;
                 self.memory.vanished.insert(prefix(&event.pubkey.0));
-                deletion_requests::vanish(connection, &self.changed, author, event)?;
+                deletion_requests::vanish(connection, &self.changed, author, event, evicted_with)?;
             }
             _ => {}
         }
 
         let first = placement.topics.first();
-        let row = self.next_position();
-        self.insert(connection, row, author, write, first, identifier)?;
+        self.insert(connection, row, author, write, account.as_ref())?;
         held_events::hold(connection, write)?;
-        unfetched::add(connection, event, &self.memory.owners)?;
+        unfetched::add(connection, event, self.memory.owners())?;
         entries.push(LogEntry {
             seq: row.cast_unsigned(),
             event: event.shared().clone(),
@@ -298,24 +311,29 @@ impl Writer<'_> {
         row: i64,
         author: u32,
         write: &Write,
-        topic: Option<&TopicName>,
-        identifier: Option<&str>,
+        account: Option<&Account>,
     ) -> rusqlite::Result<()> {
-        let event = &write.event;
+        let (event, topic) = (&write.event, write.placement.topics.first());
         let created_at = event.created_at.cast_signed();
         let topic = match topic {
             Some(name) => Some(self.topics.get_or_insert(connection, name.as_str())?),
             None => None,
         };
         let origin = self.origins.get_or_insert(connection, &write.origin.log_name())?;
+        let account = account.map(|account| accounts::id(connection, account)).transpose()?;
+        let cost = account.map(|_| u32::try_from(budget::cost(event)).unwrap_or(u32::MAX));
+        if let Some((account, cost)) = account.zip(cost) {
+            self.changed.totals.charge(account, cost);
+            self.memory.charged.charge(cost);
+        }
         // Before the commit, because lookups that see the event rely on these.
         self.memory.ids.insert(prefix(&event.id.0));
         self.memory.newest.raise(author, event.kind, created_at);
         connection
             .prepare_cached(
                 "INSERT INTO events (row, author, created_at, kind, topic, origin, audience, \
-                 expires_at, identifier, id, json, writer) \
-                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
+                 expires_at, identifier, id, json, writer, account, cost) \
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14)",
             )?
             .execute(params![
                 row,
@@ -326,10 +344,12 @@ impl Writer<'_> {
                 origin,
                 audience::encode(write.placement.audience, write.placement.is_from_relay),
                 event.expires_at().map(|at| i64::try_from(at).unwrap_or(i64::MAX)),
-                identifier,
+                event.identifier(),
                 event.id.0,
                 &**event.json(),
                 write.placement.writer.map(|writer| writer.0),
+                account,
+                cost,
             ])?;
         self.changed.totals.add(WHOLE_STORE, event.kind, event.json().len());
         self.new_tags.add(connection, event, row)

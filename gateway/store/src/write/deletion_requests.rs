@@ -11,19 +11,23 @@ use super::{
     tombstones::{self, Deleted},
 };
 use crate::{
-    deletion_targets, event_rows, memory::topic_versions::ChangeTracker, owners::list_versions,
+    accounts, deletion_targets, event_rows, memory::topic_versions::ChangeTracker,
+    owners::list_versions,
 };
 
 /// Applies a deletion request, also to events that arrive later. Calls `gone` with each deleted id.
+/// `evicted_with` is the row of a request that counts for a budget. Tombstones of kept events outlive it.
 pub(crate) fn delete(
     connection: &Connection,
     changed: &ChangeTracker,
     request: &Event,
+    evicted_with: Option<i64>,
     mut gone: impl FnMut(&EventId),
 ) -> rusqlite::Result<()> {
     let by = &request.pubkey;
     for deleted in tombstones::named(request) {
         list_versions::delete(connection, request, &deleted)?;
+        let mut request_row = evicted_with;
         match deleted {
             Deleted::Id(id) => {
                 if let Some(row) = event_rows::row_of(connection, &id)? {
@@ -33,28 +37,37 @@ pub(crate) fn delete(
                     if !allowed {
                         continue;
                     }
+                    request_row = accounts::of_row(connection, row)?.and(request_row);
                     deletion_targets::remember(connection, row, &event, request.created_at)?;
                     // Prevent an older version from taking its place.
                     if let Some(identifier) = event.identifier() {
                         let (by, at) = (&event.pubkey, event.created_at);
-                        tombstones::delete_address(connection, by, event.kind, identifier, at)?;
+                        tombstones::delete_address(
+                            connection,
+                            by,
+                            event.kind,
+                            identifier,
+                            at,
+                            request_row,
+                        )?;
                     }
                     remove::remove_row(connection, changed, row, DiscardReason::Deleted)?;
                 }
                 connection
                     .prepare_cached("DELETE FROM review_queue WHERE id = ?1 AND pubkey = ?2")?
                     .execute([id.0, by.0])?;
-                tombstones::delete_id(connection, &id, by, request.created_at)?;
+                tombstones::delete_id(connection, &id, by, request.created_at, request_row)?;
                 gone(&id);
             }
             Deleted::Address { kind, identifier } => {
                 let until = request.created_at;
                 if let Some(row) = deletion_targets::version(connection, by, kind, identifier)? {
                     let event = remove::read_event(connection, row)?;
+                    request_row = accounts::of_row(connection, row)?.and(request_row);
                     deletion_targets::remember(connection, row, &event, request.created_at)?;
                 }
                 remove::remove_older_version(connection, changed, by, kind, identifier, until)?;
-                tombstones::delete_address(connection, by, kind, identifier, until)?;
+                tombstones::delete_address(connection, by, kind, identifier, until, request_row)?;
             }
         }
     }
@@ -67,9 +80,13 @@ pub(crate) fn vanish(
     changed: &ChangeTracker,
     author: u32,
     request: &Event,
+    evicted_with: Option<i64>,
 ) -> rusqlite::Result<()> {
     let (key, until) = (&request.pubkey, request.created_at);
-    tombstones::vanish(connection, key, until)?;
+    let has_kept =
+        "SELECT 1 FROM events INDEXED BY events_by_author WHERE author = ?1 AND account IS NULL";
+    let has_kept = connection.prepare_cached(has_kept)?.exists([author])?;
+    tombstones::vanish(connection, key, until, evicted_with.filter(|_| !has_kept))?;
     list_versions::vanish(connection, request)?;
     connection
         .prepare_cached(
@@ -82,7 +99,7 @@ pub(crate) fn vanish(
 /// Restricts a deletion request to the topics that it may enter, because one of its targets may have been
 /// committed after the pipeline checked them. `None` if nothing changes.
 pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Result<Option<Write>> {
-    let Write { event, placement, origin, in_flight, .. } = write;
+    let Write { event, placement, account, origin, in_flight, .. } = write;
     // If a topic delivered the request, it is already known there.
     if event.kind != kinds::DELETION || placement.audience.is_private() || origin.topic().is_some()
     {
@@ -99,6 +116,7 @@ pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Resul
         placement: limit,
         is_known: false,
         hold: None,
+        account: account.clone(),
         vanish: false,
         in_flight: *in_flight,
         origin: origin.clone(),
@@ -171,11 +189,11 @@ pub(crate) fn apply_stored_requests(connection: &mut Connection) -> rusqlite::Re
             kinds::DELETION => {
                 deletion_targets::restrict_stored(&transaction, &changed, row, &request)?;
                 if !is_carried_out {
-                    delete(&transaction, &changed, &request, |_| {})?;
+                    delete(&transaction, &changed, &request, None, |_| {})?;
                 }
             }
             _ if !is_carried_out && request.asks_all_relays_to_vanish() => {
-                vanish(&transaction, &changed, author, &request)?
+                vanish(&transaction, &changed, author, &request, None)?
             }
             _ => {}
         }

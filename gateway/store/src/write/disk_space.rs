@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{Removal, StoreError};
+use nostr_gateway_pipeline::{Budgets, Removal, StoreError, budget::DiskPressure};
 use rusqlite::{Connection, ErrorCode, ffi};
 
 use super::{
@@ -25,6 +25,9 @@ use super::{
 const MAX_RESERVE: u64 = 16 << 20;
 const MIN_RESERVE: u64 = 1 << 20;
 const RESERVE_SHARE: u64 = 32;
+/// Peers stop when less than this share of the file system is free, and at the latest at this size.
+const PEER_MARGIN_SHARE: u64 = 5;
+const MAX_PEER_MARGIN: u64 = 256 << 20;
 /// Space that the reserve leaves free when it cannot have its full size.
 const SLACK: u64 = 256 << 10;
 /// An event temporarily takes this many times the size of its JSON: in the write-ahead log, the database and
@@ -48,6 +51,38 @@ pub(crate) fn spare(folder: &Path) -> u64 {
     free.saturating_sub(2 * reserve_of(total))
 }
 
+/// Size of the file system of a folder, in bytes.
+pub(crate) fn disk_size(folder: &Path) -> u64 {
+    space(folder).0
+}
+
+/// Measures the free space, and stops peers or lets them go on. Returns the bytes until the next of them stop.
+pub(crate) fn update_pressure(folder: &Path, budgets: &Budgets) -> u64 {
+    let (total, free) = space(folder);
+    let margin = (total / PEER_MARGIN_SHARE).clamp(4 * reserve_of(total), MAX_PEER_MARGIN);
+    let before = budgets.disk_pressure();
+    // A level ends a little later than it begins, so that it does not flap.
+    let is_below = |level, limit: u64| free < limit + if before >= level { margin / 8 } else { 0 };
+    let (pressure, next) = if is_below(DiskPressure::Private, margin / 4 * 3) {
+        (DiskPressure::Private, 0)
+    } else if is_below(DiskPressure::Public, margin) {
+        (DiskPressure::Public, margin / 4 * 3)
+    } else {
+        (DiskPressure::None, margin)
+    };
+    match (budgets.set_disk_pressure(pressure), pressure) {
+        (DiskPressure::None, DiskPressure::Public | DiskPressure::Private) => tracing::warn!(
+            free,
+            "the disk is nearly full; events of peers, caches and web pages are refused until there is room"
+        ),
+        (DiskPressure::Public | DiskPressure::Private, DiskPressure::None) => {
+            tracing::info!(free, "the disk has room for the events of peers again");
+        }
+        _ => {}
+    }
+    free.saturating_sub(next)
+}
+
 /// Free space and reserve on the database's file system.
 pub(crate) struct DiskSpace {
     folder: PathBuf,
@@ -59,6 +94,8 @@ pub(crate) struct DiskSpace {
     measured_at: Instant,
     /// Bytes of events since the last checkpoint, counted only on small file systems.
     uncopied: u64,
+    /// Estimated space for events until [`update_pressure`] is due.
+    until_pressure: u64,
     on_disk: DurableSeq,
 }
 
@@ -75,7 +112,16 @@ impl DiskSpace {
         let (total, free) = space(&folder);
         let reserve = reserve_of(total);
         let (file, measured_at) = (file.into(), Instant::now());
-        let space = Self { folder, file, reserve, left: 0, measured_at, uncopied: 0, on_disk };
+        let space = Self {
+            folder,
+            file,
+            reserve,
+            left: 0,
+            measured_at,
+            uncopied: 0,
+            until_pressure: 0,
+            on_disk,
+        };
         if free < reserve {
             space.release();
         }
@@ -95,7 +141,11 @@ impl DiskSpace {
 
     /// Counts stored events by the size of their JSON. If the reserve is small, copies the log early, so that
     /// the reserve always suffices for a checkpoint.
-    pub fn stored(&mut self, bytes: u64, connection: &Connection) {
+    pub fn stored(&mut self, bytes: u64, connection: &Connection, budgets: &Budgets) {
+        self.until_pressure = match self.until_pressure.checked_sub(bytes.saturating_mul(GROWTH)) {
+            Some(left) => left,
+            None => update_pressure(&self.folder, budgets).min(MAX_RESERVE),
+        };
         if self.reserve == MAX_RESERVE {
             return;
         }

@@ -4,6 +4,7 @@ use nostr_gateway_pipeline::{DiscardReason, Removal};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension, params};
 
+use super::tombstones;
 use crate::{
     discarded, event_rows,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
@@ -21,15 +22,21 @@ pub(crate) fn remove_row(
     row: i64,
     why: DiscardReason,
 ) -> rusqlite::Result<bool> {
-    let Some(json) = connection
-        .prepare_cached("SELECT json FROM events WHERE row = ?1")?
-        .query_row([row], |found| found.get::<_, Box<str>>(0))
+    let Some((json, account, cost)): Option<(Box<str>, Option<i64>, Option<u32>)> = connection
+        .prepare_cached("SELECT json, account, cost FROM events WHERE row = ?1")?
+        .query_row([row], |found| found.try_into())
         .optional()?
     else {
         return Ok(false);
     };
     let event = parse(&json)?;
     changed.totals.remove(WHOLE_STORE, event.kind, json.len());
+    if let Some((account, cost)) = account.zip(cost) {
+        changed.totals.refund(account, cost);
+        if why == DiscardReason::Evicted {
+            tombstones::evict(connection, &event, row)?;
+        }
+    }
     let created_at = event.created_at.cast_signed();
     let mut statement = connection
         .prepare_cached("DELETE FROM tags WHERE key = ?1 AND created_at = ?2 AND event = ?3")?;

@@ -118,17 +118,22 @@ pub(crate) fn named(request: &Event) -> impl Iterator<Item = Deleted<'_>> {
     })
 }
 
+// In the next three functions, `request` is the row of the event with which the tombstone is evicted. With
+// `None` it stays, whatever requests follow.
+
 pub(crate) fn delete_id(
     connection: &Connection,
     id: &EventId,
     by: &PublicKey,
     at: u64,
+    request: Option<i64>,
 ) -> rusqlite::Result<()> {
     connection
         .prepare_cached(
-            "INSERT OR IGNORE INTO deleted_ids (id, pubkey, deleted_at) VALUES (?1, ?2, ?3)",
+            "INSERT INTO deleted_ids (id, pubkey, deleted_at, request) VALUES (?1, ?2, ?3, ?4) \
+             ON CONFLICT DO UPDATE SET request = max(request, excluded.request)",
         )?
-        .execute(params![id.0, by.0, at.cast_signed()])?;
+        .execute(params![id.0, by.0, at.cast_signed(), request])?;
     Ok(())
 }
 
@@ -138,24 +143,47 @@ pub(crate) fn delete_address(
     kind: u16,
     identifier: &str,
     until: u64,
+    request: Option<i64>,
 ) -> rusqlite::Result<()> {
     connection
         .prepare_cached(
-            "INSERT INTO deleted_addresses (pubkey, kind, identifier, until) \
-             VALUES (?1, ?2, ?3, ?4) \
-             ON CONFLICT DO UPDATE SET until = max(until, excluded.until)",
+            "INSERT INTO deleted_addresses (pubkey, kind, identifier, until, request) \
+             VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE \
+             SET until = max(until, excluded.until), request = max(request, excluded.request)",
         )?
-        .execute(params![by.0, kind, identifier, until.cast_signed()])?;
+        .execute(params![by.0, kind, identifier, until.cast_signed(), request])?;
     Ok(())
 }
 
-pub(crate) fn vanish(connection: &Connection, key: &PublicKey, until: u64) -> rusqlite::Result<()> {
+pub(crate) fn vanish(
+    connection: &Connection,
+    key: &PublicKey,
+    until: u64,
+    request: Option<i64>,
+) -> rusqlite::Result<()> {
     connection
         .prepare_cached(
-            "INSERT INTO vanished (pubkey, until) VALUES (?1, ?2) \
-             ON CONFLICT DO UPDATE SET until = max(until, excluded.until)",
+            "INSERT INTO vanished (pubkey, until, request) VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE \
+             SET until = max(until, excluded.until), request = max(request, excluded.request)",
         )?
-        .execute(params![key.0, until.cast_signed()])?;
+        .execute(params![key.0, until.cast_signed(), request])?;
+    Ok(())
+}
+
+/// Deletes the tombstones that are evicted with the event in this row, so that they count for its budget.
+pub(crate) fn evict(connection: &Connection, event: &Event, row: i64) -> rusqlite::Result<()> {
+    if !is_lasting(event.kind) {
+        return Ok(());
+    }
+    for table in ["deleted_addresses", "vanished"] {
+        let sql = format!("DELETE FROM {table} WHERE pubkey = ?1 AND request = ?2");
+        connection.prepare_cached(&sql)?.execute(params![event.pubkey.0, row])?;
+    }
+    let mut by_id =
+        connection.prepare_cached("DELETE FROM deleted_ids WHERE id = ?1 AND request = ?2")?;
+    for id in event.tag_values("e").filter_map(EventId::parse) {
+        by_id.execute(params![id.0, row])?;
+    }
     Ok(())
 }
 

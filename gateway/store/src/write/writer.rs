@@ -107,7 +107,7 @@ pub(crate) fn run(
                     for (order, outcome) in group.drain(..).zip(outcomes) {
                         order.answer(Ok(outcome));
                     }
-                    space.stored(bytes, &connection);
+                    space.stored(bytes, &connection, &shared.memory.budgets);
                 }
                 Err(Failure { cause: Cause::DiskFull, why }) => {
                     outage.failed(Cause::DiskFull, &why);

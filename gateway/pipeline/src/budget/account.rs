@@ -1,0 +1,126 @@
+//! Classes of events, and the accounts that they are charged to.
+
+use nostr_gateway_protocol::{TopicName, kinds};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Candidate, LocalReason, Origin, Owners, PeerId, PrivateTopics, Role, Target, origin::INBOX,
+    viewer::parties,
+};
+
+/// How much an event matters. Limits remove the lowest class first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    Stranger,
+    Known,
+    Kept,
+}
+
+/// Events that share a budget. The database stores the numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[repr(u8)]
+pub enum Pool {
+    /// What peers deliver of strangers in public topics.
+    Strangers = 0,
+    /// What peers, caches and web pages deliver of known authors.
+    Known = 1,
+    /// Direct messages to owners.
+    Messages = 2,
+    /// What caches and web pages write of strangers.
+    Clients = 3,
+    /// What clients on other machines write of strangers. The operator let them in, so it has no default limit.
+    Remote = 4,
+}
+
+impl Pool {
+    pub const ALL: [Self; 5] =
+        [Self::Strangers, Self::Known, Self::Messages, Self::Clients, Self::Remote];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Strangers => "strangers",
+            Self::Known => "known",
+            Self::Messages => "messages",
+            Self::Clients => "clients",
+            Self::Remote => "remote",
+        }
+    }
+
+    pub const fn class(self) -> Class {
+        match self {
+            Self::Strangers | Self::Clients | Self::Remote => Class::Stranger,
+            Self::Known => Class::Known,
+            Self::Messages => Class::Kept,
+        }
+    }
+}
+
+/// Who has brought some events. Eviction begins with the largest account of a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Account {
+    pub pool: Pool,
+    /// The public topic in which a peer has delivered them.
+    pub topic: Option<TopicName>,
+    pub peer: Option<PeerId>,
+    /// For a web page, its [`crate::WriterId`]. For messages, whose senders are anonymous, the hour of arrival:
+    /// a flood then displaces only what arrives with it. Otherwise 0.
+    pub key: i64,
+}
+
+impl Account {
+    /// The account of a candidate if its author is a stranger; `None` if its way in makes it kept.
+    pub(super) fn of(
+        Candidate { event, origin, target }: &Candidate,
+        private: &PrivateTopics,
+        owners: &Owners,
+        now: impl Fn() -> u64,
+    ) -> Option<Self> {
+        use LocalReason::{CachingClient, Localhost, NotOwner, Old};
+        if target.is_decided() {
+            return None;
+        }
+        let (pool, key) = match origin {
+            Origin::Gossip { topic, peer }
+            | Origin::Fetch { topic, peer }
+            | Origin::Sync { topic, peer } => {
+                let account = || Self::of_peer(topic.clone(), Some(*peer));
+                return (!private.contains(topic)).then(account);
+            }
+            Origin::Upstream { stream, .. } if **stream == *INBOX => (Pool::Messages, 0),
+            Origin::Upstream { .. } | Origin::Import => return None,
+            Origin::Client { viewer, .. } => match (viewer.role(), target) {
+                (Role::Remote | Role::Relay { .. }, _) => (Pool::Remote, 0),
+                (Role::Page, _) => (Pool::Clients, viewer.writer().map_or(0, |writer| writer.0)),
+                (Role::Program, Target::Routed(rule))
+                    if matches!(rule.local, Some(Localhost | CachingClient | Old | NotOwner)) =>
+                {
+                    (Pool::Clients, 0)
+                }
+                (Role::Program | Role::Operator, _) => return None,
+            },
+        };
+        let is_for_owner = kinds::is_for_parties_only(event.kind)
+            && parties(event).any(|key| owners.contains(&key));
+        let (pool, key) = if is_for_owner {
+            (Pool::Messages, (now() / 3_600).cast_signed())
+        } else {
+            (pool, key)
+        };
+        Some(Self { pool, topic: None, peer: None, key })
+    }
+
+    /// The account of what a peer has delivered of strangers.
+    pub const fn of_peer(topic: TopicName, peer: Option<PeerId>) -> Self {
+        Self { pool: Pool::Strangers, topic: Some(topic), peer, key: 0 }
+    }
+
+    /// The account for an author of this class; `None` if the event is kept.
+    pub fn for_class(self, class: Class) -> Option<Self> {
+        match (class, self.pool) {
+            (Class::Stranger, _) | (Class::Known, Pool::Messages) => Some(self),
+            (Class::Kept, _) | (Class::Known, Pool::Remote) => None,
+            (Class::Known, _) => Some(Self { pool: Pool::Known, ..self }),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The known authors, in memory and shared by all threads. The store computes them from follow lists.
+
+use std::{collections::HashMap, sync::Arc};
+
+use nostr_gateway_protocol::PublicKey;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+
+/// Users of local programs. Beyond that, the tenth that wrote least recently is forgotten.
+const MAX_USERS: usize = 1_000;
+/// A user's time is renewed, and so saved, no more often.
+const RENEW_INTERVAL_S: u64 = 86_400;
+
+/// The follow graph around this gateway's users. Each list is sorted.
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
+pub struct Follows {
+    /// The owners; without any, the users of local programs.
+    pub roots: Vec<PublicKey>,
+    /// Those whom the roots follow, in lists that are not private. Neighbors may learn them.
+    pub direct: Vec<PublicKey>,
+    /// Those whom several of these follow, without them. Neighbors may learn them, too.
+    pub indirect: Vec<PublicKey>,
+    /// The authors whose follow lists count.
+    pub sources: Vec<PublicKey>,
+    /// All of the above, the users of local programs, and those who are known only from private lists.
+    pub known: Vec<PublicKey>,
+}
+
+#[derive(Debug, Default)]
+pub struct Authors {
+    follows: watch::Sender<Arc<Follows>>,
+    /// When each last wrote, in Unix seconds.
+    users: RwLock<HashMap<PublicKey, u64>>,
+    wake: Mutex<Option<crossbeam_channel::Sender<()>>>,
+}
+
+impl Authors {
+    pub fn is_known(&self, author: &PublicKey) -> bool {
+        self.follows.borrow().known.binary_search(author).is_ok()
+    }
+
+    /// Whether a new follow list of this author changes who is known.
+    pub fn is_source(&self, author: &PublicKey) -> bool {
+        self.follows.borrow().sources.binary_search(author).is_ok()
+    }
+
+    pub fn follows(&self) -> watch::Receiver<Arc<Follows>> {
+        self.follows.subscribe()
+    }
+
+    /// Returns the previous follows.
+    pub fn set_follows(&self, follows: Arc<Follows>) -> Arc<Follows> {
+        let previous = self.follows.borrow().clone();
+        if previous != follows {
+            self.follows.send_replace(follows);
+        }
+        previous
+    }
+
+    pub fn users(&self) -> HashMap<PublicKey, u64> {
+        self.users.read().clone()
+    }
+
+    /// Records that a user of a local program wrote at this time.
+    pub fn add_user(&self, user: PublicKey, at: u64) {
+        if self.users.read().get(&user).is_some_and(|last| at.abs_diff(*last) < RENEW_INTERVAL_S) {
+            return;
+        }
+        let mut users = self.users.write();
+        if users.len() >= MAX_USERS {
+            let mut oldest: Vec<_> = users.iter().map(|(user, at)| (*at, *user)).collect();
+            oldest.sort_unstable();
+            oldest.iter().take(MAX_USERS / 10).for_each(|(_, user)| _ = users.remove(user));
+        }
+        users.insert(user, at);
+        drop(users);
+        self.mark_outdated();
+    }
+
+    /// Asks for the follows to be computed again.
+    pub fn mark_outdated(&self) {
+        // A full channel already holds a request.
+        self.wake.lock().as_ref().map(|wake| wake.try_send(()));
+    }
+
+    /// Returns the requests of [`Self::mark_outdated`], for a single consumer.
+    pub fn outdated(&self) -> crossbeam_channel::Receiver<()> {
+        let (wake, outdated) = crossbeam_channel::bounded(1);
+        *self.wake.lock() = Some(wake);
+        outdated
+    }
+}

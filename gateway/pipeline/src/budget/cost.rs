@@ -1,0 +1,43 @@
+//! Estimates the disk space of an event, with all indexes. The estimate is high rather than exact, because
+//! strangers choose the shape of their events.
+
+use nostr_gateway_protocol::{Event, kinds};
+
+const PAGE: u64 = 4_096;
+/// The other columns of its row.
+const COLUMNS: u64 = 90;
+/// Its entries in the indexes that every event has, and those of a new author.
+const INDEXES: u64 = 400;
+const INDEXED_TAG: u64 = 40;
+/// The search index takes this much text of one event.
+const MAX_SEARCHED: u64 = 64 << 10;
+/// Far more than its size, so that the default budgets hold fewer tombstones than the store keeps. Otherwise a
+/// flood would displace those of other authors.
+const TOMBSTONE: u64 = 6_000;
+/// The id of an event that is not stored, which keeps reconciliations from fetching it again.
+pub const DISCARDED_ID_COST: u64 = 120;
+
+/// In bytes.
+pub fn cost(event: &Event) -> u64 {
+    let json = event.json().len() as u64;
+    if event.class() == kinds::Class::Ephemeral {
+        return json;
+    }
+    let row = json + COLUMNS;
+    // Rows that fit into a page are not split.
+    let table = if row < PAGE { PAGE / (PAGE / row) } else { row + row / 512 + PAGE / 2 };
+    let (mut tags, mut text) = (0, event.content.len() as u64);
+    for tag in &event.tags {
+        match tag.as_slice() {
+            [name, value, ..] if name.len() == 1 => {
+                let deletes = event.kind == kinds::DELETION && (name == "e" || name == "a");
+                tags += INDEXED_TAG + if deletes { TOMBSTONE + 2 * value.len() as u64 } else { 0 };
+            }
+            [_, value, ..] => text += 2 * value.len() as u64,
+            _ => {}
+        }
+    }
+    let address = event.identifier().map_or(0, |name| INDEXED_TAG + 4 * name.len() as u64);
+    let vanish = if event.kind == kinds::VANISH { TOMBSTONE } else { 0 };
+    table + INDEXES + tags + address + vanish + text.min(MAX_SEARCHED) * 3 / 2
+}

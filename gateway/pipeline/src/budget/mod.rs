@@ -1,0 +1,296 @@
+//! Budgets: what peers, caches and web pages may cost this gateway. `docs/budgets.md` is the manual.
+//!
+//! Every stored event that is not kept is charged to an [`Account`], and the store evicts from the largest
+//! accounts. What peers deliver of strangers is also metered, before it is verified. Nothing here does I/O.
+
+mod account;
+mod authors;
+mod config;
+mod cost;
+mod meter;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU8, Ordering},
+    },
+};
+
+use nostr_gateway_protocol::{Event, Prefix, PublicKey, Reason, TopicName, kinds, pow};
+use nostr_gateway_sys::clock::unix_now;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+pub use account::{Account, Class, Pool};
+pub use authors::{Authors, Follows};
+pub use config::{BudgetConfig, BudgetLimits, TopicBudgetConfig};
+pub use cost::{DISCARDED_ID_COST, cost};
+pub use meter::Meter;
+
+use crate::{Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target};
+
+const OVER_BUDGET: &str = "over the budget for strangers (budget.strangers_bytes)";
+const LOW_DISK: &str = "the disk is nearly full";
+const TOO_OLD: &str = "older than the history that is kept of strangers (budget.history_days)";
+
+/// How much a neighbor may have used, in multiples of what is left: for a new request by id, for any event,
+/// and for a small one. The step to the second leaves room for the responses in flight.
+const FETCH_WEIGHT: f64 = 3.2;
+const LARGE_WEIGHT: f64 = 4.0;
+const SMALL_WEIGHT: f64 = 6.0;
+const MAX_SMALL_COST: u64 = 8_192;
+/// Proof of work adds one to the weight for each four bits between these.
+const MIN_WORK_BITS: u32 = 8;
+const MAX_WORK_BITS: u32 = 32;
+/// Neighbors in topics whose deliveries are counted. Beyond that, the half that delivered least is forgotten.
+const MAX_COUNTED: usize = 4_096;
+
+/// Who is stopped because the disk is nearly full. Each level includes the one before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum DiskPressure {
+    None,
+    /// Peers in public topics, caches and web pages.
+    Public,
+    /// Peers in private topics.
+    Private,
+}
+
+/// What a neighbor has delivered in a topic since the start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deliveries {
+    pub events: u64,
+    /// Size of their JSON.
+    pub bytes: u64,
+    /// Of these events.
+    pub refused: u64,
+    /// Of the refused ones.
+    pub over_budget: u64,
+}
+
+/// The budgets of a gateway. Cheap to clone; all clones share one state. Unlimited until it is configured.
+#[derive(Debug, Clone, Default)]
+pub struct Budgets(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    owners: Owners,
+    authors: Authors,
+    limits: OnceLock<BudgetLimits>,
+    /// By [`BudgetLimits::group`].
+    meters: Mutex<HashMap<Option<TopicName>, Meter>>,
+    deliveries: Mutex<HashMap<(TopicName, PeerId), Deliveries>>,
+    pressure: AtomicU8,
+}
+
+/// An event of a peer, until its outcome is known.
+pub(crate) struct Delivery {
+    topic: TopicName,
+    peer: PeerId,
+    bytes: u64,
+    is_public: bool,
+    /// What the meter was charged in advance.
+    prepaid: u64,
+}
+
+/// The decision about a candidate.
+pub(crate) struct Admission {
+    /// `None` for an event that is kept.
+    pub account: Result<Option<Account>, Reason>,
+    pub delivery: Option<Delivery>,
+}
+
+impl Budgets {
+    /// Sets the limits, once.
+    pub fn configure(&self, limits: BudgetLimits) {
+        let _ = self.0.limits.set(limits);
+    }
+
+    pub fn limits(&self) -> &BudgetLimits {
+        static UNLIMITED: BudgetLimits = BudgetLimits::UNLIMITED;
+        self.0.limits.get().unwrap_or(&UNLIMITED)
+    }
+
+    pub fn owners(&self) -> &Owners {
+        &self.0.owners
+    }
+
+    pub fn authors(&self) -> &Authors {
+        &self.0.authors
+    }
+
+    /// The class that an event has at least, because of its author.
+    pub fn class_of(&self, author: &PublicKey) -> Class {
+        if self.0.owners.contains(author) {
+            Class::Kept
+        } else if self.0.authors.is_known(author) {
+            Class::Known
+        } else {
+            Class::Stranger
+        }
+    }
+
+    /// Returns the previous level.
+    pub fn set_disk_pressure(&self, pressure: DiskPressure) -> DiskPressure {
+        pressure_of(self.0.pressure.swap(pressure as u8, Ordering::Relaxed))
+    }
+
+    pub fn disk_pressure(&self) -> DiskPressure {
+        pressure_of(self.0.pressure.load(Ordering::Relaxed))
+    }
+
+    /// Whether the disk has room for the events of peers in such a topic.
+    pub fn has_disk_for_peers(&self, is_public: bool) -> bool {
+        self.disk_pressure() < if is_public { DiskPressure::Public } else { DiskPressure::Private }
+    }
+
+    /// Whether events may be requested from this neighbor without knowing their authors.
+    pub fn may_fetch(&self, topic: &TopicName, peer: PeerId, is_public: bool) -> bool {
+        self.has_disk_for_peers(is_public)
+            && (!is_public || self.take(topic, peer, 0, FETCH_WEIGHT))
+    }
+
+    /// Charges bytes other than events that a neighbor has sent in a public topic. Returns whether they fit.
+    pub fn spend(&self, topic: &TopicName, peer: PeerId, bytes: usize) -> bool {
+        self.take(topic, peer, bytes as u64, LARGE_WEIGHT)
+    }
+
+    /// The `created_at` from which on the events of strangers are wanted in a public topic. It moves once a day,
+    /// so that gateways agree on it.
+    pub fn history_since(&self, topic: &TopicName, now: u64) -> u64 {
+        const DAY_S: u64 = 86_400;
+        let days = self.limits().history_days(topic);
+        days.map_or(0, |days| (now / DAY_S).saturating_sub(days) * DAY_S)
+    }
+
+    /// The used and the whole burst of the budget that this topic belongs to, or of the shared one; `None` if
+    /// it is lifted.
+    pub fn burst(&self, topic: Option<&TopicName>) -> Option<(u64, u64)> {
+        self.meter(topic, |meter| (meter.used(Instant::now()), meter.burst()))
+    }
+
+    pub fn deliveries(&self) -> HashMap<(TopicName, PeerId), Deliveries> {
+        self.0.deliveries.lock().clone()
+    }
+
+    /// Decides who pays for a candidate, and charges a stranger's event in advance.
+    pub(crate) fn admit(&self, candidate: &Candidate, private: &PrivateTopics) -> Admission {
+        let Candidate { event, origin, target } = candidate;
+        let mut delivery = origin.peer().filter(|_| !target.is_decided()).map(|(topic, peer)| {
+            let (bytes, is_public) = (event.json().len() as u64, !private.contains(topic));
+            Delivery { topic: topic.clone(), peer, bytes, is_public, prepaid: 0 }
+        });
+        let class = self.class_of(&event.pubkey);
+        let account = Account::of(candidate, private, self.owners(), unix_now)
+            .and_then(|account| account.for_class(class));
+        let is_stopped = match (&delivery, &account) {
+            _ if class == Class::Kept || event.class() == kinds::Class::Ephemeral => false,
+            (Some(delivery), _) => !self.has_disk_for_peers(delivery.is_public),
+            (None, Some(account)) => {
+                account.pool == Pool::Clients && !self.has_disk_for_peers(true)
+            }
+            (None, None) => false,
+        };
+        let refusal = match (&mut delivery, &account) {
+            _ if is_stopped => Some(Reason::new(Prefix::RateLimited, LOW_DISK)),
+            (Some(delivery), Some(Account { pool: Pool::Strangers, .. })) => {
+                self.prepay(event, target, delivery).err()
+            }
+            _ => None,
+        };
+        Admission { account: refusal.map_or(Ok(account), Err), delivery }
+    }
+
+    fn prepay(
+        &self,
+        event: &Event,
+        target: &Target,
+        delivery: &mut Delivery,
+    ) -> Result<(), Reason> {
+        let Delivery { topic, peer, .. } = delivery;
+        if !matches!(target, Target::Found(_))
+            && event.created_at < self.history_since(topic, unix_now())
+        {
+            return Err(Reason::restricted(TOO_OLD));
+        }
+        // The id may be forged. Then the event is refused, and has used up the share of its neighbor.
+        let work = pow::difficulty(&event.id).clamp(MIN_WORK_BITS, MAX_WORK_BITS) - MIN_WORK_BITS;
+        let cost = cost(event);
+        let weight = if cost <= MAX_SMALL_COST { SMALL_WEIGHT } else { LARGE_WEIGHT };
+        if !self.take(topic, *peer, cost, weight + f64::from(work) / 4.0) {
+            return Err(Reason::new(Prefix::RateLimited, OVER_BUDGET));
+        }
+        delivery.prepaid = cost;
+        Ok(())
+    }
+
+    /// Counts a delivery. An event that was not stored costs its download and a discarded id, whoever it
+    /// claims to be from.
+    pub(crate) fn settle(&self, delivery: Delivery, outcome: &Outcome) {
+        let Delivery { topic, peer, bytes, is_public, prepaid } = delivery;
+        let is_refused = outcome.refusal().is_some() || *outcome == Outcome::Shadowed;
+        let is_over_budget = is_over_budget(outcome);
+        let due = bytes + DISCARDED_ID_COST;
+        if prepaid > 0 && !matches!(outcome, Outcome::Stored(_)) {
+            self.meter(Some(&topic), |meter| {
+                meter.refund(&topic, peer, prepaid.saturating_sub(due))
+            });
+        } else if prepaid == 0 && is_public && is_refused && !is_over_budget {
+            self.take(&topic, peer, due, LARGE_WEIGHT);
+        }
+        let mut all = self.0.deliveries.lock();
+        if all.len() >= MAX_COUNTED {
+            let mut sizes: Vec<u64> = all.values().map(|counted| counted.bytes).collect();
+            let median = *sizes.select_nth_unstable(MAX_COUNTED / 2).1;
+            all.retain(|_, counted| counted.bytes > median);
+        }
+        let counted = all.entry((topic, peer)).or_default();
+        counted.events += 1;
+        counted.bytes += bytes;
+        counted.refused += u64::from(is_refused);
+        counted.over_budget += u64::from(is_over_budget);
+    }
+
+    fn take(&self, topic: &TopicName, peer: PeerId, cost: u64, weight: f64) -> bool {
+        let take = |meter: &mut Meter| meter.take(topic, peer, cost, weight, Instant::now());
+        self.meter(Some(topic), take).unwrap_or(true)
+    }
+
+    fn meter<T>(&self, topic: Option<&TopicName>, with: impl FnOnce(&mut Meter) -> T) -> Option<T> {
+        let group = self.limits().group(topic);
+        let per_day = self.limits().max_bytes(Pool::Strangers, group)?;
+        let mut meters = self.0.meters.lock();
+        let new = || Meter::new(per_day, Instant::now());
+        Some(with(meters.entry(group.cloned()).or_insert_with(new)))
+    }
+}
+
+const fn pressure_of(level: u8) -> DiskPressure {
+    match level {
+        0 => DiskPressure::None,
+        1 => DiskPressure::Public,
+        _ => DiskPressure::Private,
+    }
+}
+
+/// Whether an event was refused for a budget or a nearly full disk. It may be accepted later, or from another
+/// neighbor.
+pub fn is_over_budget(outcome: &Outcome) -> bool {
+    outcome.refusal().is_some_and(|reason| {
+        reason.prefix == Prefix::RateLimited && [OVER_BUDGET, LOW_DISK].contains(&&*reason.text)
+    })
+}
+
+/// Whether a user of a local program has written this event. `is_shared` tells that it is not taken for a copy.
+pub(crate) fn is_by_local_user(event: &Event, origin: &Origin, is_shared: bool, now: u64) -> bool {
+    const MAX_FRESH_AGE_S: u64 = 600;
+    let is_own = |viewer: &crate::Viewer| {
+        viewer.is_author(event) || is_shared && event.created_at.abs_diff(now) <= MAX_FRESH_AGE_S
+    };
+    event.kind != kinds::GIFT_WRAP
+        && origin.viewer().is_some_and(|viewer| viewer.is_trusted() && is_own(viewer))
+}

@@ -1,0 +1,259 @@
+//! Computes the known authors from the stored follow lists, and moves events to the class of their authors.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState},
+    sync::Arc,
+};
+
+use nostr_gateway_pipeline::{
+    Audience, LocalReason, Origin, StoreError,
+    budget::{self, Account, Follows},
+};
+use nostr_gateway_protocol::{PublicKey, kinds};
+use rusqlite::{Connection, OptionalExtension, params};
+
+use super::{CHUNK, Maintenance, selection::Evictor};
+use crate::{
+    accounts, audience,
+    memory::{self, topic_versions::ChangeTracker},
+    write::{queue::WriteCommand, remove},
+};
+
+/// An author is known if this many of the directly followed ones follow them.
+const MIN_FOLLOWERS: u8 = 2;
+/// Limits of the directly followed authors, of all known ones, and of those whose followers are counted.
+const MAX_DIRECT: usize = 20_000;
+const MAX_KNOWN: usize = 250_000;
+const MAX_COUNTED: usize = 900_000;
+/// A user of a local program who has not written for this long is a stranger again.
+const USER_TTL_S: u64 = 365 * 86_400;
+/// The name in `state` of the hash of the authors whose events were last promoted.
+const PROMOTED: &str = "promoted";
+
+/// The keys in an author's follow list, and whether the list is private.
+fn followed(
+    connection: &Connection,
+    author: &PublicKey,
+) -> rusqlite::Result<(Vec<PublicKey>, bool)> {
+    let mut select = connection.prepare_cached(
+        "SELECT json, audience FROM events WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) \
+         AND kind = ?2 AND identifier = ''",
+    )?;
+    let list = select.query_row(params![author.0, kinds::FOLLOW_LIST], |row| {
+        Ok((
+            remove::parse(row.get_ref(0)?.as_str()?)?,
+            audience::decode(row.get(1)?, kinds::FOLLOW_LIST),
+        ))
+    });
+    let Some((list, audience)) = list.optional()? else { return Ok((Vec::new(), false)) };
+    let is_private = audience.is_private() || audience == Audience::Local(LocalReason::Waiting);
+    Ok((sorted(list.tag_values("p").filter_map(PublicKey::parse)), is_private))
+}
+
+fn sorted(keys: impl IntoIterator<Item = PublicKey>) -> Vec<PublicKey> {
+    let mut keys = Vec::from_iter(keys);
+    keys.sort_unstable();
+    keys.dedup();
+    keys.shrink_to_fit();
+    keys
+}
+
+/// Reads the follow graph. The second step reads a list for each direct follow, so the start leaves it out.
+fn compute(
+    connection: &Connection,
+    owners: Vec<PublicKey>,
+    users: Vec<PublicKey>,
+    has_second_step: bool,
+) -> rusqlite::Result<Follows> {
+    let roots = if owners.is_empty() { users.clone() } else { owners };
+    let (mut direct, mut private) = (Vec::new(), Vec::new());
+    for root in &roots {
+        let (keys, is_private) = followed(connection, root)?;
+        let room = MAX_DIRECT.saturating_sub(direct.len() + private.len());
+        if is_private { &mut private } else { &mut direct }.extend(keys.into_iter().take(room));
+    }
+    let direct = sorted(direct);
+    let followed_directly = sorted(direct.iter().chain(&private).copied());
+    // By a keyed hash, which takes a quarter of the memory: all followers, and those that are no secret.
+    let (hasher, mut followers) = (RandomState::new(), HashMap::<u64, (u8, u8)>::new());
+    let mut indirect = Vec::new();
+    for author in followed_directly.iter().filter(|_| has_second_step) {
+        let (keys, is_private) = followed(connection, author)?;
+        let is_public = !is_private && direct.binary_search(author).is_ok();
+        for key in keys {
+            let hash = hasher.hash_one(key);
+            if followers.len() >= MAX_COUNTED && !followers.contains_key(&hash) {
+                continue;
+            }
+            let (all, public) = followers.entry(hash).or_default();
+            (*all, *public) = (all.saturating_add(1), public.saturating_add(is_public.into()));
+            if indirect.len() + private.len() >= MAX_KNOWN {
+                continue;
+            }
+            if is_public && *public == MIN_FOLLOWERS {
+                indirect.extend(direct.binary_search(&key).is_err().then_some(key));
+            } else if *all == MIN_FOLLOWERS {
+                private.push(key);
+            }
+        }
+    }
+    drop(followers);
+    let sources = sorted(roots.iter().chain(&followed_directly).copied());
+    let known = sorted([&sources, &users, &indirect, &private].into_iter().flatten().copied());
+    Ok(Follows { roots, direct, indirect: sorted(indirect), sources, known })
+}
+
+impl Maintenance {
+    /// Loads the users of local programs and the direct follows, which peers may deliver from the first moment.
+    pub(super) fn load_classes(&self) -> rusqlite::Result<()> {
+        let authors = self.memory.budgets.authors();
+        let mut users = self
+            .database
+            .prepare("SELECT pubkey, wrote_at FROM local_users WHERE wrote_at > ?1")?;
+        let since = self.now().saturating_sub(USER_TTL_S).cast_signed();
+        for user in users.query_map([since], |row| <([u8; 32], i64)>::try_from(row))? {
+            let (key, at) = user?;
+            authors.add_user(PublicKey(key), at.cast_unsigned());
+        }
+        let (owners, users) = (self.owners(), authors.users());
+        let follows = compute(
+            &self.database,
+            sorted(owners.iter().copied()),
+            sorted(users.into_keys()),
+            false,
+        )?;
+        authors.set_follows(follows.into());
+        Ok(())
+    }
+
+    /// Computes the known authors again, and promotes what is stored of new ones. Events of authors who are no
+    /// longer known stay in their pool, so that a follow list that was emptied by mistake loses nothing at once.
+    pub(super) fn update_classes(&mut self) -> Result<(), StoreError> {
+        let authors = self.memory.budgets.authors();
+        let (owners, users) = (sorted(self.owners().iter().copied()), authors.users());
+        let follows =
+            Arc::new(compute(&self.database, owners.clone(), sorted(users.keys().copied()), true)?);
+        let previous = authors.set_follows(follows.clone());
+        // A list that was stored during the computation may not have counted as a source yet.
+        if previous.sources != follows.sources {
+            authors.mark_outdated();
+        }
+        let mut hasher = DefaultHasher::new();
+        (&owners, &follows.known, BTreeMap::from_iter(&users)).hash(&mut hasher);
+        let hash = hasher.finish().cast_signed();
+        let before = self.promoted.take();
+        if self.state(PROMOTED)? != Some(hash) {
+            // Afterwards the writer applies the new classes itself.
+            self.writes.send_and_wait(WriteCommand::flush)?;
+            let is_new = |key: &&PublicKey| {
+                before.as_ref().is_none_or(|(known, was_owner)| {
+                    known.known.binary_search(key).is_err()
+                        || owners.contains(key) != was_owner.contains(key)
+                })
+            };
+            self.promote(follows.known.iter().filter(is_new))?;
+            if self.is_stopped() {
+                return Ok(());
+            }
+            self.run(move |connection, _| {
+                connection.execute("DELETE FROM local_users", [])?;
+                let mut insert =
+                    connection.prepare_cached("INSERT INTO local_users VALUES (?1, ?2)")?;
+                for (user, at) in &users {
+                    insert.execute(params![user.0, at.cast_signed()])?;
+                }
+                set_state(connection, PROMOTED, hash)
+            })?;
+        }
+        self.promoted = Some((follows, owners));
+        Ok(())
+    }
+
+    fn promote<'k>(&self, keys: impl Iterator<Item = &'k PublicKey>) -> Result<(), StoreError> {
+        let mut select = self.database.prepare_cached(
+            "SELECT pool, accounts.topic, peer, key, row FROM events INDEXED BY events_by_author \
+             CROSS JOIN accounts USING (account) WHERE author = ?1",
+        )?;
+        let mut moves = Vec::new();
+        for key in keys.take_while(|_| !self.is_stopped()) {
+            let Some(author) = memory::author_number(&self.database, key)? else { continue };
+            let class = self.memory.budgets.class_of(key);
+            for found in
+                select.query_map([author], |row| Ok((accounts::read(row)?, row.get(4)?)))?
+            {
+                let (account, row): (Account, i64) = found?;
+                let promoted = account.clone().for_class(class);
+                moves
+                    .extend((promoted.as_ref() != Some(&account)).then_some((row, promoted, None)));
+            }
+            if moves.len() >= CHUNK {
+                self.recharge(&std::mem::take(&mut moves))?;
+            }
+        }
+        self.recharge(&moves)
+    }
+
+    /// Charges what peers delivered in public topics before there were budgets, if the operator says so.
+    pub(super) fn charge_existing(&self) -> Result<(), StoreError> {
+        const UNTIL: &str = "uncharged_until";
+        let budgets = &self.memory.budgets;
+        let mut select = self.database.prepare_cached(
+            "SELECT row, name, json FROM events JOIN origins USING (origin) WHERE row <= ?1 \
+             AND account IS NULL AND audience = 0 AND name GLOB 'topic/*' ORDER BY row DESC LIMIT ?2",
+        )?;
+        while budgets.limits().includes_existing()
+            && !self.is_stopped()
+            && let Some(until) = self.state(UNTIL)?.filter(|until| *until > 0)
+        {
+            let (mut moves, mut next) = (Vec::new(), 0);
+            let mut rows = select.query(params![until, CHUNK as u32])?;
+            while let Some(found) = rows.next()? {
+                let (row, origin, json): (i64, String, String) = found.try_into()?;
+                let (event, origin) = (remove::parse(&json)?, Origin::of_log_name(&origin));
+                let account = origin.topic().map(|topic| Account::of_peer(topic.clone(), None));
+                let account =
+                    account.and_then(|account| account.for_class(budgets.class_of(&event.pubkey)));
+                let cost = u32::try_from(budget::cost(&event)).ok();
+                moves.extend(account.map(|account| (row, Some(account), cost)));
+                next = row - 1;
+            }
+            drop(rows);
+            self.recharge(&moves)?;
+            self.run(move |connection, _| set_state(connection, UNTIL, next))?;
+        }
+        Ok(())
+    }
+
+    fn recharge(&self, moves: &[(i64, Option<Account>, Option<u32>)]) -> Result<(), StoreError> {
+        for moves in moves.chunks(CHUNK).map(<[_]>::to_vec) {
+            self.run(move |connection, changed| {
+                moves.iter().try_for_each(|(row, to, cost)| {
+                    accounts::recharge(connection, changed, *row, to.as_ref(), *cost)
+                })
+            })?;
+        }
+        Ok(())
+    }
+
+    fn state(&self, name: &str) -> rusqlite::Result<Option<i64>> {
+        let mut select = self.database.prepare_cached("SELECT value FROM state WHERE name = ?1")?;
+        select.query_row([name], |row| row.get(0)).optional()
+    }
+
+    fn run(
+        &self,
+        change: impl Fn(&Connection, &ChangeTracker) -> rusqlite::Result<()> + Send + 'static,
+    ) -> Result<(), StoreError> {
+        let change = move |connection: &Connection, changed: &ChangeTracker| {
+            change(connection, changed).map(|()| 0)
+        };
+        self.writes.send_and_wait(|answer| WriteCommand::Run(Box::new(change), answer)).map(drop)
+    }
+}
+
+fn set_state(connection: &Connection, name: &str, value: i64) -> rusqlite::Result<()> {
+    connection
+        .execute("REPLACE INTO state (name, value) VALUES (?1, ?2)", params![name, value])
+        .map(drop)
+}

@@ -6,6 +6,7 @@ use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnord
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
     Candidate, EventReader, Ingest, Origin, Outcome, Target,
+    budget::is_over_budget,
     metrics::{CauseLabels, Metrics},
 };
 use nostr_gateway_protocol::{Event, EventId};
@@ -138,7 +139,9 @@ impl AnnouncementFetcher {
             }
         };
         job.retain(&missing);
-        if self.trust.is_banned(&job.peer()) {
+        if self.trust.is_banned(&job.peer())
+            || !self.state.may_fetch(self.ingest.budgets(), &job.peer())
+        {
             job.exclude_peer();
             return (job, answer);
         }
@@ -181,8 +184,13 @@ impl AnnouncementFetcher {
         let mut received = 0;
         loop {
             tokio::select! {
+                // Outcomes first, so that no more is read after the budget is used up.
+                biased;
                 Some((id, outcome)) = answer.events.next(), if !answer.events.is_empty() => {
                     job.record_outcome(id, &outcome);
+                    if is_over_budget(&outcome) {
+                        return Err("over the budget".to_owned());
+                    }
                 }
                 piece = pieces.next(), if answer.events.len() < MAX_IN_PIPELINE => match piece {
                     Some(Ok(ResponseItem::Event(event))) => {

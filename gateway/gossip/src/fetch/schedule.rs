@@ -12,6 +12,7 @@ use std::{
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
     Outcome,
+    budget::is_over_budget,
     metrics::{CauseLabels, Metrics},
 };
 use nostr_gateway_protocol::{EventId, Prefix};
@@ -149,6 +150,7 @@ impl FetchRequest {
     /// internal error says nothing about the event.
     pub fn record_outcome(&mut self, id: EventId, outcome: &Outcome) {
         match outcome {
+            _ if is_over_budget(outcome) => return self.exclude_peer(),
             Outcome::Refused(reason) if reason.prefix == Prefix::Error => return,
             Outcome::Refused(reason) if reason.prefix == Prefix::Invalid => {
                 return self.exclude_peer_for(id);

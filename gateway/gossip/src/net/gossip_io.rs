@@ -397,6 +397,11 @@ impl Verdict {
     pub fn skip(mut self) {
         self.decision = Decision::Skip;
     }
+
+    /// Drops the message because of the budget of its neighbor.
+    pub fn over_budget(mut self) {
+        self.decision = Decision::OverBudget;
+    }
 }
 
 impl Drop for Verdict {

@@ -57,6 +57,8 @@ pub enum Decision {
     Refuse,
     /// It was not checked, so another copy may still be accepted.
     Skip,
+    /// The same, because its neighbor has used up its budget.
+    OverBudget,
 }
 
 pub(super) enum Step {
@@ -252,7 +254,9 @@ impl Swarm {
             self.pending_counts.insert(counted_for, count - 1);
         }
         // This gateway may have sent the same content during the check.
-        if decision == Decision::Skip || self.decisions.contains_key(&id) {
+        if matches!(decision, Decision::Skip | Decision::OverBudget)
+            || self.decisions.contains_key(&id)
+        {
             return;
         }
         let is_accepted = decision == Decision::Accept;

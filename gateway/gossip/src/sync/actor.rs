@@ -60,7 +60,10 @@ impl TopicSync {
                 () = &mut old_events => {}
                 (arrived, lagged) = self.topic_sync.state.wait_for_sync_trigger() => {
                     let now = Instant::now();
-                    arrived.into_iter().for_each(|peer| plans.arrived(peer, now));
+                    for peer in arrived {
+                        self.topic_sync.forget_shared_history(Some(peer));
+                        plans.arrived(peer, now);
+                    }
                     if lagged {
                         plans.lagged(now);
                     }
@@ -88,6 +91,7 @@ impl TopicSync {
             sleep(start.interval).await;
             let (head, version) = position();
             if version != checked && self.has_old_event(cursor, head).await {
+                self.topic_sync.forget_shared_history(None);
                 let _ = self.topic_sync.calls.send(SyncTrigger::Gained(start.me, OLD_S)).await;
             }
             (cursor, checked) = (head, version);
@@ -150,6 +154,9 @@ impl TopicSync {
                 match initiated {
                     Ok(_) => WatchedOutcome::Compared,
                     Err(SyncError::GossipOnly) => WatchedOutcome::GossipOnly,
+                    Err(SyncError::OverBudget | SyncError::PeerOverBudget) => {
+                        WatchedOutcome::OverBudget
+                    }
                     Err(_) => WatchedOutcome::Failed,
                 },
             );
@@ -158,13 +165,17 @@ impl TopicSync {
             Ok(SessionReport { pulled, .. }) => {
                 SessionOutcome::Done { gained: pulled.gained > 0, lost: pulled.lost > 0 }
             }
-            Err(SyncError::NotTaken) => SessionOutcome::Done { gained: false, lost: true },
+            Err(SyncError::NotTaken | SyncError::OverBudget | SyncError::PeerOverBudget) => {
+                SessionOutcome::Done { gained: false, lost: true }
+            }
             Err(SyncError::GossipOnly) => SessionOutcome::GossipOnly,
             Err(_) => SessionOutcome::Failed,
         };
         plans.ended(&peer, ended, now, &mut rand::rng());
         let supports_sync = match &initiated {
-            Ok(_) | Err(SyncError::NotNow | SyncError::NotTaken) => Some(true),
+            Ok(_) | Err(SyncError::NotNow | SyncError::NotTaken | SyncError::PeerOverBudget) => {
+                Some(true)
+            }
             Err(SyncError::GossipOnly) => Some(false),
             Err(_) => None,
         };
@@ -202,7 +213,10 @@ impl TopicSync {
                     |peer: &EndpointId| self.topic_sync.state.supports_sync(peer) != Some(false);
                 plans.gained(&from, age_s, now, supports_sync);
             }
-            SyncTrigger::All => plans.all(now),
+            SyncTrigger::All => {
+                self.topic_sync.forget_shared_history(None);
+                plans.all(now);
+            }
         }
     }
 }

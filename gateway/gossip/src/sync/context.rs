@@ -107,6 +107,10 @@ pub enum SyncError {
     /// Our pipeline rejected many of the received events and stored none.
     #[error("the received events cannot be stored at the moment")]
     NotTaken,
+    #[error("this neighbor has used up its budget, or the disk is nearly full")]
+    OverBudget,
+    #[error("the peer takes no events at the moment")]
+    PeerOverBudget,
     #[error("the peer supports only gossip")]
     GossipOnly,
     #[error("protocol violation: {0}")]
@@ -149,6 +153,7 @@ impl SyncError {
         match self {
             Self::NotNow => "not now",
             Self::NotTaken => "not taken",
+            Self::OverBudget | Self::PeerOverBudget => "over budget",
             Self::GossipOnly => "does not speak",
             Self::Violation(_) => "lie",
             Self::Broken(_) => "broken off",

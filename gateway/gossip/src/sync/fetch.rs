@@ -4,7 +4,9 @@ use std::{collections::HashSet, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
-use nostr_gateway_pipeline::{Candidate, DiscardReason, Origin, Outcome, Target};
+use nostr_gateway_pipeline::{
+    Candidate, DiscardReason, Origin, Outcome, Target, budget::is_over_budget,
+};
 use nostr_gateway_protocol::{Event, EventId, Prefix, VerifiedEvent, kinds::TopicPart};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -19,7 +21,7 @@ use crate::{
         claims::Claim,
         reputation::TransferDirection,
         request::{self, ResponseItem},
-        wire::{self, MAX_TAKEN, Request, WireError},
+        wire::{self, MAX_TAKEN, Request},
     },
     peer_id,
 };
@@ -176,6 +178,9 @@ impl SyncContext {
                 Err(failure) => break failure,
             };
             if let Some(failure) = broken {
+                if matches!(failure, SyncError::OverBudget) {
+                    while running.next().await.is_some() {}
+                }
                 break failure;
             }
             sum.merge(&pulled);
@@ -219,6 +224,13 @@ impl SyncContext {
         let Some(_place) = pull.stop.run_until_cancelled(turn).await else {
             return Ok(RequestResult::default());
         };
+        if !self.may_fetch(pull.topic_sync, pull.peer) {
+            // The requests in flight go on, because the budget has room for them.
+            return Ok(RequestResult {
+                broken: Some(SyncError::OverBudget),
+                ..RequestResult::default()
+            });
+        }
         self.request(pull, missing).await
     }
 
@@ -250,9 +262,15 @@ impl SyncContext {
         let (mut late, mut stopped) = (pin!(sleep_until(until)), pin!(stop.cancelled()));
         let mut ended = loop {
             tokio::select! {
-                () = &mut late => break Err(timeout_error()),
+                // Outcomes before events, so that no more is read after the budget is used up.
+                biased;
+                () = &mut late => break Err(SyncError::Slow),
                 () = &mut stopped => break Err(std::io::Error::from(std::io::ErrorKind::Interrupted).into()),
                 Some(done) = submissions.next(), if !submissions.is_empty() => {
+                    let done: Submitted = done;
+                    if is_over_budget(&done.2) {
+                        break Err(SyncError::OverBudget);
+                    }
                     refused.extend(count_outcome(done, &mut guard.pulled));
                     if refused.len() >= REFUSED {
                         self.record_refused(topic_sync, peer, std::mem::take(&mut refused)).await;
@@ -270,7 +288,7 @@ impl SyncContext {
                         start.trust.record_bytes(peer, TransferDirection::In, size);
                     }
                     Some(Ok(ResponseItem::End(rest))) => break Ok(rest),
-                    Some(Err(error)) => break Err(error),
+                    Some(Err(error)) => break Err(error.into()),
                     None => break Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
                 },
             }
@@ -281,7 +299,7 @@ impl SyncContext {
             }
         };
         if timeout_at(until.max(Instant::now() + CANCEL_TIMEOUT), leaving).await.is_err() {
-            ended = Err(timeout_error());
+            ended = Err(SyncError::Slow);
         }
         self.bytes("events in", bytes);
         self.record_refused(topic_sync, peer, refused).await;
@@ -290,7 +308,7 @@ impl SyncContext {
             // Events received before the error count.
             Err(error) => {
                 taken.pulled = guard.pulled;
-                taken.broken = Some(error.into());
+                taken.broken = Some(error);
                 return Ok(taken);
             }
         };
@@ -378,8 +396,4 @@ impl SyncContext {
             self.start.trust.report_violation(peer, "forged");
         }
     }
-}
-
-fn timeout_error() -> WireError {
-    std::io::Error::from(std::io::ErrorKind::TimedOut).into()
 }

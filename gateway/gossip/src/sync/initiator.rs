@@ -22,6 +22,7 @@ use super::{
     keep_alive::with_keep_alive,
     schedule::RECENT_S,
     topic_state::{ReceivedCounter, TopicSyncState},
+    window::NOTHING,
     wire::{self, Frame, MAX_OFFERED},
 };
 use crate::fetch::{
@@ -64,6 +65,9 @@ impl SyncContext {
         let _permit = self.leading.acquire().await;
         let gained = ReceivedCounter::new(topic_sync, peer);
         let initiated = async {
+            if !self.may_fetch(topic_sync, peer) {
+                return Err(SyncError::OverBudget);
+            }
             // Connect before taking the session lock: a peer that we cannot reach may still reach us.
             let connection = self.reach(peer).await?;
             let _turn = topic_sync.lead(peer).ok_or(SyncError::NotNow)?;
@@ -112,9 +116,13 @@ impl SyncContext {
         let peer = connection.remote_id();
         let opened = request::open(&topic_sync.state, connection).await;
         let (send, receive) = opened.map_err(SyncError::Broken)?;
-        let mut talk = InitiatorSession { sync_context: self, gained, send, receive };
+        let mut talk =
+            InitiatorSession { sync_context: self, topic_sync, peer, gained, send, receive };
         let local = self.state(topic_sync.topic());
-        let spans = self.spans(topic_sync.topic());
+        let (window, all) = (self.window(topic_sync), self.spans(topic_sync.topic()));
+        // The peer's wishes are not known yet. If both sides offer their history, neither fetches it.
+        let offers_history = deep && self.has_history_for(topic_sync, peer, all).await?;
+        let spans = if offers_history { all } else { window.limit(all) };
         talk.send
             .write_all(&encode_opening(RECONCILE, topic_sync.topic()))
             .await
@@ -127,20 +135,28 @@ impl SyncContext {
         };
         // Record this now, not at the end: fetched events are rebroadcast for gossip-only neighbors.
         topic_sync.state.set_supports_sync(peer, true);
+        if other == NOTHING {
+            let _ = talk.send.finish();
+            return Err(SyncError::PeerOverBudget);
+        }
+        let since = window.since(TopicPart::Rest);
+        topic_sync.update_watchers(peer, |progress| progress.since = (since > 0).then_some(since));
         let mut report = SessionReport::default();
         let mut whole = true;
-        if topic_sync.is_unchanged(peer, local, remote, deep) {
+        if !offers_history && topic_sync.is_unchanged(peer, local, remote, deep) {
             report.unchanged = true;
             let _ = talk.send.finish();
             return Ok(report);
         }
-        let since = if deep { 0 } else { unix_now().saturating_sub(RECENT_S) };
+        let now = unix_now();
+        let since = if deep { 0 } else { now.saturating_sub(RECENT_S) };
         for ((part, local_span), remote_span) in TopicPart::ALL.into_iter().zip(spans).zip(other) {
             let from = local_span.from.max(remote_span.from).max(since);
             let mut until = local_span.until.min(remote_span.until);
             while from <= until {
+                let span = window.newest_range(part, Span { from, until }, now);
                 let reached =
-                    talk.range(topic_sync, peer, part, Span { from, until }, &mut report).await?;
+                    talk.range(part, span, until >= window.since(part), &mut report).await?;
                 let Some(next) = reached.checked_sub(1).filter(|_| reached > from) else { break };
                 if !deep && part == TopicPart::Rest {
                     whole = false;
@@ -150,6 +166,9 @@ impl SyncContext {
             }
         }
         let _ = talk.send.finish();
+        if offers_history {
+            topic_sync.mark_history_shared(peer);
+        }
         if whole && report.pulled.lost == 0 {
             topic_sync.mark_in_sync(peer, local, remote, deep);
         }
@@ -159,6 +178,8 @@ impl SyncContext {
 
 struct InitiatorSession<'a> {
     sync_context: &'a SyncContext,
+    topic_sync: &'a TopicSyncState,
+    peer: EndpointId,
     /// Counts new events.
     gained: &'a ReceivedCounter<'a>,
     send: SendStream,
@@ -166,24 +187,27 @@ struct InitiatorSession<'a> {
 }
 
 impl InitiatorSession<'_> {
-    /// Reconciles the newest range of a span, and exchanges the missing events. Returns the start of the
-    /// range.
+    /// Reconciles the newest range of a span, and exchanges the missing events; only offers them unless
+    /// `fetches`. Returns the start of the range.
     async fn range(
         &mut self,
-        topic_sync: &TopicSyncState,
-        peer: EndpointId,
         part: TopicPart,
         span: Span,
+        fetches: bool,
         report: &mut SessionReport,
     ) -> Result<u64, SyncError> {
-        let (from, found) = self.compare(topic_sync, peer, part, span).await?;
+        let Self { topic_sync, peer, .. } = *self;
+        let (from, mut found) = self.compare(part, span).await?;
+        if !fetches {
+            found.need.clear();
+        }
         let (needed, offered) = (found.need.len(), found.have.len());
         topic_sync.update_watchers(peer, |progress| {
             progress.needed += needed;
             progress.offered += offered;
         });
         self.sync_context.events("offered", offered);
-        let pulled = self.exchange(topic_sync, peer, part, found).await?;
+        let pulled = self.exchange(part, found).await?;
         self.sync_context.events("fetched", pulled.fetched);
         self.sync_context.events("gone there", pulled.gone);
         report.ranges += 1;
@@ -198,12 +222,10 @@ impl InitiatorSession<'_> {
 
     async fn compare(
         &mut self,
-        topic_sync: &TopicSyncState,
-        peer: EndpointId,
         part: TopicPart,
         mut span: Span,
     ) -> Result<(u64, Difference), SyncError> {
-        let sync_context = self.sync_context;
+        let Self { sync_context, topic_sync, peer, .. } = *self;
         let mut found = Difference::default();
         let (mut set, from) = sync_context.set(topic_sync, peer, part, span).await?;
         span.from = from;
@@ -251,13 +273,10 @@ impl InitiatorSession<'_> {
     /// Both sides fetch at the same time.
     async fn exchange(
         &mut self,
-        topic_sync: &TopicSyncState,
-        peer: EndpointId,
         part: TopicPart,
         found: Difference,
     ) -> Result<FetchTotals, SyncError> {
-        let sync_context = self.sync_context;
-        let gained = self.gained;
+        let Self { sync_context, topic_sync, peer, gained, .. } = *self;
         let on_result = |pulled: &FetchTotals| {
             gained.add(pulled);
             topic_sync.update_watchers(peer, |p| p.fetched += pulled.fetched);
@@ -303,8 +322,7 @@ impl InitiatorSession<'_> {
         let read = timeout(FRAME_TIMEOUT, wire::read(&mut self.receive)).await;
         match read.map_err(|_| SyncError::Slow)?? {
             Some(frame) => {
-                let bytes = wire::encode(&frame).len();
-                self.sync_context.bytes("ids in", bytes);
+                self.sync_context.charge(self.topic_sync, self.peer, wire::encode(&frame).len())?;
                 Ok(frame)
             }
             None => Err(SyncError::Broken("the stream ended early".to_owned())),

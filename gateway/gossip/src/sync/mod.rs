@@ -17,6 +17,7 @@ mod responder;
 pub(super) mod schedule;
 pub(super) mod session_lock;
 mod topic_state;
+mod window;
 pub(super) mod wire;
 
 pub use actor::TopicSync;

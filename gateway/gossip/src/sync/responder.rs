@@ -25,6 +25,7 @@ use super::{
     keep_alive::with_keep_alive,
     schedule::OLD_S,
     topic_state::{ReceivedCounter, SessionGuard, SyncTrigger, TopicSyncState},
+    window::NOTHING,
     wire::{self, Frame},
 };
 use crate::{fetch::wire::WireError, topics::state::Activity};
@@ -194,8 +195,17 @@ impl ResponderSession<'_> {
         (remote_state, remote): ([u8; 16], [Span; 3]),
         gained: &ReceivedCounter<'_>,
     ) -> Result<(FetchTotals, bool), SyncError> {
-        let spans = self.sync_context.spans(topic_sync.topic());
-        let state = self.sync_context.state(topic_sync.topic());
+        let context = self.sync_context;
+        let (window, all) = (context.window(topic_sync), context.spans(topic_sync.topic()));
+        let state = context.state(topic_sync.topic());
+        if !context.may_fetch(topic_sync, peer) {
+            // Not `NotNow`, which makes a peer retry. A state of its own keeps it from taking the sides for equal.
+            self.write(&Frame::Hello { state: rand::random(), spans: NOTHING }).await?;
+            self.next().await?;
+            return Err(SyncError::OverBudget);
+        }
+        let offers_history = context.has_history_for(topic_sync, peer, remote).await?;
+        let spans = if offers_history { all } else { window.limit(all) };
         self.write(&Frame::Hello { state, spans }).await?;
         let mut agreement = Agreement::new(&spans, &remote);
         let since = unix_now().saturating_sub(OLD_S);
@@ -205,6 +215,7 @@ impl ResponderSession<'_> {
         let mut range: Option<Range> = None;
         let mut ranges = 0;
         while let Some(frame) = self.next().await? {
+            context.charge(topic_sync, peer, wire::encode(&frame).len())?;
             match frame {
                 Frame::Pulling => {}
                 Frame::Open { part, span, message } => {
@@ -221,7 +232,8 @@ impl ResponderSession<'_> {
                     let rounds =
                         range.as_ref().filter(|r| r.part == part && r.span.until == span.until);
                     let rounds = rounds.map_or(0, |range| range.rounds);
-                    let (set, from) = self.sync_context.set(topic_sync, peer, part, span).await?;
+                    let newest = window.within(part, span);
+                    let (set, from) = context.set(topic_sync, peer, part, newest).await?;
                     let open = Range { part, span, set, rounds, split: false, offered: vec![] };
                     let open = range.insert(open);
                     if from > span.from {
@@ -248,13 +260,17 @@ impl ResponderSession<'_> {
                 }
                 Frame::Settle => {
                     let open = range.as_mut().ok_or_else(|| violation("no range is open"))?;
-                    let offered = std::mem::take(&mut open.offered);
+                    let mut offered = std::mem::take(&mut open.offered);
+                    offered.retain(|_| open.span.until >= window.since(open.part));
                     let pulled = self.settle(topic_sync, peer, open.part, offered, gained).await?;
                     sum.merge(&pulled);
                     self.write(&Frame::Settled).await?;
                 }
                 _ => return Err(violation("unexpected frame")),
             }
+        }
+        if offers_history && agreement.is_covered() {
+            topic_sync.mark_history_shared(peer);
         }
         // Otherwise each side would compare everything once more after every change.
         if recent.is_complete() && topic_sync.state.neighbors().contains(&peer) {
@@ -311,11 +327,7 @@ impl ResponderSession<'_> {
 
     async fn next(&mut self) -> Result<Option<Frame>, SyncError> {
         let read = timeout(FRAME_TIMEOUT, wire::read(self.receive)).await;
-        let frame = read.map_err(|_| SyncError::Slow)??;
-        if let Some(frame) = &frame {
-            self.sync_context.bytes("ids in", wire::encode(frame).len());
-        }
-        Ok(frame)
+        Ok(read.map_err(|_| SyncError::Slow)??)
     }
 
     /// The peer may read this slowly; no permits are held meanwhile.

@@ -30,6 +30,8 @@ const GONE_PEERS: usize = 32;
 const DISCARDS_TTL: Duration = Duration::from_secs(3_600);
 /// After this time, two unchanged sides reconcile nevertheless, because the span to compare moves on.
 const IN_SYNC_TTL: Duration = Duration::from_secs(600);
+/// A peer is offered the events that are older than the window once in this time, and when there are new ones.
+const HISTORY_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The most clients that may watch the progress at the same time.
 const WATCHERS: usize = 16;
 /// Tracked peers.
@@ -54,6 +56,10 @@ pub struct SyncProgress {
     pub fetched: usize,
     /// Events that the neighbors lacked.
     pub offered: usize,
+    /// Neighbors with which events were left out, because of the budget or the disk of either side.
+    pub over_budget: usize,
+    /// Events of strangers before this Unix time were not fetched (`budget.history_days`, or eviction).
+    pub since: Option<u64>,
     pub finished: bool,
 }
 
@@ -63,6 +69,7 @@ pub enum WatchedOutcome {
     Compared,
     Failed,
     GossipOnly,
+    OverBudget,
 }
 
 /// A reason to reconcile, or the result of a reconciliation.
@@ -93,6 +100,8 @@ struct SyncStateInner {
     turns: SessionLocks,
     gone: HashMap<EndpointId, PeerDiscards>,
     equal: HashMap<EndpointId, InSyncMark>,
+    /// When each peer was offered the events that are older than the window.
+    history: HashMap<EndpointId, Instant>,
     watchers: Vec<Watcher>,
 }
 
@@ -261,6 +270,23 @@ impl TopicSyncState {
         })
     }
 
+    pub fn has_shared_history(&self, peer: EndpointId) -> bool {
+        self.kept().history.get(&peer).is_some_and(|at| at.elapsed() < HISTORY_INTERVAL)
+    }
+
+    pub fn mark_history_shared(&self, peer: EndpointId) {
+        let mut kept = self.kept();
+        if kept.history.len() >= PEERS {
+            kept.history.clear();
+        }
+        kept.history.insert(peer, Instant::now());
+    }
+
+    /// Offers the older events again: to a peer that may have lost them, or to all because there are new ones.
+    pub fn forget_shared_history(&self, peer: Option<EndpointId>) {
+        self.kept().history.retain(|other, _| peer.is_some_and(|peer| peer != *other));
+    }
+
     /// Watches the next reconciliation with each of these neighbors. `None` if too many clients watch.
     pub fn watch(&self, neighbors: Vec<EndpointId>) -> Option<watch::Receiver<SyncProgress>> {
         let mut kept = self.kept();
@@ -300,6 +326,7 @@ impl TopicSyncState {
                     *match ending {
                         WatchedOutcome::Compared => &mut progress.compared,
                         WatchedOutcome::Failed => &mut progress.failed,
+                        WatchedOutcome::OverBudget => &mut progress.over_budget,
                         WatchedOutcome::GossipOnly => &mut progress.gossip_only,
                     } += 1;
                     progress.neighbors_left = left;

@@ -8,14 +8,16 @@ use iroh::EndpointId;
 use iroh_gossip::TopicId;
 use nostr_gateway_pipeline::{
     Candidate, EventReader, Ingest, Origin, Target,
+    budget::is_over_budget,
     metrics::{CauseLabels, Metrics, TopicLabels},
 };
 use nostr_gateway_protocol::{
-    Event,
+    Event, EventId,
     frame::{self, FrameError, GossipFrame, Part},
     kinds::Class,
     private::seal::Sealer,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -60,6 +62,12 @@ pub struct TopicActor {
 struct Held {
     announcements: HeldAnnouncements<Verdict>,
     parts: Assembly<Verdict>,
+}
+
+/// A message other than a whole event.
+enum Content<'a> {
+    Part(Part<'a>),
+    Ids(Vec<EventId>),
 }
 
 impl TopicActor {
@@ -115,27 +123,47 @@ impl TopicActor {
         if !self.budgets.allow(*from, content.len(), now) {
             return Err(missed(verdict, "over budget"));
         }
+        let (budgets, is_public) = (self.ingest.budgets(), self.seal.is_none());
+        let (topic, peer) = (self.state.name(), peer_id(from));
         let opened = self.seal.as_ref().map(|seal| seal.open(content)).transpose();
         let opened = opened.map_err(|_| "not sealed for this epoch")?;
         let parse = |json: &str| Event::parse(json).map_err(|_| "no event");
         let frame = opened.as_deref().unwrap_or(content);
-        if let Some(part) = Part::decode(frame) {
-            let Some((json, verdicts)) = held.parts.add(part, verdict, now) else {
-                return Ok(None);
-            };
-            let event = parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?;
-            // Other events are announced, so that each gateway fetches them once.
-            let is_ephemeral = event.class() == Class::Ephemeral;
-            return if is_ephemeral { Ok(Some((event, verdicts))) } else { Err("no event") };
+        let read = match Part::decode(frame) {
+            Some(part) => Ok(Content::Part(part)),
+            None => match GossipFrame::decode(frame).map_err(cause) {
+                Ok(GossipFrame::Event(json)) => match parse(json) {
+                    // The pipeline charges events.
+                    Ok(event) => return Ok(Some((event, vec![verdict]))),
+                    Err(cause) => Err(cause),
+                },
+                Ok(GossipFrame::Announce(ids)) => Ok(Content::Ids(frame::ids(ids))),
+                Err(cause) => Err(cause),
+            },
+        };
+        let fetches = matches!(read, Ok(Content::Ids(_)));
+        if fetches && !budgets.may_fetch(topic, peer, is_public)
+            || is_public && !budgets.spend(topic, peer, content.len())
+        {
+            verdict.over_budget();
+            return Err("budget for strangers");
         }
-        match GossipFrame::decode(frame).map_err(cause)? {
-            GossipFrame::Event(json) => Ok(Some((parse(json)?, vec![verdict]))),
-            GossipFrame::Announce(ids) => {
-                let announcement = Announcement { peer: *from, ids: frame::ids(ids) };
-                if self.announced.try_send(announcement).is_err() {
+        match read? {
+            Content::Part(part) => {
+                let Some((json, verdicts)) = held.parts.add(part, verdict, now) else {
+                    return Ok(None);
+                };
+                let event = parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?;
+                // Other events are announced, so that each gateway fetches them once.
+                let is_ephemeral = event.class() == Class::Ephemeral;
+                if is_ephemeral { Ok(Some((event, verdicts))) } else { Err("no event") }
+            }
+            Content::Ids(ids) => {
+                if self.announced.try_send(Announcement { peer: *from, ids: ids.clone() }).is_err()
+                {
                     return Err(missed(verdict, "too many announcements"));
                 }
-                held.announcements.add(frame::ids(ids), verdict, now);
+                held.announcements.add(ids, verdict, now);
                 Ok(None)
             }
         }
@@ -144,9 +172,23 @@ impl TopicActor {
     async fn submit(&self, (event, verdicts): (Event, Vec<Verdict>), peer: EndpointId) {
         let topic = self.state.name().clone();
         let target = Target::Topics(vec![topic.clone()]);
-        let origin = Origin::Gossip { topic, peer: peer_id(&peer) };
-        let forward = Box::new(move || verdicts.into_iter().for_each(Verdict::accept));
-        self.ingest.submit_and_forward(Candidate { event, origin, target }, forward).await;
+        let peer = peer_id(&peer);
+        let origin = Origin::Gossip { topic: topic.clone(), peer };
+        let verdicts = Arc::new(Mutex::new(verdicts));
+        let to_forward = verdicts.clone();
+        let forward = Box::new(move || {
+            std::mem::take(&mut *to_forward.lock()).into_iter().for_each(Verdict::accept);
+        });
+        let candidate = Candidate { event, origin, target };
+        let outcome = self.ingest.submit_and_forward(candidate, forward).await;
+        let refused = std::mem::take(&mut *verdicts.lock());
+        // Refused events use up the budget, too, also those that claim a known author.
+        if !refused.is_empty()
+            && (is_over_budget(&outcome)
+                || !self.ingest.budgets().may_fetch(&topic, peer, self.seal.is_none()))
+        {
+            refused.into_iter().for_each(Verdict::over_budget);
+        }
     }
 }
 

@@ -159,6 +159,11 @@ impl TopicState {
         self.private_topic.as_ref()
     }
 
+    /// Whether events may be requested from this peer by id.
+    pub fn may_fetch(&self, budgets: &nostr_gateway_pipeline::Budgets, peer: &EndpointId) -> bool {
+        budgets.may_fetch(self.name(), crate::peer_id(peer), self.private_topic.is_none())
+    }
+
     /// Opens a stream for a request about this topic. In a private topic, only members answer.
     ///
     /// # Errors

@@ -141,6 +141,7 @@ fn fill(store: &Store, events: u64) {
             ),
             is_known: true,
             hold: None,
+            account: None,
             vanish: false,
             in_flight: 1_024,
             origin: Origin::Client {

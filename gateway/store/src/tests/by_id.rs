@@ -100,6 +100,7 @@ impl World {
             },
             is_known: true,
             hold: None,
+            account: None,
             vanish: event.kind == kinds::VANISH,
             in_flight: 2 * AT_ONCE,
             origin: client(),

@@ -84,6 +84,7 @@ async fn authors_without_events_are_deleted() {
                 in_flight: 1_000,
                 is_known: true,
                 hold: None,
+                account: None,
                 vanish: false,
                 origin: Origin::Import,
                 done: Box::new(move |result| drop(done.send(result))),

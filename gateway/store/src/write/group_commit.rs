@@ -222,6 +222,7 @@ mod tests {
             placement: Placement::new(Audience::Public, Vec::new()),
             is_known: true,
             hold: None,
+            account: None,
             vanish: false,
             in_flight,
             origin,

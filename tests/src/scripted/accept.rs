@@ -23,11 +23,11 @@ pub(super) async fn open(mut stream: Stream, shared: Arc<Shared>) {
     let script = shared.script();
     let Some(head) = head(&mut stream).await else { return };
     if !head.to_lowercase().contains("upgrade: websocket") {
-        shared.counted.add(|counts| counts.documents += 1);
+        shared.counts.add(|counts| counts.documents += 1);
         return document(stream, script.document).await;
     }
-    shared.counted.add(|counts| counts.connections += 1);
-    let lifetime = match script.door {
+    shared.counts.add(|counts| counts.connections += 1);
+    let lifetime = match script.connect {
         OnConnect::Open => None,
         OnConnect::HangUp => return,
         OnConnect::CloseAfter(lifetime) => Some(lifetime),
@@ -59,14 +59,14 @@ struct Open<'a>(&'a Shared);
 
 impl<'a> Open<'a> {
     fn new(shared: &'a Shared) -> Self {
-        shared.counted.add(|counts| counts.open += 1);
+        shared.counts.add(|counts| counts.open += 1);
         Self(shared)
     }
 }
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        self.0.counted.add(|counts| counts.open -= 1);
+        self.0.counts.add(|counts| counts.open -= 1);
     }
 }
 

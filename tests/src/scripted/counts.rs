@@ -8,7 +8,7 @@ use std::{
 use serde_json::Value;
 
 /// Limit for stored REQ and NEG-OPEN messages.
-const KEPT: usize = 10_000;
+const MAX_REQUESTS: usize = 10_000;
 
 /// A snapshot of the counts.
 #[derive(Clone, Debug, Default)]
@@ -26,17 +26,17 @@ pub struct Counts {
     /// How often each event was received, by id.
     pub events: BTreeMap<String, u64>,
     /// The latest REQ and NEG-OPEN messages.
-    pub asked: VecDeque<Value>,
+    pub requests: VecDeque<Value>,
     /// The maximum number of concurrent subscriptions on one connection.
     pub subscriptions: usize,
     /// Length of the longest message.
-    pub longest: usize,
+    pub max_message_len: usize,
     /// Public keys that authenticated, in hexadecimal.
     pub authenticated: Vec<String>,
     /// Reasons of failed authentications.
-    pub wrong_auths: Vec<String>,
+    pub auth_failures: Vec<String>,
     /// Events sent to clients.
-    pub told: u64,
+    pub events_sent: u64,
 }
 
 impl Counts {
@@ -52,9 +52,9 @@ impl Counts {
 
 /// The live counts, shared by all connections.
 #[derive(Default)]
-pub(super) struct Counted(Mutex<Counts>);
+pub(super) struct SharedCounts(Mutex<Counts>);
 
-impl Counted {
+impl SharedCounts {
     pub fn snapshot(&self) -> Counts {
         self.0.lock().unwrap().clone()
     }
@@ -68,13 +68,13 @@ impl Counted {
         self.add(|counts| {
             let verb = message[0].as_str().unwrap_or("?");
             *counts.verbs.entry(verb.to_owned()).or_default() += 1;
-            counts.longest = counts.longest.max(length);
+            counts.max_message_len = counts.max_message_len.max(length);
             match verb {
                 "REQ" | "NEG-OPEN" => {
-                    if counts.asked.len() == KEPT {
-                        counts.asked.pop_front();
+                    if counts.requests.len() == MAX_REQUESTS {
+                        counts.requests.pop_front();
                     }
-                    counts.asked.push_back(message.clone());
+                    counts.requests.push_back(message.clone());
                 }
                 "EVENT" => {
                     let id = message[1]["id"].as_str().unwrap_or_default().to_owned();

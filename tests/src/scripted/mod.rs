@@ -23,14 +23,14 @@ use tokio::{
 
 use crate::free_port;
 use accept::Stream;
-use counts::Counted;
+use counts::SharedCounts;
 use events::{EventStore, Stored};
 
 pub use counts::Counts;
 pub use script::{Auth, Document, OnConnect, OnEvent, OnNeg, OnReq, Script};
 
 /// Live events that a connection may lag behind; beyond that it is closed.
-const LIVE: usize = 65_536;
+const MAX_LIVE_LAG: usize = 65_536;
 
 /// A scripted relay on loopback, with its own thread.
 pub struct ScriptedRelay {
@@ -43,8 +43,8 @@ pub struct ScriptedRelay {
 struct Shared {
     port: u16,
     script: Mutex<Script>,
-    held: Mutex<EventStore>,
-    counted: Counted,
+    store: Mutex<EventStore>,
+    counts: SharedCounts,
     live: broadcast::Sender<Arc<Stored>>,
     /// Closes all open subscriptions with this reason.
     closing: broadcast::Sender<String>,
@@ -54,11 +54,11 @@ struct Shared {
 
 impl ScriptedRelay {
     pub async fn start(script: Script) -> Self {
-        Self::holding(script, &[]).await
+        Self::with_events(script, &[]).await
     }
 
     /// Starts the relay with these events.
-    pub async fn holding(script: Script, events: &[Event]) -> Self {
+    pub async fn with_events(script: Script, events: &[Event]) -> Self {
         let mut relay = Self::in_memory(script, events);
         relay.restart().await;
         relay
@@ -66,16 +66,16 @@ impl ScriptedRelay {
 
     /// Creates a relay without a thread and a listener, for [`Self::connect`].
     pub fn in_memory(script: Script, events: &[Event]) -> Self {
-        let mut held = EventStore::default();
+        let mut store = EventStore::default();
         for event in events {
-            held.insert(event);
+            store.insert(event);
         }
         let shared = Arc::new(Shared {
             port: free_port(),
             script: Mutex::new(script),
-            held: Mutex::new(held),
-            counted: Counted::default(),
-            live: broadcast::Sender::new(LIVE),
+            store: Mutex::new(store),
+            counts: SharedCounts::default(),
+            live: broadcast::Sender::new(MAX_LIVE_LAG),
             closing: broadcast::Sender::new(16),
             hang_up: broadcast::Sender::new(1),
         });
@@ -100,22 +100,22 @@ impl ScriptedRelay {
 
     /// The counts so far.
     pub fn counts(&self) -> Counts {
-        self.shared.counted.snapshot()
+        self.shared.counts.snapshot()
     }
 
     /// Stores an event without sending it to open subscriptions, like one that arrived late.
-    pub fn hold(&self, event: &Event) {
-        self.shared.held.lock().unwrap().insert(event);
+    pub fn store(&self, event: &Event) {
+        self.shared.store.lock().unwrap().insert(event);
     }
 
     /// Stores an event and sends it to matching open subscriptions.
-    pub fn tell(&self, event: &Event) {
-        self.shared.take(event);
+    pub fn publish(&self, event: &Event) {
+        self.shared.publish(event);
     }
 
     /// The ids of all stored events, in hexadecimal, sorted.
     pub fn ids(&self) -> Vec<String> {
-        self.shared.held.lock().unwrap().ids()
+        self.shared.store.lock().unwrap().ids()
     }
 
     /// Closes all subscriptions (CLOSED). New ones are accepted.
@@ -176,8 +176,8 @@ impl Shared {
     }
 
     /// Stores an event and sends it to matching open subscriptions. Returns whether it is new.
-    fn take(&self, event: &Event) -> bool {
-        let stored = self.held.lock().unwrap().insert(event);
+    fn publish(&self, event: &Event) -> bool {
+        let stored = self.store.lock().unwrap().insert(event);
         if let Some(stored) = &stored {
             // There may be no connection.
             let _ = self.live.send(stored.clone());

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 #[derive(Clone)]
 pub struct Script {
     pub document: Document,
-    pub door: OnConnect,
+    pub connect: OnConnect,
     pub req: OnReq,
     pub neg: OnNeg,
     pub event: OnEvent,
@@ -24,7 +24,7 @@ impl Default for Script {
     fn default() -> Self {
         Self {
             document: Document::Json(json!({"name": "scripted", "supported_nips": [1, 11]})),
-            door: OnConnect::Open,
+            connect: OnConnect::Open,
             req: OnReq::Serve,
             neg: OnNeg::Notice("unknown message".to_owned()),
             event: OnEvent::Store,
@@ -110,7 +110,7 @@ pub enum OnReq {
     /// Events with invalid signatures, then EOSE.
     Forged(usize),
     /// Events that do not match the filter (kind 4242), then EOSE.
-    Unasked(usize),
+    Unsolicited(usize),
     /// New events at this interval, and never EOSE.
     Endless(Duration),
     /// Stored events and EOSE under another subscription id.
@@ -165,7 +165,7 @@ pub struct Auth {
 }
 
 impl Auth {
-    pub fn is_asked(self) -> bool {
+    pub fn is_required(self) -> bool {
         self.to_read || self.to_write
     }
 }

@@ -18,12 +18,12 @@ use super::{OnEvent, OnNeg, OnReq, Script, Shared, Stored, Stream};
 use crate::events;
 
 /// Frame size limit for reconciliation, similar to that of NIP-77 relays.
-const NEG_FRAME: u64 = 60_000;
+const MAX_NEG_FRAME: u64 = 60_000;
 /// Maximum age of an authentication event (NIP-42), in seconds.
-const AUTH_AGE: u64 = 600;
+const MAX_AUTH_AGE: u64 = 600;
 
 /// The connection has ended.
-struct Gone;
+struct Disconnected;
 
 pub(super) struct Session {
     socket: WebSocketStream<Stream>,
@@ -36,7 +36,7 @@ pub(super) struct Session {
     /// Subscriptions with [`OnReq::Endless`], and their interval.
     endless: BTreeMap<String, Duration>,
     /// Number of events generated for them.
-    made_up: u64,
+    generated: u64,
     keys: Keys,
     challenge: String,
     is_authenticated: bool,
@@ -53,7 +53,7 @@ impl Session {
             subscriptions: BTreeMap::new(),
             negentropies: HashMap::new(),
             endless: BTreeMap::new(),
-            made_up: 0,
+            generated: 0,
             challenge: keys.public_key().to_hex(),
             keys,
             is_authenticated: false,
@@ -61,8 +61,8 @@ impl Session {
     }
 
     pub async fn run(mut self) {
-        if self.shared.script().auth.is_asked()
-            && self.say(&json!(["AUTH", self.challenge])).await.is_err()
+        if self.shared.script().auth.is_required()
+            && self.send_json(&json!(["AUTH", self.challenge])).await.is_err()
         {
             return;
         }
@@ -71,36 +71,36 @@ impl Session {
         let _ = tokio::time::timeout(Duration::from_secs(1), self.socket.close(None)).await;
     }
 
-    async fn step(&mut self) -> Result<(), Gone> {
-        let pause = self.endless.values().min().copied();
+    async fn step(&mut self) -> Result<(), Disconnected> {
+        let interval = self.endless.values().min().copied();
         tokio::select! {
             frame = self.socket.next() => match frame {
                 Some(Ok(Message::Text(text))) => self.message(text.as_str()).await,
-                Some(Ok(Message::Close(_)) | Err(_)) | None => Err(Gone),
+                Some(Ok(Message::Close(_)) | Err(_)) | None => Err(Disconnected),
                 Some(Ok(_)) => Ok(()),
             },
             stored = self.live.recv() => match stored {
                 Ok(stored) => self.live(&stored).await,
-                Err(_) => Err(Gone),
+                Err(_) => Err(Disconnected),
             },
             Ok(reason) = self.closing.recv() => {
                 for name in std::mem::take(&mut self.subscriptions).into_keys() {
-                    self.say(&json!(["CLOSED", name, reason])).await?;
+                    self.send_json(&json!(["CLOSED", name, reason])).await?;
                 }
                 Ok(())
             }
-            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {
-                self.make_up().await
+            () = tokio::time::sleep(interval.unwrap_or_default()), if interval.is_some() => {
+                self.send_generated().await
             }
         }
     }
 
-    async fn message(&mut self, text: &str) -> Result<(), Gone> {
+    async fn message(&mut self, text: &str) -> Result<(), Disconnected> {
         let Ok(message) = serde_json::from_str::<Value>(text) else {
-            self.shared.counted.add(|counts| counts.malformed += 1);
-            return self.say(&json!(["NOTICE", "error: not JSON"])).await;
+            self.shared.counts.add(|counts| counts.malformed += 1);
+            return self.send_json(&json!(["NOTICE", "error: not JSON"])).await;
         };
-        self.shared.counted.message(&message, text.len());
+        self.shared.counts.message(&message, text.len());
         let script = self.shared.script();
         if !script.delay.is_zero() {
             tokio::time::sleep(script.delay).await;
@@ -121,25 +121,30 @@ impl Session {
                 self.negentropies.remove(&name);
                 Ok(())
             }
-            _ => self.say(&json!(["NOTICE", "error: unknown message"])).await,
+            _ => self.send_json(&json!(["NOTICE", "error: unknown message"])).await,
         }
     }
 
-    async fn req(&mut self, name: String, message: &Value, script: Script) -> Result<(), Gone> {
+    async fn req(
+        &mut self,
+        name: String,
+        message: &Value,
+        script: Script,
+    ) -> Result<(), Disconnected> {
         if script.auth.to_read && !self.is_authenticated {
-            return self.say(&json!(["CLOSED", name, "auth-required: who are you?"])).await;
+            return self.send_json(&json!(["CLOSED", name, "auth-required: who are you?"])).await;
         }
         let filters = &message.as_array().map_or(&[][..], Vec::as_slice)[2..];
         let filters: Result<Vec<Filter>, _> =
             filters.iter().map(|filter| Filter::from_json(filter.to_string())).collect();
         let Ok(filters) = filters else {
-            return self.say(&json!(["CLOSED", name, "invalid: no filter"])).await;
+            return self.send_json(&json!(["CLOSED", name, "invalid: no filter"])).await;
         };
         match script.req {
             OnReq::Serve => self.serve(&name, filters, script.max_limit, true).await,
             OnReq::Silence => Ok(()),
-            OnReq::Closed(reason) => self.say(&json!(["CLOSED", name, reason])).await,
-            OnReq::Notice(text) => self.say(&json!(["NOTICE", text])).await,
+            OnReq::Closed(reason) => self.send_json(&json!(["CLOSED", name, reason])).await,
+            OnReq::Notice(text) => self.send_json(&json!(["NOTICE", text])).await,
             OnReq::NoEose => self.stored(&name, &filters, script.max_limit).await,
             OnReq::LiveNoEose => {
                 self.stored(&name, &filters, script.max_limit).await?;
@@ -150,25 +155,25 @@ impl Session {
                 for n in 0..count {
                     let event = events::note(&self.keys, &format!("signed {n}"));
                     let forged = events::json(&event).replace("signed", "forged");
-                    self.tell(&name, &forged).await?;
+                    self.send_event(&name, &forged).await?;
                 }
-                self.say(&json!(["EOSE", name])).await
+                self.send_json(&json!(["EOSE", name])).await
             }
-            OnReq::Unasked(count) => {
+            OnReq::Unsolicited(count) => {
                 for n in 0..count {
                     let event =
                         events::event(&self.keys, 4_242, &n.to_string(), &[], events::now());
-                    self.tell(&name, &events::json(&event)).await?;
+                    self.send_event(&name, &events::json(&event)).await?;
                 }
-                self.say(&json!(["EOSE", name])).await
+                self.send_json(&json!(["EOSE", name])).await
             }
-            OnReq::Endless(pause) => {
-                self.endless.insert(name, pause);
+            OnReq::Endless(interval) => {
+                self.endless.insert(name, interval);
                 Ok(())
             }
             OnReq::WrongSubscription => {
                 self.stored("another", &filters, script.max_limit).await?;
-                self.say(&json!(["EOSE", "another"])).await
+                self.send_json(&json!(["EOSE", "another"])).await
             }
             OnReq::SamePage => {
                 let newest = filters.into_iter().map(|filter| filter.remove_until()).collect();
@@ -193,30 +198,35 @@ impl Session {
         filters: Vec<Filter>,
         limit: usize,
         live: bool,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         self.stored(name, &filters, limit).await?;
         if live {
             self.subscriptions.insert(name.to_owned(), filters);
             let open = self.subscriptions.len();
-            self.shared.counted.add(|counts| counts.subscriptions = counts.subscriptions.max(open));
+            self.shared.counts.add(|counts| counts.subscriptions = counts.subscriptions.max(open));
         }
-        self.say(&json!(["EOSE", name])).await
+        self.send_json(&json!(["EOSE", name])).await
     }
 
-    async fn stored(&mut self, name: &str, filters: &[Filter], limit: usize) -> Result<(), Gone> {
+    async fn stored(
+        &mut self,
+        name: &str,
+        filters: &[Filter],
+        limit: usize,
+    ) -> Result<(), Disconnected> {
         let found: Vec<Arc<Stored>> = {
-            let held = self.shared.held.lock().unwrap();
-            filters.iter().flat_map(|filter| held.matching(filter, limit)).collect()
+            let store = self.shared.store.lock().unwrap();
+            filters.iter().flat_map(|filter| store.matching(filter, limit)).collect()
         };
         for stored in found {
             let frame = format!(r#"["EVENT","{name}",{}]"#, stored.json);
-            self.socket.feed(Message::text(frame)).await.map_err(|_| Gone)?;
-            self.shared.counted.add(|counts| counts.told += 1);
+            self.socket.feed(Message::text(frame)).await.map_err(|_| Disconnected)?;
+            self.shared.counts.add(|counts| counts.events_sent += 1);
         }
-        self.socket.flush().await.map_err(|_| Gone)
+        self.socket.flush().await.map_err(|_| Disconnected)
     }
 
-    async fn live(&mut self, stored: &Stored) -> Result<(), Gone> {
+    async fn live(&mut self, stored: &Stored) -> Result<(), Disconnected> {
         let matches = |filters: &Vec<Filter>| {
             filters.iter().any(|f| f.match_event(&stored.event, MatchEventOptions::new()))
         };
@@ -227,33 +237,33 @@ impl Session {
             .map(|(name, _)| name.clone())
             .collect();
         for name in names {
-            self.tell(&name, &stored.json).await?;
+            self.send_event(&name, &stored.json).await?;
         }
         Ok(())
     }
 
     /// Sends one generated event to each endless subscription, each older than the previous one.
-    async fn make_up(&mut self) -> Result<(), Gone> {
+    async fn send_generated(&mut self) -> Result<(), Disconnected> {
         let names: Vec<String> = self.endless.keys().cloned().collect();
         for name in names {
-            self.made_up += 1;
-            let at = events::now() - self.made_up;
+            self.generated += 1;
+            let at = events::now() - self.generated;
             let event = events::event(&self.keys, 1, "and another one", &[], at);
-            self.tell(&name, &events::json(&event)).await?;
+            self.send_event(&name, &events::json(&event)).await?;
         }
         Ok(())
     }
 
-    async fn event(&mut self, event: &Value, script: Script) -> Result<(), Gone> {
+    async fn event(&mut self, event: &Value, script: Script) -> Result<(), Disconnected> {
         let Ok(event) = Event::from_json(event.to_string()) else {
-            return self.say(&json!(["NOTICE", "invalid: no event"])).await;
+            return self.send_json(&json!(["NOTICE", "invalid: no event"])).await;
         };
         let id = event.id.to_hex();
         if script.auth.to_write && !self.is_authenticated {
-            return self.say(&json!(["OK", id, false, "auth-required: who are you?"])).await;
+            return self.send_json(&json!(["OK", id, false, "auth-required: who are you?"])).await;
         }
         if event.verify().is_err() {
-            return self.say(&json!(["OK", id, false, "invalid: forged"])).await;
+            return self.send_json(&json!(["OK", id, false, "invalid: forged"])).await;
         }
         let refusal = match &script.event {
             OnEvent::Refuse(reason) => Some(reason.clone()),
@@ -263,12 +273,12 @@ impl Session {
             _ => None,
         };
         if let Some(reason) = refusal {
-            return self.say(&json!(["OK", id, false, reason])).await;
+            return self.send_json(&json!(["OK", id, false, reason])).await;
         }
         if matches!(script.event, OnEvent::Duplicate) {
-            return self.say(&json!(["OK", id, true, "duplicate: have it"])).await;
+            return self.send_json(&json!(["OK", id, true, "duplicate: have it"])).await;
         }
-        let is_new = self.shared.take(&event);
+        let is_new = self.shared.publish(&event);
         let message = if is_new { "" } else { "duplicate: have it" };
         let times = match script.event {
             OnEvent::Silence => 0,
@@ -276,22 +286,22 @@ impl Session {
             _ => 1,
         };
         for _ in 0..times {
-            self.say(&json!(["OK", id, true, message])).await?;
+            self.send_json(&json!(["OK", id, true, message])).await?;
         }
         Ok(())
     }
 
-    async fn auth(&mut self, event: &Value) -> Result<(), Gone> {
+    async fn auth(&mut self, event: &Value) -> Result<(), Disconnected> {
         let id = event["id"].clone();
         match self.is_authentic(event) {
             Ok(key) => {
                 self.is_authenticated = true;
-                self.shared.counted.add(|counts| counts.authenticated.push(key));
-                self.say(&json!(["OK", id, true, ""])).await
+                self.shared.counts.add(|counts| counts.authenticated.push(key));
+                self.send_json(&json!(["OK", id, true, ""])).await
             }
             Err(why) => {
-                self.shared.counted.add(|counts| counts.wrong_auths.push(why.to_owned()));
-                self.say(&json!(["OK", id, false, format!("invalid: {why}")])).await
+                self.shared.counts.add(|counts| counts.auth_failures.push(why.to_owned()));
+                self.send_json(&json!(["OK", id, false, format!("invalid: {why}")])).await
             }
         }
     }
@@ -313,7 +323,7 @@ impl Session {
         if tag("relay").trim_end_matches('/') != self.shared.url() {
             return Err("wrong relay");
         }
-        if events::now().abs_diff(event.created_at.as_secs()) > AUTH_AGE {
+        if events::now().abs_diff(event.created_at.as_secs()) > MAX_AUTH_AGE {
             return Err("wrong time");
         }
         Ok(event.pubkey.to_hex())
@@ -324,29 +334,29 @@ impl Session {
         name: String,
         message: &Value,
         script: Script,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         if script.auth.to_read && !self.is_authenticated {
-            return self.say(&json!(["NEG-ERR", name, "auth-required: who are you?"])).await;
+            return self.send_json(&json!(["NEG-ERR", name, "auth-required: who are you?"])).await;
         }
         match script.neg {
             OnNeg::Serve => {}
             OnNeg::Silence => return Ok(()),
-            OnNeg::Notice(text) => return self.say(&json!(["NOTICE", text])).await,
-            OnNeg::Error(reason) => return self.say(&json!(["NEG-ERR", name, reason])).await,
-            OnNeg::Closed(reason) => return self.say(&json!(["CLOSED", name, reason])).await,
-            OnNeg::Garbage(text) => return self.say(&json!(["NEG-MSG", name, text])).await,
-            OnNeg::Echo => return self.say(&json!(["NEG-MSG", name, message[3]])).await,
+            OnNeg::Notice(text) => return self.send_json(&json!(["NOTICE", text])).await,
+            OnNeg::Error(reason) => return self.send_json(&json!(["NEG-ERR", name, reason])).await,
+            OnNeg::Closed(reason) => return self.send_json(&json!(["CLOSED", name, reason])).await,
+            OnNeg::Garbage(text) => return self.send_json(&json!(["NEG-MSG", name, text])).await,
+            OnNeg::Echo => return self.send_json(&json!(["NEG-MSG", name, message[3]])).await,
         }
         let Ok(filter) = Filter::from_json(message[2].to_string()) else {
-            return self.say(&json!(["NEG-ERR", name, "invalid: no filter"])).await;
+            return self.send_json(&json!(["NEG-ERR", name, "invalid: no filter"])).await;
         };
         let mut storage = NegentropyStorageVector::new();
-        for stored in self.shared.held.lock().unwrap().matching(&filter, usize::MAX) {
+        for stored in self.shared.store.lock().unwrap().matching(&filter, usize::MAX) {
             let id = Id::from_byte_array(stored.event.id.to_bytes());
             storage.insert(stored.event.created_at.as_secs(), id).unwrap();
         }
         storage.seal().unwrap();
-        self.negentropies.insert(name.clone(), Negentropy::owned(storage, NEG_FRAME).unwrap());
+        self.negentropies.insert(name.clone(), Negentropy::owned(storage, MAX_NEG_FRAME).unwrap());
         self.reconcile(name, message[3].as_str().unwrap_or_default()).await
     }
 
@@ -355,36 +365,38 @@ impl Session {
         name: String,
         message: &Value,
         script: Script,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         match script.neg {
             OnNeg::Serve => self.reconcile(name, message[2].as_str().unwrap_or_default()).await,
-            OnNeg::Echo => self.say(&json!(["NEG-MSG", name, message[2]])).await,
+            OnNeg::Echo => self.send_json(&json!(["NEG-MSG", name, message[2]])).await,
             _ => Ok(()),
         }
     }
 
-    async fn reconcile(&mut self, name: String, said: &str) -> Result<(), Gone> {
+    async fn reconcile(&mut self, name: String, payload: &str) -> Result<(), Disconnected> {
         let Some(negentropy) = self.negentropies.get_mut(&name) else {
-            return self.say(&json!(["NEG-ERR", name, "closed: not open"])).await;
+            return self.send_json(&json!(["NEG-ERR", name, "closed: not open"])).await;
         };
-        match negentropy.reconcile(&HEX.decode(said.as_bytes()).unwrap()) {
-            Ok(answer) => self.say(&json!(["NEG-MSG", name, HEX.encode(&answer)])).await,
-            Err(error) => self.say(&json!(["NEG-ERR", name, format!("invalid: {error}")])).await,
+        match negentropy.reconcile(&HEX.decode(payload.as_bytes()).unwrap()) {
+            Ok(answer) => self.send_json(&json!(["NEG-MSG", name, HEX.encode(&answer)])).await,
+            Err(error) => {
+                self.send_json(&json!(["NEG-ERR", name, format!("invalid: {error}")])).await
+            }
         }
     }
 
     /// Sends an event for a subscription.
-    async fn tell(&mut self, name: &str, json: &str) -> Result<(), Gone> {
+    async fn send_event(&mut self, name: &str, json: &str) -> Result<(), Disconnected> {
         self.send(Message::text(format!(r#"["EVENT","{name}",{json}]"#))).await?;
-        self.shared.counted.add(|counts| counts.told += 1);
+        self.shared.counts.add(|counts| counts.events_sent += 1);
         Ok(())
     }
 
-    async fn say(&mut self, message: &Value) -> Result<(), Gone> {
+    async fn send_json(&mut self, message: &Value) -> Result<(), Disconnected> {
         self.send(Message::text(message.to_string())).await
     }
 
-    async fn send(&mut self, message: Message) -> Result<(), Gone> {
-        self.socket.send(message).await.map_err(|_| Gone)
+    async fn send(&mut self, message: Message) -> Result<(), Disconnected> {
+        self.socket.send(message).await.map_err(|_| Disconnected)
     }
 }

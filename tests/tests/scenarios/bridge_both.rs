@@ -79,7 +79,8 @@ async fn two_bridges_of_one_relay_cause_no_loops_or_duplicates() {
     assert!(doubled <= EACH as u64 / 5, "{doubled} of {} were sent twice", 2 * EACH);
 
     // Each connection delivered each event at most once, and nothing afterwards.
-    let delivered = settled("what the relay sends", QUIET, async || relay.counts().told).await;
+    let delivered =
+        settled("what the relay sends", QUIET, async || relay.counts().events_sent).await;
     assert!(delivered <= 3 * 2 * 3 * EACH as u64 / 2, "the relay sent {delivered}");
     let before = (gossiped([&a, &b]).await, relay.counts().messages());
     tokio::time::sleep(QUIET).await;

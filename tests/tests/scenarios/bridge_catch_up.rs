@@ -25,7 +25,7 @@ const OVERLAP: u64 = 1_200;
 /// Number of requested pages: REQs with `until`.
 fn pages(counts: &Counts) -> usize {
     counts
-        .asked
+        .requests
         .iter()
         .filter(|request| request[0] == "REQ" && request[2]["until"].is_u64())
         .count()
@@ -43,13 +43,13 @@ async fn paging_fetches_everything_and_resumes() {
     let crowd = |n: u64| events::event(&keys, 1, &format!("all at once {n}"), &[], now - 4_000);
     all.extend((0..45).map(crowd));
     let script = Script { max_limit: 50, ..Script::default() };
-    let relay = ScriptedRelay::holding(script, &all).await;
+    let relay = ScriptedRelay::with_events(script, &all).await;
     let gateway = builder("A").table(&stream("s", &relay.url(), "down", "")).start().await;
     let topic = gateway.topic_url("town");
     assert_has_exactly("the topic", &topic, &all, FLOW).await;
     // Each page repeats only the events in the last second of the previous one.
     let counts = relay.counts();
-    assert!(counts.told < all.len() as u64 * 2, "{} events were sent", counts.told);
+    assert!(counts.events_sent < all.len() as u64 * 2, "{} events were sent", counts.events_sent);
     assert!(pages(&counts) < all.len() / 50 * 2 + 20, "{} pages", pages(&counts));
     // Live events arrive, too.
     let live = events::note(&keys, "new on the relay");
@@ -65,19 +65,19 @@ async fn paging_fetches_everything_and_resumes() {
     let late: Vec<Event> =
         (0..30).map(|n| events::event(&keys, 1, &format!("late {n}"), &[], now - 60 - n)).collect();
     for event in missed.iter().chain(&late) {
-        relay.hold(event);
+        relay.store(event);
     }
     all.extend(missed);
     all.extend(late);
-    let before = relay.counts().told;
+    let before = relay.counts().events_sent;
     let gateway = gateway.restart().await;
     let topic = gateway.topic_url("town");
     assert_has_exactly("the topic after a restart", &topic, &all, FLOW).await;
-    let again = relay.counts().told - before;
+    let again = relay.counts().events_sent - before;
     assert!(again < OVERLAP, "it started over: {again} events were sent again");
     // A reconnection also fetches late events.
     let late = events::event(&keys, 1, "later still", &[], now - 200);
-    relay.hold(&late);
+    relay.store(&late);
     all.push(late);
     relay.hang_up();
     assert_has_exactly("the topic after a reconnection", &topic, &all, FLOW).await;
@@ -95,19 +95,19 @@ async fn backfill_resumes_after_sigkill() {
     let all = realistic_events(2_500, events::now() - 3_600);
     // 50 pages take about fifteen seconds.
     let script = Script { max_limit: 50, delay: Duration::from_millis(300), ..Script::default() };
-    let relay = ScriptedRelay::holding(script, &all).await;
+    let relay = ScriptedRelay::with_events(script, &all).await;
     let mut gateway = builder("A").table(&stream("s", &relay.url(), "down", "")).start().await;
     poll_until("most of the past was sent", FLOW, async || {
-        (relay.counts().told >= 1_800).then_some(())
+        (relay.counts().events_sent >= 1_800).then_some(())
     })
     .await;
     gateway.sigkill().await;
     relay.change(|script| script.delay = Duration::ZERO);
-    let before = relay.counts().told;
+    let before = relay.counts().events_sent;
     assert!(before < 2_500, "too fast for this scenario: {before}");
     let gateway = gateway.restart().await;
     assert_has_exactly("the topic", &gateway.topic_url("town"), &all, FLOW).await;
-    let again = relay.counts().told - before;
+    let again = relay.counts().events_sent - before;
     report(&format!("killed after {before} of 2500 events; then {again} were sent"));
     assert!(again < 2_200, "it started over: {again} events were sent again");
 }
@@ -124,7 +124,7 @@ async fn a_crowded_second_does_not_hide_earlier_events() {
     let after: Vec<Event> = (0..100).map(|n| note(n, now - 7_000 + n)).collect();
     let all = [before.clone(), crowd, after.clone()].concat();
     let script = Script { max_limit: 50, ..Script::default() };
-    let relay = ScriptedRelay::holding(script, &all).await;
+    let relay = ScriptedRelay::with_events(script, &all).await;
     let gateway = builder("A").table(&stream("s", &relay.url(), "down", "")).start().await;
     let wanted: Vec<String> = events::ids(before.iter().chain(&after));
     let mut client = RawClient::connect(&gateway.topic_url("town")).await;
@@ -155,7 +155,8 @@ async fn an_event_without_plugin_decision_does_not_delay_others() {
     let older: Vec<Event> = (1..300).map(|n| note(n, &format!("older {n}"))).collect();
     let mut all = older.clone();
     all.push(note(0, "reject:rate-limited: not now"));
-    let relay = ScriptedRelay::holding(Script { max_limit: 50, ..Script::default() }, &all).await;
+    let relay =
+        ScriptedRelay::with_events(Script { max_limit: 50, ..Script::default() }, &all).await;
     let builder = builder("A").set("plugins", "budget_ms", "5000");
     fixture(builder.plugin_folder("judge").parent().unwrap(), "judge", "");
     let gateway = builder.table(&stream("s", &relay.url(), "down", "")).start().await;
@@ -170,7 +171,7 @@ async fn an_event_without_plugin_decision_does_not_delay_others() {
 async fn negentropy_finds_missing_events_in_a_long_history() {
     let now = events::now();
     let mut all = realistic_events(4_000, now - 3_600);
-    let scripted = ScriptedRelay::holding(Script::with_negentropy(), &all).await;
+    let scripted = ScriptedRelay::with_events(Script::with_negentropy(), &all).await;
     let independent = ReferenceRelay::start(&all).await;
     let document = json!({"name": "front", "supported_nips": [1, 11, 77]});
     let front = CountingProxy::start(&independent.url(), Some(document)).await;
@@ -189,18 +190,18 @@ async fn negentropy_finds_missing_events_in_a_long_history() {
         .map(|n| events::event(&keys, 1, &format!("hidden {n}"), &[], now - 3_700 - n * 30))
         .collect();
     for event in &missing {
-        scripted.hold(event);
+        scripted.store(event);
         independent.load(event).await;
     }
     all.extend(missing);
-    let (sent, down) = (scripted.counts().told, front.bytes().0);
+    let (sent, down) = (scripted.counts().events_sent, front.bytes().0);
     let of_scripted = of_scripted.restart().await;
     let of_independent = of_independent.restart().await;
     for gateway in [&of_scripted, &of_independent] {
         assert_has_exactly("the topic after a restart", &gateway.topic_url("town"), &all, FLOW)
             .await;
     }
-    let (sent, down) = (scripted.counts().told - sent, front.bytes().0 - down);
+    let (sent, down) = (scripted.counts().events_sent - sent, front.bytes().0 - down);
     report(&format!("40 missing of 4040: {sent} were sent; {down} bytes came from the relay"));
     assert!(sent <= 60, "{sent} events were sent for 40 that were missing");
     assert!(down < 400_000, "{down} bytes for 40 events");

@@ -192,7 +192,7 @@ async fn confidential_events_do_not_cross_a_bridge() {
     let mut held = from_relay.clone();
     let crosses = events::event(&alice, 1, "this one may", &[], now - 900);
     held.push(crosses.clone());
-    let relay = ScriptedRelay::holding(Script::default(), &held).await;
+    let relay = ScriptedRelay::with_events(Script::default(), &held).await;
     let gateway =
         builder("A").table(&stream("s", &relay.url(), "both", "history = \"all\"")).start().await;
     // A private topic on the same gateway, whose events belong to its members.
@@ -209,10 +209,10 @@ async fn confidential_events_do_not_cross_a_bridge() {
     wait(&mut client, &crosses).await;
     let live = barred(now);
     for event in &live {
-        relay.tell(event);
+        relay.publish(event);
     }
     let crosses = events::note(&alice, "this one may, live");
-    relay.tell(&crosses);
+    relay.publish(&crosses);
     wait(&mut client, &crosses).await;
     let mut town = RawClient::connect(&gateway.topic_url("town")).await;
     let ids = |events: &[Event]| events.iter().map(|e| e.id.to_hex()).collect::<Vec<_>>();

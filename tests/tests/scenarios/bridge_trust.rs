@@ -16,7 +16,7 @@ use crate::{
 async fn relays_can_use_a_private_certificate_authority() {
     let mut all = realistic_events(40, events::now() - 3_600);
     let limits = json!({"max_limit": 25});
-    let relay = ScriptedRelay::holding(Script::default().limits(limits), &all).await;
+    let relay = ScriptedRelay::with_events(Script::default().limits(limits), &all).await;
     let front = TlsProxy::start(&relay.url()).await;
     let folder = tempfile::tempdir().unwrap();
     let certificate = folder.path().join("ca.pem");
@@ -29,7 +29,7 @@ async fn relays_can_use_a_private_certificate_authority() {
     assert_has_exactly("the topic", &gateway.topic_url("town"), &all, FLOW).await;
     let keys = Keys::generate();
     let (live, own) = (events::note(&keys, "new on the relay"), events::note(&keys, "ours"));
-    relay.tell(&live);
+    relay.publish(&live);
     RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&own).await;
     all.extend([live, own.clone()]);
     assert_has_exactly("the topic", &gateway.topic_url("town"), &all, FLOW).await;

@@ -48,7 +48,8 @@ async fn the_reference_relay_serves_both_clients_and_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripted_relays_count_documents_apart_from_connections() {
-    let relay = ScriptedRelay::start(Script { door: OnConnect::HangUp, ..Script::default() }).await;
+    let relay =
+        ScriptedRelay::start(Script { connect: OnConnect::HangUp, ..Script::default() }).await;
     let document = http::get(relay.url().trim_start_matches("ws://"), "/").await;
     assert_eq!(document.status, 200);
     assert!(RawClient::try_connect(&relay.url()).await.is_err());

@@ -135,7 +135,8 @@ async fn json_replies_keep_their_fields_and_types() {
     let (owner, author, now) = (Keys::generate(), Keys::generate(), events::now());
     let new_key = || Keys::generate().public_key().to_hex();
     let (owner_key, inbox) = (owner.public_key().to_hex(), format!("127.0.0.1:{}", free_port()));
-    let relay = ScriptedRelay::holding(Script::default(), &[events::note(&author, "remote")]).await;
+    let relay =
+        ScriptedRelay::with_events(Script::default(), &[events::note(&author, "remote")]).await;
     let stream = format!("name = 'both'\nurls = ['{}']\ndirection = 'both'", relay.url());
     let mut a = with_plugin("")
         .blocklist(&[], &["casino"])

@@ -37,7 +37,7 @@ async fn notes_reach_write_relays_and_mentioned_users_also_after_a_crash() {
         )
     };
     let (own_list, their_list) = (list(&owner, &own, &unused), list(&friend, &unused, &theirs));
-    own.hold(&their_list);
+    own.store(&their_list);
     theirs.stop();
     let mut gateway = builder("gateway")
         .set("relay", "owners", &format!("['{}']", npub(&owner)))
@@ -82,7 +82,7 @@ async fn bring_copies_without_sharing_and_listed_private_addresses_get_nothing()
         event(&owner, 30_078, "", &[], 1_003),
         event(&other, 1, "", &[&["p", &owner.public_key().to_hex()]], 1_004),
     ];
-    wanted.iter().chain([&note(&other, "unrelated")]).for_each(|event| relay.hold(event));
+    wanted.iter().chain([&note(&other, "unrelated")]).for_each(|event| relay.store(event));
     let gateway = builder("gateway").set("outbox", "enabled", "true").start().await;
     let dead = format!("ws://127.0.0.1:{}", free_port());
     let brought = gateway.command(&["owner", "bring", &npub(&owner), &dead, &relay.url()]).await;

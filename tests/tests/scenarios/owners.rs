@@ -111,9 +111,11 @@ fn follows(keys: &Keys, people: std::ops::Range<u64>, malformed: usize, at: u64)
 async fn an_overwritten_follow_list_is_reported_and_restored() {
     let (owner, day) = (Keys::generate(), (now() / 86_400 - 1) * 86_400);
     // Another client has added a person since.
-    let relay =
-        ScriptedRelay::holding(Script::default(), &[follows(&owner, 900..904, 5_000, day + 99)])
-            .await;
+    let relay = ScriptedRelay::with_events(
+        Script::default(),
+        &[follows(&owner, 900..904, 5_000, day + 99)],
+    )
+    .await;
     let gateway = builder("gateway").set("outbox", "allow_private_relays", "true").start().await;
     gateway.command(&["lists"]).await.assert_fails(1, &["owner add"]);
     gateway.command(&["owner", "add", &npub(&owner)]).await.assert_success();

@@ -176,7 +176,7 @@ async fn sync_authenticates_only_on_request() {
     let keys = Keys::generate();
     let all = notes(&keys, 0..30, 1);
     let auth = Auth { to_read: true, to_write: true };
-    let relay = ScriptedRelay::holding(Script { auth, ..Script::default() }, &all[..20]).await;
+    let relay = ScriptedRelay::with_events(Script { auth, ..Script::default() }, &all[..20]).await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let url = relay.url();
     let without = builder.command(&["sync", &url]).await;
@@ -190,7 +190,7 @@ async fn sync_authenticates_only_on_request() {
     let running = gateway.command(&both).await.json();
     assert_eq!((&running["sent"], &running["added"]), (&json!(10), &json!(0)), "{running}");
     let counts = relay.counts();
-    assert!(counts.wrong_auths.is_empty(), "{counts:?}");
+    assert!(counts.auth_failures.is_empty(), "{counts:?}");
     let [first, second] = &counts.authenticated[..] else { panic!("{counts:?}") };
     assert_eq!(first, second, "the gateway has one key");
     assert_eq!(relay.ids(), events::ids(&all));
@@ -205,7 +205,8 @@ async fn sync_reveals_nothing_of_a_private_topic() {
     let (open, secret) = (events::note(&keys, "for all"), events::note(&keys, "among ourselves"));
     RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&open).await;
     RawClient::connect(&gateway.topic_url("circle")).await.publish_accepted(&secret).await;
-    let relay = ScriptedRelay::holding(Script::with_negentropy(), &notes(&keys, 0..30, 1)).await;
+    let relay =
+        ScriptedRelay::with_events(Script::with_negentropy(), &notes(&keys, 0..30, 1)).await;
     let url = relay.url();
 
     // Into the private topic: uses paging, because reconciliation would reveal ids.
@@ -224,7 +225,7 @@ async fn sync_reveals_nothing_of_a_private_topic() {
     let counts = relay.counts();
     assert_eq!(counts.events.keys().collect::<Vec<_>>(), [&open.id.to_hex()]);
     // A few ids are requested directly instead of reconciled.
-    let requests = format!("{:?}", counts.asked);
+    let requests = format!("{:?}", counts.requests);
     assert!(requests.contains(&open.id.to_hex()), "{requests}");
     assert!(!requests.contains(&secret.id.to_hex()), "{requests}");
 }

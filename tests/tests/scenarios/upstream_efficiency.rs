@@ -45,7 +45,7 @@ async fn reconnect(gateway: &Gateway, relay: &ScriptedRelay) -> Value {
 async fn refused_events_are_not_fetched_again_after_reconnect() {
     let mut all = notes("fine", 150);
     all.extend(notes("spam", 40));
-    let relay = ScriptedRelay::holding(Script::with_negentropy(), &all).await;
+    let relay = ScriptedRelay::with_events(Script::with_negentropy(), &all).await;
     let url = relay.url();
     let builder = GatewayBuilder::new(GATEWAY, "A").blocklist(&[], &["spam"]);
     let gateway = builder

@@ -46,8 +46,8 @@ fn stream(name: &str, url: &str) -> String {
     )
 }
 
-fn door(door: OnConnect) -> Script {
-    Script { door, ..Script::default() }
+fn on_connect(connect: OnConnect) -> Script {
+    Script { connect, ..Script::default() }
 }
 
 fn document(document: Document) -> Script {
@@ -61,10 +61,10 @@ fn cases() -> Vec<Case> {
     let zeros = json!({"max_limit": 0, "max_subscriptions": 0, "max_filters": 0,
         "max_message_length": 0, "max_subid_length": 0, "min_pow_difficulty": 0});
     vec![
-        case("never-upgrades", "", door(OnConnect::Silent)),
-        case("hangs-up", "", door(OnConnect::HangUp)),
-        case("refuses", "503", door(OnConnect::Refuse(503))),
-        case("closes-again", "", door(OnConnect::CloseAfter(Duration::from_millis(200)))),
+        case("never-upgrades", "", on_connect(OnConnect::Silent)),
+        case("hangs-up", "", on_connect(OnConnect::HangUp)),
+        case("refuses", "503", on_connect(OnConnect::Refuse(503))),
+        case("closes-again", "", on_connect(OnConnect::CloseAfter(Duration::from_millis(200)))),
         case("silent", "", Script::on_req(OnReq::Silence)),
         case(
             "closed",
@@ -80,7 +80,7 @@ fn cases() -> Vec<Case> {
         case("endless", "", Script::on_req(OnReq::Endless(Duration::from_millis(5)))),
         case("wrong-subscription", "", Script::on_req(OnReq::WrongSubscription)),
         case("forges", "invalid", Script::on_req(OnReq::Forged(40))),
-        case("unasked", "", Script::on_req(OnReq::Unasked(40))),
+        case("unasked", "", Script::on_req(OnReq::Unsolicited(40))),
         case("oversize", "", Script::on_req(OnReq::Oversize(12 << 20))),
         case("garbage", "", Script::on_req(OnReq::Garbage(text("{\"EVENT\"")))),
         case("garbage-event", "", Script::on_req(OnReq::Garbage(text(r#"["EVENT","x",[]]"#)))),
@@ -118,7 +118,7 @@ async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
         // A relay that always returns the same page needs all events on it.
         let count = if case.name == "same-page" { 50 } else { 120 };
         let own = realistic_events(count, events::now() - 3_600);
-        relays.push(ScriptedRelay::holding(case.script.clone(), &own).await);
+        relays.push(ScriptedRelay::with_events(case.script.clone(), &own).await);
         stored.push(own);
     }
     let good_events = realistic_events(300, events::now() - 3_600);
@@ -276,7 +276,7 @@ async fn a_flooding_relay_is_throttled() {
         let req = match n {
             // As fast as events can be signed.
             0 => OnReq::Endless(Duration::ZERO),
-            1 => OnReq::Unasked(20_000),
+            1 => OnReq::Unsolicited(20_000),
             _ => OnReq::Forged(20_000),
         };
         ScriptedRelay::start(Script::on_req(req))

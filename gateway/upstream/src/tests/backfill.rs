@@ -56,8 +56,8 @@ async fn limits_of_the_relay_document_are_respected() {
     let counts = relay.counts();
     assert_eq!(counts.verb("EVENT"), 1, "{:?}", counts.events);
     assert!(counts.subscriptions <= 2, "{} subscriptions at once", counts.subscriptions);
-    assert!(counts.longest <= 4_096, "a message of {} bytes", counts.longest);
-    for request in counts.asked.iter().filter(|request| request[0] == "REQ") {
+    assert!(counts.max_message_len <= 4_096, "a message of {} bytes", counts.max_message_len);
+    for request in counts.requests.iter().filter(|request| request[0] == "REQ") {
         assert!(request[3].is_null(), "more than one filter: {request}");
         assert!(request[2]["limit"].as_u64().is_none_or(|limit| limit <= 30), "{request}");
     }
@@ -93,13 +93,13 @@ async fn history_limits_the_first_backfill() {
         _ => [&recent[..], later].concat(),
     };
     let mut later = new_notes(1);
-    relays.iter().for_each(|relay| relay.tell(&later[0]));
+    relays.iter().for_each(|relay| relay.publish(&later[0]));
     for (name, history, _) in cases {
         gateway.has_exactly(name, &wanted(history, &later)).await;
     }
     later.extend(new_notes(1));
     for relay in &relays {
-        relay.hold(&later[1]);
+        relay.store(&later[1]);
         relay.hang_up();
     }
     for (name, history, way) in cases {
@@ -143,17 +143,21 @@ async fn locally_rejected_events_are_fetched_only_once() {
         let counts = relay.counts();
         assert_eq!(counts.connections, 1, "{status}");
         // Events that are too old are not requested.
-        assert!((1_550..1_650).contains(&counts.told), "{name}: {} were sent", counts.told);
+        assert!(
+            (1_550..1_650).contains(&counts.events_sent),
+            "{name}: {} were sent",
+            counts.events_sent
+        );
     }
 
     let missed = notes(1, now - 50);
     for (name, relay, wanted) in &cases {
-        let before = relay.counts().told;
-        relay.hold(&missed[0]);
+        let before = relay.counts().events_sent;
+        relay.store(&missed[0]);
         relay.hang_up();
         gateway.has_exactly(name, &[&wanted[..], &missed[..]].concat()).await;
         gateway.wait_for_relay(name, is_caught_up).await;
-        let again = relay.counts().told - before;
+        let again = relay.counts().events_sent - before;
         assert!(again <= 10, "{name}: {again} were sent for one that was missing");
     }
 }
@@ -170,7 +174,7 @@ async fn events_newer_than_the_filter_are_not_requested() {
     let is_wide = |filter: &Value| {
         filter["kinds"] == json!([1]) && filter["until"].as_u64().is_none_or(|at| at > end)
     };
-    for request in relay.counts().asked {
+    for request in relay.counts().requests {
         assert!(!request.as_array().unwrap()[2..].iter().any(is_wide), "{request}");
     }
 }

@@ -24,10 +24,10 @@ async fn substitutes_replace_a_dead_relay_until_it_returns() {
     let gateway = Gateway::start().await;
     let [me, ann, bob] = [(); 3].map(|()| Keys::generate());
     let [lists, first, second, last] = [(); 4].map(|()| Relay::empty());
-    lists.hold(&list(&me, 3, "p", &[ann.public_key().to_hex(), bob.public_key().to_hex()]));
-    lists.hold(&list(&me, 10_002, "r", &[first.url()]));
-    lists.hold(&list(&ann, 10_002, "r", &[first.url(), second.url()]));
-    lists.hold(&list(&bob, 10_002, "r", &[first.url()]));
+    lists.store(&list(&me, 3, "p", &[ann.public_key().to_hex(), bob.public_key().to_hex()]));
+    lists.store(&list(&me, 10_002, "r", &[first.url()]));
+    lists.store(&list(&ann, 10_002, "r", &[first.url(), second.url()]));
+    lists.store(&list(&bob, 10_002, "r", &[first.url()]));
     let stream = json!({
         "name": "s", "follow": [me.public_key().to_hex()], "topics": ["town"],
         "filter": {"kinds": [1]}, "discover": [lists.url()], "fallback": [last.url()],
@@ -43,8 +43,8 @@ async fn substitutes_replace_a_dead_relay_until_it_returns() {
     first.go_offline();
     let mut all =
         vec![events::note(&ann, "at the second relay"), events::note(&bob, "at the last")];
-    second.hold(&all[0]);
-    last.hold(&all[1]);
+    second.store(&all[0]);
+    last.store(&all[1]);
     gateway
         .wait_for("s", |status| {
             let mut exceptions = status["follow"]["exceptions"].as_array().into_iter().flatten();
@@ -61,7 +61,7 @@ async fn substitutes_replace_a_dead_relay_until_it_returns() {
     gateway.has_matching("town", json!({"kinds": [1]}), &all).await;
 
     all.push(events::note(&me, "only at the first relay"));
-    first.hold(&all[2]);
+    first.store(&all[2]);
     first.go_online();
     gateway.has_matching("town", json!({"kinds": [1]}), &all).await;
     gateway

@@ -14,7 +14,7 @@ use super::{
 };
 
 fn live_requests(relay: &Relay) -> usize {
-    relay.counts().asked.iter().filter(|request| request[2]["limit"] == 1).count()
+    relay.counts().requests.iter().filter(|request| request[2]["limit"] == 1).count()
 }
 
 #[tokio::test(start_paused = true)]
@@ -30,11 +30,11 @@ async fn events_between_two_subscriptions_are_backfilled() {
     assert_eq!(live_requests(&relay), 1);
     // Two events, because the new subscription returns the newest one.
     let missed = notes(2, events::now());
-    missed.iter().for_each(|event| relay.hold(event));
+    missed.iter().for_each(|event| relay.store(event));
     all.extend(missed);
     gateway.has_exactly("town", &all).await;
     let live = events::note(&Keys::generate(), "live");
-    relay.tell(&live);
+    relay.publish(&live);
     all.push(live);
     gateway.has_exactly("town", &all).await;
 }
@@ -55,18 +55,18 @@ async fn a_single_allowed_subscription_is_shared() {
     gateway.has_exactly("town", &stored).await;
     let id = deleted.id.to_hex();
     let deletion = events::event(&keys, 5, "", &[&["e", &id], &["k", "1"]], events::now());
-    relay.tell(&deletion);
+    relay.publish(&deletion);
     all.push(deletion);
     for n in 0..60 {
         let note = events::note(&keys, &format!("live {n}"));
-        relay.tell(&note);
+        relay.publish(&note);
         all.push(note);
         sleep(Duration::from_millis(100)).await;
     }
     gateway.has_exactly("town", &all).await;
     // Live events arrive again.
     for note in new_notes(3) {
-        relay.tell(&note);
+        relay.publish(&note);
         all.push(note);
     }
     sleep(Duration::from_secs(5)).await;
@@ -85,7 +85,7 @@ async fn live_events_arrive_from_a_relay_without_eose() {
     until("a subscription", || live_requests(&relay) > 0).await;
     sleep(Duration::from_secs(1)).await;
     let new = new_notes(1);
-    relay.tell(&new[0]);
+    relay.publish(&new[0]);
     gateway.has_exactly("town", &new).await;
 }
 
@@ -114,15 +114,15 @@ async fn the_gateway_authenticates_only_if_the_stream_allows_it() {
     gateway.has_exactly("town", &some).await;
     gateway.has_exactly("reconciled", &all).await;
     let live = events::note(&Keys::generate(), "live");
-    paged.tell(&live);
+    paged.publish(&live);
     some.push(live);
     gateway.has_exactly("town", &some).await;
     let (a, b) = (paged.counts(), reconciled.counts());
     for counts in [&a, &b] {
-        assert!(counts.wrong_auths.is_empty() && !counts.authenticated.is_empty(), "{counts:?}");
+        assert!(counts.auth_failures.is_empty() && !counts.authenticated.is_empty(), "{counts:?}");
         assert_eq!(counts.authenticated[0], a.authenticated[0], "the gateway has one key");
     }
-    assert_eq!(b.asked[0][0], "NEG-OPEN", "{:?}", b.asked[0]);
+    assert_eq!(b.requests[0][0], "NEG-OPEN", "{:?}", b.requests[0]);
     assert_eq!(gateway.status("reconciled")["relays"][0]["catch_up"]["way"], "negentropy");
 
     gateway

@@ -33,8 +33,8 @@ fn survived(name: &'static str, script: Script) -> Case {
     Case { name, script: Script { max_limit: 50, ..script }, word: "", is_survived: true }
 }
 
-fn on_connect(door: OnConnect) -> Script {
-    Script { door, ..Script::default() }
+fn on_connect(connect: OnConnect) -> Script {
+    Script { connect, ..Script::default() }
 }
 
 fn document(document: Document) -> Script {
@@ -66,7 +66,7 @@ fn cases() -> Vec<Case> {
         case("no-eose", "", Script::on_req(OnReq::NoEose)),
         case("wrong-subscription", "", Script::on_req(OnReq::WrongSubscription)),
         case("forges", "invalid", Script::on_req(OnReq::Forged(40))),
-        case("unasked", "", Script::on_req(OnReq::Unasked(40))),
+        case("unasked", "", Script::on_req(OnReq::Unsolicited(40))),
         case("oversize", "", Script::on_req(OnReq::Oversize(12 << 20))),
         case("garbage", "", Script::on_req(OnReq::Garbage(text("{\"EVENT\"")))),
         case("garbage-event", "", Script::on_req(OnReq::Garbage(text(r#"["EVENT","x",[]]"#)))),
@@ -147,7 +147,7 @@ async fn check(mut cases: Vec<Case>) {
     // Meanwhile, the correct relay is backfilled and live.
     gateway.has_exactly("good", &stored[0]).await;
     for event in new_notes(20) {
-        relays[0].tell(&event);
+        relays[0].publish(&event);
         stored[0].push(event);
         sleep(Duration::from_millis(500)).await;
         assert_eq!(gateway.ids("good", json!({})).await, events::ids(&stored[0]));

@@ -66,7 +66,7 @@ async fn events_of_one_relay_go_only_to_the_others() {
     gateway.apply(&[stream("s", &a, settings)]).await;
     b.has_exactly(&stored).await;
     let (live, local) = (new_notes(30), new_notes(10));
-    live.iter().for_each(|event| a.tell(event));
+    live.iter().for_each(|event| a.publish(event));
     gateway.publish(&local).await;
     let all = [stored, live, local].concat();
     a.has_exactly(&all).await;
@@ -87,8 +87,8 @@ async fn relays_of_one_stream_converge() {
     gateway.apply(&[stream("s", &one, settings)]).await;
     let new = new_notes(150);
     for three in new.chunks(3) {
-        one.tell(&three[0]);
-        two.tell(&three[1]);
+        one.publish(&three[0]);
+        two.publish(&three[1]);
         gateway.publish(&three[2..]).await;
         sleep(Duration::from_millis(10)).await;
     }
@@ -101,8 +101,8 @@ async fn relays_of_one_stream_converge() {
     }
     // An event that is published at both relays causes no loop.
     let shared = events::note(&Keys::generate(), "at both");
-    one.tell(&shared);
-    two.tell(&shared);
+    one.publish(&shared);
+    two.publish(&shared);
     for relay in [&one, &two] {
         let sent = relay.events_when_quiet(QUIET_PERIOD).await;
         assert!((200..=201).contains(&sent), "{sent}");
@@ -119,7 +119,7 @@ async fn deletion_and_vanish_requests_cross_both_ways() {
     let [local, remote, leaving] = [(); 3].map(|()| Keys::generate());
     let mut all = [&local, &leaving, &remote].map(|keys| events::note(keys, "note")).to_vec();
     gateway.publish(&all[..2]).await;
-    relay.tell(&all[2]);
+    relay.publish(&all[2]);
     relay.has_exactly(&all).await;
     gateway.has_exactly("town", &all).await;
 
@@ -132,7 +132,7 @@ async fn deletion_and_vanish_requests_cross_both_ways() {
     ];
     gateway.publish(&[reaction]).await;
     gateway.publish(&requests[..2]).await;
-    relay.tell(&requests[2]);
+    relay.publish(&requests[2]);
     // A scripted relay deletes nothing. The filter excludes the reaction.
     all.extend(requests);
     relay.has_exactly(&all).await;
@@ -257,7 +257,7 @@ async fn each_kind_of_rejection_is_handled() {
     // Ends before the relays that reject everything are tried again, after 30 seconds.
     let sent = join_all(relays.iter().map(|relay| relay.events_when_quiet(QUIET_PERIOD))).await;
     let counts = relays[at("auth")].counts();
-    assert!(counts.wrong_auths.is_empty() && !counts.authenticated.is_empty(), "{counts:?}");
+    assert!(counts.auth_failures.is_empty() && !counts.authenticated.is_empty(), "{counts:?}");
     // Authentication reveals the gateway's key, so it needs permission.
     assert_eq!(relays[at("no-auth")].counts().verb("AUTH"), 0);
 

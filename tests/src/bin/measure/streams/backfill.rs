@@ -71,7 +71,7 @@ async fn from(
 pub async fn paging(setup: &Setup) -> Vec<Row> {
     let all = realistic_events(setup.or(100_000, 1_500), events::now() - 3_600);
     let rate = verification_rate(&all);
-    let scripted = ScriptedRelay::holding(Script::default(), &all).await;
+    let scripted = ScriptedRelay::with_events(Script::default(), &all).await;
     let of_scripted = pages_of(setup, "a plain relay", &scripted.url(), &all, rate).await;
     drop(scripted);
     let independent = ReferenceRelay::start(&all).await;

@@ -37,7 +37,7 @@ pub async fn rows(setup: &Setup) -> Vec<Row> {
     }
     let me = Keys::generate();
     let (lists, notes) = fill(&relays, &me);
-    let discover = ScriptedRelay::holding(Script::default(), &lists).await;
+    let discover = ScriptedRelay::with_events(Script::default(), &lists).await;
 
     let alone = setup.builder("alone").start().await;
     let without = private_bytes(alone.pid());
@@ -106,7 +106,7 @@ fn fill(relays: &[ScriptedRelay], me: &Keys) -> (Vec<Event>, usize) {
             for number in 0..NOTES {
                 let at = then + number as u64;
                 let note = events::event(&author, 1, &format!("note {number}"), &[], at);
-                both.iter().for_each(|relay| relay.hold(&note));
+                both.iter().for_each(|relay| relay.store(&note));
                 notes += 1;
             }
             keys.push(author.public_key().to_hex());

@@ -108,7 +108,7 @@ fn content(n: u64) -> String {
     format!("{} only{n}", words.join(" "))
 }
 
-/// The event of a number. It is not signed: nobody looks here.
+/// The event of a number. It is not signed: the store does not verify signatures.
 fn event(n: u64) -> VerifiedEvent {
     let mut tags = vec![json!(["p", author(skewed(n ^ 0xaaaa, AUTHORS))])];
     if n > 100 && n.is_multiple_of(3) {
@@ -259,7 +259,7 @@ fn main() {
     let store = runtime.block_on(Store::open(dir.path(), &config, metrics));
     let store = store.expect("an empty store opens");
     fill(&store, events);
-    // The index of words follows the log; what it does meanwhile is not to be measured.
+    // The index of words follows the log; its work must not be measured.
     let newest = (0..events).rev().find(|n| KINDS_WITH_WORDS.contains(&kind(*n)));
     let newest = json!({ "search": format!("only{}", newest.unwrap_or(0)) }).to_string();
     let newest = Filter::parse(&newest).expect("it is a filter");

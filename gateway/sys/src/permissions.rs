@@ -413,7 +413,7 @@ mod tests {
         chmod(&data, 0o1777);
         assert!(trust.check(&plugins).is_err(), "its owner can remove from a sticky directory");
         chmod(&data, 0o775);
-        assert_eq!(trust.check(&plugins), Ok(()), "nobody else is in alice's group");
+        assert_eq!(trust.check(&plugins), Ok(()), "alice's group has no other member");
         // A volume of a user without an account here.
         chown(&data, Some(4400), Some(4400)).unwrap();
         chmod(&data, 0o775);

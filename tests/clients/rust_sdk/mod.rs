@@ -169,9 +169,9 @@ impl Sdk<'_> {
         let answer = self.input.next_line().await?;
         ensure!(answer.as_deref() == Some("restarted"), "the runner said {answer:?}");
         // The library resubscribes by itself.
-        let meanwhile = event(&keys, 1, "meanwhile", &[], 50);
-        self.send(&[&meanwhile]).await?;
-        inbox.event(&meanwhile).await?;
+        let during_outage = event(&keys, 1, "meanwhile", &[], 50);
+        self.send(&[&during_outage]).await?;
+        inbox.event(&during_outage).await?;
         let live = event(&keys, 1, "live", &[], 0);
         self.send(&[&live]).await?;
         inbox.event(&live).await?;
@@ -184,13 +184,13 @@ impl Sdk<'_> {
 
     async fn auth(&mut self, parties: &Parties) -> Result<()> {
         self.send(&[&parties.wrap, &parties.direct]).await?;
-        let (nobody, relay) = self.client(None).await?;
-        nobody.automatic_authentication(false);
+        let (anonymous, relay) = self.client(None).await?;
+        anonymous.automatic_authentication(false);
         match fetch(&relay, parties.wrapped()).await {
             Ok(events) => bail!("leaked {events:?}"),
             Err(error) => ensure!(error.to_string().contains("auth-required: "), "{error}"),
         }
-        nobody.shutdown().await;
+        anonymous.shutdown().await;
         // The library authenticates and repeats the request by itself.
         let (client, relay) = self.client(Some(&parties.me)).await?;
         let found = fetch(&relay, parties.wrapped()).await?;

@@ -295,7 +295,7 @@ async fn the_control_socket_is_private_and_takes_only_commands() {
     let found = fs::symlink_metadata(&socket).unwrap();
     assert!(found.file_type().is_socket());
     assert_eq!(found.permissions().mode() & 0o777, 0o600);
-    // Stored data is readable only for the owner, whoever created the directory.
+    // Stored data is readable only for the owner, even if the gateway did not create the directory.
     for file in ["gateway.db", "search.db"] {
         let mode = fs::metadata(builder.data_dir().join(file)).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0, "{file}");

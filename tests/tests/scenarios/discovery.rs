@@ -26,8 +26,8 @@ fn at_a_fixed_port(builder: GatewayBuilder, namespace: &Namespace) -> GatewayBui
 
 /// Configures a DHT whose nodes do not answer.
 fn with_a_dead_dht(builder: GatewayBuilder, network: &Network) -> GatewayBuilder {
-    let nobody = format!("[\"{}:6881\"]", network.host(DEAD_DHT));
-    builder.set("discovery", "dht", "true").set("discovery", "dht_bootstrap", &nobody)
+    let dead_node = format!("[\"{}:6881\"]", network.host(DEAD_DHT));
+    builder.set("discovery", "dht", "true").set("discovery", "dht_bootstrap", &dead_node)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -277,10 +277,10 @@ async fn changed_lists_change_the_relay_plan() {
     // After a restart the plan is the same, and missed events are fetched.
     let mut gateway = gateway;
     gateway.interrupt().await;
-    let meanwhile = cat.note("while it was away");
-    RawClient::connect(&two.url()).await.publish_accepted(&meanwhile).await;
+    let during_outage = cat.note("while it was away");
+    RawClient::connect(&two.url()).await.publish_accepted(&during_outage).await;
     let gateway = gateway.restart().await;
-    timeline(&gateway, &notes.iter().chain([&mine, &meanwhile]).collect::<Vec<_>>()).await;
+    timeline(&gateway, &notes.iter().chain([&mine, &during_outage]).collect::<Vec<_>>()).await;
     until(&gateway, "everybody is where they were", SOON, |follow| {
         is_home_of(follow, &one, 1) && is_home_of(follow, &two, 2)
     })

@@ -99,9 +99,9 @@ async fn a_stream_resumes_when_its_relay_comes_back() {
     let connects = gateway.metric("nostr_gateway_upstream_connects_total").await;
     relay.stop();
     // The gateway itself still works as a relay.
-    let meanwhile = events::note(&keys, "meanwhile here");
-    client.publish_accepted(&meanwhile).await;
-    assert_eq!(client.live("live").await["id"], meanwhile.id.to_hex());
+    let during_outage = events::note(&keys, "meanwhile here");
+    client.publish_accepted(&during_outage).await;
+    assert_eq!(client.live("live").await["id"], during_outage.id.to_hex());
     let missed = events::note(&keys, "meanwhile there");
     relay.load(&missed).await;
     tokio::time::sleep(Duration::from_secs(2)).await;

@@ -135,7 +135,7 @@ async fn a_data_directory_writable_by_others_is_refused() {
     chmod(place, 0o1777);
     builder.clone().start().await.interrupt().await;
 
-    // Nobody else had access to the parent, so nothing was changed, and the gateway fixes the modes.
+    // No other user had access to the parent, so nothing was changed, and the gateway fixes the modes.
     chmod(place, 0o700);
     chmod(&data, 0o777);
     chmod(&grants, 0o666);

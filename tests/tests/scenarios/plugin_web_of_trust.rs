@@ -65,7 +65,7 @@ async fn web_of_trust_admits_followed_authors() {
     let filter = json!({ "ids": [known.id.to_hex(), unknown.id.to_hex()] });
     assert_eq!(client.stored_ids(&[filter]).await, [known.id.to_hex()]);
 
-    // Authors whom nobody follows any more are removed.
+    // Authors that are no longer followed are removed.
     client.publish_accepted(&follows(&root, &[&other], 2)).await;
     let mut gateway = gateway;
     gateway.interrupt().await;

@@ -118,8 +118,8 @@ async fn outsiders_and_former_members_get_nothing() {
             asks_by_name(&mut loot, node, who, gateway, &secret[0]).await;
             let connection = node.connect(gateway).await;
             // The answer to a random tag, for comparison.
-            let nobody = Message::Hello { tag: [9; 16], admission: None };
-            let unknown = ask(&connection, &framed(&nobody), false).await;
+            let unknown_hello = Message::Hello { tag: [9; 16], admission: None };
+            let unknown = ask(&connection, &framed(&unknown_hello), false).await;
             let binding = node.binding(&connection);
             let tag =
                 binding.tag(member.epochs.topic(), member.epochs.topic_key(), Role::Initiator);

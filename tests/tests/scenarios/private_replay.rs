@@ -38,8 +38,8 @@ fn far_ahead() -> Position {
 /// The answer for an unknown topic.
 async fn unknown(member: &Member, gateway: &Gateway) -> Answer {
     let connection = member.node.connect(gateway).await;
-    let nobody = Message::Hello { tag: [9; 16], admission: None };
-    let answer = ask(&connection, &framed(&nobody), true).await;
+    let unknown_hello = Message::Hello { tag: [9; 16], admission: None };
+    let answer = ask(&connection, &framed(&unknown_hello), true).await;
     connection.close(0_u32.into(), b"");
     answer
 }

@@ -269,8 +269,8 @@ async fn rotation_excludes_a_member_and_loses_no_event() {
     d.sigkill().await;
 
     // Invalid member ids cause no rotation.
-    let nobody = "0".repeat(64);
-    for wrong in ["x", &nobody] {
+    let unknown_id = "0".repeat(64);
+    for wrong in ["x", &unknown_id] {
         let refused = a.command(&["topic", "rotate", "den", "--exclude", wrong]).await;
         assert_ne!(refused.code, Some(0), "{refused:?}");
     }

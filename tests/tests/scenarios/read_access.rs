@@ -56,25 +56,25 @@ async fn messages_are_for_their_parties(name: &str, connect: impl AsyncFn(&Gatew
     let mut at_alice = as_party(&alice).await;
     let mut at_bob = as_party(&bob).await;
     let mut at_eve = as_party(&eve).await;
-    let mut nobody = connect(&gateway).await;
-    for client in [&mut at_alice, &mut at_bob, &mut at_eve, &mut nobody] {
+    let mut anonymous = connect(&gateway).await;
+    for client in [&mut at_alice, &mut at_bob, &mut at_eve, &mut anonymous] {
         assert!(client.req("live", &[json!({})]).await.is_empty());
     }
 
     // NIP-04: both parties can read a direct message. NIP-59: only the recipient can read a gift wrap; it is
     // signed by a random key.
     let (dm, wrap) = (message(4, &alice, &bob), message(1_059, &alice, &bob));
-    nobody.publish_accepted(&dm).await;
-    nobody.publish_accepted(&wrap).await;
+    anonymous.publish_accepted(&dm).await;
+    anonymous.publish_accepted(&wrap).await;
     // NIP-59: kind 21059 is ephemeral.
     let passing = message(21_059, &alice, &bob);
-    nobody.publish_accepted(&passing).await;
+    anonymous.publish_accepted(&passing).await;
     for event in [&dm, &wrap, &passing] {
         let id = json!(event.id.to_hex());
         at_bob.wait_for(|m| m[0] == "EVENT" && m[2]["id"] == id, "bob's own").await;
     }
     assert_eq!(at_alice.live("live").await["id"], dm.id.to_hex());
-    for client in [&mut at_alice, &mut at_bob, &mut at_eve, &mut nobody] {
+    for client in [&mut at_alice, &mut at_bob, &mut at_eve, &mut anonymous] {
         client.expect_silence().await;
     }
 
@@ -112,21 +112,21 @@ async fn messages_are_for_their_parties(name: &str, connect: impl AsyncFn(&Gatew
         if only_guarded {
             // NIP-42: queries that need authentication are refused.
             for reason in [
-                nobody.refused_req("q", one).await,
-                nobody.refused_count("q", one).await,
-                nobody.negentropy(question, &[]).await.unwrap_err(),
+                anonymous.refused_req("q", one).await,
+                anonymous.refused_count("q", one).await,
+                anonymous.negentropy(question, &[]).await.unwrap_err(),
             ] {
                 assert!(reason.starts_with("auth-required: "), "{question}: {reason}");
             }
         } else {
-            assert!(nobody.stored_ids(one).await.is_empty(), "{question}");
-            assert_eq!(nobody.count(one).await, 0, "{question}");
-            let found = nobody.negentropy(question, &[]).await.unwrap();
+            assert!(anonymous.stored_ids(one).await.is_empty(), "{question}");
+            assert_eq!(anonymous.count(one).await, 0, "{question}");
+            let found = anonymous.negentropy(question, &[]).await.unwrap();
             assert!(found.only_there.is_empty(), "{question}");
         }
     }
     // Knowing a message's id does not help to detect it.
-    let have = nobody.negentropy(&json!({}), &[dm.clone(), wrap.clone()]).await.unwrap();
+    let have = anonymous.negentropy(&json!({}), &[dm.clone(), wrap.clone()]).await.unwrap();
     assert_eq!(have.only_here, events::ids([&dm, &wrap]));
 }
 
@@ -153,9 +153,9 @@ async fn a_mixed_filter_returns_only_readable_events() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_recipients_can_delete_gift_wraps() {
     let gateway = GatewayBuilder::new(GATEWAY, "wraps").start().await;
-    let (nobody, bob, eve) = (Keys::generate(), Keys::generate(), Keys::generate());
+    let (throwaway, bob, eve) = (Keys::generate(), Keys::generate(), Keys::generate());
     let mut at_bob = authenticated(&gateway, &bob).await;
-    let (wrap, other) = (message(1_059, &nobody, &bob), message(1_059, &nobody, &eve));
+    let (wrap, other) = (message(1_059, &throwaway, &bob), message(1_059, &throwaway, &eve));
     at_bob.publish_accepted(&wrap).await;
     at_bob.publish_accepted(&other).await;
     let delete = |keys: &Keys, event: &Event| {
@@ -176,7 +176,7 @@ async fn only_recipients_can_delete_gift_wraps() {
     // Requests can precede the gift wrap, but only those by its recipient count.
     let wrapped = |text: &str, to: &Keys| {
         let tags: [&[&str]; 1] = [&["p", &to.public_key().to_hex()]];
-        events::event(&nobody, 1_059, text, &tags, events::now())
+        events::event(&throwaway, 1_059, text, &tags, events::now())
     };
     let (late, kept) = (wrapped("late", &bob), wrapped("kept", &bob));
     at_eve.publish_accepted(&delete(&eve, &late)).await;
@@ -190,7 +190,7 @@ async fn only_recipients_can_delete_gift_wraps() {
     at_bob.publish_accepted(&to_eve).await;
     assert!(at_eve.stored_ids(&wraps).await.contains(&to_eve.id.to_hex()));
     // Events of other kinds can only be deleted by their author.
-    let dm = message(4, &nobody, &bob);
+    let dm = message(4, &throwaway, &bob);
     at_bob.publish_accepted(&delete(&bob, &dm)).await;
     at_bob.publish_accepted(&dm).await;
 }
@@ -659,10 +659,10 @@ async fn each_restricted_kind_is_hidden_from_queries_and_search() {
     let (alice, bob, eve) = (Keys::generate(), Keys::generate(), Keys::generate());
     let mut at_bob = authenticated(&gateway, &bob).await;
     let mut at_eve = authenticated(&gateway, &eve).await;
-    let mut nobody = RawClient::connect(&gateway.url()).await;
+    let mut anonymous = RawClient::connect(&gateway.url()).await;
     // Kind 21059 is ephemeral, so it is never stored.
     for (kind, stored) in [(4, 1), (1_059, 1), (21_059, 0)] {
-        nobody.publish_accepted(&message(kind, &alice, &bob)).await;
+        anonymous.publish_accepted(&message(kind, &alice, &bob)).await;
         let by_kind = json!({"kinds": [kind]});
         for (client, expected) in [(&mut at_bob, stored), (&mut at_eve, 0)] {
             let one = std::slice::from_ref(&by_kind);
@@ -674,9 +674,9 @@ async fn each_restricted_kind_is_hidden_from_queries_and_search() {
         for question in [by_kind, json!({"kinds": [kind], "search": "secret"})] {
             let one = std::slice::from_ref(&question);
             for reason in [
-                nobody.refused_req("q", one).await,
-                nobody.refused_count("q", one).await,
-                nobody.negentropy(&question, &[]).await.unwrap_err(),
+                anonymous.refused_req("q", one).await,
+                anonymous.refused_count("q", one).await,
+                anonymous.negentropy(&question, &[]).await.unwrap_err(),
             ] {
                 assert!(reason.starts_with("auth-required: "), "{question}: {reason}");
             }
@@ -685,17 +685,17 @@ async fn each_restricted_kind_is_hidden_from_queries_and_search() {
 
     // When this note is found, the earlier events have been indexed, too.
     let note = events::note(&alice, "no secret");
-    nobody.publish_accepted(&note).await;
+    anonymous.publish_accepted(&note).await;
     let words = [json!({"search": "secret"})];
     nostr_gateway_tests::poll_until(
         "the note's words",
         nostr_gateway_tests::REPLY_TIMEOUT,
-        async || (!nobody.stored_ids(&words).await.is_empty()).then_some(()),
+        async || (!anonymous.stored_ids(&words).await.is_empty()).then_some(()),
     )
     .await;
     let among_others = json!({"search": "secret", "kinds": [1, 4, 1_059, 21_059]});
     for question in [words[0].clone(), among_others] {
-        for client in [&mut at_bob, &mut at_eve, &mut nobody] {
+        for client in [&mut at_bob, &mut at_eve, &mut anonymous] {
             let one = std::slice::from_ref(&question);
             assert_eq!(client.stored_ids(one).await, [note.id.to_hex()], "{question}");
             assert_eq!(client.count(one).await, 1, "{question}");

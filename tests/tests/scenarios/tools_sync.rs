@@ -242,7 +242,7 @@ async fn sync_reports_invalid_arguments_and_refusals() {
     import(&gateway, &notes(&keys, 0..60, 1), &["--topic", "town"]).await;
     let url = closed.url();
     let port = nostr_gateway_tests::free_port();
-    let nobody = format!("ws://127.0.0.1:{port}");
+    let closed_url = format!("ws://127.0.0.1:{port}");
     gateway
         .command(&["sync", "relay.example.org"])
         .await
@@ -252,7 +252,7 @@ async fn sync_reports_invalid_arguments_and_refusals() {
     assert!(!refused.stderr.contains("hidden"), "{refused:?}");
     assert!(!gateway.log().iter().any(|line| line.contains("hidden")));
     gateway
-        .command(&["sync", &nobody])
+        .command(&["sync", &closed_url])
         .await
         .assert_fails(1, &["cannot connect to", &port.to_string()]);
     gateway.command(&["sync", &url, "--topic", "nowhere"]).await.assert_fails(1, &["nowhere"]);

@@ -1,6 +1,6 @@
 //! The admin's key of a topic as text, for another of the admin's gateways.
 //!
-//! It has another prefix than an invite, so that nobody hands it out by mistake.
+//! It has another prefix than an invite, so that it is not shared by mistake.
 
 use std::fmt;
 

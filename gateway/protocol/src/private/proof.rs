@@ -25,7 +25,7 @@ pub enum Role {
     Responder,
 }
 
-/// The values that identify a connection for both of its ends, and for nobody else.
+/// The values that identify a connection for its two ends only.
 #[derive(Clone)]
 pub struct Binding {
     /// 32 bytes of keying material, exported with [`EXPORTER_LABEL`].

@@ -30,7 +30,7 @@ pub const MAX_SEALABLE_BYTES: usize = MAX_GOSSIP_BYTES - OVERHEAD;
 pub enum SealError {
     #[error("longer than {MAX_SEALABLE_BYTES} bytes")]
     TooLong,
-    /// The same error for every fault, so that nobody learns which checks a forgery has passed.
+    /// The same error for every fault, so that it does not reveal which checks a forgery has passed.
     #[error("not sealed for this epoch")]
     Sealed,
 }

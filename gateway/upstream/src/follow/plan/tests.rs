@@ -172,7 +172,7 @@ fn authors_without_a_relay_are_read_from_the_fallback() {
     world.list(2, "a");
     world.list(3, "a");
     world.plan();
-    assert_eq!(world.open(), ["a"], "the fallback is closed when nobody needs it");
+    assert_eq!(world.open(), ["a"], "the fallback is closed when no author needs it");
 }
 
 #[test]

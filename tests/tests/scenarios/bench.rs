@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use nostr_gateway_tests::{Child, GatewayBuilder, RawClient, free_port};
+use nostr_gateway_tests::{Child, GatewayBuilder, RawClient, free_port, poll_until};
 use serde_json::Value;
 
 use crate::{GATEWAY, common::measure::measure};
@@ -163,7 +163,7 @@ async fn bench_reports_a_lost_relay() {
     let url = gateway.url();
     let child = bench(&url, cache.path(), &["--only=publish", "--events=20000", "--authors=5"]);
     child.stderr_line(DEADLINE, |line| line == "publishing 20000").await;
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    gateway.wait_for_metric(r#"nostr_gateway_events_total{outcome="stored""#, 100, DEADLINE).await;
     gateway.sigkill().await;
     fails(child, 1, &[&url, "during publish"]).await;
 }
@@ -176,7 +176,10 @@ async fn bench_stops_on_sigint() {
     let arguments = ["--only=publish", "--events=1000000", "--authors=5"];
     let mut child = bench(&gateway.url(), cache.path(), &arguments);
     child.stderr_line(DEADLINE, |line| line == "signing 1000000 events").await;
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    poll_until("the unfinished file exists", DEADLINE, async || {
+        fs::read_dir(cache.path()).unwrap().next().map(drop)
+    })
+    .await;
     child.signal("INT");
     assert_eq!(child.exit(DEADLINE).await.code(), Some(130));
     assert_eq!(fs::read_dir(cache.path()).unwrap().count(), 0, "unfinished files are left");

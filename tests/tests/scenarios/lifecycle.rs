@@ -104,7 +104,8 @@ async fn a_stream_resumes_when_its_relay_comes_back() {
     assert_eq!(client.live("live").await["id"], during_outage.id.to_hex());
     let missed = events::note(&keys, "meanwhile there");
     relay.load(&missed).await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    let has_failed = |stream: &Value| stream["relays"][0]["attempts"].as_u64() > Some(0);
+    gateway.wait_for_stream("elsewhere", "a reconnect has failed", RECONNECT, has_failed).await;
     relay.restart().await;
     gateway.wait_for_metric("nostr_gateway_upstream_connects_total", connects + 1, RECONNECT).await;
 

@@ -158,7 +158,6 @@ async fn the_rate_limit_counts_authors_and_addresses() {
     from(&gateway, "203.0.113.1").await.publish_accepted(&reaction).await;
 
     // The counts persist over a restart.
-    tokio::time::sleep(Duration::from_secs(3)).await;
     let mut gateway = gateway;
     gateway.interrupt().await;
     let gateway = gateway.restart().await;

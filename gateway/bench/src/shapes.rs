@@ -105,7 +105,7 @@ pub fn newest() -> Vec<Shape> {
 /// Full-text queries with one and two words (NIP-50).
 pub fn search(facts: &Facts) -> Vec<Shape> {
     let random = &mut Random::new(facts.spec.seed ^ 0x7365_6172);
-    // Without the most frequent words, which are useless in a search, and the rarest, which a small set may not
+    // Without the most frequent words, which no search uses, and the rarest, which a small set may not
     // contain.
     let words = &facts.words[20.min(facts.words.len() - 1)..facts.words.len().min(1_500)];
     vec![

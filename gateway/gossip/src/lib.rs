@@ -60,8 +60,8 @@ use directory::DirectoryServer;
 use discovery::{dht_client::DhtHandle, reconnect::Reconnector};
 use fetch::{ConnectionPool, SyncServer, reputation::PeerReputation};
 use net::{
-    address_filter::Published, connection_tracker::ConnectionTracker, monitor::NetworkMonitor,
-    port_mapping::PortMapping, stack::StackHandle,
+    address_filter::Published, blocked_peers::BlockedPeers, connection_tracker::ConnectionTracker,
+    monitor::NetworkMonitor, port_mapping::PortMapping, stack::StackHandle,
 };
 use private::PrivateTopicRegistry;
 use sync::{SyncContext, SyncContextConfig};
@@ -150,7 +150,8 @@ impl Gossip {
             discovery::configured_peers::parse_all(&start.discovery.peers)?;
         let private_registry = PrivateTopicRegistry::new(MemberId(*key.public().as_bytes()));
         let known = addresses.clone();
-        let connection_tracker = ConnectionTracker::default();
+        let connection_tracker =
+            ConnectionTracker::new(BlockedPeers::new(start.ingest.moderation().clone()));
         let hints = MemoryLookup::with_provenance("remembered");
         let tracker = connection_tracker.clone();
         let endpoint =
@@ -333,6 +334,21 @@ impl Gossip {
             path: self.connection_tracker.path(&id),
         };
         peers.into_iter().map(status).collect()
+    }
+
+    /// Closes the connections of a peer that has just been banned. Returns their number.
+    pub fn disconnect(&self, peer: PeerId) -> usize {
+        EndpointId::from_bytes(&peer.0).map_or(0, |id| self.connection_tracker.disconnect(&id))
+    }
+
+    /// Whether a peer is banned, or dropped for a while.
+    pub fn is_blocked(&self, peer: PeerId) -> bool {
+        self.connection_tracker.blocked.contains(peer, tokio::time::Instant::now())
+    }
+
+    /// Ends the drop of a peer early. Returns whether it was dropped.
+    pub fn end_drop(&self, peer: PeerId) -> bool {
+        self.connection_tracker.blocked.end_drop(peer, tokio::time::Instant::now())
     }
 
     /// Asks the neighbors which topics they list.

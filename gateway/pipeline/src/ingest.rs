@@ -84,6 +84,10 @@ pub struct Ingest {
 }
 
 impl Ingest {
+    pub const fn moderation(&self) -> &Arc<Moderation> {
+        &self.moderation
+    }
+
     /// Whether the operator's rules currently refuse an event.
     pub fn is_banned(&self, event: &Event) -> bool {
         self.moderation.refusal(event).is_some()

@@ -150,6 +150,7 @@ pub struct Metrics {
     pub frames_dropped: Family<CauseLabels, Counter>,
     pub rebuilds: Family<CauseLabels, Counter>,
     pub blocking_peers: Counter,
+    pub dropped_peers: Counter,
     pub records_published: Counter,
     pub records_dropped: Family<CauseLabels, Counter>,
     pub lookups: Counter,
@@ -281,6 +282,11 @@ impl Default for Metrics {
                 &mut registry,
                 "gossip_blocking_peers",
                 "Gossip connections closed because the peer did not read",
+            ),
+            dropped_peers: register(
+                &mut registry,
+                "gossip_dropped_peers",
+                "Peers dropped for ten minutes because they kept pushing while throttled",
             ),
             rebuilds: register(
                 &mut registry,

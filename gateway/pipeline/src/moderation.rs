@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, Network, PublicKey, Reason, kinds};
 
-use super::StoreError;
+use super::{PeerId, StoreError};
 
 /// Limit on the entries of one list.
 pub const MAX_ENTRIES: usize = 100_000;
@@ -32,12 +32,14 @@ pub enum RuleList {
     AllowedKinds,
     DisallowedKinds,
     BlockedIps,
+    /// Other gateways. NIP-86 has no method for them.
+    BannedPeers,
     /// `name`, `description` and `icon` of the relay; they override the configuration.
     Relay,
 }
 
 impl RuleList {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::BannedPubkeys,
         Self::AllowedPubkeys,
         Self::BannedEvents,
@@ -45,6 +47,7 @@ impl RuleList {
         Self::AllowedKinds,
         Self::DisallowedKinds,
         Self::BlockedIps,
+        Self::BannedPeers,
         Self::Relay,
     ];
 
@@ -58,6 +61,7 @@ impl RuleList {
             Self::AllowedKinds => "allowed_kinds",
             Self::DisallowedKinds => "disallowed_kinds",
             Self::BlockedIps => "blocked_ips",
+            Self::BannedPeers => "banned_peers",
             Self::Relay => "relay",
         }
     }
@@ -124,6 +128,7 @@ pub struct Rules {
     pub allowed_kinds: Entries<u16>,
     pub disallowed_kinds: Entries<u16>,
     pub blocked_ips: Entries<Network>,
+    pub banned_peers: Entries<PeerId>,
     pub relay: Entries<String>,
 }
 
@@ -145,6 +150,9 @@ impl Rules {
                 let network = Network::parse(item).ok_or_else(malformed)?;
                 insert(&mut self.blocked_ips, network, text)
             }
+            RuleList::BannedPeers => {
+                insert(&mut self.banned_peers, PeerId::parse(item).ok_or_else(malformed)?, text)
+            }
             RuleList::Relay => insert(&mut self.relay, item.to_owned(), text),
         }
     }
@@ -158,6 +166,7 @@ impl Rules {
             RuleList::AllowedKinds => remove(&mut self.allowed_kinds, item.parse().ok()),
             RuleList::DisallowedKinds => remove(&mut self.disallowed_kinds, item.parse().ok()),
             RuleList::BlockedIps => remove(&mut self.blocked_ips, Network::parse(item)),
+            RuleList::BannedPeers => remove(&mut self.banned_peers, PeerId::parse(item)),
             RuleList::Relay => remove(&mut self.relay, Some(item.to_owned())),
         }
     }
@@ -249,6 +258,11 @@ impl Moderation {
     /// Whether this event is banned by its id.
     pub fn bans_event(&self, id: &EventId) -> bool {
         self.rules.load().banned_events.contains_key(id)
+    }
+
+    /// Whether this peer is neither dialed nor accepted.
+    pub fn bans_peer(&self, peer: &PeerId) -> bool {
+        self.rules.load().banned_peers.contains_key(peer)
     }
 
     /// Whether connections from this address are refused.

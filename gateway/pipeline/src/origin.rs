@@ -14,6 +14,13 @@ use super::{Role, Viewer};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PeerId(pub [u8; 32]);
 
+impl PeerId {
+    /// Parses 64 hex digits, in upper or lower case.
+    pub fn parse(text: &str) -> Option<Self> {
+        hex::decode(&text.trim().to_ascii_lowercase()).map(Self)
+    }
+}
+
 impl fmt::Display for PeerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(&self.0))

@@ -82,7 +82,8 @@ impl SavedPeers {
     /// The peers to ask now, the most promising first.
     pub fn candidates(&self) -> Vec<EndpointId> {
         let mut known = self.known().clone();
-        known.retain(|known| self.belongs(known.peer));
+        let (blocked, now) = (&self.connection_tracker.blocked, tokio::time::Instant::now());
+        known.retain(|known| self.belongs(known.peer) && !blocked.contains(known.peer, now));
         known.sort_by_key(|peer| (peer.failures, std::cmp::Reverse(peer.reached_at)));
         let ids = known.iter().filter_map(|peer| EndpointId::from_bytes(&peer.peer.0).ok());
         let (best, others): (Vec<_>, Vec<_>) = ids.enumerate().partition(|(rank, _)| *rank < BEST);

@@ -1,20 +1,27 @@
-//! Tracks all open connections by peer, whatever their protocol.
+//! Tracks all open connections by peer, whatever their protocol, and refuses those of blocked peers.
 
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use iroh::{
-    EndpointId, TransportAddr,
+    EndpointAddr, EndpointId, TransportAddr,
     endpoint::{
-        AfterHandshakeOutcome, Connection, ConnectionError, EndpointHooks, WeakConnectionHandle,
+        AfterHandshakeOutcome, BeforeConnectOutcome, Connection, ConnectionError, EndpointHooks,
+        WeakConnectionHandle,
     },
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::blocked_peers::BlockedPeers;
+use crate::peer_id;
 
 /// Limits on tracked peers, beyond which newer ones are not shown, and on the connections of each.
 const MAX_PEERS: usize = 1_024;
 const CONNECTIONS: usize = 8;
+/// The reason with which the connections of a blocked peer are closed.
+const BLOCKED: &[u8] = b"blocked";
 
 /// The network path to a peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -31,6 +38,7 @@ pub struct Path {
 #[derive(Debug, Clone, Default)]
 pub struct ConnectionTracker {
     tracked: Arc<Mutex<TrackedConnections>>,
+    pub blocked: Arc<BlockedPeers>,
 }
 
 #[derive(Debug, Default)]
@@ -51,8 +59,36 @@ impl ConnectionTracker {
     /// The reason with which a connection that does not work is closed.
     pub const LOST: &[u8] = b"not responding";
 
+    pub fn new(blocked: BlockedPeers) -> Self {
+        Self { tracked: Arc::default(), blocked: Arc::new(blocked) }
+    }
+
+    /// Closes all connections of a peer that has just been blocked. Returns their number.
+    pub fn disconnect(&self, peer: &EndpointId) -> usize {
+        let connections = Vec::from_iter(self.of(peer).iter().filter_map(open));
+        for connection in &connections {
+            connection.close(0_u32.into(), BLOCKED);
+        }
+        connections.len()
+    }
+
+    /// Blocks a peer for a while, and disconnects it. Returns whether it was not blocked before.
+    pub fn drop_peer(&self, peer: &EndpointId) -> bool {
+        let is_new = self.blocked.start_drop(peer_id(peer), Instant::now());
+        self.disconnect(peer);
+        is_new
+    }
+
+    fn is_blocked(&self, peer: &EndpointId) -> bool {
+        self.blocked.contains(peer_id(peer), Instant::now())
+    }
+
     /// Whether a peer was lost: it is not connected, and did not close its last connection.
     pub fn is_lost(&self, peer: &EndpointId) -> bool {
+        // A blocked peer is not dialed again.
+        if self.is_blocked(peer) {
+            return false;
+        }
         let mut noted = self.lock();
         noted.prune_closed();
         noted.peers.get(peer).is_some_and(|peer| peer.went_silent && !peer.is_connected())
@@ -175,8 +211,27 @@ fn open(link: &WeakConnectionHandle) -> Option<Connection> {
 }
 
 impl EndpointHooks for ConnectionTracker {
+    async fn before_connect<'a>(
+        &'a self,
+        to: &'a EndpointAddr,
+        _: &'a [u8],
+    ) -> BeforeConnectOutcome {
+        if self.is_blocked(&to.id) {
+            BeforeConnectOutcome::Reject
+        } else {
+            BeforeConnectOutcome::Accept
+        }
+    }
+
     async fn after_handshake<'a>(&'a self, connection: &'a Connection) -> AfterHandshakeOutcome {
+        // Tracked first, so that a ban at this moment either finds the connection or is found below.
         self.track(connection);
+        if self.is_blocked(&connection.remote_id()) {
+            return AfterHandshakeOutcome::Reject {
+                error_code: 0_u32.into(),
+                reason: BLOCKED.to_vec(),
+            };
+        }
         AfterHandshakeOutcome::Accept
     }
 }
@@ -200,6 +255,23 @@ mod tests {
             .bind()
             .await
             .unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_dropped_peer_is_disconnected_not_dialed_and_not_accepted() {
+        let tracker = ConnectionTracker::default();
+        let (here, there) =
+            (endpoint(tracker.clone()).await, endpoint(ConnectionTracker::default()).await);
+        let address =
+            |of: &Endpoint| EndpointAddr::new(of.id()).with_ip_addr(of.bound_sockets()[0]);
+        let accept = || async { here.accept().await.unwrap().await };
+        let (dialed, accepted) = tokio::join!(there.connect(address(&here), ALPN), accept());
+        let (_dialed, accepted) = (dialed.unwrap(), accepted.unwrap());
+        assert!(tracker.drop_peer(&there.id()));
+        assert!(accepted.close_reason().is_some());
+        assert!(here.connect(address(&there), ALPN).await.is_err());
+        let (_dialed, accepted) = tokio::join!(there.connect(address(&here), ALPN), accept());
+        assert!(accepted.is_err());
     }
 
     #[tokio::test]

@@ -304,6 +304,12 @@ impl GossipIo {
                 Output::Close(id) => {
                     links.get(&id).inspect(|link| link.connection.close(0_u32.into(), b"not used"));
                 }
+                Output::DropPeer(peer) => {
+                    if self.tracker.drop_peer(&peer) {
+                        tracing::warn!(%peer, "peer keeps pushing while throttled; dropped for ten minutes");
+                        self.metrics.dropped_peers.inc();
+                    }
+                }
                 Output::Event(topic, event) => {
                     if let Some(subscriber) = subscribers.get(&topic) {
                         subscriber.deliver(event);

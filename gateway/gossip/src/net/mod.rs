@@ -1,6 +1,7 @@
 //! The iroh endpoint, its connections and their limits.
 
 pub(super) mod address_filter;
+pub(super) mod blocked_peers;
 pub(super) mod connection_limits;
 pub(super) mod connection_tracker;
 mod dht_lookup;

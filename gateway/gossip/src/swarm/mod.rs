@@ -6,6 +6,7 @@
 
 mod connections;
 pub mod overlay;
+mod throttle;
 mod topic;
 pub mod wire;
 
@@ -40,6 +41,8 @@ pub enum Output {
     /// Asks a released gateway to join us, because it does not answer a peer that it still lists as a neighbor.
     RequestJoin(ConnectionId, TopicId),
     Close(ConnectionId),
+    /// The peer keeps pushing while it is throttled: disconnect it for a while.
+    DropPeer(EndpointId),
     Event(TopicId, TopicEvent),
     Addresses(EndpointId, PeerData),
 }
@@ -294,6 +297,7 @@ impl Swarms {
                     let at = swarm.map_or(now, |swarm| swarm.next_announcements(is_shared, now));
                     self.set_timer(topic, at, Timer::Library(timer));
                 }
+                Step::DropPeer(peer) => self.outputs.push(Output::DropPeer(peer)),
                 Step::Event(event) => self.outputs.push(Output::Event(topic, event)),
                 Step::Addresses(peer, addresses) => {
                     self.outputs.push(Output::Addresses(peer, addresses))

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::{
     overlay,
+    throttle::{Action, Throttle},
     wire::{self, Broadcast, MAX_FRAME, Membership, MessageId},
 };
 use crate::discovery::rounds::LOW_NEIGHBORS;
@@ -68,6 +69,7 @@ pub(super) enum Step {
     /// The timer of the next announcements; see [`Swarm::next_announcements`].
     Announce(Timer<EndpointId>),
     Event(TopicEvent),
+    DropPeer(EndpointId),
     Addresses(EndpointId, PeerData),
 }
 
@@ -89,6 +91,7 @@ pub(super) struct Swarm {
     /// When the last batch of announcements was due.
     announced_at: Option<Instant>,
     tidied_at: Instant,
+    throttle: Throttle,
 }
 
 struct Neighbor {
@@ -98,6 +101,7 @@ struct Neighbor {
 
 struct Pending {
     message: Message<EndpointId>,
+    size: usize,
     from: EndpointId,
     counted_for: Option<EndpointId>,
     /// Neighbors whose copies prune their links once the message is accepted.
@@ -118,6 +122,7 @@ impl Swarm {
             rate: (0.0, now),
             announced_at: None,
             tidied_at: now,
+            throttle: Throttle::default(),
         }
     }
 
@@ -151,9 +156,16 @@ impl Swarm {
     }
 
     pub fn receive(&mut self, from: EndpointId, bytes: &[u8], now: Instant, steps: &mut Vec<Step>) {
+        match self.throttle.receive(&from, bytes, now) {
+            Action::Handle => {}
+            Action::Ignore => return,
+            // The state machine does not learn of it, and so keeps sending to the peer.
+            Action::Prune => return steps.push(Step::Send(from, wire::PRUNE.to_vec(), false)),
+            Action::DropPeer => return steps.push(Step::DropPeer(from)),
+        }
         let mut filtered = None;
         match postcard::from_bytes(bytes) {
-            Err(_) => return,
+            Err(_) => return self.throttle.unchecked(from, bytes.len(), now),
             // The state machine does not answer a peer that it has answered before, until it forgets it.
             Ok(wire::Message::Membership(Membership::Join)) if Self::parse(bytes).is_some() => {
                 self.neighbors.remove(&from);
@@ -164,6 +176,11 @@ impl Swarm {
                 if !self.neighbors.contains_key(&from) =>
             {
                 return;
+            }
+            Ok(wire::Message::Membership(
+                Membership::ForwardJoin | Membership::Shuffle | Membership::ShuffleReply,
+            )) if !self.throttle.allow_introduction(from, now) => {
+                return self.throttle.unchecked(from, bytes.len(), now);
             }
             Ok(wire::Message::Membership(_)) => {}
             Ok(wire::Message::Broadcast(Broadcast::Gossip { id, content, scope })) => {
@@ -221,17 +238,21 @@ impl Swarm {
         }
         // Otherwise a refusal of this content would keep out the real message.
         let Some(message) = Self::parse(bytes).filter(|_| wire::message_id(content) == id) else {
-            return;
+            return self.throttle.unchecked(from, bytes.len(), now);
         };
         let counted_for = self.neighbors.contains_key(&from).then_some(from);
         let has_room = counted_for.is_some() && self.pending.len() < MAX_PENDING_SHARED;
         let max = if has_room { MAX_PENDING_OF_NEIGHBOR } else { MAX_PENDING_OF_OTHERS };
         if self.pending.len() >= MAX_PENDING || self.pending_counts.get(&counted_for) >= Some(&max)
         {
+            self.throttle.unchecked(from, bytes.len(), now);
             return steps.push(Step::Event(TopicEvent::Lagged));
         }
         *self.pending_counts.entry(counted_for).or_default() += 1;
-        self.pending.insert(id, Pending { message, from, counted_for, copies: Vec::new() });
+        self.pending.insert(
+            id,
+            Pending { message, size: bytes.len(), from, counted_for, copies: Vec::new() },
+        );
         steps.push(Step::Event(TopicEvent::Check {
             id,
             from,
@@ -246,12 +267,18 @@ impl Swarm {
         now: Instant,
         steps: &mut Vec<Step>,
     ) {
-        let Some(Pending { message, from, counted_for, mut copies }) = self.pending.remove(&id)
+        let Some(Pending { message, size, from, counted_for, mut copies }) =
+            self.pending.remove(&id)
         else {
             return;
         };
         if let Some(count) = self.pending_counts.remove(&counted_for).filter(|count| *count > 1) {
             self.pending_counts.insert(counted_for, count - 1);
+        }
+        match decision {
+            Decision::OverBudget => self.throttle.over_budget(from, size, now),
+            Decision::Skip => self.throttle.unchecked(from, size, now),
+            Decision::Accept | Decision::Refuse => {}
         }
         // This gateway may have sent the same content during the check.
         if matches!(decision, Decision::Skip | Decision::OverBudget)
@@ -320,6 +347,12 @@ impl Swarm {
                 OutEvent::SendMessage(peer, message) => {
                     let bytes =
                         postcard::to_stdvec(&message).ok().filter(|bytes| bytes.len() < MAX_FRAME);
+                    // For ids from before the throttle. It would undo the `Prune`.
+                    if bytes.as_ref().is_some_and(|bytes| bytes.starts_with(&wire::GRAFT))
+                        && self.throttle.is_throttled(&peer, now)
+                    {
+                        continue;
+                    }
                     if bytes.as_deref().and_then(wire::membership) == Some(Membership::Neighbor)
                         && !self.neighbors.contains_key(&peer)
                     {

@@ -13,6 +13,12 @@ use serde::{Deserialize, Serialize};
 /// Limit on a frame, in bytes. A longer one would end the stream at a stock node.
 pub const MAX_FRAME: usize = 4_096;
 
+/// The first bytes of the kinds of [`Broadcast`]. A `Prune` has no others.
+pub const GOSSIP: [u8; 2] = [1, 0];
+pub const PRUNE: [u8; 2] = [1, 1];
+pub const GRAFT: [u8; 2] = [1, 2];
+pub const I_HAVE: [u8; 2] = [1, 3];
+
 /// The hash of a message's content.
 pub type MessageId = [u8; 32];
 

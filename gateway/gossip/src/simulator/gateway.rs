@@ -233,6 +233,11 @@ impl World {
             _ if !is_accepted => {}
             Ok(GossipFrame::Event(json)) => {
                 let event = Event::parse(json).expect("simulated nodes send valid events");
+                if !here.admits(from, &event, now) {
+                    return self.gossip(node, |swarms, now| {
+                        swarms.decide(TOPIC, id, Decision::OverBudget, now)
+                    });
+                }
                 here.heard.push((event.id, here.hops[&id], self.now));
                 here.events.entry(event.id).or_insert(event);
             }
@@ -286,16 +291,17 @@ impl World {
     }
 
     pub fn answered(&mut self, node: usize, mut job: FetchRequest, wanted: &[EventId]) {
-        let peer = self.index[&job.peer()];
+        let (peer, now) = (self.index[&job.peer()], self.instant());
         if self.answers(node, peer) {
             for id in wanted {
-                if let Some(event) = self.nodes[peer].events.get(id).cloned() {
+                if let Some(event) = self.nodes[peer].events.get(id).cloned()
+                    && self.nodes[node].admits(job.peer(), &event, now)
+                {
                     job.record_outcome(*id, &Outcome::Stored(0));
                     self.nodes[node].events.insert(*id, event);
                 }
             }
         }
-        let now = self.instant();
         self.nodes[node].fetches.ended(job, now);
         self.fetch(node);
     }

@@ -46,6 +46,7 @@ impl World {
                 Output::Event(_, TopicEvent::Check { id, from, content }) => {
                     self.plan(node, Duration::ZERO, SimEvent::Check { id, from, content });
                 }
+                Output::DropPeer(_) => self.drops += 1,
                 _ => {}
             }
         }

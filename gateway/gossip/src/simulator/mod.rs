@@ -7,6 +7,7 @@
 //! All random numbers come from one seed, so every result can be reproduced.
 
 mod event;
+mod flood;
 mod gateway;
 mod links;
 mod measure;

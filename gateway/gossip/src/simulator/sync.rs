@@ -129,8 +129,11 @@ impl World {
     /// Copies the given events that the other node has. Returns the age of the oldest new one.
     fn pull(&mut self, node: usize, from: usize, ids: &[EventId]) -> Option<u64> {
         let mut max_age_s = None;
+        let (peer, now) = (self.nodes[from].id, self.instant());
         for id in ids {
-            if let Some(event) = self.nodes[from].events.get(id).cloned() {
+            if let Some(event) = self.nodes[from].events.get(id).cloned()
+                && self.nodes[node].admits(peer, &event, now)
+            {
                 let age_s = self.unix().saturating_sub(event.created_at);
                 if self.nodes[node].events.insert(*id, event).is_none() {
                     self.pulled += 1;

@@ -15,11 +15,15 @@ use crate::discovery::dht_slot::Slot;
 /// Size of the large swarm, unless `SIM_NODES` is set.
 const NODES: usize = 3_000;
 
+pub fn large_count() -> usize {
+    std::env::var("SIM_NODES").ok().and_then(|n| n.parse().ok()).unwrap_or(NODES)
+}
+
 const fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-fn note(world: &World, number: u64, length: usize) -> Event {
+pub fn note(world: &World, number: u64, length: usize) -> Event {
     let id = hex::encode(&Sha256::digest(number.to_be_bytes()));
     let json = format!(
         r#"{{"id":"{id}","pubkey":"{0:064x}","created_at":{1},"kind":1,"tags":[],"content":"{2}","sig":"{0:0128x}"}}"#,
@@ -31,7 +35,7 @@ fn note(world: &World, number: u64, length: usize) -> Event {
 }
 
 /// Starts nodes one after the other.
-fn grown(seed: u64, count: usize, apart: Duration) -> World {
+pub fn grown(seed: u64, count: usize, apart: Duration) -> World {
     let mut world = World::new(seed);
     for _ in 0..count {
         world.add(&[]);
@@ -79,7 +83,7 @@ struct Published {
     at: BTreeMap<EventId, Duration>,
 }
 
-fn say(world: &World, started_at: Instant, what: &str) {
+pub fn say(world: &World, started_at: Instant, what: &str) {
     println!(
         "{what}: {} nodes, {} s in {:.1} s, {} happenings, {} components ({} to reconcile), {} one-sided links, \
          up to {} connections, {} comparisons, {} pulled",
@@ -327,7 +331,7 @@ fn the_remaining_nodes_reconnect_after_many_are_killed() {
 #[test]
 fn a_swarm_of_thousands_is_connected_and_delivers_all_events() {
     let started_at = Instant::now();
-    let count = std::env::var("SIM_NODES").ok().and_then(|n| n.parse().ok()).unwrap_or(NODES);
+    let count = large_count();
     let mut world = grown(3, count, Duration::from_millis(20));
     say(&world, started_at, "started");
     let end = world.now + seconds(180);

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     event::SimEvent,
+    flood::Budget,
     links::End,
     network::{Dht, SimNetwork, mix},
 };
@@ -45,6 +46,8 @@ pub struct Node {
     pub ends: BTreeMap<ConnectionId, usize>,
     /// Its policy refuses all events.
     pub refuses: bool,
+    /// Without one, it stores all events.
+    pub budget: Option<Budget>,
     /// The hops of the first copy of each message.
     pub hops: HashMap<MessageId, u32>,
     /// Announcements that wait for one of their events.
@@ -107,6 +110,8 @@ pub struct World {
     /// Reconciliations, and the events that they brought.
     pub compared: u64,
     pub pulled: u64,
+    /// How often a gateway would have dropped a peer.
+    pub drops: u64,
 }
 
 impl World {
@@ -132,6 +137,7 @@ impl World {
             control: 0,
             compared: 0,
             pulled: 0,
+            drops: 0,
         }
     }
 
@@ -166,6 +172,7 @@ impl World {
             timer_at: None,
             ends: BTreeMap::new(),
             refuses: false,
+            budget: None,
             hops: HashMap::new(),
             held: Vec::new(),
             neighbors: BTreeSet::new(),

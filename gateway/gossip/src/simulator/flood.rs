@@ -1,0 +1,93 @@
+//! The budget for strangers in simulated gateways, and how far a flood gets with it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use iroh::EndpointId;
+use nostr_gateway_pipeline::budget::{Meter, cost};
+use nostr_gateway_protocol::{Event, TopicName};
+use tokio::time::Instant;
+
+use super::{
+    measure::quantile,
+    tests::{grown, large_count, note, say},
+    world::Node,
+};
+use crate::peer_id;
+
+/// As in `pipeline/budget/mod.rs`. Only the events of the flood are large.
+const LARGE_WEIGHT: f64 = 4.0;
+const SMALL_WEIGHT: f64 = 6.0;
+const MAX_SMALL_COST: u64 = 8_192;
+
+pub struct Budget {
+    meter: Meter,
+    topic: TopicName,
+    /// The peers that have delivered events of the flood.
+    carriers: BTreeSet<EndpointId>,
+}
+
+impl Node {
+    /// Charges a new event to the peer that delivers it. Returns whether it fits.
+    pub fn admits(&mut self, from: EndpointId, event: &Event, now: Instant) -> bool {
+        let is_new = !self.events.contains_key(&event.id);
+        let Some(budget) = self.budget.as_mut().filter(|_| is_new) else { return true };
+        let is_large = cost(event) > MAX_SMALL_COST;
+        budget.carriers.extend(is_large.then_some(from));
+        let weight = if is_large { LARGE_WEIGHT } else { SMALL_WEIGHT };
+        budget.meter.take(&budget.topic, peer_id(&from), cost(event), weight, now)
+    }
+}
+
+/// `SIM_NODES` sets the number of nodes.
+#[test]
+fn a_flood_costs_each_of_thousands_of_gateways_at_most_one_burst() {
+    const PER_DAY: u64 = 800_000;
+    const FLOOD: u64 = 200;
+    let (started_at, count) = (std::time::Instant::now(), large_count());
+    let mut world = grown(3, count, Duration::from_millis(20));
+    let end = world.now + Duration::from_secs(180);
+    assert!(world.run_until(end, |world| world.components() == 1));
+    let (flooder, publisher, now) = (count / 2, count / 3, world.instant());
+    let burst = Meter::new(PER_DAY, now).burst();
+    for node in &mut world.nodes {
+        let (meter, topic) = (Meter::new(PER_DAY, now), TopicName::new("town").unwrap());
+        node.budget = Some(Budget { meter, topic, carriers: BTreeSet::new() });
+    }
+    let flood = Vec::from_iter((0..FLOOD).map(|number| note(&world, number, 3_000)));
+    let honest = Vec::from_iter((FLOOD..FLOOD + 3).map(|number| note(&world, number, 100)));
+    for (node, events, apart_ms) in [(flooder, &flood, 40), (publisher, &honest, 500)] {
+        for event in events {
+            world.publish(node, event);
+            world.run(Duration::from_millis(apart_ms));
+        }
+    }
+    world.run(Duration::from_secs(10));
+
+    let has = |node: &Node, event: &Event| node.events.contains_key(&event.id);
+    let (mut stored, mut expected, mut arrived) = (Vec::<u64>::new(), 0, 0);
+    for (_, node) in world.living().filter(|(index, _)| *index != flooder) {
+        stored.push(flood.iter().filter(|event| has(node, event)).map(cost).sum());
+        let clean = node.neighbors.difference(&node.budget.as_ref().unwrap().carriers);
+        let clean = Vec::from_iter(clean.map(|peer| &world.nodes[world.index[peer]]));
+        for event in honest.iter().filter(|event| clean.iter().any(|peer| has(peer, event))) {
+            expected += 1;
+            arrived += usize::from(has(node, event));
+        }
+    }
+    stored.sort_unstable();
+    let (sent, max) = (flood.iter().map(cost).sum::<u64>(), quantile(&stored, 1.0));
+    println!(
+        "flood of {sent} bytes, burst {burst}: reached {} of {} gateways; stored: median {}, most {max}",
+        stored.iter().filter(|bytes| **bytes > 0).count(),
+        stored.len(),
+        quantile(&stored, 0.5),
+    );
+    println!(
+        "honest events: {arrived} of {expected} copies beside a neighbor without the flood; {} missing in all",
+        world.missing(&honest)
+    );
+    say(&world, started_at, "flooded");
+    assert!(0 < max && max <= burst && sent > 5 * burst);
+    assert!(expected > count && arrived * 100 >= expected * 95);
+    assert_eq!(world.drops, 0, "all gateways obey a Prune");
+}

@@ -1,5 +1,6 @@
 //! Prometheus metrics of the gateway. `app` creates them, and passes them to all parts.
 
+mod budgets;
 mod delay;
 mod series;
 mod system;
@@ -12,6 +13,8 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
+use budgets::BudgetMetrics;
+pub use budgets::PoolLabels;
 pub use delay::ArrivalPath;
 use delay::TopicDelays;
 use system::SystemMetrics;
@@ -123,6 +126,7 @@ fn call_times() -> Histogram {
 pub struct Metrics {
     registry: Registry,
     pub system: SystemMetrics,
+    pub budgets: BudgetMetrics,
     pub healthy: Gauge,
     pub last_event: Family<OriginLabels, Gauge>,
     pub topic_delays: TopicDelays,
@@ -201,6 +205,7 @@ impl Default for Metrics {
         );
         let metrics = Self {
             system: SystemMetrics::register(&mut registry),
+            budgets: BudgetMetrics::register(&mut registry),
             healthy: register(&mut registry, "healthy", "1 if /health reports no problem"),
             last_event: register(
                 &mut registry,

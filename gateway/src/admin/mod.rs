@@ -18,7 +18,7 @@ pub use config::AdminConfig;
 use crate::{
     audit::Actor,
     commands::{
-        AnyCommand, CommandError, Gateway,
+        AnyCommand, CommandError, Gateway, budgets,
         plugin::PluginList,
         status::{Peers, Status},
         topic::TopicList,
@@ -47,6 +47,8 @@ pub struct Admin {
 const MAX_CONNECTIONS: usize = 32;
 /// Time limit for preparing a response, and then for the client not reading it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// If the store is busy or fails, the gauges of the budgets keep their values, and the other metrics are served.
+const BUDGETS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
     /// Serves the TCP listener until the token of `tasks` is cancelled.
@@ -110,6 +112,8 @@ impl Admin {
         }
         match path {
             "/metrics" => {
+                let measured = budgets::measure(&self.gateway, &self.metrics);
+                let _ = tokio::time::timeout(BUDGETS_TIMEOUT, measured).await;
                 (self.measure)();
                 self.metrics.system.measure_process();
                 self.metrics.healthy.set((self.health_problem)().is_none().into());

@@ -2,6 +2,7 @@
 //! audit file and the output of the command line follow from it.
 
 pub mod backup;
+pub mod budgets;
 mod command;
 mod error;
 pub mod events;

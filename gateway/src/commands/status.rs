@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
-    Audited, Command, CommandError, Context, Entry, entry,
+    Audited, Command, CommandError, Context, Entry,
+    budgets::{self, BudgetReport, FormerNeighbor, LOW_DISK, Neighbor},
+    entry,
     format::{duration, escaped, fields, joined, plain, size, table},
     owner::sharing,
     plugin, topic, upstream,
@@ -19,6 +21,7 @@ use crate::{
     },
     owners::SharingStatus,
     page::Role,
+    pipeline::budget::DiskPressure,
     plugins::PluginSummary,
     plural::pluralize,
     secrets,
@@ -47,6 +50,7 @@ pub struct GatewayStatus {
     relay_url: String,
     pub admin: Option<String>,
     store: StoreStatus,
+    budgets: BudgetReport,
     #[serde(flatten)]
     endpoint: Endpoint,
     topics: Vec<TopicStatus>,
@@ -91,6 +95,7 @@ impl Command for Status {
     async fn run(&self, gateway: &Context) -> Result<GatewayStatus, CommandError> {
         let running = gateway.running()?;
         let events = count_events(gateway).await?;
+        let budgets = BudgetReport::read(gateway, events).await?;
         Ok(GatewayStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
@@ -101,6 +106,7 @@ impl Command for Status {
             relay_url: running.relay_url.clone(),
             admin: running.admin.clone(),
             store: StoreStatus { events, bytes: gateway.store.bytes() },
+            budgets,
             endpoint: Endpoint::of(gateway)?,
             topics: running.gossip.status(),
             sites: running.sites.status(),
@@ -136,9 +142,11 @@ impl Command for Status {
             ("iroh relays", joined(&status.endpoint.iroh_relays)),
             ("config", config_line(&status.config)),
         ];
+        rows.extend(status.budgets.rows());
         rows.extend(status.sharing.iter().flat_map(sharing::status_rows));
         rows.extend(status.sites.iter().flat_map(site_rows));
         let mut parts = vec![fields(14, rows), topic::table_of(&status.topics)];
+        parts.extend(status.budgets.tables());
         parts.extend((!status.upstreams.is_empty()).then(|| upstream::table_of(&status.upstreams)));
         parts.extend((!status.plugins.is_empty()).then(|| plugin::table_of(&status.plugins)));
         parts.join("\n")
@@ -199,7 +207,9 @@ pub struct Peers {}
 pub struct PeerList {
     #[serde(flatten)]
     local: Endpoint,
-    peers: Vec<PeerStatus>,
+    peers: Vec<Neighbor>,
+    #[serde(default)]
+    former_peers: Vec<FormerNeighbor>,
 }
 
 impl Command for Peers {
@@ -207,7 +217,8 @@ impl Command for Peers {
     type Reply = PeerList;
 
     async fn run(&self, gateway: &Context) -> Result<PeerList, CommandError> {
-        Ok(PeerList { local: Endpoint::of(gateway)?, peers: gateway.gossip()?.peers() })
+        let (peers, former_peers) = budgets::neighbors(gateway, None).await?;
+        Ok(PeerList { local: Endpoint::of(gateway)?, peers, former_peers })
     }
 
     fn audit(&self, _: Option<&PeerList>) -> Audited {
@@ -219,18 +230,25 @@ impl Command for Peers {
         Some(Role::Local)
     }
 
-    fn text(&self, PeerList { local, peers }: &PeerList) -> String {
+    fn text(&self, PeerList { local, peers, former_peers }: &PeerList) -> String {
         let rows = [
             ("endpoint", local.endpoint.clone()),
             ("addresses", joined(&local.addresses)),
             ("iroh relays", joined(&local.iroh_relays)),
         ];
-        format!("{}\n{}", fields(12, rows), peer_table(peers))
+        format!("{}\n{}", fields(12, rows), peer_tables(peers, former_peers))
     }
 }
 
-pub(super) fn peer_table(peers: &[PeerStatus]) -> String {
-    let row = |PeerStatus { id, topics, path }: &PeerStatus| {
+pub(super) fn peer_tables(peers: &[Neighbor], former: &[FormerNeighbor]) -> String {
+    let mut parts = vec![connection_table(peers)];
+    parts.extend(budgets::delivery_tables(peers, former));
+    parts.join("\n")
+}
+
+fn connection_table(peers: &[Neighbor]) -> String {
+    let row = |peer: &Neighbor| {
+        let PeerStatus { id, topics, path } = &peer.status;
         let topics = topics.iter().map(|(name, found_by)| format!("{name} ({})", plain(found_by)));
         vec![
             id.clone(),
@@ -278,6 +296,11 @@ impl Command for Doctor {
                  ones: unlock the keyring or start its service, or repair the file named above",
             ),
         });
+        if gateway.core()?.ingest.budgets().disk_pressure() != DiskPressure::None {
+            let found = format!("the disk is {LOW_DISK}");
+            let check = CheckResult::new("room for peers", CheckStatus::Warning, found);
+            checks.push(check.advise("free disk space; the gateway then continues by itself"));
+        }
         Ok(Checked { checks, servers: Some(doctor::servers(&running.endpoint)) })
     }
 

@@ -50,6 +50,7 @@ const SYNC_RESULTS: &[&str] = &[
     "lie",
     "not now",
     "not taken",
+    "over budget",
     "store failed",
     "too slow",
     "unchanged",
@@ -74,7 +75,7 @@ impl Metrics {
     /// Creates the series whose labels do not depend on the configuration.
     pub(super) fn add_fixed_series(&self) {
         let by_cause: [(_, &[&'static str]); 11] = [
-            (&self.evicted, &["expired", "rule", "size"]),
+            (&self.evicted, &["budget", "expired", "rule", "size"]),
             (&self.client_messages_malformed, MALFORMED_MESSAGES),
             (&self.clients_limited, &["blocked", "connections", "messages", "requests"]),
             (&self.frames_dropped, FRAME_DROPS),

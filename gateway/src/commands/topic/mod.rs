@@ -15,14 +15,16 @@ pub(super) use text::table_of;
 pub use text::why_not_in_sync;
 
 use super::{
-    Audited, Command, CommandError, Context, Entry, LongCommand, entry, status::peer_table,
+    Audited, Command, CommandError, Context, Entry, LongCommand,
+    budgets::{self, FormerNeighbor, Neighbor},
+    entry,
+    status::peer_tables,
 };
 use crate::{
-    gossip::{
-        Directory, Joining, PeerStatus, PrivateStatus, SyncProgress, TopicError, TopicStatus,
-    },
+    clock::unix_now,
+    gossip::{Directory, Joining, PrivateStatus, SyncProgress, TopicError, TopicStatus},
     page::Role,
-    pipeline::JoinSource,
+    pipeline::{EventReader, JoinSource},
     protocol::{
         TopicName,
         private::invite::{Joinable, is_meant_as_invite},
@@ -59,9 +61,11 @@ fn status(gateway: &Context, name: &TopicName) -> Result<TopicStatus, CommandErr
     Ok(gateway.gossip()?.topic(name).ok_or_else(|| TopicError::NotJoined(name.clone()))?)
 }
 
-fn peers(gateway: &Context, name: &TopicName) -> Result<Vec<PeerStatus>, CommandError> {
-    let peers = gateway.gossip()?.peers().into_iter();
-    Ok(peers.filter(|peer| peer.topics.contains_key(name)).collect())
+/// The Unix time before which the events of strangers are not fetched.
+fn strangers_since(gateway: &Context, topic: &TopicStatus) -> Result<Option<u64>, CommandError> {
+    let history = gateway.core()?.ingest.budgets().history_since(&topic.name, unix_now());
+    let since = history.max(gateway.store.strangers_since(&topic.name));
+    Ok((since > 0 && !topic.private).then_some(since))
 }
 
 /// The URL of the topic for local clients.
@@ -113,7 +117,10 @@ pub struct TopicShow {
 pub struct TopicDetails {
     topic: TopicStatus,
     url: String,
-    peers: Vec<PeerStatus>,
+    peers: Vec<Neighbor>,
+    #[serde(default)]
+    former_peers: Vec<FormerNeighbor>,
+    strangers_since: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     private: Option<PrivateStatus>,
 }
@@ -124,10 +131,14 @@ impl Command for TopicShow {
 
     async fn run(&self, gateway: &Context) -> Result<TopicDetails, CommandError> {
         let (gossip, name) = (gateway.gossip()?, &self.name);
+        let topic = gossip.failed_topic(name).map_or_else(|| status(gateway, name), Ok)?;
+        let (peers, former_peers) = budgets::neighbors(gateway, Some(name)).await?;
         Ok(TopicDetails {
-            topic: gossip.failed_topic(name).map_or_else(|| status(gateway, name), Ok)?,
+            strangers_since: strangers_since(gateway, &topic)?,
+            topic,
             url: url(gateway, name)?,
-            peers: peers(gateway, name)?,
+            peers,
+            former_peers,
             private: gossip.membership().private_status(name),
         })
     }
@@ -155,7 +166,9 @@ pub struct TopicPeers {
 #[derive(Serialize, Deserialize)]
 pub struct Neighbors {
     name: TopicName,
-    peers: Vec<PeerStatus>,
+    peers: Vec<Neighbor>,
+    #[serde(default)]
+    former_peers: Vec<FormerNeighbor>,
 }
 
 impl Command for TopicPeers {
@@ -163,10 +176,9 @@ impl Command for TopicPeers {
     type Reply = Neighbors;
 
     async fn run(&self, gateway: &Context) -> Result<Neighbors, CommandError> {
-        Ok(Neighbors {
-            name: status(gateway, &self.name)?.name,
-            peers: peers(gateway, &self.name)?,
-        })
+        let name = status(gateway, &self.name)?.name;
+        let (peers, former_peers) = budgets::neighbors(gateway, Some(&name)).await?;
+        Ok(Neighbors { name, peers, former_peers })
     }
 
     fn audit(&self, _: Option<&Neighbors>) -> Audited {
@@ -174,7 +186,7 @@ impl Command for TopicPeers {
     }
 
     fn text(&self, reply: &Neighbors) -> String {
-        peer_table(&reply.peers)
+        peer_tables(&reply.peers, &reply.former_peers)
     }
 }
 

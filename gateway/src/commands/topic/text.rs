@@ -6,8 +6,8 @@ use super::{Synchronized, TopicDetails};
 use crate::{
     clock::unix_now,
     commands::{
-        format::{ago, fields, plain, table, yes_or_no},
-        status::peer_table,
+        format::{ago, duration, fields, plain, table, yes_or_no},
+        status::peer_tables,
     },
     gossip::{Directory, PrivateStatus, SyncProgress, TopicPhase, TopicStatus},
     pipeline::JoinSource,
@@ -40,7 +40,8 @@ fn state(topic: &TopicStatus) -> String {
     }
 }
 
-pub fn details(TopicDetails { topic, url, peers, private }: &TopicDetails) -> String {
+pub fn details(details: &TopicDetails) -> String {
+    let TopicDetails { topic, url, peers, former_peers, strangers_since, private } = details;
     let first = topic.first_neighbor_ms.map(|ms| format!("after {ms} ms"));
     let mut rows = vec![
         ("topic", topic.name.to_string()),
@@ -50,6 +51,7 @@ pub fn details(TopicDetails { topic, url, peers, private }: &TopicDetails) -> St
         ("private", yes_or_no(topic.private)),
         ("first neighbor", first.unwrap_or_else(|| "none so far".to_owned())),
     ];
+    rows.extend(strangers_since.map(|since| ("history", left_out(since))));
     rows.extend(private.iter().flat_map(private_rows));
     let methods = Vec::from_iter(topic.steps.iter().map(|(method, last)| {
         let tried = match last.failures {
@@ -64,7 +66,7 @@ pub fn details(TopicDetails { topic, url, peers, private }: &TopicDetails) -> St
     if !methods.is_empty() {
         parts.push(table(&["DISCOVERY", "TRIED", "FOUND", "TOOK", "RESULT"], &methods));
     }
-    parts.push(peer_table(peers));
+    parts.push(peer_tables(peers, former_peers));
     parts.join("\n")
 }
 
@@ -89,10 +91,16 @@ fn private_rows(private: &PrivateStatus) -> Vec<(&'static str, String)> {
     rows
 }
 
+fn left_out(since: u64) -> String {
+    let age = duration(unix_now().saturating_sub(since));
+    format!("events of strangers older than {age} are left out (budget.history_days, or eviction)")
+}
+
 pub fn synchronized(Synchronized { name, result }: &Synchronized) -> String {
     let count = result.gossip_only as u64;
     let gossip_only = pluralize(count, "neighbor only gossips", "neighbors only gossip")
         + " and cannot be synchronized";
+    let window = result.since.map(|since| format!("; {}", left_out(since))).unwrap_or_default();
     match why_not_in_sync(result) {
         Some(why) => format!("{name} is not in sync: {why}\n"),
         None if result.neighbor.is_none() => {
@@ -101,8 +109,8 @@ pub fn synchronized(Synchronized { name, result }: &Synchronized) -> String {
         None if result.compared == 0 => {
             format!("{name} has no neighbors to synchronize with: {gossip_only}\n")
         }
-        None if count > 0 => format!("{name} is in sync; {gossip_only}\n"),
-        None => format!("{name} is in sync\n"),
+        None if count > 0 => format!("{name} is in sync{window}; {gossip_only}\n"),
+        None => format!("{name} is in sync{window}\n"),
     }
 }
 
@@ -110,8 +118,19 @@ pub fn why_not_in_sync(result: &SyncProgress) -> Option<String> {
     if !result.finished {
         return Some("it was interrupted".to_owned());
     }
-    let neighbors = pluralize(result.failed as u64, "neighbor", "neighbors");
-    (result.failed > 0).then(|| format!("it failed with {neighbors}; see the gateway's log"))
+    let neighbors = |count: usize| pluralize(count as u64, "neighbor", "neighbors");
+    let mut reasons = Vec::new();
+    if result.failed > 0 {
+        reasons.push(format!("it failed with {}; see the gateway's log", neighbors(result.failed)));
+    }
+    if result.over_budget > 0 {
+        reasons.push(format!(
+            "events were left out with {}, because one side is over its budget or its disk is nearly \
+             full; see `nostr-gateway status`, budget.strangers_bytes and [[topic_budget]]",
+            neighbors(result.over_budget)
+        ));
+    }
+    (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
 /// Formats a link as a QR code of block characters, black on white whatever the terminal's colors are.
@@ -145,6 +164,26 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_budget_fails_a_synchronization_and_the_window_does_not() {
+        let text = |compared: usize, over_budget: usize, since: Option<u64>| {
+            let result = json!({
+                "neighbor": "a", "finished": true, "compared": compared, "over_budget": over_budget,
+                "since": since,
+            });
+            let reply: Synchronized =
+                serde_json::from_value(json!({ "name": "t", "result": result })).unwrap();
+            assert_eq!(why_not_in_sync(&reply.result).is_some(), over_budget > 0);
+            synchronized(&reply)
+        };
+        assert_eq!(text(1, 0, None), "t is in sync\n");
+        let window = text(1, 0, Some(unix_now() - 30 * 86_400));
+        assert!(window.contains("30 d 0 h are left out (budget.history_days"), "{window}");
+        let budget = text(0, 1, None);
+        assert!(budget.starts_with("t is not in sync: events were left out with 1 neighbor"));
+        assert!(budget.contains("budget.strangers_bytes"), "{budget}");
+    }
 
     #[test]
     fn states_are_short() {

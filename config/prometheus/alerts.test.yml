@@ -110,6 +110,28 @@ tests:
           - { labels: '{alertname="NostrGatewayNeighborsLost", instance="bad"}', value: 1 }
           - { labels: '{alertname="NostrGatewayTopicSlow", instance="bad"}', value: 1 }
 
+  - name: budgets
+    interval: 1m
+    input_series:
+      - { series: 'nostr_gateway_disk_low{job="nostr-gateway", instance="bad"}', values: "1x30" }
+      - { series: 'nostr_gateway_disk_low{job="nostr-gateway", instance="good"}', values: "0x30" }
+      - { series: 'nostr_gateway_budget_burst_used_bytes{job="nostr-gateway", instance="bad", pool="strangers"}', values: "170x30" }
+      - { series: 'nostr_gateway_budget_burst_bytes{job="nostr-gateway", instance="bad", pool="strangers"}', values: "250x30" }
+      - { series: 'nostr_gateway_budget_burst_used_bytes{job="nostr-gateway", instance="good", pool="strangers"}', values: "20x30" }
+      - { series: 'nostr_gateway_budget_burst_bytes{job="nostr-gateway", instance="good", pool="strangers"}', values: "250x30" }
+      - { series: 'nostr_gateway_budget_bytes{job="nostr-gateway", instance="bad", pool="known"}', values: "900x30" }
+      - { series: 'nostr_gateway_budget_max_bytes{job="nostr-gateway", instance="bad", pool="known"}', values: "1000x30" }
+      - { series: 'nostr_gateway_budget_bytes{job="nostr-gateway", instance="good", pool="strangers"}', values: "900x30" }
+      - { series: 'nostr_gateway_budget_max_bytes{job="nostr-gateway", instance="good", pool="strangers"}', values: "1000x30" }
+      - { series: 'nostr_gateway_budget_bytes{job="nostr-gateway", instance="lifted", pool="known"}', values: "900x30" }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NostrGatewayPeersStopped", instance="bad"}', value: 1 }
+          - { labels: '{alertname="NostrGatewayOverBudget", instance="bad"}', value: 1 }
+          - { labels: '{alertname="NostrGatewayBudgetFull", instance="bad"}', value: 1 }
+
   - name: streams and plugins
     interval: 1m
     input_series:

@@ -97,6 +97,32 @@ groups:
           summary: "Most events of the topic {{ $labels.topic }} reach {{ $labels.instance }} more than ten seconds late."
           description: Delivery is slow, or a clock is wrong; `nostr-gateway doctor` checks this machine's.
 
+      - alert: NostrGatewayPeersStopped
+        expr: nostr_gateway_disk_low{job="nostr-gateway"} == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses the events of peers, because its disk is nearly full."
+          description: Free some space; the gateway then continues by itself.
+
+      # One neighbor alone is stopped at about two thirds of the burst.
+      - alert: NostrGatewayOverBudget
+        expr: nostr_gateway_budget_burst_used_bytes{job="nostr-gateway"} / nostr_gateway_budget_burst_bytes > 0.6
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: "Peers deliver more events of strangers than the budget of {{ $labels.instance }} allows."
+          description: "`nostr-gateway peers` shows which. Ban that peer, or raise budget.strangers_bytes."
+
+      # The other budgets are full in normal operation.
+      - alert: NostrGatewayBudgetFull
+        expr: nostr_gateway_budget_bytes{job="nostr-gateway", pool=~"known|messages"} / nostr_gateway_budget_max_bytes > 0.85
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The budget {{ $labels.pool }} of {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
+          description: Events are removed from 95 % on. Raise budget.known_bytes or budget.messages_bytes.
+
       - alert: NostrGatewayStreamDisconnected
         expr: nostr_gateway_upstream_connected{job="nostr-gateway"} == 0
         for: 10m

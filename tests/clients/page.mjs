@@ -297,6 +297,7 @@ await check("activity", async () => {
     await sees(page, /^[1-9]\d* from clients/);
     await sees(page, /^[1-9]\d* refused/);
     await sees(page, "0 of 1 connected");
+    await sees(page, /kept outside the budgets/);
     await press(page, "Pause: dead");
     await press(page, "Resume: dead");
     await press(page, "Back up now");

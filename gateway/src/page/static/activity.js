@@ -1,12 +1,32 @@
-// The view of rates, streams and storage, with backups.
+// The view of rates, streams, budgets and storage, with backups.
 import { command, request } from "./api.js";
 import { fill, h, region } from "./dom.js";
-import { duration, number, plural, size, sum } from "./format.js";
+import { amount, duration, number, plural, size, sum } from "./format.js";
 import { chart } from "./pictures.js";
-import { badge, button, card, choices, code, columns, copyable, facts, muted, p, row, signInNotice, table } from "./widgets.js";
+import { badge, button, card, choices, code, columns, copyable, facts, muted, notice, p, row, signInNotice, table } from "./widgets.js";
 
 /** @type {Record<string, string>} */
 const DIRECTIONS = { down: "receives", up: "sends", both: "receives and sends" };
+
+/** @type {Record<string, string>} */
+const POOLS = { strangers: "Strangers", known: "Known authors", messages: "Direct messages", clients: "Caches and web pages", remote: "Other machines" };
+
+/** @type {(used: Stored) => Child} */
+const poolOf = ({ pool, topic }) => [POOLS[pool] ?? pool, topic !== null && [" in ", h("bdi", {}, topic)]];
+
+/** @type {(budgets: Budgets) => Child} */
+const budgetTables = ({ pools, topics, kept_events, known_authors, low_disk }) => [
+    low_disk && notice("warn", "The disk is nearly full. Events of peers, caches and web pages are refused until there is room."),
+    table(["Budget", "Stored", "Limit", "Burst used"], pools.map((used) => [
+        poolOf(used),
+        amount(used.events, used.bytes),
+        used.max_bytes === null ? "none" : size(used.max_bytes),
+        used.burst === null ? "–" : `${size(used.burst_used ?? 0)} of ${size(used.burst)}`,
+    ]), ""),
+    table(["From peers", "Stored"], topics.filter((used) => used.events > 0).map((used) => [poolOf(used), amount(used.events, used.bytes)]),
+        "Nothing from peers counts so far."),
+    muted(`${plural(kept_events, "event")} kept outside the budgets; ${plural(known_authors, "known author")}.`),
+];
 
 /** @type {(part: Problem | null) => string | undefined} */
 const problemOf = (part) => part?.reason ?? part?.trouble ?? part?.error ?? undefined;
@@ -25,6 +45,7 @@ export function activity({ overview, refresh }) {
     const isOperator = overview.role === "operator";
     const period = h("select", { "aria-label": "Period", onchange: refresh }, choices([["recent", "Last 15 minutes"], ["day", "Last 24 hours"]]));
     const rates = region(chart);
+    const budgets = region(budgetTables);
 
     /** @type {(stream: Stream) => Child} */
     function toggle({ name, state }) {
@@ -56,6 +77,7 @@ export function activity({ overview, refresh }) {
         content: [
             card("New events", row(period), rates.element),
             card("Streams from and to other relays", streams.element),
+            card("Budgets", budgets.element),
             columns(
                 card("Storage", storage.element, isOperator ? [button("Back up now", backUp), result] : signInNotice("make a backup")),
                 card("Gateway", gateway.element)),
@@ -63,6 +85,7 @@ export function activity({ overview, refresh }) {
         async update({ status }) {
             if (!status) return;
             streams.show(status.upstreams);
+            budgets.show(status.budgets);
             storage.show([["Events", number(status.store.events)], ["On disk", size(status.store.bytes)], ["Folder", status.data_dir]]);
             gateway.show([
                 ["Version", status.version],

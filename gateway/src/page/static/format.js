@@ -19,6 +19,9 @@ export function size(bytes) {
     return `${(bytes / 1000 ** power).toFixed(power ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 }
 
+/** @type {(events: number, bytes: number) => string} */
+export const amount = (events, bytes) => `${plural(events, "event")}, ${size(bytes)}`;
+
 /** @type {(seconds: number) => string} */
 export function duration(seconds) {
     if (seconds < 60) return "less than a minute";

@@ -1,7 +1,7 @@
 // The view of one topic: its neighbors and notes; invite others, or leave.
 import { clientUrl, command } from "./api.js";
 import { h, region } from "./dom.js";
-import { plural, short } from "./format.js";
+import { amount, number, plural, short } from "./format.js";
 import { liveNotes } from "./notes.js";
 import { network, qrCode } from "./pictures.js";
 import { allowedSites } from "./sites.js";
@@ -65,6 +65,15 @@ export function topic(context) {
             path ? `${path === "relay" ? "by iroh relay" : "direct"}, ${rtt_ms || "under 1"} ms` : "opening",
         ]),
         `No other gateway has been found yet. ${joined.private ? "Invite one." : "Join this topic on another one, or give it the link."}`));
+    const deliveries = region((/** @type {(PeerStats & {isFormer?: boolean})[]} */ all) => table(
+        ["Peer", "Delivered since the start", "Refused", "Still stored"],
+        all.map((peer) => [
+            [h("span", { class: "endpoint" }, peer.id), peer.isFormer && muted("former neighbor")],
+            amount(peer.delivered_events, peer.delivered_bytes),
+            [number(peer.refused_events), peer.over_budget_events > 0 && muted(`${number(peer.over_budget_events)} over budget`)],
+            joined.private ? "–" : amount(peer.stored_events, peer.stored_bytes),
+        ]),
+        "No peer has delivered events yet."));
     const search = region((/** @type {string[][]} */ attempts) => attempts.length > 0 && [
         facts(attempts.map(([method, outcome]) => [METHODS[method] ?? method, outcome])),
         muted(code("nostr-gateway doctor"), " checks the network."),
@@ -85,15 +94,20 @@ export function topic(context) {
                         isOperator ? actions.element : signInNotice("invite others or leave")),
                     card("Neighbors", picture.element, peers.element, search.element)),
                 card("Live notes", liveNotes(context, { topic: name }))),
+            card(isOperator ? "Deliveries" : "Deliveries of these neighbors, in all topics", deliveries.element),
         ],
         async update({ status }) {
             state.show(status?.topics.find((other) => other.name === name) ?? joined);
             sites.show(status?.sites.filter((site) => site.topic === name && site.state === "allowed") ?? []);
-            /** @type {{peers: Peer[], private?: PrivateTopic, topic?: {steps?: Record<string, {error: string | null, result: string | null}>}}} */
+            /** @type {{peers: (Peer & PeerStats)[], former_peers: PeerStats[], private?: PrivateTopic, topic?: {steps?: Record<string, {error: string | null, result: string | null}>}}} */
             const reply = await (isOperator ? command("topic_show", { name }) : command("peers"));
             const here = reply.peers.filter((peer) => Object.hasOwn(peer.topics, name));
             const attempts = Object.entries(here.length ? {} : reply.topic?.steps ?? {});
             search.show(attempts.map(([method, { error, result }]) => [method, error ?? result ?? "trying"]));
+            const former = isOperator ? reply.former_peers.map((peer) => ({ ...peer, isFormer: true })) : [];
+            // Without the round trip time, which changes all the time and would end a selection.
+            const current = here.map((peer) => ({ ...peer, rtt_ms: 0 }));
+            deliveries.show([...current, ...former].filter((peer) => peer.delivered_events + peer.stored_events > 0));
             actions.show(reply.private ?? null);
             picture.show(here.map(({ id, path }) => ({ id, path, topics: {} })));
             peers.show(here.map((peer) => ({ ...peer, rtt_ms: Math.round(peer.rtt_ms ?? 0) })));

@@ -14,8 +14,13 @@ interface Overview { role: "visitor" | "local" | "operator"; now: number; status
 interface Status {
     version: string; uptime_s: number; trouble: string | null; data_dir: string; relay_url: string;
     endpoint: string; addresses: string[]; store: { events: number; bytes: number };
-    topics: Topic[]; sites: Site[]; upstreams: Stream[]; plugins: PluginSummary[];
+    budgets: Budgets; topics: Topic[]; sites: Site[]; upstreams: Stream[]; plugins: PluginSummary[];
     config: { file: string | null; errors: string[]; needs_restart: string[] };
+}
+interface Stored { pool: string; topic: string | null; events: number; bytes: number }
+interface Budgets {
+    pools: (Stored & { max_bytes: number | null; burst_used: number | null; burst: number | null })[];
+    topics: Stored[]; kept_events: number; known_authors: number; low_disk: boolean;
 }
 interface Topic {
     name: string; private: boolean; how: string; state: string; reason: string | null;
@@ -23,6 +28,10 @@ interface Topic {
 }
 interface Site { origin: string; topic: string; state: "allowed" | "requested" | "not_joined" }
 interface PrivateTopic { is_admin: boolean; is_admitted: boolean; members: { id: string }[] }
+interface PeerStats {
+    id: string; delivered_events: number; delivered_bytes: number; refused_events: number;
+    over_budget_events: number; stored_events: number; stored_bytes: number;
+}
 interface Peer { id: string; topics: Record<string, string>; path?: string; address?: string; rtt_ms?: number }
 interface Problem { state: string; reason?: string | null; trouble?: string | null; error?: string | null }
 interface Stream extends Problem {

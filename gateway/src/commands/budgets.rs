@@ -228,7 +228,8 @@ pub(super) async fn neighbors(
     let mut all = HashMap::<String, PeerStats>::new();
     for ((topic, peer), counted) in core.ingest.budgets().deliveries() {
         let id = peer.to_string();
-        let is_shown = !core.private.contains(&topic) || peers.iter().any(|peer| peer.id == id);
+        let is_shown =
+            core.joined.contains(topic.as_str()) || peers.iter().any(|peer| peer.id == id);
         if is_selected(&topic) && is_shown {
             let stats = all.entry(id).or_default();
             stats.delivered_events += counted.events;

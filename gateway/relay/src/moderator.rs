@@ -1,10 +1,10 @@
-//! Bans and allows keys, events and addresses, with all effects: deletes stored events, closes connections,
+//! Bans and allows keys, events, addresses and peers, with all effects: deletes stored events, closes connections,
 //! and writes the log and the audit file. Used by NIP-86 and by the operator's commands.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
-    EventWriter, Ingest, Moderation, Removal, ReviewQueue, StoreError,
+    EventWriter, Ingest, Moderation, PeerId, Removal, ReviewQueue, StoreError,
     audit::{Actor, Audit, AuditEntry, Ending},
     moderation::{Change, ChangeError, RuleList, Rules},
 };
@@ -25,6 +25,8 @@ pub enum RuleTarget {
     Key(PublicKey),
     Event(EventId),
     Address(Network),
+    /// The caller closes its connections.
+    Peer(PeerId),
 }
 
 impl RuleTarget {
@@ -34,6 +36,7 @@ impl RuleTarget {
             Self::Key(_) => "key",
             Self::Event(_) => "event",
             Self::Address(_) => "address",
+            Self::Peer(_) => "peer",
         }
     }
 
@@ -42,6 +45,7 @@ impl RuleTarget {
             Self::Key(_) => RuleList::BannedPubkeys,
             Self::Event(_) => RuleList::BannedEvents,
             Self::Address(_) => RuleList::BlockedIps,
+            Self::Peer(_) => RuleList::BannedPeers,
         }
     }
 
@@ -49,7 +53,7 @@ impl RuleTarget {
         match self {
             Self::Key(_) => Some(RuleList::AllowedPubkeys),
             Self::Event(_) => Some(RuleList::AllowedEvents),
-            Self::Address(_) => None,
+            Self::Address(_) | Self::Peer(_) => None,
         }
     }
 
@@ -58,6 +62,7 @@ impl RuleTarget {
             Self::Key(key) => rules.banned_pubkeys.contains_key(&key),
             Self::Event(id) => rules.banned_events.contains_key(&id),
             Self::Address(network) => rules.blocked_ips.contains_key(&network),
+            Self::Peer(peer) => rules.banned_peers.contains_key(&peer),
         }
     }
 
@@ -65,7 +70,7 @@ impl RuleTarget {
         match self {
             Self::Key(key) => rules.allowed_pubkeys.contains_key(&key),
             Self::Event(id) => rules.allowed_events.contains_key(&id),
-            Self::Address(_) => false,
+            Self::Address(_) | Self::Peer(_) => false,
         }
     }
 
@@ -76,7 +81,7 @@ impl RuleTarget {
                 Some(Removal::Author { key, keep: rules.allowed_events.keys().copied().collect() })
             }
             Self::Event(id) => Some(Removal::Event(id)),
-            Self::Address(_) => None,
+            Self::Address(_) | Self::Peer(_) => None,
         }
     }
 }
@@ -87,6 +92,7 @@ impl fmt::Display for RuleTarget {
             Self::Key(key) => key.fmt(f),
             Self::Event(id) => id.fmt(f),
             Self::Address(network) => network.fmt(f),
+            Self::Peer(peer) => fmt::Display::fmt(peer, f),
         }
     }
 }
@@ -96,7 +102,7 @@ impl fmt::Display for RuleTarget {
 pub enum ModeratorError {
     #[error("an admin's key cannot be banned (relay.admins)")]
     Admin,
-    #[error("addresses have no list of allowed ones; `unban` lifts a ban")]
+    #[error("addresses and peers have no list of allowed ones; `unban` lifts a ban")]
     NoAllowList,
     #[error(transparent)]
     Change(#[from] ChangeError),
@@ -148,7 +154,7 @@ impl Moderator {
         let mut entry = self.apply(actor, "ban", details, change).await?;
         let disconnected = match target {
             RuleTarget::Key(_) => self.close_unauthorized(),
-            RuleTarget::Event(_) => 0,
+            RuleTarget::Event(_) | RuleTarget::Peer(_) => 0,
             RuleTarget::Address(network) => {
                 self.connections.close_where(|address, _| network.contains(address))
             }
@@ -156,7 +162,8 @@ impl Moderator {
         let removed = remove(&self.writer, target, &self.moderation.rules()).await;
         let deleted = removed.as_ref().ok().copied();
         let (by, field) = (actor.name(), target.field());
-        tracing::info!(reason, deleted, disconnected, by, "banned {field} {target}");
+        let clients = (!matches!(target, RuleTarget::Peer(_))).then_some(disconnected);
+        tracing::info!(reason, deleted, disconnected = clients, by, "banned {field} {target}");
         entry.details["deleted"] = deleted.into();
         entry.finish(if removed.is_ok() { Ending::Done } else { Ending::Failed }).await;
         let deleted = removed.map_err(ModeratorError::NotRemoved)?;

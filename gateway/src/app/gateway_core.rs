@@ -49,6 +49,8 @@ pub struct GatewayCore {
     /// Options for connections to relays, and the check of what may be sent to them.
     pub client_options: RelayClientOptions,
     pub egress: Arc<EgressPolicy>,
+    /// `discovery.peers`, for commands without a running gateway.
+    pub configured_peers: Arc<[String]>,
 }
 
 impl GatewayCore {
@@ -124,6 +126,7 @@ impl GatewayCore {
         }
         let egress = Arc::new(EgressPolicy::new(plugins.clone()));
         Ok(Self {
+            configured_peers: config.discovery.peers.as_slice().into(),
             store,
             moderation,
             refusals,

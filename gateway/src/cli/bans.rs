@@ -4,19 +4,29 @@ use clap::Args;
 
 use super::{Failure, GlobalArgs, Outcome, Output, show};
 use crate::{
-    commands::{Command, rules::Rule},
+    commands::{
+        Command,
+        rules::{Ban, Rule, Unban},
+    },
+    pipeline::PeerId,
     protocol::{EventId, Network, PublicKey},
 };
 
 #[derive(Debug, Args)]
 pub struct TargetArgs {
     /// A key (npub1… or 64 hex digits) or an event (note1…, nevent1…). For ban and unban also an IP address,
-    /// or a network like 203.0.113.0/24
+    /// or a network like 203.0.113.0/24, or a peer's endpoint id. Bare digits are a key, unless they are a known peer
     #[arg(value_name = "TARGET")]
     target: String,
     /// The 64 hex digits are an event's id, not a key
     #[arg(long)]
     event: bool,
+    /// The 64 hex digits are a key, not a peer
+    #[arg(long, conflicts_with = "event")]
+    key: bool,
+    /// The 64 hex digits are a peer's endpoint id, not a key
+    #[arg(long, conflicts_with_all = ["event", "key"])]
+    peer: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -39,8 +49,27 @@ impl TargetArgs {
 impl RuleArgs {
     /// The error does not repeat the text, because it may be a secret key.
     pub(super) fn run<C: Command>(self, command: fn(Rule) -> C, global: &GlobalArgs) -> Outcome {
-        let TargetArgs { target, event: is_event, output } = self.target;
+        let TargetArgs { target, event: is_event, key: is_key, peer: is_peer, output } =
+            self.target;
+        let (reason, digits) = (self.reason, PeerId::parse(&target));
+        let empty =
+            Rule { key: None, event: None, address: None, peer: None, key_or_peer: None, reason };
+        if is_peer {
+            let why = "not a peer; write the 64 hex digits of its endpoint id";
+            let peer = Some(digits.ok_or_else(|| Failure::usage(why))?.to_string());
+            return show(&command(Rule { peer, ..empty }), output, global);
+        }
         let key = PublicKey::from_text(&target).filter(|_| !is_event);
+        if is_key && key.is_none() {
+            return Err(Failure::usage("not a key; write npub1… or 64 hex digits"));
+        }
+        if key.is_some()
+            && digits.is_some()
+            && !is_key
+            && [Ban::NAME, Unban::NAME].contains(&C::NAME)
+        {
+            return show(&command(Rule { key_or_peer: key, ..empty }), output, global);
+        }
         let event = EventId::from_text(&target).filter(|_| key.is_none()).map(|id| id.to_string());
         let address = Network::parse(&target).filter(|_| !is_event);
         if key.is_none() && event.is_none() && address.is_none() {
@@ -50,6 +79,6 @@ impl RuleArgs {
                 "not a key, an event or an address; write npub1…, 64 hex digits, note1… or 203.0.113.7"
             }));
         }
-        show(&command(Rule { key, event, address, reason: self.reason }), output, global)
+        show(&command(Rule { key, event, address, ..empty }), output, global)
     }
 }

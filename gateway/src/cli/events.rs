@@ -19,6 +19,7 @@ use crate::{
         events::{self, Delete, Export, Listed, NO_WORDS, Scan},
         times, topic,
     },
+    pipeline::PeerId,
     plural::pluralize,
     protocol::TopicName,
     store::sqlite,
@@ -37,7 +38,7 @@ pub struct ExportArgs {
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
     /// A NIP-01 filter, e.g. '{"authors":["…"]}'. With "limit", only that many of the newest events
-    #[arg(value_name = "FILTER", required_unless_present = "older_than")]
+    #[arg(value_name = "FILTER", required_unless_present_any = ["older_than", "peer"])]
     pub filter: Option<String>,
     /// Only events older than this, e.g. 90d or 52w
     #[arg(long, value_name = "AGE", value_parser = times::seconds)]
@@ -45,6 +46,9 @@ pub struct DeleteArgs {
     /// Only events of this topic; they are deleted from all topics
     #[arg(long, value_name = "NAME", value_parser = topic::name)]
     pub topic: Option<TopicName>,
+    /// Only events that this peer delivered in public topics: its endpoint id
+    #[arg(long, value_name = "ID", value_parser = peer)]
+    pub peer: Option<String>,
     /// Delete without asking
     #[arg(long)]
     pub yes: bool,
@@ -53,6 +57,11 @@ pub struct DeleteArgs {
     pub dry_run: bool,
     #[command(flatten)]
     pub output: Output,
+}
+
+fn peer(text: &str) -> Result<String, &'static str> {
+    let why = "not a peer; write the 64 hex digits of its endpoint id";
+    PeerId::parse(text).map(|peer| peer.to_string()).ok_or(why)
 }
 
 pub fn export(args: &ExportArgs, global: &GlobalArgs) -> Outcome {
@@ -116,18 +125,24 @@ fn list<C: Args + LongCommand<Step = Listed>>(
 }
 
 pub fn delete(args: DeleteArgs, global: &GlobalArgs) -> Outcome {
-    let DeleteArgs { filter, older_than, topic, yes, dry_run, output } = args;
+    let DeleteArgs { filter, older_than, topic, peer, yes, dry_run, output } = args;
     let filter = build_filter(filter.as_deref(), older_than)?;
     let session = Session::open_for::<Delete>(global)?;
-    let matches =
-        session.ask(&Scan { filter: filter.clone(), topic: topic.clone(), count: true })?.number();
+    let matches = session
+        .ask(&Scan {
+            filter: filter.clone(),
+            topic: topic.clone(),
+            count: true,
+            peer: peer.clone(),
+        })?
+        .number();
     let mut deleted = 0;
     if !dry_run && matches > 0 {
         if !yes {
             confirm(&session, matches)?;
         }
         let mut bar = Bar::counting("deleting", output.shows_progress());
-        let reply = session.follow(&Delete { filter, topic }, |step| {
+        let reply = session.follow(&Delete { filter, topic, peer }, |step| {
             bar.set(step.deleted, matches);
             Ok(())
         });

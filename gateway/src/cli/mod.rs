@@ -130,10 +130,11 @@ enum Command {
     /// Covers clients, topics, relays and imports. The content of refused events is not kept. With or without
     /// a running gateway.
     Refused(refused::RefusedArgs),
-    /// Ban a key, an event or an address
+    /// Ban a key, an event, an address or a peer
     ///
     /// Events of a banned key are refused from every source, and its stored events are deleted; the same for
-    /// one event. A banned address cannot connect. With or without a running gateway.
+    /// one event. Clients at a banned address cannot connect. A banned peer is disconnected, not dialed and
+    /// not accepted; `delete --peer` deletes what it delivered. With or without a running gateway.
     Ban(bans::RuleArgs),
     /// Lift a ban
     ///

@@ -9,6 +9,7 @@ pub mod events;
 mod execution;
 pub mod format;
 mod gateway;
+mod key_or_peer;
 pub mod owner;
 pub mod page;
 pub mod plugin;

@@ -8,16 +8,17 @@ use super::{
     Audited, Command, CommandError, Context, Entry, Needs, entry,
     events::event_id,
     format::{escaped, table},
+    key_or_peer::{self, peer_id},
 };
 use crate::{
     page::Role,
-    pipeline::Moderation,
+    pipeline::{Moderation, PeerId},
     plural::pluralize,
     protocol::{EventId, Network, PublicKey},
     relay::{MAX_REASON, RuleTarget},
 };
 
-const FIELDS: &str = "one of `key`, `event`, `address` [`reason`]";
+const FIELDS: &str = "one of `key`, `event`, `address`; for `ban` and `unban` also `peer`, or `key_or_peer` as [bare digits](access.md#peers) [`reason`]";
 pub const ALL: &[Entry] = &[
     entry::<Ban>(FIELDS),
     entry::<Unban>(FIELDS),
@@ -32,16 +33,28 @@ pub struct Rule {
     pub key: Option<PublicKey>,
     pub event: Option<String>,
     pub address: Option<Network>,
+    // An older gateway refuses fields that it does not know.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_or_peer: Option<PublicKey>,
     pub reason: Option<String>,
 }
 
 impl Rule {
     fn check(&self) -> Result<(RuleTarget, String), CommandError> {
-        let target = match (self.key, &self.event, self.address) {
-            (Some(key), None, None) => RuleTarget::Key(key),
-            (None, Some(id), None) => RuleTarget::Event(event_id(id)?),
-            (None, None, Some(network)) => RuleTarget::Address(network),
-            _ => return Err(CommandError::invalid("name exactly one of key, event and address")),
+        let target = match (self.key, self.key_or_peer, &self.event, self.address, &self.peer) {
+            (Some(key), None, None, None, None) | (None, Some(key), None, None, None) => {
+                RuleTarget::Key(key)
+            }
+            (None, None, Some(id), None, None) => RuleTarget::Event(event_id(id)?),
+            (None, None, None, Some(network), None) => RuleTarget::Address(network),
+            (None, None, None, None, Some(id)) => RuleTarget::Peer(peer_id(id)?),
+            _ => {
+                return Err(CommandError::invalid(
+                    "name exactly one of key, event, address and peer",
+                ));
+            }
         };
         let reason = self.reason.clone().unwrap_or_default();
         if reason.len() > MAX_REASON {
@@ -59,6 +72,7 @@ enum Target {
     Key(PublicKey),
     Event(EventId),
     Address(Network),
+    Peer(String),
 }
 
 impl fmt::Display for Target {
@@ -67,6 +81,7 @@ impl fmt::Display for Target {
             Self::Key(key) => write!(f, "key {}", key.npub()),
             Self::Event(id) => write!(f, "event {id}"),
             Self::Address(network) => write!(f, "address {network}"),
+            Self::Peer(id) => write!(f, "peer {id}"),
         }
     }
 }
@@ -91,6 +106,7 @@ impl Changed {
             RuleTarget::Key(key) => Target::Key(key),
             RuleTarget::Event(id) => Target::Event(id),
             RuleTarget::Address(network) => Target::Address(network),
+            RuleTarget::Peer(peer) => Target::Peer(peer.to_string()),
         };
         Self { target, already, deleted: None, disconnected: None, was_banned: None }
     }
@@ -105,7 +121,13 @@ impl Command for Ban {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (moderator, (target, reason)) = (gateway.moderator()?, self.0.check()?);
+        let (moderator, (mut target, reason)) = (gateway.moderator()?, self.0.check()?);
+        if let Some(digits) = self.0.key_or_peer {
+            target = key_or_peer::to_ban(gateway, digits).await?;
+        }
+        if gateway.gossip().is_ok_and(|gossip| target == RuleTarget::Peer(gossip.endpoint_id())) {
+            return Err(CommandError::refused("that is this gateway's own endpoint id"));
+        }
         if let RuleTarget::Key(key) = target
             && gateway.store.owners().contains(&key)
         {
@@ -116,9 +138,13 @@ impl Command for Ban {
         }
         let reply = Changed::new(target, target.is_banned(&moderator.moderation.rules()));
         let effects = moderator.ban(gateway.actor, target, reason).await?;
+        let disconnected = match (target, gateway.gossip()) {
+            (RuleTarget::Peer(peer), Ok(gossip)) => gossip.disconnect(peer),
+            _ => effects.disconnected,
+        };
         Ok(Changed {
             deleted: Some(effects.deleted),
-            disconnected: Some(effects.disconnected as u64),
+            disconnected: Some(disconnected as u64),
             ..reply
         })
     }
@@ -133,9 +159,15 @@ impl Command for Ban {
     }
 
     fn text(&self, Changed { target, already, deleted, disconnected, .. }: &Changed) -> String {
+        let closed = pluralize(disconnected.unwrap_or(0), "connection", "connections") + " closed";
         let effect = match target {
             Target::Address(_) => {
-                pluralize(disconnected.unwrap_or(0), "connection", "connections") + " closed"
+                format!(
+                    "{closed}\nthis covers only clients; for a peer: nostr-gateway ban --peer ID"
+                )
+            }
+            Target::Peer(id) => {
+                format!("{closed}\nto delete what it delivered: nostr-gateway delete --peer {id}")
             }
             _ => pluralize(deleted.unwrap_or(0), "stored event", "stored events") + " deleted",
         };
@@ -155,12 +187,19 @@ impl Command for Unban {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (moderator, (target, _)) = (gateway.moderator()?, self.0.check()?);
+        let (moderator, (mut target, _)) = (gateway.moderator()?, self.0.check()?);
+        if let Some(digits) = self.0.key_or_peer {
+            target = key_or_peer::to_unban(gateway, digits).await?;
+        }
+        let was_dropped = match (target, gateway.gossip()) {
+            (RuleTarget::Peer(peer), Ok(gossip)) => gossip.end_drop(peer),
+            _ => false,
+        };
         let is_banned = target.is_banned(&moderator.moderation.rules());
         if is_banned {
             moderator.unban(gateway.actor, target).await?;
         }
-        Ok(Changed::new(target, !is_banned))
+        Ok(Changed::new(target, !is_banned && !was_dropped))
     }
 
     fn audit(&self, _: Option<&Changed>) -> Audited {
@@ -217,8 +256,8 @@ impl Command for Unallow {
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
         let (moderator, (target, _)) = (gateway.moderator()?, self.0.check()?);
         let is_allowed = target.is_allowed(&moderator.moderation.rules());
-        // The moderator has the error for addresses.
-        if is_allowed || matches!(target, RuleTarget::Address(_)) {
+        // The moderator has the error for addresses and peers.
+        if is_allowed || matches!(target, RuleTarget::Address(_) | RuleTarget::Peer(_)) {
             moderator.unallow(gateway.actor, target).await?;
         }
         Ok(Changed::new(target, !is_allowed))
@@ -246,6 +285,8 @@ pub struct RuleLists {
     banned: Vec<Listed>,
     banned_events: Vec<Listed>,
     banned_addresses: Vec<Listed>,
+    #[serde(default)]
+    banned_peers: Vec<Listed>,
     banned_kinds: Vec<u16>,
     allowed: Vec<Listed>,
     allowed_events: Vec<Listed>,
@@ -279,6 +320,10 @@ impl Command for Banned {
             banned: listed(Target::Key, &rules.banned_pubkeys),
             banned_events: listed(Target::Event, &rules.banned_events),
             banned_addresses: listed(Target::Address, &rules.blocked_ips),
+            banned_peers: listed(
+                |peer: PeerId| Target::Peer(peer.to_string()),
+                &rules.banned_peers,
+            ),
             banned_kinds: rules.disallowed_kinds.keys().copied().collect(),
             allowed: listed(Target::Key, &rules.allowed_pubkeys),
             allowed_events: listed(Target::Event, &rules.allowed_events),
@@ -299,7 +344,7 @@ impl Command for Banned {
         for (rule, lists, kinds) in [
             (
                 "banned",
-                &[&all.banned, &all.banned_events, &all.banned_addresses][..],
+                &[&all.banned, &all.banned_events, &all.banned_addresses, &all.banned_peers][..],
                 &all.banned_kinds,
             ),
             ("allowed", &[&all.allowed, &all.allowed_events], &all.allowed_kinds),

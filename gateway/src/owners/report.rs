@@ -71,6 +71,9 @@ pub struct EventLocation {
     #[serde(default)]
     audience: String,
     pub from: Option<String>,
+    /// The peer that delivered it, unless the event is kept.
+    #[serde(default)]
+    pub peer: Option<String>,
     pub local: Option<WhyLocal>,
     pub topics: Vec<TopicReach>,
     pub deliveries: Vec<DeliveryStatus>,
@@ -140,6 +143,7 @@ impl OwnerService {
                  replaced or deleted"
             )));
         };
+        let peer = self.setup.store.deliverer_of(id).await?.map(|peer| peer.to_string());
         let mut deliveries = self.setup.store.deliveries_of(id).await?;
         deliveries.retain(|sent| sent.to.channel != Channel::Outbox || sent.state != "delivered");
         let is_private = |name| self.setup.routing.private.contains(name);
@@ -183,6 +187,7 @@ impl OwnerService {
             author: stored.event.pubkey.npub(),
             audience: audience.name().to_owned(),
             from: (!is_copy).then(|| stored.origin.to_string()),
+            peer,
             local: local.map(|(reason, text)| WhyLocal {
                 reason: reason.to_owned(),
                 text: text.to_owned(),

@@ -13,6 +13,7 @@ pub mod config;
 mod connections;
 pub mod data_dir;
 mod deletion_targets;
+mod deliverers;
 mod discarded;
 mod event_rows;
 mod maintenance;

@@ -45,6 +45,7 @@ mod negentropy;
 mod outbox;
 mod owners;
 mod page;
+mod peer_bans;
 mod permissions;
 mod personal_events;
 mod plugin_authoring;

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{matches::MatchPager, shortened};
+use super::{delivered_by, matches::MatchPager, shortened};
 use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, Needs},
     pipeline::{EventWriter, Removal},
     plural::pluralize,
-    protocol::TopicName,
+    protocol::{EventId, TopicName},
     tasks,
 };
 
@@ -24,6 +24,9 @@ const CHUNK: usize = 250;
 pub struct Delete {
     pub filter: String,
     pub topic: Option<TopicName>,
+    /// Only what this peer has delivered. An older gateway refuses the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,9 +60,22 @@ impl Command for Delete {
         }
         let (steps, mut count) = (gateway.begin(self), Logged(0));
         let delete_all = async {
-            while let page @ [_, ..] = &matches.next().await?[..] {
+            let mut delivered = match &self.peer {
+                Some(peer) => {
+                    Some(delivered_by(gateway, peer, &self.filter, self.topic.as_ref()).await?)
+                }
+                None => None,
+            };
+            loop {
+                let page: Vec<EventId> = match &mut delivered {
+                    Some(ids) => std::mem::take(ids),
+                    None => matches.next().await?.iter().map(|event| event.id).collect(),
+                };
+                if page.is_empty() {
+                    break;
+                }
                 for chunk in page.chunks(CHUNK) {
-                    let removal = Removal::Events(chunk.iter().map(|event| event.id).collect());
+                    let removal = Removal::Events(chunk.to_vec());
                     let (store, started_at) = (gateway.store.clone(), Instant::now());
                     count.0 += tasks::blocking(move || store.remove(removal)).await??;
                     gateway.record(self.audit(Some(&Deleted { deleted: count.0 })));
@@ -79,6 +95,10 @@ impl Command for Delete {
 
     fn audit(&self, reply: Option<&Deleted>) -> Audited {
         let (filter, deleted) = (shortened(&self.filter), reply.map_or(0, |reply| reply.deleted));
-        Some((Self::NAME, json!({ "filter": filter, "topic": self.topic, "deleted": deleted })))
+        let mut details = json!({ "filter": filter, "topic": self.topic, "deleted": deleted });
+        if let Some(peer) = &self.peer {
+            details["peer"] = shortened(peer).into();
+        }
+        Some((Self::NAME, details))
     }
 }

@@ -18,14 +18,14 @@ pub use import::{IMPORT_LINE, IMPORT_PART, Import, Imported};
 pub use scan::Scan;
 pub use share::Share;
 
-use super::{CommandError, Context, Entry, entry};
+use super::{CommandError, Context, Entry, entry, key_or_peer::peer_id};
 use crate::protocol::{EventId, Filter, TopicName};
 
 pub const ALL: &[Entry] = &[
     entry::<Import>("`events`: one per line, `first`: number of the first line [`topics`]"),
     entry::<Export>("[`filter`: JSON as a string, `topic`]"),
-    entry::<Scan>("`filter`: JSON as a string [`topic`, `count`: true]"),
-    entry::<Delete>("`filter`: JSON as a string [`topic`]"),
+    entry::<Scan>("`filter`: JSON as a string [`topic`, `count`: true, with it `peer`]"),
+    entry::<Delete>("`filter`: JSON as a string [`topic`, `peer`]"),
     entry::<Share>("`id`, `topic`"),
 ];
 
@@ -59,6 +59,17 @@ pub(super) fn shortened(filter: &str) -> &str {
 pub(super) fn event_id(text: &str) -> Result<EventId, CommandError> {
     let why = "not an event id; write 64 hex digits, note1… or nevent1…";
     EventId::from_text(text).ok_or_else(|| CommandError::invalid(why))
+}
+
+/// The matching events that a peer has delivered, newest first.
+async fn delivered_by(
+    gateway: &Context,
+    peer: &str,
+    filter_text: &str,
+    topic: Option<&TopicName>,
+) -> Result<Vec<EventId>, CommandError> {
+    let (peer, filter) = (peer_id(peer)?, filter(filter_text)?);
+    Ok(gateway.store.delivered_by(peer, &filter, topic).await?)
 }
 
 /// Fails when no stored event was ever in the topic.

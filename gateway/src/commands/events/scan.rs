@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{Listed, STEP_BYTES, marks::Marks, matches::MatchPager};
+use super::{Listed, STEP_BYTES, delivered_by, marks::Marks, matches::MatchPager};
 use crate::{
     commands::{
         Audited, Command, CommandError, Context, LongCommand, Needs, execution::Steps, topic,
@@ -34,6 +34,10 @@ pub struct Scan {
     #[arg(long)]
     #[serde(default)]
     pub count: bool,
+    /// For `delete`: counts only what this peer has delivered.
+    #[arg(skip)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -63,6 +67,16 @@ impl Command for Scan {
         let mut matches = MatchPager::open(gateway, &self.filter, &self.topic).await?;
         if matches.is_search() && gateway.store.indexed().is_none() {
             return Err(CommandError::refused("search is disabled (storage.search)"));
+        }
+        if let Some(peer) = &self.peer {
+            if !self.count || matches.is_search() {
+                return Err(CommandError::invalid(
+                    "`peer` needs `count`, and a filter without `search`",
+                ));
+            }
+            gateway.begin(self);
+            let ids = delivered_by(gateway, peer, &self.filter, self.topic.as_ref()).await?;
+            return Ok(Scanned::Count(ids.len() as u64));
         }
         let marks = Marks::load(gateway).await?;
         let steps = gateway.begin(self);

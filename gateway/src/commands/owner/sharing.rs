@@ -36,8 +36,13 @@ impl Command for Where {
 
     fn text(&self, event: &EventLocation) -> String {
         let from = event.from.as_ref().map(|from| format!(", from {from}")).unwrap_or_default();
+        let peer = event
+            .peer
+            .as_ref()
+            .map(|peer| format!(", delivered by peer {peer}"))
+            .unwrap_or_default();
         format!(
-            "kind {} by {}{from}\n{}\n",
+            "kind {} by {}{from}{peer}\n{}\n",
             event.kind,
             event.author,
             destinations(event).join("\n")

@@ -1,0 +1,67 @@
+//! Decides whether 64 hex digits are a Nostr key or a peer's endpoint id.
+//!
+//! Only evidence that needs the secret key counts: a connection for a peer, a signed event for an author.
+//! Anyone can mention either in a tag or a membership message.
+
+use std::sync::Arc;
+
+use serde_json::json;
+
+use super::{CommandError, Context, events};
+use crate::{
+    pipeline::{EventReader, PeerId, Role, Scope},
+    protocol::PublicKey,
+    relay::RuleTarget,
+};
+
+/// Parses an endpoint id. The error does not repeat the text, because it may be a secret key.
+pub fn peer_id(text: &str) -> Result<PeerId, CommandError> {
+    let why =
+        "not a peer; write the 64 hex digits of its endpoint id, as `peers --json` prints them";
+    PeerId::parse(text).ok_or_else(|| CommandError::invalid(why))
+}
+
+/// The target of `ban`: a key, unless the digits are those of a known peer.
+pub(super) async fn to_ban(gateway: &Context, key: PublicKey) -> Result<RuleTarget, CommandError> {
+    let peer = PeerId(key.0);
+    if !is_known_peer(gateway, peer).await? {
+        return Ok(RuleTarget::Key(key));
+    }
+    let filter = events::filter(&json!({ "authors": [key] }).to_string())?;
+    let stored = gateway.store.count(vec![filter], Scope::All, Arc::new(Role::Operator.into()));
+    if stored.await?.count > 0 { Err(ambiguous(peer)) } else { Ok(RuleTarget::Peer(peer)) }
+}
+
+/// The target of `unban`: the one that is banned.
+pub(super) async fn to_unban(
+    gateway: &Context,
+    key: PublicKey,
+) -> Result<RuleTarget, CommandError> {
+    let (peer, rules) = (PeerId(key.0), gateway.core()?.moderation.rules());
+    match (rules.banned_pubkeys.contains_key(&key), rules.banned_peers.contains_key(&peer)) {
+        (true, true) => Err(ambiguous(peer)),
+        (true, false) => Ok(RuleTarget::Key(key)),
+        (false, true) => Ok(RuleTarget::Peer(peer)),
+        (false, false) => to_ban(gateway, key).await,
+    }
+}
+
+fn ambiguous(digits: PeerId) -> CommandError {
+    CommandError::invalid(format!(
+        "these digits are both a key and a peer; write --key {digits} or --peer {digits}"
+    ))
+}
+
+async fn is_known_peer(gateway: &Context, peer: PeerId) -> Result<bool, CommandError> {
+    let (core, id) = (gateway.core()?, peer.to_string());
+    let is_in_network = gateway.gossip().is_ok_and(|gossip| {
+        gossip.endpoint_id() == peer
+            || gossip.is_blocked(peer)
+            || gossip.peers().iter().any(|neighbor| neighbor.id == id)
+    });
+    let is_known = is_in_network
+        || core.moderation.bans_peer(&peer)
+        || core.configured_peers.iter().any(|entry| entry.to_ascii_lowercase().starts_with(&id))
+        || core.ingest.budgets().deliveries().keys().any(|(_, other)| *other == peer);
+    Ok(is_known || gateway.store.knows_peer(peer).await?)
+}

@@ -123,6 +123,10 @@ impl Connections {
         self.of(peer).last().map(|id| self.open[id].opened_at)
     }
 
+    pub fn opened_at(&self, id: ConnectionId) -> Option<Instant> {
+        self.open.get(&id).map(|connection| connection.opened_at)
+    }
+
     pub fn peer(&self, id: ConnectionId) -> Option<EndpointId> {
         self.open.get(&id).map(|connection| connection.peer)
     }

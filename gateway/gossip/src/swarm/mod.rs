@@ -196,8 +196,11 @@ impl Swarms {
         {
             self.connections.close_all(&peer, &mut self.outputs);
         }
+        let opened_at = self.connections.opened_at(connection);
         self.connections.remove(connection);
         let newest = self.connections.newest_opened_at(&peer);
+        // Two peers that dial each other have two connections. Losing one of them is no sign of a restart.
+        let is_twin = opened_at.zip(newest).is_some_and(|(old, new)| new < old + JOIN_TIMEOUT);
         for topic in self.topic_ids() {
             let (swarm, since) = (&self.topics[&topic], self.topics[&topic].since(&peer));
             let is_gone = match newest {
@@ -206,7 +209,9 @@ impl Swarms {
                 Some(opened_at) => is_lost && since.is_some_and(|since| since < opened_at),
             };
             if is_gone {
-                self.handle(topic, InEvent::PeerDisconnected(peer), now);
+                if !is_twin {
+                    self.handle(topic, InEvent::PeerDisconnected(peer), now);
+                }
                 if newest.is_some() {
                     self.join(topic, peer, now);
                 }

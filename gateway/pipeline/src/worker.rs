@@ -15,7 +15,9 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
-use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, VerifiedEvent, Verifier, kinds};
+use nostr_gateway_protocol::{
+    Event, Prefix, Reason, TopicName, VerifiedEvent, Verifier, event::compute_id, kinds,
+};
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
@@ -299,7 +301,10 @@ fn stored_presence(
 ) -> Result<Presence, super::StoreError> {
     let presence = writer.presence(event, &way.topics)?;
     match (presence, account) {
-        (Presence::Known | Presence::KnownElsewhere, None) if !way.target.is_decided() => {
+        // The signature is not checked yet, so the author may be forged unless the id is right.
+        (Presence::Known | Presence::KnownElsewhere, None)
+            if !way.target.is_decided() && compute_id(event) == event.id =>
+        {
             writer.keep(&event.id)?;
         }
         (Presence::Unknown, Some(account))

@@ -9,6 +9,9 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{Store, memory::topic_versions::ChangeTracker, write::queue::WriteCommand};
 
+/// Accounts of one pool. Endpoint ids and web origins cost nothing, so further ones have one together.
+const MAX_ACCOUNTS: u32 = 2_000;
+
 /// An account with what is stored of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccountUse {
@@ -28,10 +31,18 @@ pub(crate) fn id(connection: &Connection, account: &Account) -> rusqlite::Result
         "SELECT account FROM accounts WHERE pool = ?1 AND topic = ?2 AND peer = ?3 AND key = ?4";
     let insert =
         "INSERT INTO accounts (pool, topic, peer, key) VALUES (?1, ?2, ?3, ?4) RETURNING account";
-    match connection.prepare_cached(select)?.query_row(values, |row| row.get(0)).optional()? {
-        Some(id) => Ok(id),
-        None => connection.prepare_cached(insert)?.query_row(values, |row| row.get(0)),
+    let found = connection.prepare_cached(select)?.query_row(values, |row| row.get(0));
+    if let Some(id) = found.optional()? {
+        return Ok(id);
     }
+    let shared = Account { peer: None, key: 0, ..account.clone() };
+    let is_full = "SELECT 1 FROM accounts WHERE pool = ?1 LIMIT 1 OFFSET ?2";
+    if *account != shared
+        && connection.prepare_cached(is_full)?.exists(params![account.pool as u8, MAX_ACCOUNTS])?
+    {
+        return id(connection, &shared);
+    }
+    connection.prepare_cached(insert)?.query_row(values, |row| row.get(0))
 }
 
 /// Reads the columns `pool`, `topic`, `peer` and `key`, which come first.

@@ -12,6 +12,7 @@ use super::{
 
 const FRAME_DROPS: &[&str] = &[
     "broadcast timed out",
+    "budget for strangers",
     "empty",
     "ephemeral lagged",
     "ephemeral too long",

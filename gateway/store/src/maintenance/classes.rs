@@ -116,14 +116,20 @@ impl Maintenance {
             let (key, at) = user?;
             authors.add_user(PublicKey(key), at.cast_unsigned());
         }
-        let (owners, users) = (self.owners(), authors.users());
-        let follows = compute(
-            &self.database,
-            sorted(owners.iter().copied()),
-            sorted(users.into_keys()),
-            false,
-        )?;
-        authors.set_follows(follows.into());
+        self.update_direct_follows()
+    }
+
+    /// Updates the first step of the follow graph, which is quick.
+    pub(super) fn update_direct_follows(&self) -> rusqlite::Result<()> {
+        let authors = self.memory.budgets.authors();
+        let (owners, users) =
+            (sorted(self.owners().iter().copied()), sorted(authors.users().into_keys()));
+        let new = compute(&self.database, owners, users, false)?;
+        let old = authors.follows().borrow().clone();
+        if (&old.roots, &old.direct, &old.sources) != (&new.roots, &new.direct, &new.sources) {
+            let known = sorted(old.known.iter().chain(&new.known).copied());
+            authors.set_follows(Follows { known, indirect: old.indirect.clone(), ..new }.into());
+        }
         Ok(())
     }
 

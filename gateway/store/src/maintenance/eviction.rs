@@ -1,7 +1,7 @@
 //! Enforces the budgets. Whoever has brought most loses first: the topic and then the neighbor or web page, or
 //! among known authors the author.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use nostr_gateway_pipeline::{
     StoreError,
@@ -24,6 +24,8 @@ const CAUSE: &str = "budget";
 const START: u64 = 19;
 const END: u64 = 18;
 const ROOM: u64 = 15;
+/// Near a limit, a round begins after this share of it has arrived.
+const STEP_SHARE: u64 = 40;
 /// The share of the strangers' budget that is set aside for discarded ids.
 const DISCARDED_SHARE: u64 = 10;
 
@@ -37,20 +39,26 @@ impl Maintenance {
         let limits = self.memory.budgets.limits();
         let groups = limits.topics().map(Some).chain([None]);
         let all = groups.flat_map(|group| Pool::ALL.map(|pool| limits.max_bytes(pool, group)));
-        let size_limit = self.size_limit.as_ref().map(|limit| limit.max_bytes());
-        self.memory.charged.reset(all.flatten().chain(size_limit).min().unwrap_or(u64::MAX) / 40);
-
+        let size_step = self.size_limit.as_ref().map(|limit| limit.max_bytes() / STEP_SHARE);
+        // Bytes that any budget can take before the next round.
+        let mut room = all.flatten().map(|max| max / 2).chain(size_step).min().unwrap_or(u64::MAX);
         let mut budgets: BTreeMap<_, Vec<AccountUse>> = BTreeMap::new();
         for used in accounts::all(&self.database)? {
             let (pool, topic) = (used.account.pool, used.account.topic.as_ref());
             let group = limits.group(topic).filter(|_| pool == Pool::Strangers).cloned();
             if let Some(max) = limits.max_bytes(pool, topic) {
+                let max = if pool == Pool::Strangers { max - max / DISCARDED_SHARE } else { max };
                 budgets.entry((pool, group, max)).or_default().push(used);
             }
         }
+        let stored = |accounts: &[AccountUse]| accounts.iter().map(|used| used.bytes).sum::<u64>();
+        for ((_, _, max), accounts) in &budgets {
+            room =
+                room.min((max / 20 * START).saturating_sub(stored(accounts)).max(max / STEP_SHARE));
+        }
+        self.memory.charged.reset(room);
         for ((pool, group, max), accounts) in budgets {
-            let max = if pool == Pool::Strangers { max - max / DISCARDED_SHARE } else { max };
-            let stored: u64 = accounts.iter().map(|used| used.bytes).sum();
+            let stored = stored(&accounts);
             if stored > max / 20 * START {
                 let over = stored - max / 20 * END;
                 let events = match pool {
@@ -138,7 +146,7 @@ impl Maintenance {
              WHERE author = ?1 AND account IS NOT NULL \
              ORDER BY coalesce(identifier = '' AND kind IN (0, 3, 10002), 0), created_at",
         )?;
-        let ids: std::collections::HashSet<i64> = accounts.iter().map(|used| used.id).collect();
+        let ids: HashSet<i64> = accounts.iter().map(|used| used.id).collect();
         let mut rows = Vec::new();
         for (author, mut bytes) in cuts {
             for found in oldest.query_map([author], |row| <(i64, i64, u32)>::try_from(row))? {

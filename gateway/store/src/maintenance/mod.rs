@@ -172,41 +172,37 @@ impl Maintenance {
     /// # Errors
     /// When the thread cannot be started.
     pub fn start(mut self, stop: Sender<()>) -> std::io::Result<MaintenanceHandle> {
-        let thread = tasks::thread("store-upkeep", move || {
-            let mut pause = MIN_ROUND_INTERVAL;
-            let has_limits = !self.rules.is_empty() || self.size_limit.is_some();
-            let due = if has_limits { self.writes.backpressure.due() } else { never() };
-            let (charged, outdated) = (self.memory.charged.due(), self.outdated.clone());
-            // At once after the start; later with pauses, because many lists may arrive in a row.
-            let (mut classes_at, mut next_classes) = (Some(Instant::now()), Instant::now());
-            let mut round_at = Instant::now() + pause;
-            loop {
-                let wake = classes_at.map_or(round_at, |at| at.min(round_at));
-                select_biased! {
-                    recv(self.stop) -> _ => break,
-                    recv(outdated) -> _ => classes_at = Some(next_classes),
-                    recv(due) -> _ => round_at = Instant::now(),
-                    recv(charged) -> _ => round_at = Instant::now(),
-                    default(wake.saturating_duration_since(Instant::now())) => {}
-                }
-                let started = Instant::now();
-                if classes_at.take_if(|at| *at <= started).is_some() {
-                    if let Err(error) = self.update_classes() {
-                        tracing::error!(%error, "cannot update the known authors");
-                    }
-                    next_classes = Instant::now() + (started.elapsed() * SHARE).min(MAX_BACKOFF);
-                }
-                let started = Instant::now();
-                if round_at <= started {
-                    if let Err(error) = self.round() {
-                        tracing::error!(%error, "database maintenance failed");
-                    }
-                    pause = (started.elapsed() * SHARE).clamp(MIN_ROUND_INTERVAL, MAX_BACKOFF);
-                    round_at = Instant::now() + pause;
-                }
-            }
-        })?;
+        let thread = tasks::thread("store-upkeep", move || self.run_rounds())?;
         Ok(MaintenanceHandle { stop: Some(stop), thread: Some(thread) })
+    }
+
+    fn run_rounds(&mut self) {
+        let has_limits = !self.rules.is_empty() || self.size_limit.is_some();
+        let due = if has_limits { self.writes.backpressure.due() } else { never() };
+        let (charged, outdated) = (self.memory.charged.due(), self.outdated.clone());
+        let now = Instant::now();
+        let mut direct = Paced { is_wanted: false, not_before: now };
+        let mut classes = Paced { is_wanted: true, not_before: now };
+        let mut round_at = now + MIN_ROUND_INTERVAL;
+        loop {
+            let wanted = [&direct, &classes].into_iter().filter(|task| task.is_wanted);
+            let wake = wanted.map(|task| task.not_before).fold(round_at, Instant::min);
+            select_biased! {
+                recv(self.stop) -> _ => break,
+                recv(outdated) -> _ => (direct.is_wanted, classes.is_wanted) = (true, true),
+                recv(due) -> _ => round_at = Instant::now(),
+                recv(charged) -> _ => round_at = Instant::now(),
+                default(wake.saturating_duration_since(Instant::now())) => {}
+            }
+            direct.run(|| Ok(self.update_direct_follows()?));
+            classes.run(|| self.update_classes());
+            let started = Instant::now();
+            if round_at <= started {
+                log_failure(self.round());
+                let pause = (started.elapsed() * SHARE).clamp(MIN_ROUND_INTERVAL, MAX_BACKOFF);
+                round_at = Instant::now() + pause;
+            }
+        }
     }
 
     /// Runs all tasks once.
@@ -289,6 +285,29 @@ impl Maintenance {
             self.measured = Some(Instant::now());
         }
         Ok(())
+    }
+}
+
+/// A task that runs when it is wanted, but for no more than its [`SHARE`] of the time.
+struct Paced {
+    is_wanted: bool,
+    not_before: Instant,
+}
+
+impl Paced {
+    fn run(&mut self, task: impl FnOnce() -> Result<(), StoreError>) {
+        let started = Instant::now();
+        if self.is_wanted && self.not_before <= started {
+            log_failure(task());
+            let pause = (started.elapsed() * SHARE).min(MAX_BACKOFF);
+            *self = Self { is_wanted: false, not_before: Instant::now() + pause };
+        }
+    }
+}
+
+fn log_failure(result: Result<(), StoreError>) {
+    if let Err(error) = result {
+        tracing::error!(%error, "database maintenance failed");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the database maintenance with real files and a real writer. Rounds are started manually.
 
+mod budgets;
 mod dry_run;
 
 use std::{

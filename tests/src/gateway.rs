@@ -79,6 +79,11 @@ impl GatewayBuilder {
             .set("topics", "default", &list(&[topic]))
     }
 
+    /// Lifts the budgets for peers, caches and web pages, for tests that move many or old events.
+    pub fn without_budgets(self) -> Self {
+        self.set("budget", "strangers_bytes", "0").set("budget", "clients_bytes", "0")
+    }
+
     /// Sets a key of the configuration file, replacing an earlier value. `value` is TOML.
     pub fn set(mut self, section: &str, key: &str, value: &str) -> Self {
         self.settings.retain(|(s, k, _)| (s.as_str(), k.as_str()) != (section, key));

@@ -79,8 +79,11 @@ async fn a_change_in_one_topic_causes_no_sync_in_others() {
     const UNCHANGED: &str = r#"nostr_gateway_syncs_total{cause="unchanged""#;
     let names: Vec<String> = (0..TOPICS).map(|n| format!("topic{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let base =
-        |name| GatewayBuilder::new(GATEWAY, name).topics(&names).set("sync", "interval_s", "1");
+    // The articles are older than the history that the default budget takes.
+    let base = |name| {
+        let builder = GatewayBuilder::new(GATEWAY, name).without_budgets();
+        builder.topics(&names).set("sync", "interval_s", "1")
+    };
     let a = base("A").start().await;
     let keys = Keys::generate();
     for name in &names {

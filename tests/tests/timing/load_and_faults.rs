@@ -52,7 +52,10 @@ async fn a_gossip_only_node_receives_all_fitting_events_under_load() {
     let mut gateways = Vec::new();
     for n in 2..7 {
         let host = Arc::new(network.add(&format!("h{n}"), n, 1));
-        let builder = GatewayBuilder::new(GATEWAY, &format!("{n}")).dht(&testnet).namespace(host);
+        let builder = GatewayBuilder::new(GATEWAY, &format!("{n}"))
+            .without_budgets()
+            .dht(&testnet)
+            .namespace(host);
         gateways.push(builder.topics(&["meeting"]).start().await);
     }
     let stranger = network.add("s", 7, 1);
@@ -124,8 +127,9 @@ async fn five_gateways_converge_within_seconds_after_a_steady_load() {
     const PAUSE: Duration = Duration::from_millis(10);
     const EQUAL: Duration = Duration::from_secs(5);
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
-    let starting = ["A", "B", "C", "D", "E"]
-        .map(|name| GatewayBuilder::new(GATEWAY, name).topics(&["town"]).dht(&testnet).start());
+    let starting = ["A", "B", "C", "D", "E"].map(|name| {
+        GatewayBuilder::new(GATEWAY, name).without_budgets().topics(&["town"]).dht(&testnet).start()
+    });
     let gateways = join_all(starting).await;
     for gateway in &gateways {
         gateway.wait_for_neighbors("town", 1, SOON).await;
@@ -169,9 +173,9 @@ async fn five_gateways_converge_within_seconds_after_a_steady_load() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn a_hostile_neighbor_does_not_disrupt_others() {
-    let a = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    let a = GatewayBuilder::new(GATEWAY, "A").without_budgets().topics(&["town"]).start().await;
     let peers = format!("[{:?}]", a.as_peer().await);
-    let b = GatewayBuilder::new(GATEWAY, "B").topics(&["town"]);
+    let b = GatewayBuilder::new(GATEWAY, "B").without_budgets().topics(&["town"]);
     let b = b.set("discovery", "peers", &peers).start().await;
     b.wait_for_neighbors("town", 1, SOON).await;
     let hostile = [Peer::join(&a, "town").await, Peer::join(&b, "town").await];
@@ -355,7 +359,8 @@ async fn a_frozen_neighbor_is_dropped_and_catches_up_later() {
         for gateway in &gateways {
             peers.push(format!("{:?}", gateway.as_peer().await));
         }
-        let builder = GatewayBuilder::new(GATEWAY, &format!("{n}")).topics(&["town"]);
+        let builder =
+            GatewayBuilder::new(GATEWAY, &format!("{n}")).without_budgets().topics(&["town"]);
         let builder = builder.set("discovery", "peers", &format!("[{}]", peers.join(", ")));
         gateways.push(builder.start().await);
     }

@@ -14,7 +14,10 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::GATEWAY;
+use crate::{
+    GATEWAY,
+    common::{malformed_peers::Peer, sharing::npub},
+};
 
 /// For a busy machine; otherwise it takes about a second.
 const SOON: Duration = Duration::from_secs(30);
@@ -51,6 +54,13 @@ impl SmallDisk {
             };
             assert_eq!(error.kind(), ErrorKind::StorageFull);
         }
+    }
+
+    /// Fills the disk until this many bytes are free.
+    fn leave(&self, bytes: u64) {
+        let disk = rustix::fs::statvfs(&self.0).unwrap();
+        let size = disk.f_bavail * disk.f_frsize - bytes;
+        fs::write(self.0.join("filler"), vec![7; size as usize]).unwrap();
     }
 
     fn empty(&self) {
@@ -189,4 +199,45 @@ async fn deleting_events_frees_space_on_a_full_disk() {
     client.publish_accepted(&note(&second, 300)).await;
     client.assert_stored(&kept).await;
     disk.empty();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_nearly_full_disk_stops_peers_but_not_the_owner() {
+    const NEARLY_FULL: &str = "the disk is nearly full; events of peers";
+    let (owner, stranger) = (Keys::generate(), Keys::generate());
+    let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
+    let builder = builder.set("relay", "owners", &format!("['{}']", npub(&owner)));
+    let disk = SmallDisk::mount(&builder.data_dir(), "64m");
+    let gateway = builder.start().await;
+    let peer = Peer::join(&gateway, "town").await;
+    let gossiped = |outcome: &str| {
+        format!(r#"nostr_gateway_events_total{{origin="gossip",outcome="{outcome}""#)
+    };
+    peer.say(events::json(&events::note(&stranger, "before"))).await;
+    gateway.wait_for_metric(&gossiped("stored"), 1, SOON).await;
+
+    disk.leave(9 << 20);
+    gateway.log_line(SOON, |line| line.contains(NEARLY_FULL)).await;
+    for n in 0..10 {
+        peer.say(events::json(&events::note(&stranger, &n.to_string()))).await;
+    }
+    gateway.wait_for_metric(&gossiped("refused"), 10, SOON).await;
+    let mut page = RawClient::connect_from_page(&gateway.url(), "https://client.example").await;
+    page.publish_rejected(&events::note(&Keys::generate(), "of a page"), "rate-limited").await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+    for n in 0..5 {
+        client.publish_accepted(&note(&owner, n)).await;
+    }
+    page.publish_accepted(&events::wrap_for(&owner)).await;
+    let of_stranger = [json!({"authors": [stranger.public_key().to_hex()]})];
+    assert_eq!(client.count(&of_stranger).await, 1);
+    gateway.command(&["ban", &npub(&stranger)]).await.assert_success();
+    assert_eq!(client.count(&of_stranger).await, 0);
+
+    disk.empty();
+    gateway.log_line(SOON, |line| line.contains("room for the events of peers again")).await;
+    peer.say(events::json(&events::note(&Keys::generate(), "after"))).await;
+    gateway.wait_for_metric(&gossiped("stored"), 2, SOON).await;
+    assert_eq!(gateway.log().iter().filter(|line| line.contains(NEARLY_FULL)).count(), 1);
 }

@@ -19,6 +19,7 @@ mod bridge_chain;
 mod bridge_docs;
 mod bridge_trust;
 mod bridge_up;
+mod budgets;
 mod client_quirks;
 mod control;
 mod count;

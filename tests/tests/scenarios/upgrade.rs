@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command, time::Duration};
 
-use nostr_gateway_tests::{GatewayBuilder, RawClient};
+use nostr_gateway_tests::{Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, events};
+use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
 use crate::GATEWAY;
@@ -18,7 +19,8 @@ struct Sample {
 }
 
 /// Each sample is the one before it after an upgrade. Format 14 adds an owner with a replaced follow list,
-/// format 15 an event in the review queue, format 16 a web site that may use `den`.
+/// format 15 an event in the review queue, format 16 a web site that may use `den`, format 17 events in
+/// every pool, a user of a local program and the tombstone of a stranger's request.
 const SAMPLES: &[Sample] = &[
     Sample {
         archive: "format-12.tar.xz",
@@ -54,6 +56,14 @@ const SAMPLES: &[Sample] = &[
     },
     Sample {
         archive: "format-16.tar.xz",
+        ids: IDS,
+        endpoint: ENDPOINT,
+        owners: 1,
+        held: 1,
+        sites: 1,
+    },
+    Sample {
+        archive: "format-17.tar.xz",
         ids: IDS,
         endpoint: ENDPOINT,
         owners: 1,
@@ -143,4 +153,60 @@ async fn data_of_earlier_releases_opens_completely() {
             assert!(missing.is_empty(), "{run}: {} are missing: {missing:?}", missing.len());
         }
     }
+}
+
+const EVICTED: &str = r#"nostr_gateway_evicted_total{cause="budget""#;
+
+/// Sets budgets that hold no event.
+fn tiny_budgets(builder: GatewayBuilder) -> GatewayBuilder {
+    let keys = ["strangers_bytes", "known_bytes", "messages_bytes", "clients_bytes"];
+    keys.iter().fold(builder, |builder, key| builder.set("budget", key, "1"))
+}
+
+/// A field of all stored events.
+async fn exported(gateway: &Gateway, field: &str) -> BTreeSet<String> {
+    let export = gateway.command(&["export"]).await;
+    export.assert_success();
+    let events = export.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    events.map(|event| event[field].as_str().unwrap().to_owned()).collect()
+}
+
+#[tokio::test]
+async fn budgets_remove_nothing_that_was_stored_before_them() {
+    let builder = tiny_budgets(GatewayBuilder::new(GATEWAY, "upgrade"));
+    unpack("format-16.tar.xz", &builder);
+    let gateway = builder.start().await;
+    let before = exported(&gateway, "id").await;
+    assert!(IDS.lines().all(|id| before.contains(id)));
+    // The eviction of a new event shows that the budgets were enforced.
+    let mut page = RawClient::connect_from_page(&gateway.url(), "https://page.example").await;
+    page.publish_accepted(&events::note(&Keys::generate(), "new")).await;
+    gateway.wait_for_metric(EVICTED, 1, REPLY_TIMEOUT).await;
+    assert_eq!(exported(&gateway, "id").await, before);
+}
+
+/// The events that format 17 adds have their pool or purpose as their content.
+#[tokio::test]
+async fn stored_events_stay_in_their_pools() {
+    let added = async |gateway: &Gateway| {
+        let contents = exported(gateway, "content").await;
+        Vec::from_iter(contents.iter().filter_map(|text| text.strip_prefix("budget "))).join(" ")
+    };
+    let tombstones = |gateway: &Gateway| -> i64 {
+        let database = rusqlite::Connection::open(gateway.data_dir().join("gateway.db")).unwrap();
+        let sql = "SELECT count(*) FROM deleted_ids WHERE request IS NOT NULL";
+        database.query_row(sql, [], |row| row.get(0)).unwrap()
+    };
+    let builder = GatewayBuilder::new(GATEWAY, "upgrade");
+    unpack("format-17.tar.xz", &builder);
+    let mut gateway = builder.start().await;
+    assert_eq!(added(&gateway).await, "clients known messages remote request strangers user");
+    assert!(gateway.interrupt().await.success());
+    assert_eq!(tombstones(&gateway), 1);
+
+    let mut gateway = gateway.restart_with(tiny_budgets).await;
+    gateway.wait_for_metric(EVICTED, 5, REPLY_TIMEOUT).await;
+    assert_eq!(added(&gateway).await, "remote user");
+    assert!(gateway.interrupt().await.success());
+    assert_eq!(tombstones(&gateway), 0);
 }

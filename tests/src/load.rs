@@ -42,10 +42,15 @@ impl Notes {
     /// Signs `count` notes on all cores. They have the typical size of 570 bytes of JSON, and timestamps
     /// spread over the last ten minutes, like events published live.
     pub fn sign(count: usize) -> Arc<Self> {
+        Self::sign_by(count, None)
+    }
+
+    /// Signs the same notes with this key, if there is one.
+    pub fn sign_by(count: usize, author: Option<&Keys>) -> Arc<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let share = count.div_ceil(cores).max(1);
         let sign = |first: usize| -> Vec<(String, String)> {
-            let keys = Keys::generate();
+            let keys = author.cloned().unwrap_or_else(Keys::generate);
             let start = events::now() - 600;
             (first..count.min(first + share))
                 .map(|n| {

@@ -191,6 +191,11 @@ async fn measure_reports_topics_on_loopback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn measure_reports_floods_and_trust() {
+    measure("topics flood trust", 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn measure_reports_topics_in_namespaces() {
     // `crowd` is the same as `forty` in a quick run.

@@ -107,6 +107,15 @@ impl Setup {
 
     /// Starts `count` gateways on loopback, each configured with up to two earlier ones as peers.
     pub async fn swarm(&self, count: usize) -> Vec<Gateway> {
+        self.swarm_with(count, |builder| builder).await
+    }
+
+    /// Starts such a swarm with other settings.
+    pub async fn swarm_with(
+        &self,
+        count: usize,
+        change: fn(GatewayBuilder) -> GatewayBuilder,
+    ) -> Vec<Gateway> {
         let mut gateways: Vec<Gateway> = Vec::new();
         for n in 0..count {
             let mut known: Vec<_> = gateways.last().into_iter().collect();
@@ -114,7 +123,7 @@ impl Setup {
                 known.push(&gateways[n / 2 - 1]);
             }
             let builder = self.knowing(&n.to_string(), &known).await;
-            gateways.push(builder.start().await);
+            gateways.push(change(builder).start().await);
         }
         settle(&gateways).await;
         gateways

@@ -1,12 +1,13 @@
 //! Measures topics between gateways.
 
+mod flood;
 mod internet;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use nostr_gateway_tests::{
-    Gateway, Namespace, Network, Testnet,
+    Gateway, GatewayBuilder, Namespace, Network, Testnet,
     load::{self, Latencies, Listener, Notes},
     proc::{cpu_seconds, private_bytes},
     report::Row,
@@ -33,6 +34,8 @@ pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
         named("partition", partition(setup)),
         named("frozen", frozen(setup)),
         named("memory", memory(setup)),
+        named("flood", flood::flood(setup)),
+        named("trust", flood::trust(setup)),
         named("meetings", internet::meetings(setup, None)),
         named("blocked", internet::meetings(setup, Some(2))),
         named("restarts", internet::restarts(setup)),
@@ -92,7 +95,7 @@ async fn steady(setup: &Setup, count: usize, goal: &'static str, p50: f64, p99: 
 async fn sustained(setup: &Setup) -> Row {
     let (rate, seconds) = (setup.or(2_000, 500), setup.or(60, 4));
     let notes = Notes::sign(rate * seconds);
-    let gateways = setup.swarm(5).await;
+    let gateways = setup.swarm_with(5, GatewayBuilder::without_budgets).await;
     let before: f64 = gateways.iter().map(cpu_seconds).sum();
     let from = Instant::now();
     let each = rate as f64 / gateways.len() as f64;
@@ -121,14 +124,14 @@ async fn late(setup: &Setup) -> Row {
     let hosts = network
         .as_ref()
         .map(|network| [1, 2].map(|n| Arc::new(network.add(&format!("h{n}"), n, n))));
-    let on = |builder: nostr_gateway_tests::GatewayBuilder, at: usize| match &hosts {
+    let on = |builder: GatewayBuilder, at: usize| match &hosts {
         Some(hosts) => builder.namespace(hosts[at].clone()),
         None => builder,
     };
-    let a = on(setup.builder("A"), 0).start().await;
+    let a = on(setup.builder("A").without_budgets(), 0).start().await;
     let writers = (0..4).map(|n| load::write(a.topic_url(TOPIC), notes.clone(), n, 4, None));
     join_all(writers).await;
-    let builder = on(setup.knowing("B", &[&a]).await, 1);
+    let builder = on(setup.knowing("B", &[&a]).await.without_budgets(), 1);
     hosts.iter().for_each(|hosts| count_traffic(&hosts[1]));
     let from = Instant::now();
     let b = builder.start().await;

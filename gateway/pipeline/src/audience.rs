@@ -32,7 +32,7 @@ pub enum LocalReason {
     NotOwner,
     /// Until it is known whether its client is a cache.
     Held,
-    /// Read from a relay for an owner, or exported as local.
+    /// Read from a relay for an owner, found at a neighbor outside the shared topics, or exported as local.
     Fetched,
     /// It has an `h` tag.
     Group,
@@ -73,7 +73,9 @@ impl LocalReason {
             }
             Self::NotOwner => "only events of owners are shared (topics.from)",
             Self::Held => "an author's first events are shared after five seconds",
-            Self::Fetched => "it was read from a relay for an owner, or imported as local",
+            Self::Fetched => {
+                "it was read from a relay or a neighbor on request, or imported as local"
+            }
             Self::Group => "it has an h tag, so it is for the members of a group (NIP-29)",
             Self::Mirrored => "a stream brought it, and it is personal or for a group",
             Self::Barred => "such events are not shared",

@@ -322,8 +322,9 @@ impl Ingest {
         }
         let topics = target.topics(&event, &self.routing, now);
         // A request to delete direct messages is applied, but does not enter the topics.
-        if matches!(target, Target::Topics(_) | Target::Found(_) | Target::Shared(_))
-            && topics.iter().any(|topic| !self.routing.private.contains(topic))
+        let is_for_public = matches!(target, Target::Topics(_) | Target::Shared(_))
+            && topics.iter().any(|topic| !self.routing.private.contains(topic));
+        if (is_for_public || matches!(target, Target::Found(_)))
             && !kinds::deletes_confidential(&event)
             && let Some(why) = WayOut::PublicTopic.bars(&event, now)
         {

@@ -21,6 +21,14 @@ pub(super) struct WayIn {
     pub received_at: u64,
 }
 
+impl WayIn {
+    /// The topic that delivered the event, unless a neighbor has found it outside that topic.
+    pub(super) fn source_topic(&self) -> Option<&TopicName> {
+        let is_found = matches!(self.target, Target::Found(_));
+        self.origin.topic().filter(|own| !is_found || self.topics.contains(own))
+    }
+}
+
 /// What the gateway knows about an event, and about those that it refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Related {
@@ -176,11 +184,11 @@ impl Placing<'_> {
             (_, Target::Approved(decided)) => {
                 Placement { topics: self.way.topics.clone(), ..decided.clone() }
             }
+            (_, Target::Found(_)) => self.as_found(),
             (
                 _,
                 Target::Routed(_)
                 | Target::Topics(_)
-                | Target::Found(_)
                 | Target::Marked(_)
                 | Target::Shared(_)
                 | Target::Released(_),
@@ -205,6 +213,20 @@ impl Placing<'_> {
             _ => unusual(),
         };
         (placement, remark)
+    }
+
+    /// Places a neighbor's answer to a query. Neither routing nor plugins add a topic.
+    fn as_found(&self) -> Placement {
+        match self.way.source_topic().filter(|own| !self.routing.private.contains(own)) {
+            _ if kinds::deletes_confidential(self.event) => {
+                Placement::new(Audience::Parties, Vec::new())
+            }
+            Some(own) => Placement::new(Audience::Public, vec![own.clone()]),
+            None => {
+                let reason = self.routing.local_reason(self.event).unwrap_or(LocalReason::Fetched);
+                Placement::new(Audience::Local(reason), Vec::new())
+            }
+        }
     }
 
     /// For an answer to private events: the topic that it goes to, if there is exactly one, and the remark.

@@ -11,7 +11,8 @@ pub enum Target {
     Routed(SharingRule),
     /// Received from these topics, or sent to them by a client, an import or a stream.
     Topics(Vec<TopicName>),
-    /// A neighbor's answer to a request by filter, with the joined topics in which it has the event.
+    /// A neighbor's answer to a query. It enters the topic of its origin if that is among these, in which the
+    /// neighbor has it, and never another one, where it would be broadcast. Otherwise it stays local.
     Found(Vec<TopicName>),
     /// Imported with the mark of a private event, or of a public one, which is routed if it has no topics.
     Marked(Placement),

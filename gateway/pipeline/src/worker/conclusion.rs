@@ -7,8 +7,8 @@ use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, VerifiedEvent, ki
 use super::{Obstacle, PendingDecision, Shared, answer, deleted, removed, vanished};
 use crate::{
     Audience, Context, Decision, Direction, DiscardReason, EphemeralEvent, LocalReason,
-    MAX_IN_FLIGHT, Origin, Outcome, PendingReview, PolicyWorker, Presence, StoreError, Target,
-    Withheld, Write, WriteOutcome,
+    MAX_IN_FLIGHT, Outcome, PendingReview, PolicyWorker, Presence, StoreError, Target, Withheld,
+    Write, WriteOutcome,
     answer::Answer,
     budget::is_by_local_user,
     placement::{Placed, PluginChoice, WayIn},
@@ -39,12 +39,12 @@ pub(super) fn conclude(
         Decision::Reject(reason) => {
             let refused = rejected(Withheld::Because(reason), policy);
             if refused.outcome.is_settled() {
-                record_refusal(&deciding.event, &deciding.way.origin, shared);
+                record_refusal(&deciding.event, deciding.way.source_topic(), shared);
             }
             return deciding.answer(refused);
         }
         Decision::ShadowReject => {
-            record_refusal(&deciding.event, &deciding.way.origin, shared);
+            record_refusal(&deciding.event, deciding.way.source_topic(), shared);
             return deciding.answer(rejected(Withheld::Silently, policy));
         }
     };
@@ -124,10 +124,11 @@ pub(super) fn conclude(
     }
 
     if event.kind == kinds::DELETION
+        && !matches!(target, Target::Found(_))
         && origin.topic().is_some_and(|own| !placement.topics.contains(own))
     {
         // The event is stored, but not in this topic, whose members would offer it again and again.
-        record_refusal(&event, &origin, shared);
+        record_refusal(&event, origin.topic(), shared);
     }
     let is_client = origin.viewer().is_some();
     let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
@@ -203,7 +204,7 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
     }
     let grounds = Grounds::of_review("held for review", &reason);
     let PendingDecision { event, way, placed, reply, permits, .. } = deciding;
-    let (writer, from) = (shared.writer.clone(), way.origin.topic().cloned());
+    let (writer, from) = (shared.writer.clone(), way.source_topic().cloned());
     let mut placement = placed.placement;
     // The approval replaces the wait.
     if let Some(hold) = placed.hold {
@@ -286,8 +287,8 @@ fn choose_topics(
 
 /// Records an event that a topic delivered and the policy refused, so that it is not fetched from other
 /// members.
-fn record_refusal(event: &VerifiedEvent, origin: &Origin, shared: &Shared) {
-    if let Some(topic) = origin.topic()
+fn record_refusal(event: &VerifiedEvent, topic: Option<&TopicName>, shared: &Shared) {
+    if let Some(topic) = topic
         && event.class() != kinds::Class::Ephemeral
     {
         shared.writer.record_discarded(event, std::slice::from_ref(topic), DiscardReason::Refused);

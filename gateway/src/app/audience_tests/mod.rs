@@ -118,6 +118,11 @@ impl World {
                 };
                 (origin, only(from), None)
             }
+            Way::Found(found_in) => {
+                let (topic, peer) = (name(found_in.unwrap_or("town")), PeerId([1; 32]));
+                let target = Target::Found(found_in.into_iter().map(name).collect());
+                (Origin::Fetch { topic, peer }, target, None)
+            }
             Way::Stream(topic) => {
                 (Origin::Upstream { stream: "s".into(), url: "ws://r".into() }, only(topic), None)
             }
@@ -293,7 +298,7 @@ fn any_way(random: &mut StdRng, kind: Kind, is_stored: bool) -> Way {
         // Private topics more often, because a public event has little left to show.
         let topics = if random.random_bool(0.6) { PRIVATE } else { PUBLIC };
         let topic = *topics.choose(random).unwrap();
-        return match random.random_range(0..15) {
+        return match random.random_range(0..16) {
             0..4 => Way::Root(client, random.random()),
             4..8 if client.may_use(topic) => Way::Url(client, topic),
             8 => Way::Peer(topic),
@@ -303,6 +308,7 @@ fn any_way(random: &mut StdRng, kind: Kind, is_stored: bool) -> Way {
             12 if is_stored => Way::Share(topic),
             13 if kind == Kind::Note => Way::Approve(topic),
             14 if kind == Kind::Note && is_stored => Way::Release,
+            15 => Way::Found(PUBLIC.contains(&topic).then_some(topic)),
             _ => continue,
         };
     }
@@ -374,7 +380,7 @@ async fn every_way_out_follows_the_model() {
             events[n].3 = Some(known);
         }
     }
-    assert_eq!(world.used.len(), 12, "not every way in was used: {:?}", world.used);
+    assert_eq!(world.used.len(), 13, "not every way in was used: {:?}", world.used);
     world.core.stop_pipeline().await;
     world.core.stop_store().await;
 }

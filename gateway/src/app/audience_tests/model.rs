@@ -42,6 +42,8 @@ pub enum Way {
     Root(Client, bool),
     Url(Client, Topic),
     Peer(Topic),
+    /// A neighbor's answer to a query, with the shared public topic that has the event.
+    Found(Option<Topic>),
     Stream(Topic),
     Import(Option<Topic>),
     /// An import of the event with the mark of this private topic.
@@ -76,13 +78,18 @@ pub fn after(
     way: Way,
 ) -> Option<Known> {
     use {Kind::*, Level::*, Way::*};
+    match way {
+        Found(Some(topic)) => return after(known, kind, answered, Peer(topic)),
+        Found(None) if matches!(kind, Protected | Message) => return known.cloned(),
+        _ => {}
+    }
     let (client, named) = match way {
         Root(client, _) => (Some(client), None),
         Url(client, topic) => (Some(client), Some(topic)),
         Peer(topic) | Stream(topic) | Marked(topic) | Share(topic) | Approve(topic) => {
             (None, Some(topic))
         }
-        Import(topic) => (None, topic),
+        Import(topic) | Found(topic) => (None, topic),
         Release => (None, Some("town")),
     };
     let is_barred = matches!(kind, Protected | Message);
@@ -113,7 +120,7 @@ pub fn after(
             (Private, if usable.len() == 1 { usable } else { [].into() })
         }
         _ if is_for_private => (Private, named.into_iter().collect()),
-        _ if named.is_none() && (kind != Note || matches!(way, Root(_, true))) => {
+        _ if named.is_none() && (kind != Note || matches!(way, Root(_, true) | Found(_))) => {
             (Local, [].into())
         }
         _ => (Public, [named.unwrap_or("town")].into()),

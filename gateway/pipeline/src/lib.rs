@@ -18,6 +18,7 @@ mod kv;
 mod lookup;
 pub mod metrics;
 pub mod moderation;
+pub mod neighbor_queries;
 pub mod origin;
 pub mod owners;
 pub mod peer_store;

@@ -110,6 +110,11 @@ impl PrivateTopics {
         self.has(name, |topic| topic.is_for_replicas || !topic.readers.is_empty())
     }
 
+    /// Whether the key is a reader of any private topic.
+    pub fn is_reader(&self, key: &PublicKey) -> bool {
+        self.list().topics.values().any(|topic| topic.readers.contains(key))
+    }
+
     /// Whether an event in these topics is in private topics only.
     pub fn are_all_private(&self, topics: &[TopicName]) -> bool {
         !topics.is_empty() && topics.iter().all(|topic| self.contains(topic))

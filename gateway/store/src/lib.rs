@@ -66,6 +66,7 @@ pub use maintenance::dry_run::{
     EventSummary, KindSummaries, RetentionForecast, RetentionSettings, forecast_retention,
 };
 pub use open::OpenError;
+pub use read::neighbor_queries::NeighborQueries;
 pub use tables::{
     follow_groups::FollowTable, joined_topics::JoinedTable, moderation::ModerationTable,
     peers::PeerTable, plugin_kv::forget_plugin, upstream::UpstreamTables,

@@ -35,7 +35,7 @@ use crate::{
     relay::{self, Access, ClientConnections, Homepage, Listener, Management, RateLimits, Relay},
     secrets,
     service_manager::{self, Handover},
-    store::{FollowTable, JoinedTable, PeerTable, UpstreamTables},
+    store::{FollowTable, JoinedTable, NeighborQueries, PeerTable, UpstreamTables},
     subscriptions::Subscriptions,
     tasks::Tasks,
     upstream::{Intake, StartStreams, StreamSetup, Streams},
@@ -131,6 +131,7 @@ impl App {
             ingest: ingest.clone(),
             reader: reader.clone(),
             writer: writer.clone(),
+            queries: Some(Arc::new(NeighborQueries::new(store.clone()))),
             rotation: Some((
                 plugins.clone() as Arc<dyn RotationPolicy>,
                 Duration::from_secs(config.plugins.rotation_check_s),
@@ -287,6 +288,7 @@ impl App {
         }
         let relay = Relay {
             root: owners,
+            lookup: gossip.lookup(),
             owners: store.owners().clone(),
             access: Access::new(&config.access, moderation.clone()),
             rates: RateLimits::new(config.rates),

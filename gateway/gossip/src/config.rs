@@ -78,6 +78,11 @@ section! {
         interval_s: u64 = 60, Number(1, 86_400);
         /// Bytes of events per minute exchanged with one other gateway, for each direction.
         max_bytes_per_minute: u64 = 268_435_456, Number(1_048_576, MAX_BYTES);
+        /// Ask neighbors for the events of followed authors, and for those that local clients miss. They learn
+        /// the owners, whom these follow, and what is looked up.
+        ask_neighbors: bool = true, Switch;
+        /// Answer such queries of neighbors, from all joined public topics.
+        answer_neighbors: bool = true, Switch;
         /// Seconds for which the admin's signature on a private topic's members is valid; 0 for ever. After
         /// that, events are sent only while two other members confirm it.
         max_roster_age_s: u64 = 259_200, Number(0, CENTURY_S);

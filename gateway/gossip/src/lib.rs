@@ -18,6 +18,7 @@ pub mod inbox;
 mod net;
 mod private;
 mod probe;
+mod query;
 #[cfg(test)]
 mod simulator;
 mod swarm;
@@ -35,6 +36,7 @@ use nostr_gateway_pipeline::{
     EventReader, EventWriter, Ingest, JoinedTopics, PeerId, PeerStore, PrivateTopics,
     RotationPolicy, SecretStore, TopicStore, VisitPolicy,
     metrics::{Metrics, PhaseLabels},
+    neighbor_queries::{QueryStore, SharedLookup},
 };
 use nostr_gateway_protocol::{TopicName, limits::Limits, private::MemberId};
 use nostr_gateway_sys::tasks::Tasks;
@@ -105,6 +107,8 @@ pub struct StartGossip<'a> {
     pub ingest: Ingest,
     pub reader: Arc<dyn EventReader>,
     pub writer: Arc<dyn EventWriter>,
+    /// Without it, neighbors are neither asked for events nor answered.
+    pub queries: Option<Arc<dyn QueryStore>>,
     /// Decides when private topics rotate their secret, and the time between two decisions.
     pub rotation: Option<(Arc<dyn RotationPolicy>, Duration)>,
     pub metrics: Arc<Metrics>,
@@ -119,6 +123,7 @@ pub struct Gossip {
     membership: Arc<Membership>,
     connection_tracker: ConnectionTracker,
     dht: Option<DhtHandle>,
+    lookup: Option<SharedLookup>,
     metrics: Arc<Metrics>,
     tasks: Tasks,
     /// The connections, which outlive the topics.
@@ -179,6 +184,15 @@ impl Gossip {
             interval: Duration::from_secs(start.sync.interval_s),
             metrics: start.metrics.clone(),
         });
+        let registry: Arc<TopicRegistry> = Arc::default();
+        let responder = start.queries.clone().filter(|_| start.sync.answer_neighbors);
+        let responder =
+            responder.map(|store| query::Responder::new(store, registry.clone(), trust.clone()));
+        let lookup = start.queries.clone().filter(|_| start.sync.ask_neighbors).map(|store| {
+            let (registry, trust, ingest) = (registry.clone(), trust.clone(), start.ingest.clone());
+            let requester = query::Requester::new(store, registry, trust, ingest, max_event_bytes);
+            query::start(requester, stack.clone(), start.private.clone(), &tasks)
+        });
         let server = SyncServer::new(
             start.joined.clone(),
             start.private.clone(),
@@ -187,8 +201,8 @@ impl Gossip {
             sync_context.clone(),
             trust.clone(),
             start.metrics.clone(),
+            responder,
         );
-        let registry: Arc<TopicRegistry> = Arc::default();
         tasks.spawn("connections", server.clone().listen(opened, tasks.clone()));
         let network = Tasks::new();
         network.spawn("gossip", stack.gossip.clone().run(server.clone(), network.clone()));
@@ -275,12 +289,17 @@ impl Gossip {
             tasks.spawn("rotation policy", asking);
         }
         let metrics = start.metrics;
-        Ok(Self { id, stack, membership, connection_tracker, dht, metrics, tasks, network })
+        Ok(Self { id, stack, membership, connection_tracker, dht, lookup, metrics, tasks, network })
     }
 
     /// Joins and leaves topics.
     pub fn membership(&self) -> &Arc<Membership> {
         &self.membership
+    }
+
+    /// Asks neighbors for events that clients miss; `None` if `sync.ask_neighbors` is off.
+    pub fn lookup(&self) -> Option<SharedLookup> {
+        self.lookup.clone()
     }
 
     /// Our endpoint id.

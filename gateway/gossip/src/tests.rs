@@ -416,6 +416,7 @@ impl Gateway {
             ..EndpointConfig::default()
         };
         let gossip = Gossip::start(StartGossip {
+            queries: None,
             endpoint: &endpoint,
             discovery: &discovery,
             sync: &sync,

@@ -33,6 +33,7 @@ use nostr_gateway_pipeline::{
     EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, RootPublisher,
     SiteRequests, Viewer, VisitHandler,
     metrics::{CauseLabels, Metrics},
+    neighbor_queries::SharedLookup,
 };
 use nostr_gateway_protocol::{OwnUrls, TopicName, limits::Limits};
 
@@ -57,6 +58,8 @@ pub struct Relay {
     pub root: Arc<dyn RootPublisher>,
     pub owners: Owners,
     pub reader: Arc<dyn EventReader>,
+    /// Asks neighbors for events that clients miss; `None` if disabled.
+    pub lookup: Option<SharedLookup>,
     pub subscriptions: Arc<Subscriptions>,
     pub topics: JoinedTopics,
     /// Joins a topic when a client opens its URL (`topics.join_on_visit`); `None` if disabled.

@@ -7,7 +7,7 @@ mod connection_pool;
 mod fetcher;
 pub mod reputation;
 pub mod request;
-mod response_writer;
+pub mod response_writer;
 pub mod schedule;
 mod server;
 pub mod wire;

@@ -22,7 +22,7 @@ const WRITE_CHUNK: usize = 32 * 1024;
 const SOFT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Writes a response within its limits.
-pub(super) struct ResponseWriter<'a, W = SendStream> {
+pub(crate) struct ResponseWriter<'a, W = SendStream> {
     pub send: &'a mut W,
     pub sent: HashSet<EventId>,
     /// Bytes that may still be sent. 0 ends the response.
@@ -41,7 +41,7 @@ pub(super) struct ResponseWriter<'a, W = SendStream> {
 }
 
 impl<'a, W> ResponseWriter<'a, W> {
-    pub(super) fn new(send: &'a mut W, room: usize) -> Self {
+    pub(crate) fn new(send: &'a mut W, room: usize) -> Self {
         let (sent, too_long) = (HashSet::new(), Vec::new());
         let until = Instant::now() + SOFT_TIMEOUT;
         let (longest, gathered) = (usize::MAX, Vec::new());
@@ -50,11 +50,11 @@ impl<'a, W> ResponseWriter<'a, W> {
 }
 
 impl<W: AsyncWrite + Unpin> ResponseWriter<'_, W> {
-    pub(super) fn missing(&self, ids: &[EventId]) -> Vec<EventId> {
+    pub(crate) fn missing(&self, ids: &[EventId]) -> Vec<EventId> {
         ids.iter().filter(|id| !self.sent.contains(*id)).copied().collect()
     }
 
-    pub(super) async fn event(&mut self, id: EventId, json: &str) -> Result<(), WireError> {
+    pub(crate) async fn event(&mut self, id: EventId, json: &str) -> Result<(), WireError> {
         if self.sent.contains(&id) {
             return Ok(());
         }
@@ -80,7 +80,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<'_, W> {
     }
 
     /// Writes the buffered events. A peer that does not read must not occupy a slot for long.
-    pub(super) async fn flush(&mut self) -> Result<(), WireError> {
+    pub(crate) async fn flush(&mut self) -> Result<(), WireError> {
         let mut rest = self.gathered.as_slice();
         while !rest.is_empty() {
             let written =

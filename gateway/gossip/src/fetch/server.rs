@@ -30,6 +30,7 @@ use super::{
 use crate::{
     net::connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
     private::{self, HandshakeError, PrivateTopicRegistry},
+    query::Responder,
     sync::SyncContext,
 };
 
@@ -64,6 +65,8 @@ struct Shared {
     sync_context: Arc<SyncContext>,
     trust: Arc<PeerReputation>,
     metrics: Arc<Metrics>,
+    /// `None` if queries are refused.
+    responder: Option<Responder>,
     places: ConnectionLimiter,
     requests: Semaphore,
 }
@@ -72,6 +75,7 @@ struct Shared {
 struct RequestSlots {
     fetches: Semaphore,
     takes: Semaphore,
+    queries: Semaphore,
 }
 
 /// Counts the stream frames that the connection has sent and received.
@@ -83,11 +87,12 @@ fn streamed(connection: &Connection) -> u64 {
 impl Default for RequestSlots {
     fn default() -> Self {
         let places = || Semaphore::new(REQUESTS_PER_CONNECTION);
-        Self { fetches: places(), takes: places() }
+        Self { fetches: places(), takes: places(), queries: places() }
     }
 }
 
 impl SyncServer {
+    #[allow(clippy::too_many_arguments, reason = "one for each service that it calls")]
     pub fn new(
         joined: JoinedTopics,
         private: PrivateTopics,
@@ -96,6 +101,7 @@ impl SyncServer {
         sync_context: Arc<SyncContext>,
         trust: Arc<PeerReputation>,
         metrics: Arc<Metrics>,
+        responder: Option<Responder>,
     ) -> Self {
         Self(Arc::new(Shared {
             joined,
@@ -105,6 +111,7 @@ impl SyncServer {
             sync_context,
             trust,
             metrics,
+            responder,
             places: ConnectionLimiter::new(CONNECTIONS, CONNECTIONS_PER_PEER),
             requests: Semaphore::new(REQUESTS),
         }))
@@ -244,6 +251,14 @@ impl Shared {
         let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
             .await
             .map_err(|_| timeout_error())??;
+        if kind == wire::QUERY {
+            let answer = async {
+                let _permit = from.1.queries.acquire().await;
+                Responder::answer(self.responder.as_ref(), from.0, send, receive).await
+            };
+            timeout(REQUEST_TIMEOUT, answer).await.map_err(|_| timeout_error())??;
+            return Ok(Served::Yes);
+        }
         let is_joined = self.joined.contains(topic.as_str());
         self.request(from, kind, &topic, is_joined, send, receive).await?;
         Ok(Served::Yes)
@@ -284,7 +299,7 @@ impl Shared {
         let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
             .await
             .map_err(|_| timeout_error())??;
-        if kind == wire::PRIVATE || topic != *name {
+        if matches!(kind, wire::PRIVATE | wire::QUERY) || topic != *name {
             return Err(WireError::Malformed("the topic is not that of the stream"));
         }
         if !private_topic.is_confirmed() {

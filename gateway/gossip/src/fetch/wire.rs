@@ -24,6 +24,8 @@ pub const RECONCILE: u8 = 0x02;
 pub const HINT: u8 = 0x03;
 /// Request type: send events found by a reconciliation. The response never waits.
 pub const TAKE: u8 = 0x04;
+/// Request type: a query by author or reference, across public topics (`query/`).
+pub const QUERY: u8 = 0x05;
 
 /// Streams of private topics begin with the length of a message, whose first byte is always 0.
 pub const PRIVATE: u8 = 0x00;
@@ -108,7 +110,7 @@ pub fn encode_request(request: &Request, longest: Option<usize>) -> Vec<u8> {
 /// Reads the type of a request.
 pub async fn read_type(stream: &mut (impl AsyncRead + Unpin)) -> Result<u8, WireError> {
     match stream.read_u8().await? {
-        kind @ (FETCH | RECONCILE | HINT | TAKE | PRIVATE) => Ok(kind),
+        kind @ (FETCH | RECONCILE | HINT | TAKE | QUERY | PRIVATE) => Ok(kind),
         other => Err(WireError::Type(other)),
     }
 }

@@ -233,6 +233,8 @@ struct Scanning {
     subscription: Arc<str>,
     scan: Scan,
     has_events: bool,
+    /// Stored events sent so far.
+    found: usize,
 }
 
 impl Session {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use nostr_gateway_pipeline::{ScanItem, Seq, StoreError};
+use nostr_gateway_pipeline::{
+    QueryClient, ScanItem, Scope, Seq, StoreError, neighbor_queries::missed_references,
+};
 use nostr_gateway_protocol::{
     Event, Filter, Prefix, Reason,
     client_message::{self, Completeness, MessageError, Verb},
@@ -97,13 +99,16 @@ impl Session {
         let interest = &subscription.interest;
         let (filters, scope) = (interest.filters.clone(), interest.scope.clone());
         let scan = self.relay.reader.scan(filters, scope, self.viewer.load_full());
-        self.scanning = Some(Scanning { subscription: id, scan, has_events: false });
+        self.scanning = Some(Scanning { subscription: id, scan, has_events: false, found: 0 });
     }
 
     pub(super) async fn scanned(&mut self, item: Option<ScanItem>) -> Result<(), SessionEnd> {
         let Some(scanning) = &mut self.scanning else { return Ok(()) };
         let has_events = std::mem::replace(&mut scanning.has_events, true);
-        let id = scanning.subscription.clone();
+        if let Some(ScanItem::Events(events)) = &item {
+            scanning.found += events.len();
+        }
+        let (id, found) = (scanning.subscription.clone(), scanning.found);
         match item {
             Some(ScanItem::Events(events)) => {
                 let may_read_messages = !self.viewer.load().keys().is_empty();
@@ -136,6 +141,7 @@ impl Session {
                     }))
                     .await;
                 }
+                self.ask_neighbors(filters, found);
                 if self.withholds(filters) {
                     completeness = completeness.max(Completeness::Unknown);
                 }
@@ -151,6 +157,28 @@ impl Session {
                     _ => "the query could not be answered".to_owned(),
                 });
                 self.send(client_message::closed(&id, &reason)).await
+            }
+        }
+    }
+
+    /// Asks the neighbors for single events that a REQ did not find. Only for clients on this machine, and never
+    /// at a URL that may be that of a private topic.
+    fn ask_neighbors(&self, filters: &[Filter], found: usize) {
+        let Some(lookup) = &self.relay.lookup else { return };
+        let is_public = match &self.scope {
+            Scope::All => true,
+            Scope::Topic(name) => {
+                self.relay.topics.contains(name.as_str()) && !self.relay.private.contains(name)
+            }
+        };
+        let client = self.viewer.load().client();
+        if let Some(client @ (QueryClient::Connection(_) | QueryClient::WebPage(_))) = client
+            && is_public
+            && !self.is_unjoined
+        {
+            let wanted = missed_references(filters, found);
+            if !wanted.is_empty() {
+                lookup.look_up(client, wanted);
             }
         }
     }

@@ -1,0 +1,172 @@
+//! Asks one neighbor for the events of the owners and of those whom they follow. The list is sent once per
+//! connection; later rounds send its changes, and get what is new.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
+
+use nostr_gateway_pipeline::budget::Follows;
+use nostr_gateway_protocol::{Event, PublicKey};
+use nostr_gateway_sys::clock::unix_now;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    requester::{Neighbor, Purpose, failure},
+    wire::{ListChange, MAX_AUTHORS, MAX_ONCE, Query, Status},
+};
+use crate::fetch::wire::WireError;
+
+/// Half of the promised ten minutes, so that one round may fail.
+const ROUND_INTERVAL: Duration = Duration::from_secs(300);
+/// Time between two rounds while the follows keep changing.
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// Delays after a failure. The longest is long, because each attempt sends the whole list.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
+/// Time between two checks for disk space, and before a busy neighbor is asked again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Ids that a neighbor may list: on a new connection, and more in each round. Listings are outside the budgets.
+const MAX_IDS_AT_FIRST: usize = 1_000_000;
+const MAX_IDS_PER_ROUND: usize = 10_000;
+const MIN_IDS_PER_PAGE: usize = 20;
+
+/// One pass per run over the authors who are known indirectly, for their events before the history window.
+/// Each batch goes to one neighbor.
+#[derive(Default)]
+pub struct IndirectPass {
+    /// The first bytes of each key, to save memory.
+    asked: HashSet<[u8; 8]>,
+    last_batch_at: Option<Instant>,
+}
+
+fn prefix(key: &PublicKey) -> [u8; 8] {
+    key.0.first_chunk().copied().unwrap_or_default()
+}
+
+impl IndirectPass {
+    /// The next batch, if one is due. It begins anywhere, so that short runs do not all ask for the same keys.
+    fn next_batch(&mut self, indirect: &[PublicKey]) -> Vec<PublicKey> {
+        if indirect.is_empty() || self.last_batch_at.is_some_and(|at| at.elapsed() < ROUND_INTERVAL)
+        {
+            return Vec::new();
+        }
+        self.last_batch_at = Some(Instant::now());
+        let (front, back) = indirect.split_at(rand::random::<u32>() as usize % indirect.len());
+        let keys = back.iter().chain(front).filter(|key| !self.asked.contains(&prefix(key)));
+        keys.take(MAX_ONCE).copied().collect()
+    }
+}
+
+/// What the neighbor has been asked for.
+#[derive(Default)]
+struct Asked {
+    /// `None` until it has a list.
+    authors: Option<BTreeSet<PublicKey>>,
+    /// The batch of the [`IndirectPass`] that is being listed.
+    once: Vec<PublicKey>,
+}
+
+pub(super) async fn run(neighbor: &Neighbor) {
+    let mut changes = neighbor.requester.ingest.budgets().authors().follows();
+    let (mut asked, mut backoff, mut quota) = (Asked::default(), MIN_BACKOFF, MAX_IDS_AT_FIRST);
+    loop {
+        while !neighbor.may_ask() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        let follows = changes.borrow_and_update().clone();
+        let result = round(neighbor, &follows, &mut asked, &mut quota).await;
+        drop(follows);
+        quota = (quota + MAX_IDS_PER_ROUND).min(MAX_IDS_AT_FIRST);
+        if let Err(error) = result {
+            neighbor.report(&error);
+            // The neighbor has moved past the page that failed.
+            asked = Asked::default();
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        } else {
+            backoff = MIN_BACKOFF;
+            sleep(MIN_ROUND_INTERVAL).await;
+            // The sender lives as long as the pipeline.
+            let _ = timeout(ROUND_INTERVAL, changes.changed()).await;
+        }
+    }
+}
+
+/// The authors that neighbors may learn. A user who is no owner may have written only private events.
+async fn authors(neighbor: &Neighbor, follows: &Follows) -> Result<BTreeSet<PublicKey>, WireError> {
+    let requester = &neighbor.requester;
+    let owners = requester.ingest.budgets().owners();
+    let (mut roots, users): (Vec<PublicKey>, Vec<PublicKey>) =
+        follows.roots.iter().copied().partition(|key| owners.contains(key));
+    if !users.is_empty() {
+        roots.extend(requester.store.public_authors(users).await.map_err(failure)?);
+    }
+    Ok(roots.iter().chain(&follows.direct).take(MAX_AUTHORS).copied().collect())
+}
+
+async fn round(
+    neighbor: &Neighbor,
+    follows: &Follows,
+    asked: &mut Asked,
+    quota: &mut usize,
+) -> Result<(), WireError> {
+    let (requester, authors) = (&neighbor.requester, authors(neighbor, follows).await?);
+    let is_new = asked.authors.is_none();
+    if is_new && authors.is_empty() {
+        return Ok(());
+    }
+    let previous = asked.authors.take().unwrap_or_default();
+    let mut change = ListChange {
+        is_new,
+        added: authors.difference(&previous).copied().collect(),
+        removed: previous.difference(&authors).copied().collect(),
+        once: Vec::new(),
+        before: requester.ingest.budgets().history_since(&neighbor.topic()?, unix_now()),
+    };
+    // Only a neighbor that has answered before gets a batch.
+    if !is_new && change.before > 0 && asked.once.is_empty() {
+        asked.once = requester.indirect.lock().next_batch(&follows.indirect);
+        change.once.clone_from(&asked.once);
+    }
+    let mut query = Query::Follow(change);
+    loop {
+        let (status, listed) = neighbor.list(&query).await?;
+        *quota = quota.saturating_sub(listed.len().max(MIN_IDS_PER_PAGE));
+        match status {
+            Status::Refused => return Err(failure("refused")),
+            Status::Busy if *quota == 0 => return Err(failure("the neighbor stays busy")),
+            Status::Busy => {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+            Status::More | Status::Complete => {}
+        }
+        let is_asked =
+            |event: &Event| authors.contains(&event.pubkey) || asked.once.contains(&event.pubkey);
+        neighbor.fetch_lacking(&listed, Purpose::Follows, &is_asked).await?;
+        if status == Status::Complete {
+            requester.indirect.lock().asked.extend(asked.once.iter().map(prefix));
+            asked.once.clear();
+        }
+        if status == Status::Complete || *quota == 0 {
+            asked.authors = Some(authors);
+            return Ok(());
+        }
+        query = Query::Follow(ListChange::default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn indirect_authors_are_asked_for_once_and_slowly() {
+        let keys = [1, 2, 3].map(|byte| PublicKey([byte; 32]));
+        let mut pass = IndirectPass::default();
+        pass.asked.extend(keys[..2].iter().map(prefix));
+        assert_eq!(pass.next_batch(&keys), [keys[2]]);
+        assert!(pass.next_batch(&keys).is_empty());
+    }
+}

@@ -1,0 +1,134 @@
+//! Asks neighbors for events that no topic delivers: those of followed authors, and those that a local client
+//! misses. A neighbor lists ids from all its public topics, and the requester fetches what it lacks.
+//!
+//! Queries use the gossip connection, and only with peers that serve requests there: version 0.1.0 does not,
+//! and would count them as violations. `docs/protocol.md` has the wire format.
+
+mod follows;
+mod lookups;
+mod recent;
+mod requester;
+mod responder;
+mod wire;
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use iroh::EndpointId;
+use nostr_gateway_pipeline::{
+    PrivateTopics,
+    neighbor_queries::{MAX_LISTED, SharedLookup},
+};
+use nostr_gateway_protocol::{TopicName, references::Reference};
+use nostr_gateway_sys::tasks::Tasks;
+use tokio::{sync::mpsc, time::sleep};
+use tokio_util::sync::DropGuard;
+
+pub use requester::Requester;
+pub use responder::Responder;
+
+use crate::{net::stack::StackHandle, topics::registry::TopicRegistry};
+use lookups::{LookupLimiter, LookupQueue, LookupRequest};
+use requester::Neighbor;
+
+/// Time between two checks for new neighbors.
+const NEIGHBOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// REQs that wait for the check of the store.
+const MAX_PENDING_REQUESTS: usize = 256;
+
+/// The joined public topics, or those of them in which a peer is a neighbor.
+fn public_topics(registry: &TopicRegistry, neighbor: Option<&EndpointId>) -> Vec<TopicName> {
+    let states = registry.all().into_iter().map(|entry| entry.state);
+    states
+        .filter(|state| state.private_topic().is_none())
+        .filter(|state| neighbor.is_none_or(|peer| state.neighbors().contains(peer)))
+        .map(|state| state.name().clone())
+        .collect()
+}
+
+/// Starts asking. Returns the handle for the lookups of clients.
+pub fn start(
+    requester: Requester,
+    stack: Arc<StackHandle>,
+    private: PrivateTopics,
+    tasks: &Tasks,
+) -> SharedLookup {
+    let (queue, requests) = mpsc::channel(MAX_PENDING_REQUESTS);
+    let supervisor = Supervisor {
+        requester: Arc::new(requester),
+        stack,
+        limiter: LookupLimiter::new(private),
+        neighbors: HashMap::new(),
+        tasks: tasks.clone(),
+    };
+    let token = tasks.token().clone();
+    tasks.spawn("queries", async move {
+        token.run_until_cancelled(supervisor.run(requests)).await;
+    });
+    Arc::new(LookupQueue(queue))
+}
+
+/// Runs one task for each neighbor, so that none can delay another, and passes lookups to these.
+struct Supervisor {
+    requester: Arc<Requester>,
+    stack: Arc<StackHandle>,
+    limiter: LookupLimiter,
+    neighbors: HashMap<EndpointId, NeighborHandle>,
+    tasks: Tasks,
+}
+
+struct NeighborHandle {
+    /// The stable id of the connection that the task uses.
+    connection: usize,
+    lookups: mpsc::Sender<Reference>,
+    _stop: DropGuard,
+}
+
+impl Supervisor {
+    async fn run(mut self, mut requests: mpsc::Receiver<LookupRequest>) {
+        loop {
+            let request = tokio::select! {
+                Some(request) = requests.recv() => Some(request),
+                () = sleep(NEIGHBOR_CHECK_INTERVAL) => None,
+            };
+            self.update_neighbors();
+            let Some(request) = request.filter(|_| !self.neighbors.is_empty()) else { continue };
+            for reference in self.limiter.admit(request, &*self.requester.store).await {
+                for neighbor in self.neighbors.values() {
+                    // A neighbor that lags this far misses the lookup.
+                    let _ = neighbor.lookups.try_send(reference.clone());
+                }
+            }
+        }
+    }
+
+    fn update_neighbors(&mut self) {
+        let mut previous = std::mem::take(&mut self.neighbors);
+        let topics = self.requester.registry.all();
+        let public = topics.iter().filter(|entry| entry.state.private_topic().is_none());
+        for peer in public.flat_map(|entry| entry.state.neighbors()) {
+            let Some(connection) = self.stack.gossip.shared_connection(&peer) else { continue };
+            let id = connection.stable_id();
+            let running = previous.remove(&peer).filter(|handle| handle.connection == id);
+            self.neighbors.entry(peer).or_insert_with(|| {
+                running.unwrap_or_else(|| {
+                    let neighbor = Neighbor { requester: self.requester.clone(), peer, connection };
+                    spawn(neighbor, &self.tasks)
+                })
+            });
+        }
+    }
+}
+
+fn spawn(neighbor: Neighbor, tasks: &Tasks) -> NeighborHandle {
+    let (queue, wanted) = mpsc::channel(2 * MAX_LISTED);
+    let (token, connection) = (tasks.token().child_token(), neighbor.connection.stable_id());
+    let stop = token.clone().drop_guard();
+    tasks.spawn("queries to a neighbor", async move {
+        tokio::select! {
+            () = token.cancelled() => {}
+            () = follows::run(&neighbor) => {}
+            () = lookups::run(&neighbor, wanted) => {}
+        }
+    });
+    NeighborHandle { connection, lookups: queue, _stop: stop }
+}

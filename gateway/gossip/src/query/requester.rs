@@ -1,0 +1,265 @@
+//! Sends queries to one neighbor, and passes the listed events that are lacking through the pipeline.
+
+use std::{collections::HashSet, io, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, future::join_all};
+use iroh::{
+    EndpointId,
+    endpoint::{Connection, RecvStream},
+};
+use nostr_gateway_pipeline::{
+    Candidate, Ingest, Origin, Outcome, Target,
+    neighbor_queries::{Listed, QueryStore},
+};
+use nostr_gateway_protocol::{Event, EventId, TopicName};
+use parking_lot::Mutex;
+use tokio::{
+    io::BufReader,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    follows::IndirectPass,
+    public_topics,
+    recent::Recent,
+    wire::{Query, Status, read_listing},
+};
+use crate::{
+    fetch::{
+        claims::Claims,
+        reputation::{PeerReputation, TransferDirection},
+        request::{self, ResponseItem},
+        wire::{MAX_IDS, WireError},
+    },
+    peer_id,
+    topics::registry::TopicRegistry,
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long events are left to another neighbor that is sending them: for follows, and for a waiting client.
+const CLAIM_WAIT: Duration = Duration::from_secs(3);
+const LOOKUP_CLAIM_WAIT: Duration = Duration::from_millis(300);
+const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a refused event is not fetched again. The store records refusals only for events in a topic.
+const REFUSAL_TTL: Duration = Duration::from_secs(6 * 3_600);
+/// Responses without any event that a busy neighbor may give for one batch.
+const MAX_EMPTY_RESPONSES: u32 = 12;
+/// A response may lack this many listed events, or half of them: they may have been removed since.
+const MAX_UNSENT: usize = 8;
+
+/// What the tasks of all neighbors share.
+pub struct Requester {
+    pub(super) store: Arc<dyn QueryStore>,
+    pub(super) registry: Arc<TopicRegistry>,
+    pub(super) ingest: Ingest,
+    pub(super) indirect: Mutex<IndirectPass>,
+    trust: Arc<PeerReputation>,
+    max_event_bytes: usize,
+    claims: Claims,
+    /// With the version of the rules that refused them.
+    refused: Mutex<Recent<(EventId, u64)>>,
+}
+
+impl Requester {
+    pub fn new(
+        store: Arc<dyn QueryStore>,
+        registry: Arc<TopicRegistry>,
+        trust: Arc<PeerReputation>,
+        ingest: Ingest,
+        max_event_bytes: usize,
+    ) -> Self {
+        Self {
+            store,
+            registry,
+            ingest,
+            indirect: Mutex::default(),
+            trust,
+            max_event_bytes,
+            claims: Claims::default(),
+            refused: Mutex::new(Recent::new(REFUSAL_TTL)),
+        }
+    }
+}
+
+/// Why events are fetched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Follows,
+    /// A client waits. It also gets events that were evicted.
+    Lookup,
+}
+
+/// Tests whether an event is one that the query asked for.
+pub(super) type IsAsked<'a> = &'a (dyn Fn(&Event) -> bool + Sync);
+
+pub(super) struct Neighbor {
+    pub requester: Arc<Requester>,
+    pub peer: EndpointId,
+    pub connection: Connection,
+}
+
+/// A failure that is no violation.
+pub(super) fn failure(why: impl ToString) -> WireError {
+    WireError::Io(io::Error::other(why.to_string()))
+}
+
+impl Neighbor {
+    /// The public topics in which it is a neighbor.
+    fn shared_topics(&self) -> Vec<TopicName> {
+        public_topics(&self.requester.registry, Some(&self.peer))
+    }
+
+    /// The topic that requests name, and whose budget pays for events that are in no shared topic.
+    pub fn topic(&self) -> Result<TopicName, WireError> {
+        self.shared_topics().into_iter().next().ok_or_else(|| failure("no longer a neighbor"))
+    }
+
+    pub fn may_ask(&self) -> bool {
+        self.requester.ingest.budgets().has_disk_for_peers(true)
+            && !self.requester.trust.is_banned(&self.peer)
+    }
+
+    pub fn report(&self, error: &WireError) {
+        if error.is_violation() {
+            self.requester.trust.report_violation(self.peer, "answer");
+        }
+        tracing::debug!(peer = %self.peer.fmt_short(), %error, "a query failed");
+    }
+
+    async fn send(&self, query: &Query) -> Result<RecvStream, WireError> {
+        if !self.may_ask() {
+            return Err(failure("the disk is nearly full, or the peer is banned"));
+        }
+        let delay = self.requester.trust.throttle_delay(self.peer, TransferDirection::In);
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        let bytes = query.encode(&self.topic()?);
+        let (mut send, receive) = self.connection.open_bi().await.map_err(failure)?;
+        send.write_all(&bytes).await.map_err(failure)?;
+        send.finish().map_err(failure)?;
+        Ok(receive)
+    }
+
+    /// Sends a query that is answered with a listing.
+    pub async fn list(&self, query: &Query) -> Result<(Status, Vec<Listed>), WireError> {
+        let listing = async {
+            let mut response = BufReader::new(self.send(query).await?);
+            read_listing(&mut response).await
+        };
+        let (status, mut listed) = timeout(REQUEST_TIMEOUT, listing).await.map_err(failure)??;
+        self.requester.trust.record_bytes(self.peer, TransferDirection::In, 32 * listed.len());
+        let shared = self.shared_topics();
+        for entry in &mut listed {
+            entry.topics = shared.iter().filter(|t| entry.topics.contains(t)).cloned().collect();
+        }
+        Ok((status, listed))
+    }
+
+    /// Fetches the listed events that are lacking, each from only one neighbor at a time.
+    pub async fn fetch_lacking(
+        &self,
+        listed: &[Listed],
+        purpose: Purpose,
+        is_asked: IsAsked<'_>,
+    ) -> Result<(), WireError> {
+        let Requester { store, claims, refused, ingest, .. } = &*self.requester;
+        let wait = if purpose == Purpose::Lookup { LOOKUP_CLAIM_WAIT } else { CLAIM_WAIT };
+        for batch in listed.chunks(MAX_IDS) {
+            let (mut pending, started_at, mut empty) = (batch.to_vec(), Instant::now(), 0);
+            while !pending.is_empty() {
+                let rules = ingest.rules_version();
+                pending.retain(|entry| !refused.lock().contains(&(entry.id, rules)));
+                let lacking = store.lacking(pending, purpose == Purpose::Follows);
+                pending = lacking.await.map_err(failure)?;
+                let ids: HashSet<_> = pending.iter().map(|entry| entry.id).collect();
+                let max_wait = if started_at.elapsed() < wait { wait } else { Duration::ZERO };
+                let (mut ids, mut busy) = (ids.into_iter(), Vec::new());
+                let claim = claims.take(&mut ids, &mut busy, MAX_IDS, REQUEST_TIMEOUT, max_wait);
+                if claim.ids.is_empty() {
+                    if !busy.is_empty() {
+                        sleep(CLAIM_CHECK_INTERVAL).await;
+                    }
+                    continue;
+                }
+                let again = self.fetch(&claim.ids, &pending, is_asked).await?;
+                empty += u32::from(again.len() == claim.ids.len());
+                if empty > MAX_EMPTY_RESPONSES {
+                    return Err(failure("the neighbor stays busy"));
+                }
+                pending.retain(|entry| busy.contains(&entry.id) || again.contains(&entry.id));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches and submits events. Returns the ids that can be requested again.
+    async fn fetch(
+        &self,
+        ids: &[EventId],
+        listed: &[Listed],
+        is_asked: IsAsked<'_>,
+    ) -> Result<HashSet<EventId>, WireError> {
+        let Requester { trust, max_event_bytes, .. } = &*self.requester;
+        let max_bytes = u32::try_from(*max_event_bytes).unwrap_or(u32::MAX);
+        let query = Query::Events { max_bytes, ids: ids.to_vec() };
+        let mut unsent: HashSet<_> = ids.iter().copied().collect();
+        let mut events = Vec::new();
+        let receiving = async {
+            let response = self.send(&query).await?;
+            let mut items = pin!(request::pieces(response, unsent.clone(), *max_event_bytes));
+            while let Some(item) = items.next().await {
+                match item? {
+                    ResponseItem::Event(event) if is_asked(&event) => {
+                        trust.record_bytes(self.peer, TransferDirection::In, event.json().len());
+                        unsent.remove(&event.id);
+                        events.push(event);
+                    }
+                    ResponseItem::Event(_) | ResponseItem::Skipped(_) => {
+                        return Err(WireError::NotAsked);
+                    }
+                    ResponseItem::End(end) => return Ok(end),
+                }
+            }
+            Err(failure("an incomplete response"))
+        };
+        let end = timeout(REQUEST_TIMEOUT, receiving).await;
+        // What arrived before a failure is kept, so that a slow link makes progress.
+        let submissions: Vec<_> =
+            events.into_iter().map(|event| self.submit(event, listed)).collect();
+        let results = join_all(submissions).await;
+        let end = end.map_err(failure)??;
+        results.into_iter().collect::<Result<(), WireError>>()?;
+        for (_, id) in &end.gone {
+            unsent.remove(id);
+        }
+        if end.cut {
+            Ok(unsent)
+        } else if unsent.len() > MAX_UNSENT.max(ids.len() / 2) {
+            Err(failure("the listed events were not sent"))
+        } else {
+            Ok(HashSet::new())
+        }
+    }
+
+    /// Submits an event once for each shared topic that has it, as delivered by that topic. So none of them
+    /// broadcasts it.
+    async fn submit(&self, event: Event, listed: &[Listed]) -> Result<(), WireError> {
+        let Requester { ingest, refused, .. } = &*self.requester;
+        let entry = listed.iter().find(|entry| entry.id == event.id);
+        let found_in = entry.map(|entry| entry.topics.clone()).unwrap_or_default();
+        let topics = if found_in.is_empty() { vec![self.topic()?] } else { found_in.clone() };
+        for topic in topics {
+            let target = Target::Found(found_in.iter().filter(|t| **t == topic).cloned().collect());
+            let origin = Origin::Fetch { topic, peer: peer_id(&self.peer) };
+            let rules = ingest.rules_version();
+            match ingest.submit(Candidate { event: event.clone(), origin, target }).await {
+                Outcome::Forged(_) => return Err(WireError::Forged),
+                outcome if !outcome.is_settled() => return Err(failure(outcome.reason_label())),
+                Outcome::Refused(_) | Outcome::Shadowed => refused.lock().insert((event.id, rules)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

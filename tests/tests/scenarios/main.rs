@@ -7,6 +7,7 @@
 mod common;
 
 mod access;
+mod ask_neighbors;
 mod auth;
 mod bad_messages;
 mod bad_start;

@@ -38,7 +38,7 @@ export function moderation({ refresh }) {
 
     /** @type {(ban: Ban) => Child[]} */
     function cells({ reason, ...target }) {
-        const shown = target.key ? identifier("npub", target.key) : target.event ? identifier("note", target.event) : code(target.address ?? "");
+        const shown = target.key ? identifier("npub", target.key) : target.event ? identifier("note", target.event) : code(target.address ?? target.peer ?? "");
         const unban = button("Unban", async () => {
             await command("unban", target);
             toast("The ban is lifted. Deleted events can come back from neighbors.");
@@ -62,7 +62,7 @@ export function moderation({ refresh }) {
         async update() {
             const [review, bans] = await Promise.all([command("review_list"), command("banned")]);
             held.show(review);
-            banned.show([bans.banned, bans.banned_events, bans.banned_addresses]);
+            banned.show([bans.banned, bans.banned_events, bans.banned_addresses, bans.banned_peers]);
         },
     };
 }

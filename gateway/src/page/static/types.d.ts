@@ -44,7 +44,7 @@ interface Refusal {
     at: number; id: string | null; author: string | null; kind: number | null; verified: boolean;
     source: string; cause: string; plugin: string | null; reason: string;
 }
-interface Ban { key?: string; event?: string; address?: string; reason: string }
+interface Ban { key?: string; event?: string; address?: string; peer?: string; reason: string }
 interface Held { event: NostrEvent; reason: string; received_at: number }
 interface Owner {
     npub: string; pubkey: string; configured: boolean; unfetched_messages: number;

@@ -129,6 +129,8 @@ pub enum DiscardReason {
     Vanished,
     /// Removed by retention, or expired.
     Evicted,
+    /// The same for the event of a stranger. It is fetched again if its author is followed.
+    EvictedStranger,
     /// Deleted by the operator with a command, without a ban. Stays recorded when the rules change.
     Removed,
 }

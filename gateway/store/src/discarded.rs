@@ -45,6 +45,7 @@ const fn number(gone: DiscardReason) -> i64 {
         DiscardReason::Vanished => 5,
         DiscardReason::Evicted => 6,
         DiscardReason::Removed => 7,
+        DiscardReason::EvictedStranger => 8,
     }
 }
 
@@ -174,6 +175,16 @@ pub(super) fn add_row(
             private
         ])?;
     Ok(())
+}
+
+/// Whether an event was discarded from a public topic for a reason that holds for known authors, too.
+pub(super) fn is_unwanted(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
+    connection
+        .prepare_cached(
+            "SELECT 1 FROM gone INDEXED BY gone_by_id \
+             WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause < ?3",
+        )?
+        .exists(params![&id.0[..8], id.0, number(DiscardReason::EvictedStranger)])
 }
 
 /// Where an event was that is no longer stored.
@@ -391,17 +402,18 @@ pub(super) fn forget_evicted(
     writes: &WriteQueue,
     topic: Option<&str>,
 ) -> Result<u64, StoreError> {
-    let evicted = number(DiscardReason::Evicted);
+    let [evicted, stranger] = [DiscardReason::Evicted, DiscardReason::EvictedStranger].map(number);
     let (mut forgotten, mut after) = (0, (0, 0, 0, EventId([0; 32])));
     loop {
         let mut next = connection.prepare_cached(
             "SELECT topic, part, created_at, id FROM gone \
-             WHERE (topic, part, created_at, id) > (?1, ?2, ?3, ?4) AND cause & 15 = ?5 \
+             WHERE (topic, part, created_at, id) > (?1, ?2, ?3, ?4) AND cause & 15 IN (?5, ?8) \
              AND (?6 IS NULL OR topic = (SELECT topic FROM topics WHERE name = ?6)) \
              ORDER BY topic, part, created_at, id LIMIT ?7",
         )?;
         let (number, part, at, id) = after;
-        let parameters = params![number, part, at, id.0, evicted, topic, CHUNK.cast_signed()];
+        let parameters =
+            params![number, part, at, id.0, evicted, topic, CHUNK.cast_signed(), stranger];
         let rows = next.query_map(parameters, |row| {
             Ok((row.get(0)?, row.get(1)?, row.get(2)?, EventId(row.get(3)?)))
         })?;
@@ -471,6 +483,7 @@ fn forget_refused(
     let mut delete = connection.prepare_cached(
         "DELETE FROM gone WHERE topic = ?1 AND part = ?2 AND created_at = ?3 AND id = ?4",
     )?;
+    use DiscardReason::{Evicted, EvictedStranger, Refused};
     let started_at = Instant::now();
     let mut forgotten = 0;
     while let Some((topic, part, at, id)) = *after
@@ -483,7 +496,7 @@ fn forget_refused(
         })?;
         let rows: Vec<(Key, i64)> = rows.collect::<rusqlite::Result<_>>()?;
         for ((topic, part, at, id), cause) in &rows {
-            if [number(DiscardReason::Refused), number(DiscardReason::Evicted)].contains(cause) {
+            if [Refused, Evicted, EvictedStranger].map(number).contains(cause) {
                 forgotten += delete.execute(params![topic, part, at, id.0])? as u64;
                 changed.topic(*topic);
             }

@@ -67,18 +67,41 @@ impl Meter {
         weight: f64,
         now: Instant,
     ) -> bool {
+        let cost = cost as f64;
+        self.charge(topic, peer, weight, now, |room| (cost <= room).then_some(cost))
+    }
+
+    /// Charges as much of a cost as [`Self::take`] would allow.
+    pub fn take_part(
+        &mut self,
+        topic: &TopicName,
+        peer: PeerId,
+        cost: u64,
+        weight: f64,
+        now: Instant,
+    ) {
+        self.charge(topic, peer, weight, now, |room| Some(room.clamp(0.0, cost as f64)));
+    }
+
+    /// `cost` gets what the peer may still use.
+    fn charge(
+        &mut self,
+        topic: &TopicName,
+        peer: PeerId,
+        weight: f64,
+        now: Instant,
+        cost: impl FnOnce(f64) -> Option<f64>,
+    ) -> bool {
         self.drain(now);
-        let (cost, of_topic) = (cost as f64, self.topics.entry(topic.clone()).or_default());
+        let of_topic = self.topics.entry(topic.clone()).or_default();
         let left = (TOPIC_WEIGHT * (self.burst - self.used) - of_topic.used) / (TOPIC_WEIGHT + 1.0);
         let key = of_topic.key(peer);
         let of_peer = of_topic.peers.entry(key).or_default();
-        let fits = *of_peer + cost <= weight * (left - cost);
-        if fits {
-            *of_peer += cost;
-            of_topic.used += cost;
-            self.used += cost;
-        }
-        fits
+        let Some(cost) = cost((weight * left - *of_peer) / (weight + 1.0)) else { return false };
+        *of_peer += cost;
+        of_topic.used += cost;
+        self.used += cost;
+        true
     }
 
     pub fn refund(&mut self, topic: &TopicName, peer: PeerId, cost: u64) {

@@ -239,8 +239,11 @@ impl Budgets {
             self.meter(Some(&topic), |meter| {
                 meter.refund(&topic, peer, prepaid.saturating_sub(due))
             });
-        } else if prepaid == 0 && is_public && is_refused && !is_over_budget {
-            self.take(&topic, peer, due, LARGE_WEIGHT);
+        } else if prepaid == 0 && is_public && is_refused {
+            // Also over budget. Otherwise an event that does not fit would be fetched again and again.
+            self.meter(Some(&topic), |meter| {
+                meter.take_part(&topic, peer, due, LARGE_WEIGHT, Instant::now())
+            });
         }
         let mut all = self.0.deliveries.lock();
         if all.len() >= MAX_COUNTED {

@@ -43,6 +43,8 @@ impl Maintenance {
         // Bytes that any budget can take before the next round.
         let mut room = all.flatten().map(|max| max / 2).chain(size_step).min().unwrap_or(u64::MAX);
         let mut budgets: BTreeMap<_, Vec<AccountUse>> = BTreeMap::new();
+        // Also those that have lost all their events since.
+        budgets.extend(self.over_budget.borrow().iter().map(|budget| (budget.clone(), Vec::new())));
         for used in accounts::all(&self.database)? {
             let (pool, topic) = (used.account.pool, used.account.topic.as_ref());
             let group = limits.group(topic).filter(|_| pool == Pool::Strangers).cloned();
@@ -66,9 +68,12 @@ impl Maintenance {
                     _ => evict_by_arrival(self, accounts, over, CAUSE)?,
                 };
                 tracing::debug!(events, pool = pool.name(), "evicted events to keep a budget");
-                self.over_budget.borrow_mut().insert((pool, group));
+                // Only these can come back from peers.
+                if matches!(pool, Pool::Strangers | Pool::Known) {
+                    self.over_budget.borrow_mut().insert((pool, group, max));
+                }
             } else if stored < max / 20 * ROOM
-                && self.over_budget.borrow_mut().remove(&(pool, group.clone()))
+                && self.over_budget.borrow_mut().remove(&(pool, group.clone(), max))
             {
                 self.readmit(group.as_ref().map(TopicName::as_str), CAUSE)?;
             }

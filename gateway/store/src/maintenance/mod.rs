@@ -91,8 +91,8 @@ pub(super) struct Maintenance {
 
     size_limit: Option<SizeLimit>,
     horizons: retention_filter::Horizons,
-    /// The budgets that have evicted events, by pool and topic with a budget of its own.
-    over_budget: RefCell<BTreeSet<(Pool, Option<TopicName>)>>,
+    /// The budgets that have evicted events, by pool, topic with a budget of its own, and limit.
+    over_budget: RefCell<BTreeSet<(Pool, Option<TopicName>, u64)>>,
     /// The known authors and the owners whose events were last promoted.
     promoted: Option<(Arc<Follows>, Vec<PublicKey>)>,
     /// Has a message when the known authors may have changed.

@@ -160,9 +160,12 @@ impl Maintenance {
     fn evict_step(&self, limit: &mut SizeLimit, over: u64) -> Result<u64, StoreError> {
         let chunk = Total { events: CHUNK as u64, ..Total::ALL };
         let remove = |rule: &Rule, class| {
-            // A step of large events would take far more than needed.
-            let bytes =
-                if class < Class::Kept { over.max(limit.max_bytes / 100) } else { chunk.bytes };
+            // A step of large events would take far more than needed. With indexes, JSON takes about twice its size.
+            let bytes = if class < Class::Kept {
+                (over / 2).max(limit.max_bytes / 100)
+            } else {
+                chunk.bytes
+            };
             remove_oldest(self, rule, class, u64::MAX, Total { bytes, ..chunk })
                 .map(|total| total.events)
         };

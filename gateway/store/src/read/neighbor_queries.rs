@@ -226,8 +226,6 @@ fn is_lacking(
             return Ok(false);
         }
     }
-    let is_discarded = skips_discarded
-        && discarded::former_placement(connection, id)?
-            .is_some_and(|former| former.audience == Audience::Public);
+    let is_discarded = skips_discarded && discarded::is_unwanted(connection, id)?;
     Ok(!is_discarded && !discarded::is_removed(connection, id)?)
 }

@@ -1,12 +1,12 @@
 //! Removes events that were replaced, deleted, banned or evicted, or whose author vanished.
 
-use nostr_gateway_pipeline::{DiscardReason, Removal};
+use nostr_gateway_pipeline::{DiscardReason, Removal, budget::Pool};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::tombstones;
 use crate::{
-    discarded, event_rows,
+    accounts, discarded, event_rows,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
     removed_private,
@@ -33,9 +33,7 @@ pub(crate) fn remove_row(
     changed.totals.remove(WHOLE_STORE, event.kind, json.len());
     if let Some((account, cost)) = account.zip(cost) {
         changed.totals.refund(account, cost);
-        if why == DiscardReason::Evicted {
-            tombstones::evict(connection, &event, row)?;
-        }
+        tombstones::evict(connection, &event, row)?;
     }
     let created_at = event.created_at.cast_signed();
     let mut statement = connection
@@ -43,7 +41,15 @@ pub(crate) fn remove_row(
     for key in tag_keys(&event) {
         statement.execute(params![key, created_at, row])?;
     }
-    discarded::add_row(connection, row, &event, why)?;
+    let is_stranger = why == DiscardReason::Evicted
+        && accounts::of_row(connection, row)?
+            .is_some_and(|account| account.pool == Pool::Strangers);
+    discarded::add_row(
+        connection,
+        row,
+        &event,
+        if is_stranger { DiscardReason::EvictedStranger } else { why },
+    )?;
     removed_private::add(connection, row, &event, why)?;
     if event.kind == kinds::GIFT_WRAP {
         unfetched::remove(connection, &event.id)?;

@@ -5,7 +5,8 @@ use std::{collections::HashSet, pin::pin, sync::Arc, time::Duration};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
-    Candidate, DiscardReason, Origin, Outcome, Target, budget::is_over_budget,
+    Candidate, DiscardReason, Origin, Outcome, Target,
+    budget::{Class, is_over_budget},
 };
 use nostr_gateway_protocol::{Event, EventId, Prefix, VerifiedEvent, kinds::TopicPart};
 use nostr_gateway_sys::{clock::unix_now, tasks};
@@ -374,6 +375,11 @@ impl SyncContext {
                 let Ok(event) = Event::parse(&json) else { continue };
                 let why = if prefix == Prefix::Blocked {
                     DiscardReason::Banned
+                } else if prefix == Prefix::Restricted
+                    && ingest.budgets().class_of(&event.pubkey) == Class::Stranger
+                {
+                    // It may be too old only for a stranger.
+                    DiscardReason::EvictedStranger
                 } else {
                     DiscardReason::Refused
                 };

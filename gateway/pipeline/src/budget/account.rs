@@ -31,11 +31,13 @@ pub enum Pool {
     Clients = 3,
     /// What clients on other machines write of strangers. The operator let them in, so it has no default limit.
     Remote = 4,
+    /// What peers delivered of strangers before there were budgets. Only the operator's own limits remove it.
+    Existing = 5,
 }
 
 impl Pool {
-    pub const ALL: [Self; 5] =
-        [Self::Strangers, Self::Known, Self::Messages, Self::Clients, Self::Remote];
+    pub const ALL: [Self; 6] =
+        [Self::Strangers, Self::Known, Self::Messages, Self::Clients, Self::Remote, Self::Existing];
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -44,12 +46,13 @@ impl Pool {
             Self::Messages => "messages",
             Self::Clients => "clients",
             Self::Remote => "remote",
+            Self::Existing => "existing",
         }
     }
 
     pub const fn class(self) -> Class {
         match self {
-            Self::Strangers | Self::Clients | Self::Remote => Class::Stranger,
+            Self::Strangers | Self::Clients | Self::Remote | Self::Existing => Class::Stranger,
             Self::Known => Class::Known,
             Self::Messages => Class::Kept,
         }
@@ -63,7 +66,7 @@ pub struct Account {
     /// The public topic in which a peer has delivered them.
     pub topic: Option<TopicName>,
     pub peer: Option<PeerId>,
-    /// For a web page, its [`crate::WriterId`]. For messages, whose senders are anonymous, the hour of arrival:
+    /// The id of a cache or a web page. For messages, whose senders are anonymous, the hour of arrival:
     /// a flood then displaces only what arrives with it. Otherwise 0.
     pub key: i64,
 }
@@ -93,9 +96,10 @@ impl Account {
                 (Role::Remote | Role::Relay { .. }, _) => (Pool::Remote, 0),
                 (Role::Page, _) => (Pool::Clients, viewer.writer().map_or(0, |writer| writer.0)),
                 (Role::Program, Target::Routed(rule))
-                    if matches!(rule.local, Some(Localhost | CachingClient | Old | NotOwner)) =>
+                    if matches!(rule.local, Some(Localhost | CachingClient | Old | NotOwner))
+                        && !viewer.is_author(event) =>
                 {
-                    (Pool::Clients, 0)
+                    (Pool::Clients, rule.client)
                 }
                 (Role::Program | Role::Operator, _) => return None,
             },
@@ -119,7 +123,7 @@ impl Account {
     pub fn for_class(self, class: Class) -> Option<Self> {
         match (class, self.pool) {
             (Class::Stranger, _) | (Class::Known, Pool::Messages) => Some(self),
-            (Class::Kept, _) | (Class::Known, Pool::Remote) => None,
+            (Class::Kept, _) | (Class::Known, Pool::Remote | Pool::Existing) => None,
             (Class::Known, _) => Some(Self { pool: Pool::Known, ..self }),
         }
     }

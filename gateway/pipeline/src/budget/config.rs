@@ -109,7 +109,7 @@ impl BudgetLimits {
             Pool::Known => self.config.known_bytes,
             Pool::Messages => self.config.messages_bytes,
             Pool::Clients => self.config.clients_bytes,
-            Pool::Remote => 0,
+            Pool::Remote | Pool::Existing => 0,
         };
         (max > 0).then_some(max)
     }

@@ -128,10 +128,12 @@ async fn an_event_that_is_not_stored_costs_only_its_download() {
 async fn the_way_in_decides_the_pool_and_mentions_and_authentication_do_not() {
     let (budgets, owner) = (budgets(&[]), note(3, 0).pubkey);
     budgets.owners().set([owner].into());
-    let of = |kind, role, local| {
+    let of = |kind, role, local: Option<LocalReason>| {
         let event = Author::new(1).sign(unix_now(), kind, &[&["p", &owner.to_string()]], "");
         let identity = Identity { role, writer: Some(WriterId(7)), site: None };
-        let viewer = Viewer::new(identity, [event.pubkey].into(), &PrivateTopics::default()).into();
+        // A program that has authenticated is no cache.
+        let keys = (role != Role::Program).then_some(event.pubkey).into_iter().collect();
+        let viewer = Viewer::new(identity, keys, &PrivateTopics::default()).into();
         let origin = Origin::Client { connection: 1, address: [127, 0, 0, 1].into(), viewer };
         let target = Target::Routed(SharingRule { local, ..SharingRule::default() });
         pool(&budgets, &Candidate { event, origin, target }).unwrap()

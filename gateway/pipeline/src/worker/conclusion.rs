@@ -166,6 +166,14 @@ pub(super) fn conclude(
     let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
         .saturating_sub(shared.aside.load(Ordering::Relaxed));
     let is_known = related.present.is_some();
+    let is_in_private_topic = placement.audience == Audience::Private
+        || matches!(&target, Target::Topics(topics) if shared.routing.private.are_all_private(topics));
+    if is_known
+        && is_in_private_topic
+        && let Err(error) = shared.writer.keep(&event.id)
+    {
+        tracing::warn!(%error, "cannot take an event of a private topic out of the budgets");
+    }
     let account = account.filter(|_| placement.audience != Audience::Private);
     let write =
         Write { event, placement, is_known, hold, account, vanish, in_flight, origin, done };

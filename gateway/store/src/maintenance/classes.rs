@@ -8,12 +8,12 @@ use std::{
 
 use nostr_gateway_pipeline::{
     Audience, LocalReason, Origin, StoreError,
-    budget::{self, Account, Follows},
+    budget::{self, Account, Follows, Pool},
 };
 use nostr_gateway_protocol::{PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{CHUNK, Maintenance, selection::Evictor};
+use super::{CHUNK, Maintenance, rule::Rule, selection::Evictor};
 use crate::{
     accounts, audience,
     memory::{self, topic_versions::ChangeTracker},
@@ -172,8 +172,23 @@ impl Maintenance {
                 set_state(connection, PROMOTED, hash)
             })?;
         }
+        if before.is_none() {
+            self.promote_since_start()?;
+        }
         self.promoted = Some((follows, owners));
         Ok(())
+    }
+
+    /// Promotes what was stored after the start, before the second step of the follow graph was known.
+    fn promote_since_start(&self) -> Result<(), StoreError> {
+        self.writes.send_and_wait(WriteCommand::flush)?;
+        let mut select = self.database.prepare(
+            "SELECT DISTINCT pubkey FROM events CROSS JOIN authors USING (author) \
+             WHERE row > ?1 AND account IS NOT NULL",
+        )?;
+        let keys = select.query_map([self.head_at_start], |row| row.get(0).map(PublicKey))?;
+        let keys: Vec<PublicKey> = keys.collect::<Result<_, _>>()?;
+        self.promote(keys.iter().filter(|key| self.memory.budgets.authors().is_known(key)))
     }
 
     fn promote<'k>(&self, keys: impl Iterator<Item = &'k PublicKey>) -> Result<(), StoreError> {
@@ -200,33 +215,42 @@ impl Maintenance {
         self.recharge(&moves)
     }
 
-    /// Charges what peers delivered in public topics before there were budgets, if the operator says so.
+    /// Charges what peers delivered in public topics before there were budgets: to the budgets if the operator
+    /// says so, and otherwise so that the operator's limits do not take it for kept.
     pub(super) fn charge_existing(&self) -> Result<(), StoreError> {
-        const UNTIL: &str = "uncharged_until";
+        const UNCHARGED: &str = "uncharged_until";
         let budgets = &self.memory.budgets;
+        let has_limit = |rule: &Rule| rule.config.max_events > 0 || rule.config.max_bytes > 0;
+        let (pool, cursor) = if budgets.limits().includes_existing() {
+            (Pool::Strangers, UNCHARGED)
+        } else if self.size_limit.is_some() || self.rules.iter().any(has_limit) {
+            (Pool::Existing, "unranked_until")
+        } else {
+            return Ok(());
+        };
         let mut select = self.database.prepare_cached(
-            "SELECT row, name, json FROM events JOIN origins USING (origin) WHERE row <= ?1 \
-             AND account IS NULL AND audience = 0 AND name GLOB 'topic/*' ORDER BY row DESC LIMIT ?2",
+            "SELECT row, name, json FROM events JOIN origins USING (origin) LEFT JOIN accounts USING (account) \
+             WHERE row <= ?1 AND coalesce(pool, ?3) = ?3 AND audience = 0 AND name GLOB 'topic/*' \
+             ORDER BY row DESC LIMIT ?2",
         )?;
-        while budgets.limits().includes_existing()
-            && !self.is_stopped()
-            && let Some(until) = self.state(UNTIL)?.filter(|until| *until > 0)
+        while !self.is_stopped()
+            && let Some(until) =
+                self.state(cursor)?.or(self.state(UNCHARGED)?).filter(|row| *row > 0)
         {
             let (mut moves, mut next) = (Vec::new(), 0);
-            let mut rows = select.query(params![until, CHUNK as u32])?;
+            let mut rows = select.query(params![until, CHUNK as u32, Pool::Existing as u8])?;
             while let Some(found) = rows.next()? {
                 let (row, origin, json): (i64, String, String) = found.try_into()?;
                 let (event, origin) = (remove::parse(&json)?, Origin::of_log_name(&origin));
-                let account = origin.topic().map(|topic| Account::of_peer(topic.clone(), None));
-                let account =
-                    account.and_then(|account| account.for_class(budgets.class_of(&event.pubkey)));
+                let account = Account { pool, topic: origin.topic().cloned(), peer: None, key: 0 };
+                let account = account.for_class(budgets.class_of(&event.pubkey));
                 let cost = u32::try_from(budget::cost(&event)).ok();
                 moves.extend(account.map(|account| (row, Some(account), cost)));
                 next = row - 1;
             }
             drop(rows);
             self.recharge(&moves)?;
-            self.run(move |connection, _| set_state(connection, UNTIL, next))?;
+            self.run(move |connection, _| set_state(connection, cursor, next))?;
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ const END: u64 = 18;
 const ROOM: u64 = 15;
 /// Near a limit, a round begins after this share of it has arrived.
 const STEP_SHARE: u64 = 40;
+const MIN_STEP: u64 = 256 << 10;
 /// The share of the strangers' budget that is set aside for discarded ids.
 const DISCARDED_SHARE: u64 = 10;
 
@@ -58,7 +59,7 @@ impl Maintenance {
             room =
                 room.min((max / 20 * START).saturating_sub(stored(accounts)).max(max / STEP_SHARE));
         }
-        self.memory.charged.reset(room);
+        self.memory.charged.reset(room.max(MIN_STEP));
         for ((pool, group, max), accounts) in budgets {
             let stored = stored(&accounts);
             if stored > max / 20 * START {

@@ -95,6 +95,7 @@ pub(super) struct Maintenance {
     over_budget: RefCell<BTreeSet<(Pool, Option<TopicName>, u64)>>,
     /// The known authors and the owners whose events were last promoted.
     promoted: Option<(Arc<Follows>, Vec<PublicKey>)>,
+    head_at_start: i64,
     /// Has a message when the known authors may have changed.
     outdated: Receiver<()>,
     joins: vacuum::Joins,
@@ -143,6 +144,7 @@ impl Maintenance {
         let all = rules.iter().chain(size_limit.iter().flat_map(SizeLimit::rules));
         retention_filter.set(all.map(Rule::entry).collect());
         let maintenance = Self {
+            head_at_start: open::head(&database)?.cast_signed(),
             database,
             outdated: memory.budgets.authors().outdated(),
             memory,

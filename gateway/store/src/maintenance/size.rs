@@ -61,7 +61,10 @@ impl SizeLimit {
                 .optional()?;
             Ok(value.unwrap_or(0).unsigned_abs())
         };
-        let is_raised = (1..max_bytes).contains(&read(LIMIT)?);
+        let is_raised = match read(LIMIT)? {
+            0 => leaves_room(vacuum::file_size(connection)?.used(), max_bytes),
+            saved => saved < max_bytes,
+        };
         let read = |name| {
             Ok::<_, rusqlite::Error>(if is_raised { 0 } else { read(name)?.min(unix_now()) })
         };
@@ -159,13 +162,11 @@ impl Maintenance {
     /// Runs one step, for a database that is `over` bytes too large. Returns the number of removed rows.
     fn evict_step(&self, limit: &mut SizeLimit, over: u64) -> Result<u64, StoreError> {
         let chunk = Total { events: CHUNK as u64, ..Total::ALL };
+        let max_bytes = limit.max_bytes;
         let remove = |rule: &Rule, class| {
             // A step of large events would take far more than needed. With indexes, JSON takes about twice its size.
-            let bytes = if class < Class::Kept {
-                (over / 2).max(limit.max_bytes / 100)
-            } else {
-                chunk.bytes
-            };
+            let bytes =
+                if class < Class::Kept { (over / 2).max(max_bytes / 100) } else { chunk.bytes };
             remove_oldest(self, rule, class, u64::MAX, Total { bytes, ..chunk })
                 .map(|total| total.events)
         };
@@ -175,15 +176,23 @@ impl Maintenance {
         if discarded > 0 {
             return Ok(discarded);
         }
-        let mut strangers = accounts::all(&self.database)?;
-        strangers.retain(|used| used.account.pool == Pool::Strangers);
-        let events = evict_by_arrival(self, strangers, over.max(limit.max_bytes / 100), "size")?;
-        if events > 0 {
-            limit.has_evicted = true;
-            return Ok(events);
+        let evict = |pool, above: u64| {
+            let mut accounts = accounts::all(&self.database)?;
+            accounts.retain(|used| used.account.pool == pool);
+            let excess = accounts.iter().map(|used| used.bytes).sum::<u64>().saturating_sub(above);
+            evict_by_arrival(self, accounts, over.max(max_bytes / 100).min(excess), "size")
+        };
+        // Anyone can send messages, so they rank as kept only up to a share.
+        let pools = [(Pool::Existing, 0), (Pool::Strangers, 0), (Pool::Messages, max_bytes / 4)];
+        for (pool, above) in pools {
+            let events = evict(pool, above)?;
+            if events > 0 {
+                limit.has_evicted = true;
+                return Ok(events);
+            }
         }
         // Otherwise the ids of a flood would displace the events of others.
-        let discarded = self.trim_discarded(limit.max_bytes / 20)?;
+        let discarded = self.trim_discarded(max_bytes / 20)?;
         if discarded > 0 {
             return Ok(discarded);
         }
@@ -214,7 +223,7 @@ impl Maintenance {
         limit.tombstones_since = limit.tombstones_since.max(exempt);
         // Save the cutoff first: after a crash, events whose tombstones were deleted are still refused.
         self.save_cutoffs(
-            limit.max_bytes,
+            max_bytes,
             (SizeLimit::cutoff(&limit.ordinary), exempt, limit.tombstones_since),
         )?;
         Ok(events + tombstones::drop_older(&self.writes, limit.tombstones_since)?)

@@ -186,7 +186,7 @@ impl Writer<'_> {
             discarded::forget_removed(connection, event)?;
         }
         let author = self.author(connection, event)?;
-        let identifier = event.identifier();
+        let (identifier, mut account) = (event.identifier(), write.account.clone());
         if let Some(identifier) = identifier {
             let has_history =
                 lists::has_history(event.kind) && self.memory.owners().contains(&event.pubkey);
@@ -208,6 +208,10 @@ impl Writer<'_> {
                             event,
                         )?;
                     }
+                    // Otherwise a flood could evict the only version of what was kept.
+                    if account.is_some() && accounts::of_row(connection, row)?.is_none() {
+                        account = None;
+                    }
                     if self.new_tags.may_have(row) {
                         self.new_tags.write(connection)?;
                     }
@@ -218,7 +222,7 @@ impl Writer<'_> {
         let row = self.next_position();
         // The author may have been followed since the pipeline looked.
         let class = || self.memory.budgets.class_of(&event.pubkey);
-        let account = write.account.clone().and_then(|account| account.for_class(class()));
+        let account = account.and_then(|account| account.for_class(class()));
         let evicted_with = account.as_ref().map(|_| row);
         // Applied before the request itself has a row.
         match event.kind {

@@ -111,7 +111,7 @@ impl Supervisor {
             let running = previous.remove(&peer).filter(|handle| handle.connection == id);
             self.neighbors.entry(peer).or_insert_with(|| {
                 running.unwrap_or_else(|| {
-                    let neighbor = Neighbor { requester: self.requester.clone(), peer, connection };
+                    let neighbor = Neighbor::new(self.requester.clone(), peer, connection);
                     spawn(neighbor, &self.tasks)
                 })
             });

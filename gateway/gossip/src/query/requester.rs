@@ -1,6 +1,6 @@
 //! Sends queries to one neighbor, and passes the listed events that are lacking through the pipeline.
 
-use std::{collections::HashSet, io, pin::pin, sync::Arc, time::Duration};
+use std::{collections::{HashMap, HashSet}, io, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::join_all};
 use iroh::{
@@ -8,10 +8,11 @@ use iroh::{
     endpoint::{Connection, RecvStream},
 };
 use nostr_gateway_pipeline::{
-    Candidate, Ingest, Origin, Outcome, Target,
+    Candidate, Ingest, Origin, Outcome, StoreError, Target,
     neighbor_queries::{Listed, QueryStore},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
+use nostr_gateway_sys::leaky_bucket::LeakyBucket;
 use parking_lot::Mutex;
 use tokio::{
     io::BufReader,
@@ -46,6 +47,30 @@ const REFUSAL_TTL: Duration = Duration::from_secs(6 * 3_600);
 const MAX_EMPTY_RESPONSES: u32 = 12;
 /// A response may lack this many listed events, or half of them: they may have been removed since.
 const MAX_UNSENT: usize = 8;
+/// Bytes of events that a neighbor may send in vain before its budget applies: at once, and per second.
+const WASTE_BURST: f64 = 4_000_000.0;
+const WASTE_RATE: f64 = 100.0;
+const BUDGET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The pipeline's reasons for a failed write.
+const STORE_FAILURES: [&str; 2] = [StoreError::DISK_FULL, "the event could not be stored"];
+
+/// The bytes of fetched events that added nothing to the store, by neighbor. A new connection does not reset them.
+#[derive(Default)]
+struct Waste(HashMap<EndpointId, LeakyBucket>);
+
+impl Waste {
+    fn add(&mut self, peer: EndpointId, bytes: usize) {
+        let now = Instant::now();
+        if !self.0.contains_key(&peer) {
+            self.0.retain(|_, wasted| wasted.drain(WASTE_RATE, now) > 0.0);
+        }
+        self.0.entry(peer).or_insert_with(|| LeakyBucket::new(now)).level += bytes as f64;
+    }
+
+    fn is_excessive(&mut self, peer: &EndpointId) -> bool {
+        self.0.get_mut(peer).is_some_and(|wasted| wasted.drain(WASTE_RATE, Instant::now()) > WASTE_BURST)
+    }
+}
 
 /// What the tasks of all neighbors share.
 pub struct Requester {
@@ -58,6 +83,7 @@ pub struct Requester {
     claims: Claims,
     /// With the version of the rules that refused them.
     refused: Mutex<Recent<(EventId, u64)>>,
+    waste: Mutex<Waste>,
 }
 
 impl Requester {
@@ -77,6 +103,7 @@ impl Requester {
             max_event_bytes,
             claims: Claims::default(),
             refused: Mutex::new(Recent::new(REFUSAL_TTL)),
+            waste: Mutex::default(),
         }
     }
 }
@@ -96,6 +123,8 @@ pub(super) struct Neighbor {
     pub requester: Arc<Requester>,
     pub peer: EndpointId,
     pub connection: Connection,
+    /// Events that it sent although they were stored. Local and private ones keep counting as lacking.
+    duplicates: Mutex<Recent<EventId>>,
 }
 
 /// A failure that is no violation.
@@ -103,7 +132,15 @@ pub(super) fn failure(why: impl ToString) -> WireError {
     WireError::Io(io::Error::other(why.to_string()))
 }
 
+fn is_store_failure(outcome: &Outcome) -> bool {
+    outcome.refusal().is_some_and(|reason| STORE_FAILURES.contains(&&*reason.text))
+}
+
 impl Neighbor {
+    pub fn new(requester: Arc<Requester>, peer: EndpointId, connection: Connection) -> Self {
+        Self { requester, peer, connection, duplicates: Mutex::new(Recent::new(REFUSAL_TTL)) }
+    }
+
     /// The public topics in which it is a neighbor.
     fn shared_topics(&self) -> Vec<TopicName> {
         public_topics(&self.requester.registry, Some(&self.peer))
@@ -117,6 +154,14 @@ impl Neighbor {
     pub fn may_ask(&self) -> bool {
         self.requester.ingest.budgets().has_disk_for_peers(true)
             && !self.requester.trust.is_banned(&self.peer)
+    }
+
+    /// Whether the next batch may be fetched. Known authors are outside the neighbor's budget, but any event can
+    /// claim to be from one.
+    fn may_fetch(&self) -> Result<bool, WireError> {
+        let Requester { ingest, waste, .. } = &*self.requester;
+        let is_excessive = waste.lock().is_excessive(&self.peer);
+        Ok(!is_excessive || ingest.budgets().may_fetch(&self.topic()?, peer_id(&self.peer), true))
     }
 
     pub fn report(&self, error: &WireError) {
@@ -170,8 +215,16 @@ impl Neighbor {
             while !pending.is_empty() {
                 let rules = ingest.rules_version();
                 pending.retain(|entry| !refused.lock().contains(&(entry.id, rules)));
+                pending.retain(|entry| !self.duplicates.lock().contains(&entry.id));
                 let lacking = store.lacking(pending, purpose == Purpose::Follows);
                 pending = lacking.await.map_err(failure)?;
+                if !pending.is_empty() && !self.may_fetch()? {
+                    if purpose == Purpose::Lookup {
+                        return Ok(());
+                    }
+                    sleep(BUDGET_CHECK_INTERVAL).await;
+                    continue;
+                }
                 let ids: HashSet<_> = pending.iter().map(|entry| entry.id).collect();
                 let max_wait = if started_at.elapsed() < wait { wait } else { Duration::ZERO };
                 let (mut ids, mut busy) = (ids.into_iter(), Vec::new());
@@ -245,21 +298,62 @@ impl Neighbor {
     /// Submits an event once for each shared topic that has it, as delivered by that topic. So none of them
     /// broadcasts it.
     async fn submit(&self, event: Event, listed: &[Listed]) -> Result<(), WireError> {
-        let Requester { ingest, refused, .. } = &*self.requester;
+        let Requester { ingest, refused, waste, .. } = &*self.requester;
         let entry = listed.iter().find(|entry| entry.id == event.id);
         let found_in = entry.map(|entry| entry.topics.clone()).unwrap_or_default();
         let topics = if found_in.is_empty() { vec![self.topic()?] } else { found_in.clone() };
+        let (mut is_stored, mut is_duplicate) = (false, false);
         for topic in topics {
             let target = Target::Found(found_in.iter().filter(|t| **t == topic).cloned().collect());
             let origin = Origin::Fetch { topic, peer: peer_id(&self.peer) };
             let rules = ingest.rules_version();
             match ingest.submit(Candidate { event: event.clone(), origin, target }).await {
                 Outcome::Forged(_) => return Err(WireError::Forged),
-                outcome if !outcome.is_settled() => return Err(failure(outcome.reason_label())),
+                outcome if !outcome.is_settled() => {
+                    // Other failures may concern only this event, and would stop every round at it.
+                    if is_store_failure(&outcome) || !self.may_ask() {
+                        return Err(failure(outcome.reason_label()));
+                    }
+                }
                 Outcome::Refused(_) | Outcome::Shadowed => refused.lock().insert((event.id, rules)),
-                _ => {}
+                Outcome::Stored(_) | Outcome::AddedToTopic(_) => is_stored = true,
+                Outcome::Duplicate | Outcome::Ephemeral => is_duplicate = true,
+            }
+        }
+        if is_stored {
+            return Ok(());
+        }
+        let bytes = event.json().len();
+        waste.lock().add(self.peer, bytes);
+        if is_duplicate {
+            self.duplicates.lock().insert(event.id);
+            // The pipeline charges only refused events.
+            if waste.lock().is_excessive(&self.peer) {
+                ingest.budgets().spend(&self.topic()?, peer_id(&self.peer), bytes);
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_protocol::Reason;
+
+    use super::*;
+
+    #[test]
+    fn waste_is_counted_per_neighbor() {
+        let [first, second] = [1, 2].map(|byte| iroh::SecretKey::from_bytes(&[byte; 32]).public());
+        let mut waste = Waste::default();
+        waste.add(first, 2 * WASTE_BURST as usize);
+        waste.add(second, 1_000);
+        assert!(waste.is_excessive(&first) && !waste.is_excessive(&second));
+    }
+
+    #[test]
+    fn a_failing_plugin_is_no_store_failure() {
+        let fails = |why: &'static str| is_store_failure(&Outcome::Refused(Reason::error(why)));
+        assert!(fails(StoreError::DISK_FULL) && !fails("the plugin did not answer"));
     }
 }

@@ -61,7 +61,8 @@ pub trait QueryStore: Send + Sync + 'static {
 
     fn events(&self, ids: Vec<EventId>, topics: Vec<TopicName>) -> Queried<'_, Vec<Event>>;
 
-    /// The listed events that are not stored, or not in all their topics, unless the operator deleted them.
+    /// The listed events that are not stored, or not in all their topics, unless the operator deleted them from
+    /// a public topic. Private and local events count as lacking, except fetched ones.
     fn lacking(&self, listed: Vec<Listed>, skips_discarded: bool) -> Queried<'_, Vec<Listed>>;
 
     /// The references that are not stored, without ids and keys that are seen only in private events.

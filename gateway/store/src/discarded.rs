@@ -182,9 +182,9 @@ pub(super) fn is_unwanted(connection: &Connection, id: &EventId) -> rusqlite::Re
     connection
         .prepare_cached(
             "SELECT 1 FROM gone INDEXED BY gone_by_id \
-             WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause < ?3",
+             WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause < ?3 AND topic <> ?4",
         )?
-        .exists(params![&id.0[..8], id.0, number(DiscardReason::EvictedStranger)])
+        .exists(params![&id.0[..8], id.0, number(DiscardReason::EvictedStranger), ALL_TOPICS])
 }
 
 /// Where an event was that is no longer stored.

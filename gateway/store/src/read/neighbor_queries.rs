@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
-    Audience, Seq,
+    Audience, LocalReason, Seq,
     neighbor_queries::{AuthorFeed, Listed, MAX_LISTED, Queried, QueryStore},
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, references::Reference};
@@ -220,12 +220,21 @@ fn is_lacking(
 ) -> rusqlite::Result<bool> {
     if let Some(row) = event_rows::row_of(connection, id)? {
         let stored = audience::placement_of(connection, row)?;
-        // A private event counts as lacking. Otherwise a neighbor could test whether it is stored.
-        if !stored.audience.is_private() && topics.iter().all(|topic| stored.topics.contains(topic))
+        if is_disclosable(stored.audience) && topics.iter().all(|topic| stored.topics.contains(topic))
         {
             return Ok(false);
         }
     }
-    let is_discarded = skips_discarded && discarded::is_unwanted(connection, id)?;
-    Ok(!is_discarded && !discarded::is_removed(connection, id)?)
+    if skips_discarded && discarded::is_unwanted(connection, id)? {
+        return Ok(false);
+    }
+    // A deleted event that was not public is fetched, and then refused.
+    Ok(!discarded::is_removed(connection, id)?
+        || discarded::former_placement(connection, id)?
+            .is_none_or(|former| former.audience != Audience::Public))
+}
+
+/// Whether neighbors and web pages may learn that such an event is stored. Others count as lacking.
+pub(super) const fn is_disclosable(audience: Audience) -> bool {
+    matches!(audience, Audience::Public | Audience::Local(LocalReason::Fetched))
 }

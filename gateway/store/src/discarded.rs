@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{Audience, DiscardReason, Placement, StoreError};
+use nostr_gateway_pipeline::{Audience, DiscardReason, LocalReason, Placement, StoreError};
 use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent, kinds::TopicPart};
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -51,6 +51,10 @@ const fn number(gone: DiscardReason) -> i64 {
 
 /// Used as topic id for events that the operator deleted, whatever their topics. Real ids start at 1.
 const ALL_TOPICS: i64 = 0;
+/// Used as topic id for evicted events that were fetched outside any topic. Negative ids are accounts in `totals`.
+const NO_TOPIC: i64 = i64::MAX;
+/// Limit on its rows. It is low because no topic's budget trims them.
+const MAX_WITHOUT_TOPIC: u64 = 100_000;
 /// The cause that a change of the operator's rules can revoke.
 pub(super) const BANNED: i64 = number(DiscardReason::Banned);
 /// Added to the cause if the event was only in private topics.
@@ -108,17 +112,21 @@ fn insert(
 
 /// Records an event that the operator deletes, for all topics and for events without one.
 pub(super) fn add_removed(connection: &Connection, event: &Event) -> rusqlite::Result<()> {
+    add_outside_topics(connection, ALL_TOPICS, event, DiscardReason::Removed)
+}
+
+fn add_outside_topics(connection: &Connection, reserved: i64, event: &Event, gone: DiscardReason) -> rusqlite::Result<()> {
     connection
         .prepare_cached(
             "INSERT OR IGNORE INTO gone (topic, part, created_at, id, cause) \
              VALUES (?1, ?2, ?3, ?4, ?5)",
         )?
         .execute(params![
-            ALL_TOPICS,
+            reserved,
             TopicPart::of(event.kind).number(),
             event.created_at.cast_signed(),
             event.id.0,
-            number(DiscardReason::Removed)
+            number(gone)
         ])?;
     Ok(())
 }
@@ -159,7 +167,11 @@ pub(super) fn add_row(
     event: &Event,
     gone: DiscardReason,
 ) -> rusqlite::Result<()> {
-    let private = if audience::of_row(connection, row)?.is_private() { PRIVATE } else { 0 };
+    let audience = audience::of_row(connection, row)?;
+    if gone == DiscardReason::Evicted && audience == Audience::Local(LocalReason::Fetched) {
+        add_outside_topics(connection, NO_TOPIC, event, gone)?;
+    }
+    let private = if audience.is_private() { PRIVATE } else { 0 };
     connection
         .prepare_cached(
             "INSERT OR IGNORE INTO gone (topic, part, created_at, id, cause) \
@@ -177,7 +189,8 @@ pub(super) fn add_row(
     Ok(())
 }
 
-/// Whether an event was discarded from a public topic for a reason that holds for known authors, too.
+/// Whether an event was discarded from a public topic for a reason that holds for known authors, too, or
+/// evicted without a topic.
 pub(super) fn is_unwanted(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
     connection
         .prepare_cached(
@@ -301,6 +314,7 @@ pub(super) fn trim(
 ) -> Result<u64, StoreError> {
     let mut total = 0;
     for (topic, mut count) in totals::discarded(connection)? {
+        let max = if topic == NO_TOPIC { max.min(MAX_WITHOUT_TOPIC) } else { max };
         while count > max {
             let (dropped, _) = drop_oldest(writes, topic, count - max)?;
             if dropped == 0 {
@@ -364,7 +378,8 @@ pub(super) fn drop_older(
 ) -> Result<u64, StoreError> {
     let before = i64::try_from(before).unwrap_or(i64::MAX);
     for (topic, _) in totals::discarded(connection)? {
-        if topic == ALL_TOPICS {
+        // No cutoff keeps events without a topic away, so their rows go last.
+        if topic == ALL_TOPICS || (topic == NO_TOPIC && before < i64::MAX) {
             continue;
         }
         let change = Box::new(move |connection: &Connection, changed: &ChangeTracker| {
@@ -408,12 +423,12 @@ pub(super) fn forget_evicted(
         let mut next = connection.prepare_cached(
             "SELECT topic, part, created_at, id FROM gone \
              WHERE (topic, part, created_at, id) > (?1, ?2, ?3, ?4) AND cause & 15 IN (?5, ?8) \
-             AND (?6 IS NULL OR topic = (SELECT topic FROM topics WHERE name = ?6)) \
+             AND (?6 IS NULL OR topic = ?9 OR topic = (SELECT topic FROM topics WHERE name = ?6)) \
              ORDER BY topic, part, created_at, id LIMIT ?7",
         )?;
         let (number, part, at, id) = after;
         let parameters =
-            params![number, part, at, id.0, evicted, topic, CHUNK.cast_signed(), stranger];
+            params![number, part, at, id.0, evicted, topic, CHUNK.cast_signed(), stranger, NO_TOPIC];
         let rows = next.query_map(parameters, |row| {
             Ok((row.get(0)?, row.get(1)?, row.get(2)?, EventId(row.get(3)?)))
         })?;

@@ -115,7 +115,8 @@ pub const PROMISES: [Promise; 15] = [
     },
     Promise {
         broken: "an event is discarded from a topic that does not exist",
-        query: "SELECT count(*) FROM gone WHERE topic <> 0 AND topic NOT IN (SELECT topic FROM topics)",
+        query: "SELECT count(*) FROM gone WHERE topic NOT IN (0, 9223372036854775807) \
+                AND topic NOT IN (SELECT topic FROM topics)",
         damage: "INSERT INTO gone (topic, part, created_at, id, cause) VALUES (999, 2, 1, x'00', 1)",
     },
     Promise {

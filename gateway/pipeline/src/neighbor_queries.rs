@@ -46,6 +46,14 @@ pub struct AuthorFeed {
     pub has_more: bool,
 }
 
+/// The result of [`QueryStore::askable`].
+#[derive(Debug, Default)]
+pub struct Askable {
+    pub references: Vec<Reference>,
+    /// How many references were checked to find these.
+    pub examined: usize,
+}
+
 pub type Queried<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 /// The store's part. Methods with `topics` return only events that are public and in one of these.
@@ -65,8 +73,9 @@ pub trait QueryStore: Send + Sync + 'static {
     /// a public topic. Private and local events count as lacking, except fetched ones.
     fn lacking(&self, listed: Vec<Listed>, skips_discarded: bool) -> Queried<'_, Vec<Listed>>;
 
-    /// The references that are not stored, without ids and keys that are seen only in private events.
-    fn askable(&self, wanted: Vec<Reference>) -> Queried<'_, Vec<Reference>>;
+    /// Up to `max` references that are not stored, without ids and keys that are seen only in private events.
+    /// A client that is not trusted gets those that public events name, so that it cannot test for private ones.
+    fn askable(&self, wanted: Vec<Reference>, is_trusted: bool, max: usize) -> Queried<'_, Askable>;
 
     /// The given authors that have a public event.
     fn public_authors(&self, authors: Vec<PublicKey>) -> Queried<'_, Vec<PublicKey>>;

@@ -4,7 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use nostr_gateway_pipeline::{
     PrivateTopics, QueryClient,
-    neighbor_queries::{MAX_LISTED, NeighborLookup, QueryStore},
+    neighbor_queries::{Askable, MAX_LISTED, NeighborLookup, QueryStore},
 };
 use nostr_gateway_protocol::{Event, references::Reference};
 use nostr_gateway_sys::leaky_bucket::LeakyBucket;
@@ -58,20 +58,22 @@ impl LookupLimiter {
         (client, mut wanted): LookupRequest,
         store: &dyn QueryStore,
     ) -> Vec<Reference> {
-        wanted.retain(|reference| {
-            !self.asked.contains(reference)
-                && !matches!(reference, Reference::Address(at) if self.private.is_reader(&at.author))
+        let is_trusted = client.is_local();
+        // Skipping readers for a web page would tell it who they are.
+        wanted.retain(|reference| match reference {
+            Reference::Address(at) if is_trusted && self.private.is_reader(&at.author) => false,
+            _ => !self.asked.contains(reference),
         });
-        let (room, checked) = (self.room(client), wanted.len());
-        if room == 0 || checked == 0 {
+        let room = self.room(client);
+        if room == 0 || wanted.is_empty() {
             return Vec::new();
         }
-        let mut wanted = store.askable(wanted).await.unwrap_or_else(|error| {
+        let askable = store.askable(wanted, is_trusted, room).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot check which events are missing");
-            Vec::new()
+            Askable::default()
         });
-        wanted.truncate(room);
-        self.charge(client, wanted.len() as f64 + checked as f64 * CHECK_COST);
+        let Askable { references: wanted, examined } = askable;
+        self.charge(client, wanted.len() as f64 + examined as f64 * CHECK_COST);
         for reference in &wanted {
             self.asked.insert(reference.clone());
         }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
     Audience, LocalReason, Seq,
-    neighbor_queries::{AuthorFeed, Listed, MAX_LISTED, Queried, QueryStore},
+    neighbor_queries::{Askable, AuthorFeed, Listed, MAX_LISTED, Queried, QueryStore},
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, references::Reference};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::private_names::{self, PrivateNames};
+use super::private_names::{self, PrivateNames, Verdicts};
 use crate::{Store, audience, deletion_targets, discarded, event_rows, query};
 
 /// Log entries, and rows of the authors' history, that are read for one page.
@@ -97,19 +97,27 @@ impl QueryStore for NeighborQueries {
         })
     }
 
-    fn askable(&self, wanted: Vec<Reference>) -> Queried<'_, Vec<Reference>> {
-        let (names, head) = (self.names.clone(), self.head());
-        self.store.query_on(&self.store.readers.quick, None, move |connection, is_gone| {
-            let mut askable = Vec::new();
-            if !names.catch_up(connection, head, is_gone)? {
+    fn askable(&self, wanted: Vec<Reference>, is_trusted: bool, max: usize) -> Queried<'_, Askable> {
+        let (names, head, readers) = (self.names.clone(), self.head(), &self.store.readers);
+        let pool = if is_trusted && names.lags(head) { &readers.long } else { &readers.quick };
+        self.store.query_on(pool, None, move |connection, is_gone| {
+            let (mut askable, mut verdicts) = (Askable::default(), Verdicts::new());
+            if is_trusted && !names.catch_up(connection, head, is_gone)? {
                 return Ok(askable);
             }
             for reference in wanted {
-                if !is_gone()
-                    && row_of(connection, &reference)?.is_none()
-                    && !names.is_secret(connection, &reference)?
-                {
-                    askable.push(reference);
+                if is_gone() || askable.references.len() == max {
+                    break;
+                }
+                askable.examined += 1;
+                let is_askable = match row_of(connection, &reference)? {
+                    Some(_) if is_trusted => false,
+                    None if is_trusted => !names.is_secret(connection, &reference, &mut verdicts)?,
+                    Some(row) if is_disclosable(audience::of_row(connection, row)?) => false,
+                    _ => private_names::is_named_in_public(connection, &reference, &mut verdicts)?,
+                };
+                if is_askable {
+                    askable.references.push(reference);
                 }
             }
             Ok(askable)

@@ -1,12 +1,13 @@
 //! Finds ids and keys that are seen only in private events, so that no neighbor is asked for them.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use nostr_gateway_pipeline::{Audience, LocalReason, Seq};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, nip19::Address, references::Reference};
 use parking_lot::Mutex;
 use rusqlite::{Connection, Params};
 
+use super::neighbor_queries::is_disclosable;
 use crate::{
     audience, discarded, memory::bloom::prefix, removed_private, review_queue, tag_keys::tag_key,
 };
@@ -20,8 +21,22 @@ const BY_AUTHOR: &str = "SELECT audience, kind FROM events INDEXED BY events_by_
      WHERE author = (SELECT author FROM authors WHERE pubkey = ?1)";
 const BY_TAG: &str =
     "SELECT audience, kind FROM tags CROSS JOIN events ON events.row = tags.event WHERE key = ?1";
-const PRIVATE_AFTER: &str =
-    "SELECT json FROM events INDEXED BY events_private WHERE audience IN (1, -1, -2) AND row > ?1";
+/// Log entries that one statement reads, so that no snapshot is held for long.
+const CHUNK: Seq = 10_000;
+
+/// The events that are not public and were stored, or entered a topic, in a part of the log.
+const NOT_PUBLIC: &str = "SELECT audience, kind, json FROM events \
+     WHERE row > ?1 AND row <= ?2 AND (audience = 1 OR audience < 0) \
+     UNION ALL SELECT events.audience, events.kind, events.json \
+     FROM joins CROSS JOIN events ON events.row = joins.event \
+     WHERE seq > ?1 AND seq <= ?2 AND joins.event <= ?1 AND (events.audience = 1 OR events.audience < 0)";
+/// A local event becomes isolated without a log entry. The first condition selects the partial index.
+const ISOLATED: &str = "SELECT row FROM events INDEXED BY events_private \
+     WHERE audience IN (1, -1, -2) AND audience = -2";
+const BY_ROW: &str = "SELECT audience, kind, json FROM events WHERE row = ?1";
+
+/// The verdicts on authors within one lookup.
+pub(super) type Verdicts = HashMap<PublicKey, bool>;
 
 /// Where a name is seen. A later variant overrides an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,9 +51,16 @@ enum Seen {
 pub(super) struct PrivateNames {
     /// The sequence number up to which events are read, and the prefixes of their names.
     read: Mutex<(Seq, HashSet<u64>)>,
+    /// The rows of the isolated events that are read.
+    isolated: Mutex<HashSet<i64>>,
 }
 
 impl PrivateNames {
+    /// Whether catching up is a long query.
+    pub(super) fn lags(&self, head: Seq) -> bool {
+        head.saturating_sub(self.read.lock().0) > CHUNK
+    }
+
     /// Reads the private events up to `head`. Returns false if the caller is gone before that.
     pub(super) fn catch_up(
         &self,
@@ -46,21 +68,40 @@ impl PrivateNames {
         head: Seq,
         is_gone: &dyn Fn() -> bool,
     ) -> rusqlite::Result<bool> {
-        let (after, mut names) = (self.read.lock().0, HashSet::new());
-        let mut statement = connection.prepare_cached(PRIVATE_AFTER)?;
-        let mut rows = statement.query([after.cast_signed()])?;
-        while let Some(row) = rows.next()? {
+        let mut after = self.read.lock().0;
+        while after < head {
             if is_gone() {
                 return Ok(false);
             }
-            if let Ok(event) = Event::parse(&row.get::<_, Box<str>>(0)?) {
+            let until = head.min(after + CHUNK);
+            self.read_names(connection, NOT_PUBLIC, [after.cast_signed(), until.cast_signed()])?;
+            self.read.lock().0 = until;
+            after = until;
+        }
+        let mut statement = connection.prepare_cached(ISOLATED)?;
+        let rows: HashSet<i64> =
+            statement.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?;
+        let unread: Vec<i64> = rows.difference(&self.isolated.lock()).copied().collect();
+        for row in unread {
+            self.read_names(connection, BY_ROW, [row])?;
+        }
+        *self.isolated.lock() = rows;
+        Ok(true)
+    }
+
+    /// Adds the names in the private events that a query yields.
+    fn read_names(&self, connection: &Connection, sql: &str, values: impl Params) -> rusqlite::Result<()> {
+        let mut statement = connection.prepare_cached(sql)?;
+        let (mut rows, mut names) = (statement.query(values)?, HashSet::new());
+        while let Some(row) = rows.next()? {
+            if hides_names(audience::decode(row.get(0)?, row.get(1)?))
+                && let Ok(event) = Event::parse(&row.get::<_, Box<str>>(2)?)
+            {
                 add_names(&event, &mut names);
             }
         }
-        let mut read = self.read.lock();
-        read.0 = head.max(after);
-        read.1.extend(names);
-        Ok(true)
+        self.read.lock().1.extend(names);
+        Ok(())
     }
 
     /// Whether asking for an event that is not stored would reveal something of private events.
@@ -68,16 +109,11 @@ impl PrivateNames {
         &self,
         connection: &Connection,
         reference: &Reference,
+        verdicts: &mut Verdicts,
     ) -> rusqlite::Result<bool> {
-        let (key, name, text, letters, mut seen) = match reference {
-            Reference::Id(id) => (*id, id.0, id.to_string(), "eEq", Seen::Nowhere),
-            Reference::Address(at) => (
-                removed_private::address_key(&at.author, at.kind, &at.identifier),
-                at.author.0,
-                at.author.to_string(),
-                "pP",
-                seen_in(connection, BY_AUTHOR, [at.author.0])?,
-            ),
+        let key = match reference {
+            Reference::Id(id) => *id,
+            Reference::Address(at) => removed_private::address_key(&at.author, at.kind, &at.identifier),
         };
         let former = [
             removed_private::find(connection, &key)?,
@@ -87,15 +123,98 @@ impl PrivateNames {
         if former.iter().flatten().any(|placement| placement.audience.is_private()) {
             return Ok(true);
         }
-        if self.read.lock().1.contains(&prefix(&name)) {
+        match reference {
+            Reference::Id(id) => {
+                self.is_only_private(connection, &id.0, &id.to_string(), "eEq", Seen::Nowhere)
+            }
+            Reference::Address(Address { author, .. }) => cached(verdicts, author, || {
+                let seen = seen_in(connection, BY_AUTHOR, [author.0])?;
+                self.is_only_private(connection, &author.0, &author.to_string(), "pP", seen)
+            }),
+        }
+    }
+
+    fn is_only_private(
+        &self,
+        connection: &Connection,
+        name: &[u8; 32],
+        text: &str,
+        letters: &str,
+        mut seen: Seen,
+    ) -> rusqlite::Result<bool> {
+        if self.read.lock().1.contains(&prefix(name)) {
             seen = seen.max(Seen::Privately);
         }
         for letter in letters.bytes() {
             if seen != Seen::Publicly {
-                seen = seen.max(seen_in(connection, BY_TAG, [tag_key(letter, &text)])?);
+                seen = seen.max(seen_in(connection, BY_TAG, [tag_key(letter, text)])?);
             }
         }
         Ok(seen == Seen::Privately)
+    }
+}
+
+fn cached(
+    verdicts: &mut Verdicts,
+    author: &PublicKey,
+    decide: impl FnOnce() -> rusqlite::Result<bool>,
+) -> rusqlite::Result<bool> {
+    if let Some(verdict) = verdicts.get(author) {
+        return Ok(*verdict);
+    }
+    let verdict = decide()?;
+    verdicts.insert(*author, verdict);
+    Ok(verdict)
+}
+
+/// Whether a public or fetched event has this name as its author or in a tag. An address with a `d` tag must be
+/// named in full, because the tag may be that of a private event.
+pub(super) fn is_named_in_public(
+    connection: &Connection,
+    reference: &Reference,
+    verdicts: &mut Verdicts,
+) -> rusqlite::Result<bool> {
+    let is_tagged = |letters: &str, text: &str| -> rusqlite::Result<bool> {
+        for letter in letters.bytes() {
+            if any_disclosable(connection, BY_TAG, [tag_key(letter, text)])? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    match reference {
+        Reference::Id(id) => is_tagged("eEq", &id.to_string()),
+        Reference::Address(at) if at.identifier.is_empty() => cached(verdicts, &at.author, || {
+            Ok(any_disclosable(connection, BY_AUTHOR, [at.author.0])?
+                || is_tagged("pP", &at.author.to_string())?)
+        }),
+        Reference::Address(at) => {
+            is_tagged("aAq", &format!("{}:{}:{}", at.kind, at.author, at.identifier))
+        }
+    }
+}
+
+fn any_disclosable(connection: &Connection, sql: &str, values: impl Params) -> rusqlite::Result<bool> {
+    let mut statement = connection.prepare_cached(sql)?;
+    let mut rows = statement.query(values)?;
+    for _ in 0..MAX_ROWS {
+        let Some(row) = rows.next()? else { break };
+        let kind: u16 = row.get(1)?;
+        let audience = audience::decode(row.get(0)?, kind);
+        if is_disclosable(audience) && !audience.is_hidden_from_pages(kind) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the names in such an event are kept from neighbors.
+const fn hides_names(audience: Audience) -> bool {
+    match audience {
+        Audience::Local(reason) => {
+            reason.is_inherent() || matches!(reason, LocalReason::Waiting | LocalReason::Mirrored)
+        }
+        _ => audience.is_private(),
     }
 }
 
@@ -114,8 +233,8 @@ fn seen_in(connection: &Connection, sql: &str, values: impl Params) -> rusqlite:
         let Some(row) = rows.next()? else { return Ok(seen) };
         match audience::decode(row.get(0)?, row.get(1)?) {
             Audience::Public => return Ok(Seen::Publicly),
-            Audience::Local(reason) if !reason.is_inherent() && reason != LocalReason::Waiting => {}
-            _ => seen = Seen::Privately,
+            audience if hides_names(audience) => seen = Seen::Privately,
+            _ => {}
         }
     }
     Ok(Seen::Privately)
@@ -133,5 +252,17 @@ fn add_names(event: &Event, names: &mut HashSet<u64>) {
             .or_else(|| PublicKey::from_text(word).map(|key| key.0))
             .or_else(|| Address::from_text(word).map(|at| at.author.0));
         names.extend(name.map(|name| prefix(&name)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drafts_groups_and_messages_hide_their_names() {
+        let hides = |value: i64| hides_names(audience::decode(value, 1));
+        assert!([1, -1, -2, -3, -4, -10, -17, -19, -20].into_iter().all(hides));
+        assert!(![0, 2, -13, -16].into_iter().any(hides));
     }
 }

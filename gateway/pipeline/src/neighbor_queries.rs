@@ -83,6 +83,9 @@ pub trait QueryStore: Send + Sync + 'static {
 
 /// Asks the neighbors for events that a client misses. The results pass the pipeline like any other event.
 pub trait NeighborLookup: Send + Sync + 'static {
+    /// Whether any neighbor can be asked. It is cheap enough for every REQ.
+    fn has_neighbors(&self) -> bool;
+
     /// Never waits. Lookups beyond the limits are dropped.
     fn look_up(&self, client: QueryClient, wanted: Vec<Reference>);
 }
@@ -92,7 +95,7 @@ pub type SharedLookup = Arc<dyn NeighborLookup>;
 /// The single events that the filters of a REQ name. Empty if its `found` stored events must be all of them.
 pub fn missed_references(filters: &[Filter], found: usize) -> Vec<Reference> {
     if let [filter] = filters
-        && filter.ids.as_ref().is_some_and(|ids| ids.len() <= found)
+        && max_matches(filter).is_some_and(|max| max <= found)
     {
         return Vec::new();
     }
@@ -108,6 +111,16 @@ pub fn missed_references(filters: &[Filter], found: usize) -> Vec<Reference> {
     let is_complete = matches!(filters, [filter] if wanted.len() <= found
         && filter.kinds.iter().flatten().all(|kind| kinds::class(*kind) == Class::Replaceable));
     if is_complete { Vec::new() } else { wanted.into_iter().collect() }
+}
+
+/// The most events that can match a filter by ids, or by authors and replaceable kinds.
+fn max_matches(filter: &Filter) -> Option<usize> {
+    if let Some(ids) = &filter.ids {
+        return Some(ids.len());
+    }
+    let (authors, named) = (filter.authors.as_ref()?, filter.kinds.as_ref()?);
+    let are_replaceable = named.iter().all(|kind| kinds::class(*kind) == Class::Replaceable);
+    are_replaceable.then_some(authors.len().saturating_mul(named.len()))
 }
 
 /// Up to `max` replaceable and addressable events that a filter names.

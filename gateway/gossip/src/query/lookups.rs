@@ -1,6 +1,6 @@
 //! Asks neighbors for the single events that local clients miss, within rate limits.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
 
 use nostr_gateway_pipeline::{
     PrivateTopics, QueryClient,
@@ -31,11 +31,18 @@ const MISS_TTL: Duration = Duration::from_secs(120);
 
 pub(super) type LookupRequest = (QueryClient, Vec<Reference>);
 
-pub(super) struct LookupQueue(pub mpsc::Sender<LookupRequest>);
+pub(super) struct LookupQueue {
+    pub requests: mpsc::Sender<LookupRequest>,
+    pub has_neighbors: Arc<AtomicBool>,
+}
 
 impl NeighborLookup for LookupQueue {
+    fn has_neighbors(&self) -> bool {
+        self.has_neighbors.load(Ordering::Relaxed)
+    }
+
     fn look_up(&self, client: QueryClient, wanted: Vec<Reference>) {
-        let _ = self.0.try_send((client, wanted));
+        let _ = self.requests.try_send((client, wanted));
     }
 }
 

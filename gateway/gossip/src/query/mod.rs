@@ -11,7 +11,7 @@ mod requester;
 mod responder;
 mod wire;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
 
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
@@ -20,7 +20,7 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{TopicName, references::Reference};
 use nostr_gateway_sys::tasks::Tasks;
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{sync::mpsc, time::{MissedTickBehavior, interval}};
 use tokio_util::sync::DropGuard;
 
 pub use requester::Requester;
@@ -53,7 +53,9 @@ pub fn start(
     tasks: &Tasks,
 ) -> SharedLookup {
     let (queue, requests) = mpsc::channel(MAX_PENDING_REQUESTS);
+    let has_neighbors = Arc::new(AtomicBool::new(false));
     let supervisor = Supervisor {
+        has_neighbors: has_neighbors.clone(),
         requester: Arc::new(requester),
         stack,
         limiter: LookupLimiter::new(private),
@@ -64,7 +66,7 @@ pub fn start(
     tasks.spawn("queries", async move {
         token.run_until_cancelled(supervisor.run(requests)).await;
     });
-    Arc::new(LookupQueue(queue))
+    Arc::new(LookupQueue { requests: queue, has_neighbors })
 }
 
 /// Runs one task for each neighbor, so that none can delay another, and passes lookups to these.
@@ -73,6 +75,7 @@ struct Supervisor {
     stack: Arc<StackHandle>,
     limiter: LookupLimiter,
     neighbors: HashMap<EndpointId, NeighborHandle>,
+    has_neighbors: Arc<AtomicBool>,
     tasks: Tasks,
 }
 
@@ -85,13 +88,18 @@ struct NeighborHandle {
 
 impl Supervisor {
     async fn run(mut self, mut requests: mpsc::Receiver<LookupRequest>) {
+        let mut checks = interval(NEIGHBOR_CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let request = tokio::select! {
                 Some(request) = requests.recv() => Some(request),
-                () = sleep(NEIGHBOR_CHECK_INTERVAL) => None,
+                _ = checks.tick() => None,
             };
-            self.update_neighbors();
-            let Some(request) = request.filter(|_| !self.neighbors.is_empty()) else { continue };
+            let Some(request) = request else {
+                self.update_neighbors();
+                self.has_neighbors.store(!self.neighbors.is_empty(), Ordering::Relaxed);
+                continue;
+            };
             for reference in self.limiter.admit(request, &*self.requester.store).await {
                 for neighbor in self.neighbors.values() {
                     // A neighbor that lags this far misses the lookup.

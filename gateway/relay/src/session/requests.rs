@@ -141,13 +141,15 @@ impl Session {
                     }))
                     .await;
                 }
-                self.ask_neighbors(filters, found);
                 if self.withholds(filters) {
                     completeness = completeness.max(Completeness::Unknown);
                 }
                 self.send(client_message::eose(&id, completeness)).await?;
                 // Flush before the subscription becomes live, which takes a while for very many filters.
                 self.out.flush().await?;
+                if let Some(open) = self.open.get(&id) {
+                    self.ask_neighbors(&open.interest.filters, found);
+                }
                 self.go_live(&id, at).await
             }
             failed @ (Some(ScanItem::Failed(_)) | None) => {
@@ -164,7 +166,7 @@ impl Session {
     /// Asks the neighbors for single events that a REQ did not find. Only for clients on this machine, and never
     /// at a URL that may be that of a private topic.
     fn ask_neighbors(&self, filters: &[Filter], found: usize) {
-        let Some(lookup) = &self.relay.lookup else { return };
+        let Some(lookup) = self.relay.lookup.as_ref().filter(|lookup| lookup.has_neighbors()) else { return };
         let is_public = match &self.scope {
             Scope::All => true,
             Scope::Topic(name) => {

@@ -3,13 +3,14 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
+    sync::Arc,
     time::Duration,
 };
 
 use nostr_gateway_pipeline::budget::Follows;
 use nostr_gateway_protocol::{Event, PublicKey};
 use nostr_gateway_sys::clock::unix_now;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{sync::watch, time::{Instant, sleep, timeout}};
 
 use super::{
     requester::{Neighbor, Purpose, failure},
@@ -75,7 +76,7 @@ pub(super) async fn run(neighbor: &Neighbor) {
             sleep(RETRY_INTERVAL).await;
         }
         let follows = changes.borrow_and_update().clone();
-        let result = round(neighbor, &follows, &mut asked, &mut quota).await;
+        let result = round(neighbor, &follows, &changes, &mut asked, &mut quota).await;
         drop(follows);
         quota = (quota + MAX_IDS_PER_ROUND).min(MAX_IDS_AT_FIRST);
         if let Err(error) = result {
@@ -108,6 +109,7 @@ async fn authors(neighbor: &Neighbor, follows: &Follows) -> Result<BTreeSet<Publ
 async fn round(
     neighbor: &Neighbor,
     follows: &Follows,
+    changes: &watch::Receiver<Arc<Follows>>,
     asked: &mut Asked,
     quota: &mut usize,
 ) -> Result<(), WireError> {
@@ -149,7 +151,8 @@ async fn round(
             requester.indirect.lock().asked.extend(asked.once.iter().map(prefix));
             asked.once.clear();
         }
-        if status == Status::Complete || *quota == 0 {
+        // After a change, the next round sends it and continues the listing.
+        if status == Status::Complete || *quota == 0 || changes.has_changed().unwrap_or(false) {
             asked.authors = Some(authors);
             return Ok(());
         }

@@ -224,10 +224,15 @@ fn changed(saved: Option<AuthorFeed>, change: ListChange) -> Option<AuthorFeed> 
     }
     feed.history.retain(|(author, _)| !removed.contains(author));
     feed.authors.retain(|author| !removed.contains(author));
-    for author in change.added {
+    // Added authors go first, except for the author to which `position` belongs.
+    let in_progress = feed.position.and_then(|_| feed.history.pop_front());
+    for author in change.added.into_iter().rev() {
         if feed.authors.insert(author) {
-            feed.history.push_back((author, u64::MAX));
+            feed.history.push_front((author, u64::MAX));
         }
+    }
+    if let Some(entry) = in_progress {
+        feed.history.push_front(entry);
     }
     feed.history.extend(change.once.into_iter().map(|author| (author, change.before)));
     (feed.authors.len() <= MAX_AUTHORS && feed.history.len() <= MAX_AUTHORS + MAX_ONCE)
@@ -258,5 +263,16 @@ mod tests {
         assert_eq!(feed.authors, HashSet::from([b]));
         assert_eq!(feed.history, [(b, u64::MAX), (c, 7)]);
         assert_eq!(feed.position, None);
+    }
+
+    #[test]
+    fn added_authors_precede_the_queued_history() {
+        let [a, b, c] = [1, 2, 3].map(|byte| PublicKey([byte; 32]));
+        let first = ListChange { is_new: true, added: vec![a, b], ..ListChange::default() };
+        let mut feed = changed(None, first).unwrap();
+        feed.position = Some([1; 3]);
+        let feed = changed(Some(feed), ListChange { added: vec![c], ..ListChange::default() }).unwrap();
+        assert_eq!(feed.history, [a, c, b].map(|author| (author, u64::MAX)));
+        assert_eq!(feed.position, Some([1; 3]));
     }
 }

@@ -77,6 +77,9 @@ pub trait QueryStore: Send + Sync + 'static {
     /// A client that is not trusted gets those that public events name, so that it cannot test for private ones.
     fn askable(&self, wanted: Vec<Reference>, is_trusted: bool, max: usize) -> Queried<'_, Askable>;
 
+    /// See [`crate::EventReader::strangers_since`].
+    fn strangers_since(&self, topic: &TopicName) -> u64;
+
     /// The given authors that have a public event.
     fn public_authors(&self, authors: Vec<PublicKey>) -> Queried<'_, Vec<PublicKey>>;
 }

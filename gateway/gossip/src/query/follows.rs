@@ -118,13 +118,15 @@ async fn round(
     if is_new && authors.is_empty() {
         return Ok(());
     }
+    let topic = neighbor.topic()?;
+    let history_since = requester.ingest.budgets().history_since(&topic, unix_now());
     let previous = asked.authors.take().unwrap_or_default();
     let mut change = ListChange {
         is_new,
         added: authors.difference(&previous).copied().collect(),
         removed: previous.difference(&authors).copied().collect(),
         once: Vec::new(),
-        before: requester.ingest.budgets().history_since(&neighbor.topic()?, unix_now()),
+        before: history_since.max(requester.store.strangers_since(&topic)),
     };
     // Only a neighbor that has answered before gets a batch.
     if !is_new && change.before > 0 && asked.once.is_empty() {

@@ -124,6 +124,10 @@ impl QueryStore for NeighborQueries {
         })
     }
 
+    fn strangers_since(&self, topic: &TopicName) -> u64 {
+        self.store.retention_filter.strangers_since(topic)
+    }
+
     fn public_authors(&self, authors: Vec<PublicKey>) -> Queried<'_, Vec<PublicKey>> {
         self.store.query(move |connection| {
             let mut public = Vec::new();

@@ -46,7 +46,8 @@ pub struct DeleteArgs {
     /// Only events of this topic; they are deleted from all topics
     #[arg(long, value_name = "NAME", value_parser = topic::name)]
     pub topic: Option<TopicName>,
-    /// Only events that this peer delivered in public topics: its endpoint id
+    /// Only events that this peer delivered in public topics: its endpoint id. Only those of strangers, unless the
+    /// filter names authors
     #[arg(long, value_name = "ID", value_parser = peer)]
     pub peer: Option<String>,
     /// Delete without asking

@@ -1,7 +1,7 @@
 //! Finds stored events by the peer that delivered them, and the reverse. Kept events have no account, and so
 //! no such peer.
 
-use nostr_gateway_pipeline::{PeerId, StoreError};
+use nostr_gateway_pipeline::{PeerId, StoreError, budget::Pool};
 use nostr_gateway_protocol::{EventId, Filter, TopicName};
 use rusqlite::{Connection, params};
 
@@ -27,7 +27,8 @@ fn rows(
 }
 
 impl Store {
-    /// The events that a peer has delivered and that match the filter, newest first, up to its limit.
+    /// The events that a peer has delivered and that match the filter, newest first, up to its limit. Only
+    /// those of strangers, unless the filter names authors: a peer also forwards the events of followed authors.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -39,6 +40,7 @@ impl Store {
     ) -> Result<Vec<EventId>, StoreError> {
         let mut accounts = self.accounts().await?;
         accounts.retain(|used| used.account.peer == Some(peer));
+        accounts.retain(|used| used.account.pool == Pool::Strangers || filter.authors.is_some());
         let mut found: Vec<(u64, EventId)> = Vec::new();
         for used in accounts {
             let (account, mut next) = (used.id, Some(0));

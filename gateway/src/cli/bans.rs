@@ -68,7 +68,8 @@ impl RuleArgs {
             && !is_key
             && [Ban::NAME, Unban::NAME].contains(&C::NAME)
         {
-            return show(&command(Rule { key_or_peer: key, ..empty }), output, global);
+            let rule = Rule { key_or_peer: key, ..empty };
+            return show(&command(rule), output, global).map_err(explain_older_gateway);
         }
         let event = EventId::from_text(&target).filter(|_| key.is_none()).map(|id| id.to_string());
         let address = Network::parse(&target).filter(|_| !is_event);
@@ -81,4 +82,14 @@ impl RuleArgs {
         }
         show(&command(Rule { key, event, address, ..empty }), output, global)
     }
+}
+
+/// Replaces the error of a running version 0.1.0, which does not know `key_or_peer`.
+fn explain_older_gateway(failure: Failure) -> Failure {
+    if !failure.to_string().contains("unknown field `key_or_peer`") {
+        return failure;
+    }
+    Failure::other(
+        "the running gateway is an older version that cannot tell keys from peers; restart it, or pass --key",
+    )
 }

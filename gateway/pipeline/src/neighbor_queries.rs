@@ -75,7 +75,8 @@ pub trait QueryStore: Send + Sync + 'static {
 
     /// Up to `max` references that are not stored, without ids and keys that are seen only in private events.
     /// A client that is not trusted gets those that public events name, so that it cannot test for private ones.
-    fn askable(&self, wanted: Vec<Reference>, is_trusted: bool, max: usize) -> Queried<'_, Askable>;
+    fn askable(&self, wanted: Vec<Reference>, is_trusted: bool, max: usize)
+    -> Queried<'_, Askable>;
 
     /// See [`crate::EventReader::strangers_since`].
     fn strangers_since(&self, topic: &TopicName) -> u64;

@@ -115,7 +115,12 @@ pub(super) fn add_removed(connection: &Connection, event: &Event) -> rusqlite::R
     add_outside_topics(connection, ALL_TOPICS, event, DiscardReason::Removed)
 }
 
-fn add_outside_topics(connection: &Connection, reserved: i64, event: &Event, gone: DiscardReason) -> rusqlite::Result<()> {
+fn add_outside_topics(
+    connection: &Connection,
+    reserved: i64,
+    event: &Event,
+    gone: DiscardReason,
+) -> rusqlite::Result<()> {
     connection
         .prepare_cached(
             "INSERT OR IGNORE INTO gone (topic, part, created_at, id, cause) \
@@ -427,8 +432,17 @@ pub(super) fn forget_evicted(
              ORDER BY topic, part, created_at, id LIMIT ?7",
         )?;
         let (number, part, at, id) = after;
-        let parameters =
-            params![number, part, at, id.0, evicted, topic, CHUNK.cast_signed(), stranger, NO_TOPIC];
+        let parameters = params![
+            number,
+            part,
+            at,
+            id.0,
+            evicted,
+            topic,
+            CHUNK.cast_signed(),
+            stranger,
+            NO_TOPIC
+        ];
         let rows = next.query_map(parameters, |row| {
             Ok((row.get(0)?, row.get(1)?, row.get(2)?, EventId(row.get(3)?)))
         })?;

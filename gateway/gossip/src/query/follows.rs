@@ -10,7 +10,10 @@ use std::{
 use nostr_gateway_pipeline::budget::Follows;
 use nostr_gateway_protocol::{Event, PublicKey};
 use nostr_gateway_sys::clock::unix_now;
-use tokio::{sync::watch, time::{Instant, sleep, timeout}};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
 use super::{
     requester::{Neighbor, Purpose, failure},

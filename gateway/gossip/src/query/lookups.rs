@@ -1,6 +1,13 @@
 //! Asks neighbors for the single events that local clients miss, within rate limits.
 
-use std::{collections::HashMap, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use nostr_gateway_pipeline::{
     PrivateTopics, QueryClient,

@@ -11,7 +11,14 @@ mod requester;
 mod responder;
 mod wire;
 
-use std::{collections::HashMap, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
@@ -20,7 +27,10 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{TopicName, references::Reference};
 use nostr_gateway_sys::tasks::Tasks;
-use tokio::{sync::mpsc, time::{MissedTickBehavior, interval}};
+use tokio::{
+    sync::mpsc,
+    time::{MissedTickBehavior, interval},
+};
 use tokio_util::sync::DropGuard;
 
 pub use requester::Requester;

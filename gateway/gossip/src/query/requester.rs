@@ -1,6 +1,12 @@
 //! Sends queries to one neighbor, and passes the listed events that are lacking through the pipeline.
 
-use std::{collections::{HashMap, HashSet}, io, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt, future::join_all};
 use iroh::{
@@ -68,7 +74,9 @@ impl Waste {
     }
 
     fn is_excessive(&mut self, peer: &EndpointId) -> bool {
-        self.0.get_mut(peer).is_some_and(|wasted| wasted.drain(WASTE_RATE, Instant::now()) > WASTE_BURST)
+        self.0
+            .get_mut(peer)
+            .is_some_and(|wasted| wasted.drain(WASTE_RATE, Instant::now()) > WASTE_BURST)
     }
 }
 

@@ -271,7 +271,8 @@ mod tests {
         let first = ListChange { is_new: true, added: vec![a, b], ..ListChange::default() };
         let mut feed = changed(None, first).unwrap();
         feed.position = Some([1; 3]);
-        let feed = changed(Some(feed), ListChange { added: vec![c], ..ListChange::default() }).unwrap();
+        let feed =
+            changed(Some(feed), ListChange { added: vec![c], ..ListChange::default() }).unwrap();
         assert_eq!(feed.history, [a, c, b].map(|author| (author, u64::MAX)));
         assert_eq!(feed.position, Some([1; 3]));
     }

@@ -166,7 +166,10 @@ impl Session {
     /// Asks the neighbors for single events that a REQ did not find. Only for clients on this machine, and never
     /// at a URL that may be that of a private topic.
     fn ask_neighbors(&self, filters: &[Filter], found: usize) {
-        let Some(lookup) = self.relay.lookup.as_ref().filter(|lookup| lookup.has_neighbors()) else { return };
+        let Some(lookup) = self.relay.lookup.as_ref().filter(|lookup| lookup.has_neighbors())
+        else {
+            return;
+        };
         let is_public = match &self.scope {
             Scope::All => true,
             Scope::Topic(name) => {

@@ -97,7 +97,12 @@ impl QueryStore for NeighborQueries {
         })
     }
 
-    fn askable(&self, wanted: Vec<Reference>, is_trusted: bool, max: usize) -> Queried<'_, Askable> {
+    fn askable(
+        &self,
+        wanted: Vec<Reference>,
+        is_trusted: bool,
+        max: usize,
+    ) -> Queried<'_, Askable> {
         let (names, head, readers) = (self.names.clone(), self.head(), &self.store.readers);
         let pool = if is_trusted && names.lags(head) { &readers.long } else { &readers.quick };
         self.store.query_on(pool, None, move |connection, is_gone| {
@@ -112,7 +117,9 @@ impl QueryStore for NeighborQueries {
                 askable.examined += 1;
                 let is_askable = match row_of(connection, &reference)? {
                     Some(_) if is_trusted => false,
-                    None if is_trusted => !names.is_secret(connection, &reference, &mut verdicts)?,
+                    None if is_trusted => {
+                        !names.is_secret(connection, &reference, &mut verdicts)?
+                    }
                     Some(row) if is_disclosable(audience::of_row(connection, row)?) => false,
                     _ => private_names::is_named_in_public(connection, &reference, &mut verdicts)?,
                 };
@@ -232,7 +239,8 @@ fn is_lacking(
 ) -> rusqlite::Result<bool> {
     if let Some(row) = event_rows::row_of(connection, id)? {
         let stored = audience::placement_of(connection, row)?;
-        if is_disclosable(stored.audience) && topics.iter().all(|topic| stored.topics.contains(topic))
+        if is_disclosable(stored.audience)
+            && topics.iter().all(|topic| stored.topics.contains(topic))
         {
             return Ok(false);
         }

@@ -90,7 +90,12 @@ impl PrivateNames {
     }
 
     /// Adds the names in the private events that a query yields.
-    fn read_names(&self, connection: &Connection, sql: &str, values: impl Params) -> rusqlite::Result<()> {
+    fn read_names(
+        &self,
+        connection: &Connection,
+        sql: &str,
+        values: impl Params,
+    ) -> rusqlite::Result<()> {
         let mut statement = connection.prepare_cached(sql)?;
         let (mut rows, mut names) = (statement.query(values)?, HashSet::new());
         while let Some(row) = rows.next()? {
@@ -113,7 +118,9 @@ impl PrivateNames {
     ) -> rusqlite::Result<bool> {
         let key = match reference {
             Reference::Id(id) => *id,
-            Reference::Address(at) => removed_private::address_key(&at.author, at.kind, &at.identifier),
+            Reference::Address(at) => {
+                removed_private::address_key(&at.author, at.kind, &at.identifier)
+            }
         };
         let former = [
             removed_private::find(connection, &key)?,
@@ -194,7 +201,11 @@ pub(super) fn is_named_in_public(
     }
 }
 
-fn any_disclosable(connection: &Connection, sql: &str, values: impl Params) -> rusqlite::Result<bool> {
+fn any_disclosable(
+    connection: &Connection,
+    sql: &str,
+    values: impl Params,
+) -> rusqlite::Result<bool> {
     let mut statement = connection.prepare_cached(sql)?;
     let mut rows = statement.query(values)?;
     for _ in 0..MAX_ROWS {

@@ -37,7 +37,11 @@ pub fn cost(event: &Event) -> u64 {
             _ => {}
         }
     }
-    let address = event.identifier().map_or(0, |name| INDEXED_TAG + 4 * name.len() as u64);
+    // An index entry of a quarter page or more takes a whole page in addition.
+    let address = event
+        .identifier()
+        .map(|name| name.len() as u64)
+        .map_or(0, |length| INDEXED_TAG + 2 * length + if length > PAGE / 5 { PAGE } else { 0 });
     let vanish = if event.kind == kinds::VANISH { TOMBSTONE } else { 0 };
-    table + INDEXES + tags + address + vanish + text.min(MAX_SEARCHED) * 3 / 2
+    table + INDEXES + tags + address + vanish + text.min(MAX_SEARCHED) * 7 / 4
 }

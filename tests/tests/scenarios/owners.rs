@@ -34,7 +34,7 @@ async fn retention_spares_owners_until_they_are_removed() {
     client.authenticate(&owner, &gateway.url()).await;
     let mut own: Vec<_> = (0..5).map(|n| event(&owner, 1, "", &[], now() - 9_000 + n)).collect();
     own.push(events::wrap_for(&owner));
-    let others: Vec<_> = (0..5).map(|n| event(&other, 1, "", &[], now() - 900 + n)).collect();
+    let others: Vec<_> = (0..5).map(|n| event(&other, 1, "", &[], now() - 300 + n)).collect();
     for event in own.iter().chain(&others) {
         client.publish_accepted(event).await;
     }

@@ -199,5 +199,5 @@ async fn deleted_events_do_not_return_from_neighbors_or_relays() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(held().await, expected, "round {round}");
     }
-    assert_eq!(count(&b).await, 22, "the neighbor must keep its events");
+    assert_eq!(on_b.count(&[json!({})]).await, 22, "the neighbor must keep its events");
 }

@@ -45,6 +45,9 @@ pub struct Setup {
     /// topics: events per second in `forty` and `crowd`, instead of their own
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     pub rate: Option<u8>,
+    /// topics: duration of each flood in `flood`, instead of ten minutes
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    pub seconds: Option<u16>,
     /// plugins: folder of a plugin to measure in `call` and `alone`, instead of the built-in ones
     #[arg(long)]
     pub plugin: Option<PathBuf>,

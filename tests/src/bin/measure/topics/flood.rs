@@ -83,7 +83,7 @@ async fn send_junk(gateway: Option<&Gateway>, peers: &[Peer]) {
 
 /// Without plain peers, a gateway floods.
 async fn flood_from(setup: &Setup, plain_peers: usize) -> Row {
-    let seconds: usize = setup.or(600, 4);
+    let seconds = setup.seconds.map_or(setup.or(600, 4), usize::from);
     let duration = Duration::from_secs(seconds as u64);
     // Plain peers run in this process, on loopback.
     let network = (plain_peers == 0).then(|| Network::available("bytes downloaded")).flatten();

@@ -10,6 +10,9 @@ use tokio::sync::Notify;
 
 use super::{Origin, Outcome, Remark};
 
+/// How far from now the `created_at` of an event may be that a user has just written, in seconds.
+pub const MAX_FRESH_AGE_S: u64 = 600;
+
 /// The current owners. Cheap to clone; all clones share one set.
 #[derive(Debug, Clone, Default)]
 pub struct Owners(Arc<Shared>);

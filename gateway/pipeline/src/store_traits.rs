@@ -28,6 +28,8 @@ pub struct StoreError(pub String);
 impl StoreError {
     /// Why events are refused while the disk is full. Clients see this text.
     pub const DISK_FULL: &str = "the disk is full; nothing can be stored until there is room";
+    /// The same for any other failure.
+    pub const NOT_STORED: &str = "the event could not be stored";
 }
 
 #[cfg(feature = "rusqlite")]

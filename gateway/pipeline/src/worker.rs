@@ -378,7 +378,7 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
 
 fn store_failure(error: &super::StoreError) -> Answer {
     tracing::error!(%error, "the store failed");
-    Answer::unverified(Cause::Error, Reason::error("the event could not be stored"))
+    Answer::unverified(Cause::Error, Reason::error(super::StoreError::NOT_STORED))
 }
 
 /// Whether everyone may know that the event is stored.

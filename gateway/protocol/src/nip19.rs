@@ -48,7 +48,7 @@ pub(crate) fn decode(text: &str, bare: &str, with_hints: &str) -> Option<[u8; 32
 }
 
 /// The address of a replaceable or addressable event.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address {
     pub kind: u16,
     pub author: PublicKey,

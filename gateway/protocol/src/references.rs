@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::{Event, EventId, nip19::Address};
 
 /// An event, as another one names it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reference {
     Id(EventId),
     Address(Address),

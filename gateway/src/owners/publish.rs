@@ -7,7 +7,7 @@ use super::{
     OwnerService, OwnerSetup,
     clients::{FACT_TTL_S, ttl_of},
     held::EPHEMERAL_WAIT,
-    rule::{self, Evidence, MAX_FRESH_AGE_S},
+    rule::{self, Evidence},
 };
 use crate::{
     clock::unix_now,
@@ -15,7 +15,7 @@ use crate::{
         Candidate, ClientApp, LocalReason, Origin, Outcome, PublishResult, RelayHost, Remark,
         RootPublisher, SharingRule, Target, Viewer, WayOut,
         config::SharedAuthors,
-        owners::explained,
+        owners::{MAX_FRESH_AGE_S, explained},
         refusals::{Cause, Grounds, Subject},
     },
     protocol::{Event, PublicKey, Reason, inbox, kinds, references},

@@ -5,9 +5,6 @@
 
 use crate::pipeline::{ClientApp, LocalReason, RelayHost, config::SharedAuthors};
 
-/// How far from now the `created_at` of an event may be that a user has just written, in seconds.
-pub const MAX_FRESH_AGE_S: u64 = 600;
-
 /// What is known about a published event.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Evidence {

@@ -83,16 +83,10 @@ async fn a_gossip_only_node_receives_all_fitting_events_under_load() {
         .map(|json| format!("received {json}"))
         .collect();
     assert!(fitting.len() > 1_000);
-    let deadline = Instant::now() + SOON;
-    loop {
-        let seen: HashSet<String> = node.stdout().into_iter().collect();
-        let missing = fitting.difference(&seen).count();
-        if missing == 0 {
-            break;
-        }
-        assert!(Instant::now() < deadline, "the gossip-only node lacks {missing} events");
-        sleep(Duration::from_millis(50)).await;
-    }
+    poll_until("the stock node has seen all events that fit", SOON, async || {
+        fitting.is_subset(&node.stdout().into_iter().collect()).then_some(())
+    })
+    .await;
     // The load was high enough that gateways announced ids.
     for gateway in &gateways {
         let fetched = r#"nostr_gateway_events_total{origin="fetch",outcome="stored""#;

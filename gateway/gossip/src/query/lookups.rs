@@ -14,11 +14,11 @@ use nostr_gateway_pipeline::{
     neighbor_queries::{Askable, MAX_LISTED, NeighborLookup, QueryStore},
 };
 use nostr_gateway_protocol::{Event, references::Reference};
-use nostr_gateway_sys::leaky_bucket::LeakyBucket;
+use nostr_gateway_sys::{leaky_bucket::LeakyBucket, recent_set::RecentSet};
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
-    recent::Recent,
+    MAX_RECENT,
     requester::{Neighbor, Purpose},
     wire::Query,
 };
@@ -56,7 +56,7 @@ impl NeighborLookup for LookupQueue {
 /// Decides which references neighbors are asked for.
 pub(super) struct LookupLimiter {
     private: PrivateTopics,
-    asked: Recent<Reference>,
+    asked: RecentSet<Reference>,
     clients: HashMap<QueryClient, LeakyBucket>,
     total: LeakyBucket,
 }
@@ -64,7 +64,12 @@ pub(super) struct LookupLimiter {
 impl LookupLimiter {
     pub fn new(private: PrivateTopics) -> Self {
         let total = LeakyBucket::new(Instant::now());
-        Self { private, asked: Recent::new(MISS_TTL), clients: HashMap::new(), total }
+        Self {
+            private,
+            asked: RecentSet::with_ttl(MAX_RECENT, MISS_TTL),
+            clients: HashMap::new(),
+            total,
+        }
     }
 
     pub async fn admit(

@@ -6,7 +6,6 @@
 
 mod follows;
 mod lookups;
-mod recent;
 mod requester;
 mod responder;
 mod wire;
@@ -42,6 +41,8 @@ use requester::Neighbor;
 
 /// Time between two checks for new neighbors.
 const NEIGHBOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Entries of each set of recent references and events.
+const MAX_RECENT: usize = 20_000;
 /// REQs that wait for the check of the store.
 const MAX_PENDING_REQUESTS: usize = 256;
 

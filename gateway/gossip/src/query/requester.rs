@@ -18,7 +18,7 @@ use nostr_gateway_pipeline::{
     neighbor_queries::{Listed, QueryStore},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
-use nostr_gateway_sys::leaky_bucket::LeakyBucket;
+use nostr_gateway_sys::{leaky_bucket::LeakyBucket, recent_set::RecentSet};
 use parking_lot::Mutex;
 use tokio::{
     io::BufReader,
@@ -26,9 +26,9 @@ use tokio::{
 };
 
 use super::{
+    MAX_RECENT,
     follows::IndirectPass,
     public_topics,
-    recent::Recent,
     wire::{Query, Status, read_listing},
 };
 use crate::{
@@ -58,7 +58,7 @@ const WASTE_BURST: f64 = 4_000_000.0;
 const WASTE_RATE: f64 = 100.0;
 const BUDGET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The pipeline's reasons for a failed write.
-const STORE_FAILURES: [&str; 2] = [StoreError::DISK_FULL, "the event could not be stored"];
+const STORE_FAILURES: [&str; 2] = [StoreError::DISK_FULL, StoreError::NOT_STORED];
 
 /// The bytes of fetched events that added nothing to the store, by neighbor. A new connection does not reset them.
 #[derive(Default)]
@@ -90,7 +90,7 @@ pub struct Requester {
     max_event_bytes: usize,
     claims: Claims,
     /// With the version of the rules that refused them.
-    refused: Mutex<Recent<(EventId, u64)>>,
+    refused: Mutex<RecentSet<(EventId, u64)>>,
     waste: Mutex<Waste>,
 }
 
@@ -110,7 +110,7 @@ impl Requester {
             trust,
             max_event_bytes,
             claims: Claims::default(),
-            refused: Mutex::new(Recent::new(REFUSAL_TTL)),
+            refused: Mutex::new(RecentSet::with_ttl(MAX_RECENT, REFUSAL_TTL)),
             waste: Mutex::default(),
         }
     }
@@ -132,7 +132,7 @@ pub(super) struct Neighbor {
     pub peer: EndpointId,
     pub connection: Connection,
     /// Events that it sent although they were stored. Local and private ones keep counting as lacking.
-    duplicates: Mutex<Recent<EventId>>,
+    duplicates: Mutex<RecentSet<EventId>>,
 }
 
 /// A failure that is no violation.
@@ -146,7 +146,12 @@ fn is_store_failure(outcome: &Outcome) -> bool {
 
 impl Neighbor {
     pub fn new(requester: Arc<Requester>, peer: EndpointId, connection: Connection) -> Self {
-        Self { requester, peer, connection, duplicates: Mutex::new(Recent::new(REFUSAL_TTL)) }
+        Self {
+            requester,
+            peer,
+            connection,
+            duplicates: Mutex::new(RecentSet::with_ttl(MAX_RECENT, REFUSAL_TTL)),
+        }
     }
 
     /// The public topics in which it is a neighbor.

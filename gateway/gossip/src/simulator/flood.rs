@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use iroh::EndpointId;
-use nostr_gateway_pipeline::budget::{Meter, cost};
+use nostr_gateway_pipeline::budget::{Meter, cost, weight};
 use nostr_gateway_protocol::{Event, TopicName};
 use tokio::time::Instant;
 
@@ -14,10 +14,8 @@ use super::{
 };
 use crate::peer_id;
 
-/// As in `pipeline/budget/mod.rs`. Only the events of the flood are large.
-const LARGE_WEIGHT: f64 = 4.0;
-const SMALL_WEIGHT: f64 = 6.0;
-const MAX_SMALL_COST: u64 = 8_192;
+/// Only the events of the flood have more content, in bytes.
+const MAX_HONEST_CONTENT: usize = 1_000;
 
 pub struct Budget {
     meter: Meter,
@@ -31,10 +29,9 @@ impl Node {
     pub fn admits(&mut self, from: EndpointId, event: &Event, now: Instant) -> bool {
         let is_new = !self.events.contains_key(&event.id);
         let Some(budget) = self.budget.as_mut().filter(|_| is_new) else { return true };
-        let is_large = cost(event) > MAX_SMALL_COST;
-        budget.carriers.extend(is_large.then_some(from));
-        let weight = if is_large { LARGE_WEIGHT } else { SMALL_WEIGHT };
-        budget.meter.take(&budget.topic, peer_id(&from), cost(event), weight, now)
+        budget.carriers.extend((event.content.len() > MAX_HONEST_CONTENT).then_some(from));
+        let cost = cost(event);
+        budget.meter.take(&budget.topic, peer_id(&from), cost, weight(event, cost), now)
     }
 }
 

@@ -31,7 +31,9 @@ pub use config::{BudgetConfig, BudgetLimits, TopicBudgetConfig};
 pub use cost::{DISCARDED_ID_COST, cost};
 pub use meter::Meter;
 
-use crate::{Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target};
+use crate::{
+    Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target, owners::MAX_FRESH_AGE_S,
+};
 
 const OVER_BUDGET: &str = "over the budget for strangers (budget.strangers_bytes)";
 const LOW_DISK: &str = "the disk is nearly full";
@@ -217,11 +219,8 @@ impl Budgets {
         {
             return Err(Reason::restricted(TOO_OLD));
         }
-        // The id may be forged. Then the event is refused, and has used up the share of its neighbor.
-        let work = pow::difficulty(&event.id).clamp(MIN_WORK_BITS, MAX_WORK_BITS) - MIN_WORK_BITS;
         let cost = cost(event);
-        let weight = if cost <= MAX_SMALL_COST { SMALL_WEIGHT } else { LARGE_WEIGHT };
-        if !self.take(topic, *peer, cost, weight + f64::from(work) / 4.0) {
+        if !self.take(topic, *peer, cost, weight(event, cost)) {
             return Err(Reason::new(Prefix::RateLimited, OVER_BUDGET));
         }
         delivery.prepaid = cost;
@@ -272,6 +271,14 @@ impl Budgets {
     }
 }
 
+/// The weight with which [`Meter::take`] admits an event of this cost.
+pub fn weight(event: &Event, cost: u64) -> f64 {
+    // The id may be forged. Then the event is refused, and has used up the share of its neighbor.
+    let work = pow::difficulty(&event.id).clamp(MIN_WORK_BITS, MAX_WORK_BITS) - MIN_WORK_BITS;
+    let by_size = if cost <= MAX_SMALL_COST { SMALL_WEIGHT } else { LARGE_WEIGHT };
+    by_size + f64::from(work) / 4.0
+}
+
 const fn pressure_of(level: u8) -> DiskPressure {
     match level {
         0 => DiskPressure::None,
@@ -290,7 +297,6 @@ pub fn is_over_budget(outcome: &Outcome) -> bool {
 
 /// Whether a user of a local program has written this event. `is_shared` tells that it is not taken for a copy.
 pub(crate) fn is_by_local_user(event: &Event, origin: &Origin, is_shared: bool, now: u64) -> bool {
-    const MAX_FRESH_AGE_S: u64 = 600;
     let is_own = |viewer: &crate::Viewer| {
         viewer.is_author(event) || is_shared && event.created_at.abs_diff(now) <= MAX_FRESH_AGE_S
     };

@@ -308,6 +308,6 @@ fn not_stored(error: &StoreError) -> Answer {
     tracing::debug!(%error, "an event was not stored");
     let disk_full = StoreError::DISK_FULL;
     let is_disk_full = error.0 == disk_full;
-    let why = if is_disk_full { disk_full } else { "the event could not be stored" };
+    let why = if is_disk_full { disk_full } else { StoreError::NOT_STORED };
     Answer::verified(Cause::Error, Reason::error(why))
 }

@@ -144,8 +144,9 @@ impl BudgetReport {
             topics.entry(topic).or_default()[0] = (delivered.events, delivered.bytes);
         }
         for used in self.topics.iter().filter(|used| used.events > 0) {
-            let column = if used.pool == Pool::Strangers { 1 } else { 2 };
-            topics.entry(&used.topic).or_default()[column] = (used.events, used.bytes);
+            let column = if used.pool == Pool::Known { 2 } else { 1 };
+            let sum = &mut topics.entry(&used.topic).or_default()[column];
+            *sum = (sum.0 + used.events, sum.1 + used.bytes);
         }
         let topics = Vec::from_iter(topics.into_iter().map(|(topic, sums)| {
             let amounts = sums.map(|(events, bytes)| amount(events, bytes));

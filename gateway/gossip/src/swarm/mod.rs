@@ -6,6 +6,8 @@
 
 mod connections;
 pub mod overlay;
+#[cfg(test)]
+mod tests;
 mod throttle;
 mod topic;
 pub mod wire;

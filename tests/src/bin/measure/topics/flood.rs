@@ -156,7 +156,16 @@ async fn flood_from(setup: &Setup, plain_peers: usize) -> Row {
     let left = RawClient::connect(&url).await.count(&[json!({"ids": ids})]).await;
     let lost = (kept.len() + known.len()) as u64 - left;
 
-    let is_bounded = growth <= MAX_MB && downloaded.is_none_or(|mb| mb <= MAX_MB) && lost == 0;
+    // A flood that stays within the budget shows nothing.
+    let over_budget = target.status().await["budgets"]["delivered"][TOPIC]["over_budget"].clone();
+    let over_budget = over_budget.as_f64().unwrap_or(0.0)
+        + target
+            .metric(r#"nostr_gateway_gossip_frames_dropped_total{cause="budget for strangers""#)
+            .await as f64;
+    let is_bounded = over_budget > 0.0
+        && growth <= MAX_MB
+        && downloaded.is_none_or(|mb| mb <= MAX_MB)
+        && lost == 0;
     let p99 = of_friend.percentile(0.99);
     let is_unharmed = p99 <= 1_000.0 && of_friend.missing == 0 && arrived >= 95.0 && cpu <= 5.0;
     let goal = "≤ 312 MB, none lost, p99 ≤ 1 s, 95 % arrive, ≤ 5 % of a core";
@@ -167,7 +176,8 @@ async fn flood_from(setup: &Setup, plain_peers: usize) -> Row {
     };
     let mut row = row.figure("growth MB", growth);
     row.figures.extend(downloaded.map(|mb| ("downloaded MB", mb)));
-    row.figure("missing", lost as f64)
+    row.figure("over budget", over_budget)
+        .figure("missing", lost as f64)
         .figure("followed p99 ms", p99)
         .figure("followed not arrived", of_friend.missing as f64)
         .figure("stranger arrived %", arrived)

@@ -79,7 +79,7 @@ section! {
         /// Bytes of events per minute exchanged with one other gateway, for each direction.
         max_bytes_per_minute: u64 = 268_435_456, Number(1_048_576, MAX_BYTES);
         /// Ask neighbors for the events of followed authors, and for those that local clients miss. They learn
-        /// the owners, whom these follow, and what is looked up.
+        /// the owners, their follows, and what is looked up.
         ask_neighbors: bool = true, Switch;
         /// Answer such queries of neighbors, from all joined public topics.
         answer_neighbors: bool = true, Switch;

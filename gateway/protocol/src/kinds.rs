@@ -25,7 +25,7 @@ pub const fn class(kind: u16) -> Class {
     }
 }
 
-/// The people whom an author follows (NIP-02).
+/// The keys that an author follows (NIP-02).
 pub const FOLLOW_LIST: u16 = 3;
 /// A direct message (NIP-04).
 pub const DIRECT_MESSAGE: u16 = 4;

@@ -1,4 +1,4 @@
-//! Asks one neighbor for the events of the owners and of those whom they follow. The list is sent once per
+//! Asks one neighbor for the events of the owners and of followed authors. The list is sent once per
 //! connection; later rounds send its changes, and get what is new.
 
 use std::{

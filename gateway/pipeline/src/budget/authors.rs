@@ -16,9 +16,9 @@ const RENEW_INTERVAL_S: u64 = 86_400;
 pub struct Follows {
     /// The owners; without any, the users of local programs.
     pub roots: Vec<PublicKey>,
-    /// Those whom the roots follow, in lists that are not private. Neighbors may learn them.
+    /// Authors followed by the roots, in lists that are not private. Neighbors may learn them.
     pub direct: Vec<PublicKey>,
-    /// Those whom several of these follow, without them. Neighbors may learn them, too.
+    /// Other authors followed by several of these. Neighbors may learn them, too.
     pub indirect: Vec<PublicKey>,
     /// The authors whose follow lists count.
     pub sources: Vec<PublicKey>,

@@ -22,7 +22,7 @@ section! {
         /// What peers deliver of strangers, in all topics together: on disk, and also per day. A quarter of
         /// it may arrive at once. 0 also lifts `known_bytes` and `history_days`.
         strangers_bytes: u64 = GB, Number(0, MAX_BYTES);
-        /// Known authors: those whom owners follow, and those whom two of these follow.
+        /// Known authors: those followed by an owner, or by two such authors.
         known_bytes: u64 = 4 * GB, Number(0, MAX_BYTES);
         /// Direct messages to owners from the inbox, web pages and other machines.
         messages_bytes: u64 = GB / 4, Number(0, MAX_BYTES);

@@ -159,9 +159,8 @@ async fn flood_from(setup: &Setup, plain_peers: usize) -> Row {
     // A flood that stays within the budget shows nothing.
     let over_budget = target.status().await["budgets"]["delivered"][TOPIC]["over_budget"].clone();
     let over_budget = over_budget.as_f64().unwrap_or(0.0)
-        + target
-            .metric(r#"nostr_gateway_gossip_frames_dropped_total{cause="budget for strangers""#)
-            .await as f64;
+        + target.metric(r#"nostr_gateway_frames_dropped_total{cause="budget for strangers""#).await
+            as f64;
     let is_bounded = over_budget > 0.0
         && growth <= MAX_MB
         && downloaded.is_none_or(|mb| mb <= MAX_MB)

@@ -37,7 +37,7 @@ impl Node {
 
 /// `SIM_NODES` sets the number of nodes.
 #[test]
-fn a_flood_costs_each_of_thousands_of_gateways_at_most_one_burst() {
+fn a_flood_costs_each_gateway_of_a_large_swarm_at_most_one_burst() {
     const PER_DAY: u64 = 800_000;
     const FLOOD: u64 = 200;
     let (started_at, count) = (std::time::Instant::now(), large_count());

@@ -12,8 +12,8 @@ use sha2::{Digest, Sha256};
 use super::{measure::quantile, world::World};
 use crate::discovery::dht_slot::Slot;
 
-/// Size of the large swarm, unless `SIM_NODES` is set.
-const NODES: usize = 3_000;
+/// Size of the large swarm, unless `SIM_NODES` is set. CI sets it to thousands.
+const NODES: usize = 400;
 
 pub fn large_count() -> usize {
     std::env::var("SIM_NODES").ok().and_then(|n| n.parse().ok()).unwrap_or(NODES)
@@ -329,7 +329,7 @@ fn the_remaining_nodes_reconnect_after_many_are_killed() {
 
 /// `SIM_NODES` sets the number of nodes.
 #[test]
-fn a_swarm_of_thousands_is_connected_and_delivers_all_events() {
+fn a_large_swarm_is_connected_and_delivers_all_events() {
     let started_at = Instant::now();
     let count = large_count();
     let mut world = grown(3, count, Duration::from_millis(20));
@@ -345,7 +345,7 @@ fn a_swarm_of_thousands_is_connected_and_delivers_all_events() {
     let end = world.now + seconds(90);
     let has_all = world.run_until(end, |world| world.missing(&published.events) == 0);
     println!("{missed} copies were missed by gossip");
-    say_deliveries(&world, "thousands", &published);
+    say_deliveries(&world, "large", &published);
     say(&world, started_at, "published");
     assert!(has_all);
     assert_eq!(world.reconciling_components(), 1);

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 
 use iroh::{EndpointAddr, EndpointId, RelayUrl};
 use iroh_gossip::proto::PeerData;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// Limit on a frame, in bytes. A longer one would end the stream at a stock node.
 pub const MAX_FRAME: usize = 4_096;
@@ -48,6 +48,7 @@ pub enum Membership {
 pub enum Broadcast<'a> {
     Gossip {
         id: MessageId,
+        #[serde(serialize_with = "in_one_piece")]
         content: &'a [u8],
         scope: Scope,
     },
@@ -55,6 +56,11 @@ pub enum Broadcast<'a> {
     Graft,
     /// With the number of hops.
     IHave(Vec<(MessageId, u16)>),
+}
+
+/// serde would write a slice byte by byte, with the same result.
+fn in_one_piece<S: Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 #[derive(Serialize, Deserialize, Clone, Copy)]

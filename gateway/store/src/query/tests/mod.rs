@@ -251,10 +251,10 @@ fn same<T: PartialEq + std::fmt::Debug>(what: &str, found: &T, expected: &T) -> 
     Err(format!("{what}:\n  found    {found:?}\n  expected {expected:?}"))
 }
 
-/// Number of cases per store.
+/// Number of cases per store. CI asks for more.
 fn cases() -> u64 {
     let wanted = std::env::var("PLANNER_CASES").ok().map(|text| text.parse().unwrap());
-    wanted.unwrap_or(34_000)
+    wanted.unwrap_or(4_000)
 }
 
 #[test]

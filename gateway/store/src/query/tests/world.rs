@@ -16,7 +16,7 @@ use nostr_gateway_protocol::{
 };
 use rusqlite::Connection;
 
-use crate::{StorageConfig, Store, open, tests::client};
+use crate::{Durability, StorageConfig, Store, open, tests::client};
 
 /// A small random generator, so that a failure can be reproduced from its seed.
 pub(super) struct Dice(pub u64);
@@ -127,7 +127,9 @@ pub(super) fn empty_store() -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let metrics = Arc::new(Metrics::default());
-    let opened = runtime.block_on(Store::open(dir.path(), &StorageConfig::default(), metrics));
+    // Events are written one by one, and each would wait for the disk.
+    let config = StorageConfig { durability: Durability::Normal, ..StorageConfig::default() };
+    let opened = runtime.block_on(Store::open(dir.path(), &config, metrics));
     (dir, opened.unwrap())
 }
 

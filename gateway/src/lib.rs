@@ -10,6 +10,8 @@ pub mod commands;
 pub mod config;
 pub mod owners;
 pub mod page;
+#[cfg(test)]
+mod reference;
 
 pub use nostr_gateway_gossip as gossip;
 pub use nostr_gateway_pipeline::{self as pipeline, audit, metrics};

@@ -41,10 +41,12 @@ impl From<&LimitsConfig> for Limits {
 }
 
 section! {
-    /// The public topics of this gateway. Changes to `join`, `default` and `tagged_also_default` take
-    /// effect without a restart.
+    /// The public topics of this gateway. It can be in 100 topics, however they were joined. Changes to
+    /// `join`, `default` and `tagged_also_default` take effect without a restart.
     TopicsConfig ["topics"] {
-        /// Topics to join, at most 100, each once. A name has 1 to 128 bytes.
+        /// Topics to join, at most 100, each once. A name has 1 to 128 bytes. To leave one, remove it here;
+        /// it stays joined if it was also joined by command or by a visit. Routes and streams cannot use
+        /// topics that were only joined in those ways.
         join: Vec<TopicName> = vec![name("global"), name("announcements")], Texts(checks::topic);
         /// Topics for events that no `[[route]]` and no `t` tag assigns; each must be joined or private. If
         /// this key is not set and `global` is not joined, it is the same as `join`.
@@ -84,7 +86,9 @@ section! {
     /// their events only if the topic is shared with `nostr-gateway topic create NAME --private` or an
     /// invite. Publish to them on `/topic/NAME` or with a `[[route]]`.
     PrivateTopicConfig [["private_topic"]] {
-        /// A name that is not in `topics.join`; each once.
+        /// A name that is not in `topics.join`; each once. If you move a name from there to here, the topic
+        /// becomes private at the next start. Until then, streams into it are stopped, and it is not left
+        /// while routes use it.
         name: TopicName, Text(checks::topic);
         /// Public keys, as 64 hex digits or `npub1...`, whose clients may use the topic after
         /// authenticating (NIP-42).
@@ -105,7 +109,8 @@ replicas = false
 
 section! {
     /// Routes choose the topics of events that clients publish on `/`. All routes with a matching filter
-    /// apply. Changes take effect without a restart.
+    /// apply. Changes take effect without a restart. Only routes to a new `[[private_topic]]` wait for one,
+    /// because their events would be public until then.
     RouteConfig [["route"]] {
         /// A NIP-01 filter.
         filter: Filter, Filter;

@@ -210,10 +210,15 @@ impl Default for Metrics {
             last_event: register(
                 &mut registry,
                 "last_event_timestamp_seconds",
-                "When the last event was stored, other than direct messages and in private topics; 0 for never",
+                "When the last event was stored, other than direct messages and in private topics; 0 for \
+                 never. Survives restarts and crashes",
             ),
             topic_delays: TopicDelays::register(&mut registry),
-            events: register(&mut registry, "events", "Events processed by the pipeline"),
+            events: register(
+                &mut registry,
+                "events",
+                "Events from all sources. The reason is empty unless they were refused",
+            ),
             store_failures: register(&mut registry, "store_failures", "Failed writes to the store"),
             store_commits: register(&mut registry, "store_commits", "Group commits"),
             events_held: register(
@@ -229,7 +234,7 @@ impl Default for Metrics {
             evicted: register(
                 &mut registry,
                 "evicted",
-                "Events removed because they expired or by retention",
+                "Events removed by a budget, their expiration, a retention rule or storage.max_bytes",
             ),
             database_bytes: register(&mut registry, "database_bytes", "Size of the database file"),
             database_free_bytes: register(
@@ -346,7 +351,11 @@ impl Default for Metrics {
                 "sync_events",
                 "Events fetched after reconciliation, offered to peers, and discarded there",
             ),
-            violations: register(&mut registry, "lies", "Protocol violations on direct streams"),
+            violations: register(
+                &mut registry,
+                "lies",
+                "Protocol violations on direct streams. Peers that repeat them are banned for ten minutes",
+            ),
             upstream_events: register(
                 &mut registry,
                 "upstream_events",
@@ -365,12 +374,12 @@ impl Default for Metrics {
             upstream_sent: register(
                 &mut registry,
                 "upstream_sent",
-                "Events to be sent to the relays of a stream, by outcome",
+                "Events to be sent to the relays of a stream: taken, known there, or the reason for dropping them",
             ),
             upstream_waiting: register(
                 &mut registry,
                 "upstream_waiting",
-                "Log entries not yet processed for the relays of a stream",
+                "Log entries not yet processed for the slowest relay of a stream",
             ),
             upstream_lag_seconds: register(
                 &mut registry,
@@ -382,7 +391,11 @@ impl Default for Metrics {
                 "upstream_connected",
                 "Connected relays of a stream",
             ),
-            plugin_calls: register(&mut registry, "plugin_calls", "Plugin calls by verdict"),
+            plugin_calls: register(
+                &mut registry,
+                "plugin_calls",
+                "Plugin calls by verdict. Only programs can be busy",
+            ),
             plugin_traps: register(
                 &mut registry,
                 "plugin_traps",

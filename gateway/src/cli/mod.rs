@@ -34,6 +34,8 @@ mod output;
 mod owner;
 mod phone;
 mod plugin;
+#[cfg(test)]
+mod reference;
 mod refused;
 mod repair;
 mod retention;
@@ -219,6 +221,9 @@ enum Command {
     ///
     /// Applies expiration, [[retention]] and storage.max_bytes of this command's configuration, so --config
     /// and environment variables try limits that are not in force yet. With or without a running gateway.
+    ///
+    /// An event counts for the first of these that removes it. Sizes are those of the events' JSON. The
+    /// result for storage.max_bytes is an estimate; the others are exact.
     Retention(retention::RetentionArgs),
     /// Synchronize with a relay once
     ///
@@ -291,13 +296,18 @@ pub enum ConfigCommand {
     ///
     /// Checks the value, keeps the file's comments, and says whether a restart is needed. With or without a
     /// running gateway. Exit code 2: the configuration would be invalid.
+    ///
+    /// Changes the file that the running gateway reads, unless --config names another one. A missing file is
+    /// created. The file is replaced atomically, so its folder must be writable; permissions, owner and
+    /// symbolic links stay. For the system service, use sudo.
     Set(config_set::SetArgs),
     /// Remove a key from the configuration file, so that its default applies
     Unset(config_set::KeyArgs),
     /// Reload the configuration in the running gateway and show the result
     ///
-    /// This also happens automatically when the file changes. [[upstream]], topics.join, topics.default and
-    /// [[route]] take effect at once, everything else after a restart.
+    /// This also happens on SIGHUP, and automatically when the file changes. [[upstream]], [[route]],
+    /// topics.join, topics.default and topics.tagged_also_default take effect at once, everything else after
+    /// a restart. A configuration that was read from a pipe cannot be reloaded.
     Reload(Output),
 }
 

@@ -20,15 +20,9 @@ fn help() -> String {
     text
 }
 
-/// Run with `UPDATE_SNAPSHOTS=1` to update the file after an intended change.
 #[test]
 fn the_help_matches_the_snapshot() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/help.txt");
-    if std::env::var_os("UPDATE_SNAPSHOTS").is_some() {
-        std::fs::write(path, help()).unwrap();
-    }
-    let reviewed = std::fs::read_to_string(path).unwrap();
-    assert!(help() == reviewed, "--help changed; it is now:\n{}", help());
+    crate::reference::assert_file("gateway/src/cli/help.txt", &help());
 }
 
 #[test]

@@ -91,7 +91,7 @@ impl<C: Command> AnyCommand for C {
 /// A command in the list of its group.
 pub struct Entry {
     pub name: &'static str,
-    /// For the table in `docs/operating.md`.
+    /// For the table in `docs/reference/commands.md`.
     pub fields: &'static str,
     pub parse: fn(Value) -> serde_json::Result<Box<dyn AnyCommand>>,
 }

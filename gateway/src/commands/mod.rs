@@ -38,7 +38,7 @@ pub use execution::{Line, Reply};
 pub use gateway::{Gateway, Running};
 
 /// All commands of the control socket.
-const GROUPS: &[&[Entry]] = &[
+pub(crate) const GROUPS: &[&[Entry]] = &[
     status::ALL,
     config_file::ALL,
     topic::ALL,

@@ -18,7 +18,7 @@ use crate::{
     relay::{MAX_REASON, RuleTarget},
 };
 
-const FIELDS: &str = "one of `key`, `event`, `address`; for `ban` and `unban` also `peer`, or `key_or_peer` as [bare digits](access.md#peers) [`reason`]";
+const FIELDS: &str = "one of `key`, `event`, `address`; for `ban` and `unban` also `peer`, or `key_or_peer`: 64 hex digits of either [`reason`]";
 pub const ALL: &[Entry] = &[
     entry::<Ban>(FIELDS),
     entry::<Unban>(FIELDS),

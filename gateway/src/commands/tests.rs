@@ -1,6 +1,6 @@
 //! Tests of what all commands share, and of long commands on a real store.
 
-use std::{collections::HashSet, env, fs, path::Path, sync::Arc};
+use std::{collections::HashSet, fs, sync::Arc};
 
 use futures_util::StreamExt;
 
@@ -45,28 +45,6 @@ impl Stored {
         let file = fs::read_to_string(self.dir.path().join("data").join(audit::FILE_NAME)).unwrap();
         serde_json::from_str(file.lines().last().unwrap()).unwrap()
     }
-}
-
-#[test]
-fn the_table_in_the_docs_is_current() {
-    const HEAD: &str = "| `command` | Fields |\n|---|---|\n";
-    let rows =
-        GROUPS.iter().flat_map(|group| group.chunk_by(|a, b| a.fields == b.fields)).map(|same| {
-            let names = format::joined(same.iter().map(|entry| format!("`{}`", entry.name)));
-            format!("| {names} | {} |\n", same[0].fields)
-        });
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating.md");
-    let docs = fs::read_to_string(&path).unwrap();
-    let (before, rest) = docs.split_once(HEAD).unwrap();
-    let current = format!(
-        "{before}{HEAD}{}\n{}",
-        String::from_iter(rows),
-        rest.split_once("\n\n").unwrap().1
-    );
-    if env::var_os("UPDATE_SNAPSHOTS").is_some() {
-        return fs::write(path, current).unwrap();
-    }
-    assert!(docs == current, "docs/operating.md is stale: run this test with UPDATE_SNAPSHOTS=1");
 }
 
 #[test]

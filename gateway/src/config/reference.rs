@@ -1,12 +1,12 @@
-//! Generates `config/default.toml`, and the table of keys in `docs/configuration.md`, from the declarations of
-//! the sections. `UPDATE_SNAPSHOTS=1` makes the test write them.
-
-use std::{env, fs, path::Path};
+//! Generates `config/default.toml` and the tables of settings from the declarations of the sections.
 
 use figment::value::{Dict, Value};
 
 use super::{SECTIONS, check, show::toml};
-use crate::pipeline::settings::{Form, Key, Section};
+use crate::{
+    pipeline::settings::{Form, Key, Section},
+    reference::{assert_file, assert_page, table},
+};
 
 const INTRODUCTION: &str = "\
 # nostr-gateway configuration: all keys with their default values.
@@ -15,7 +15,6 @@ const INTRODUCTION: &str = "\
 # variables such as NOSTR_GATEWAY_RELAY__LISTEN, flags. `nostr-gateway config show` prints the
 # source of each value.
 ";
-const TABLE_HEAD: &str = "| Key | Default | Meaning |\n|---|---|---|\n";
 const WIDTH: usize = 100;
 
 struct Row {
@@ -81,26 +80,21 @@ fn default_toml() -> String {
     text
 }
 
-fn table() -> String {
-    let of_section = |section: &'static Section| {
-        rows(section).into_iter().map(|Row { name, default, meaning }| {
-            format!("| `{}.{name}` | {default} | {meaning} |\n", section.name)
-        })
-    };
-    SECTIONS.iter().flat_map(of_section).collect()
+fn tables() -> String {
+    let mut text = String::new();
+    for section in SECTIONS {
+        let mut all =
+            vec![[format!("`{}`", section.header()), String::new(), section.doc.concat()]];
+        for Row { name, default, meaning } in rows(section) {
+            all.push([format!("`{}.{name}`", section.name), default, meaning]);
+        }
+        text += &format!("### {}\n\n{}", section.name, table(["Key", "Default", "Meaning"], all));
+    }
+    text
 }
 
 #[test]
 fn the_generated_files_are_current() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let docs = fs::read_to_string(root.join("docs/configuration.md")).unwrap();
-    let (before, rest) = docs.split_once(TABLE_HEAD).unwrap();
-    let docs = format!("{before}{TABLE_HEAD}{}\n{}", table(), rest.split_once("\n\n").unwrap().1);
-    for (file, text) in [("config/default.toml", default_toml()), ("docs/configuration.md", docs)] {
-        if env::var_os("UPDATE_SNAPSHOTS").is_some() {
-            fs::write(root.join(file), &text).unwrap();
-        }
-        let is_current = fs::read_to_string(root.join(file)).unwrap() == text;
-        assert!(is_current, "{file} is stale: run this test with UPDATE_SNAPSHOTS=1");
-    }
+    assert_file("config/default.toml", &default_toml());
+    assert_page("docs/reference/settings.md", &[tables()]);
 }

@@ -8,16 +8,19 @@ use nostr_gateway_protocol::TopicName;
 use serde::{Deserialize, Serialize};
 
 section! {
-    /// The database.
+    /// The database. It reuses free space. If a third of the file and at least 64 MB are free, it returns
+    /// most of that to the file system while it runs.
     StorageConfig ["storage"] {
         /// `"full"`: acknowledged events survive a power failure. `"normal"`: they survive a crash of the
         /// gateway; writes are faster.
         durability: Durability = Durability::default(), Text(checks::word::<Durability>);
-        /// Full-text search for clients (NIP-50). The index is a separate file, `search.db`, and is rebuilt
-        /// if missing. `false` deletes it.
+        /// Full-text search for clients (NIP-50), with phrases in quotation marks, `-word` and `prefix*`. It
+        /// never covers private messages. The index is a separate file, `search.db`, and is rebuilt if
+        /// missing. `false` deletes it.
         search: bool = true, Switch;
         /// Maximum size of the database with the search index, in bytes; 0 is unlimited. Strangers' events
         /// are removed first, then those of known authors, then the oldest others; events of owners never.
+        /// The kinds that `[[retention]]` spares by default are removed last.
         max_bytes: u64 = 0, Number(0, MAX_BYTES);
         /// Write all pages of a commit to SQLite's write-ahead log at once, which is faster. With `false`,
         /// SQLite writes each page separately.
@@ -40,12 +43,15 @@ pub enum Durability {
 }
 
 section! {
-    /// Rules that remove events: strangers, known authors, then the others, each oldest first. Each needs one of the three limits. Such old events are
-    /// refused from then on. Deletions stay in effect. `nostr-gateway retention --dry-run` shows what would
-    /// be removed.
+    /// Rules that remove events from all their topics: strangers, known authors, then the others, each oldest
+    /// first; events of owners never. Each needs one of the three limits. New events that a rule would remove
+    /// at once are refused, from any source. Deletions stay in effect. Removal runs in the background, so a
+    /// limit can be exceeded by about 20,000 events; beyond that, new events wait. `nostr-gateway retention
+    /// --dry-run` shows what would be removed.
     #[derive(Default)]
     RetentionConfig [["retention"]] {
-        /// The kinds that it covers; empty for all but 0, 3, 5, 62, 10002 and 30050.
+        /// The kinds that it covers. If empty, all but profiles, follow lists, deletions, requests to vanish,
+        /// relay lists and inbox cards (0, 3, 5, 62, 10002 and 30050).
         #[serde(default)]
         kinds: Vec<u16>, Numbers(0, 65_535);
         /// The topic that it covers; empty for all events.

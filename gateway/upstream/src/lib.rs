@@ -25,7 +25,7 @@ pub use egress_policy::EgressPolicy;
 pub use follow::{Exception, FollowStatus};
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
-pub use publish::ok_message;
+pub use publish::{ok_message, outcomes as publish_outcomes};
 pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};
 pub use streams::{Applied, StartStreams, StreamError, StreamReport, Streams};
 // The helpers that are shared with the scenarios expect these in the crate root.

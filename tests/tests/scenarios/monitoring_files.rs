@@ -9,7 +9,8 @@ use crate::metrics;
 const DASHBOARD: &str = include_str!("../../../config/grafana/dashboards/nostr-gateway.json");
 const ALERTS: &str = include_str!("../../../config/prometheus/alerts.yml");
 const ALERT_TESTS: &str = include_str!("../../../config/prometheus/alerts.test.yml");
-const MANUAL: &str = include_str!("../../../docs/monitoring.md");
+const MANUAL: &str = include_str!("../../../docs/reference/monitoring.md");
+const REFERENCE: &str = include_str!("../../../docs/reference/metrics.md");
 
 /// The values of a field at any depth.
 fn find_all<'a>(value: &'a Value, field: &str) -> Vec<&'a Value> {
@@ -63,13 +64,21 @@ async fn a_fresh_gateway_has_all_metrics_and_labels_that_the_files_use() {
             .any(|series| series.split('{').next() == Some(name) && series.contains(label))
     };
     let queries = dashboard_queries().join("\n");
-    for (text, at_least) in [(queries.as_str(), 50), (ALERTS, 16), (MANUAL, 5)] {
+    for (text, at_least) in [(queries.as_str(), 50), (ALERTS, 16), (MANUAL, 0)] {
         let selectors = selectors(text);
         assert!(selectors.len() >= at_least, "{selectors:?}");
         for (name, labels) in selectors {
             assert!(has(name, ""), "there is no metric {name}");
             assert!(labels.iter().all(|label| has(name, label)), "{name} lacks one of {labels:?}");
         }
+    }
+    // The generator of the reference does not see a metric for which it creates no series.
+    for series in exposed.keys() {
+        let name = series.split('{').next().unwrap();
+        let histogram =
+            ["_bucket", "_count", "_sum"].iter().find_map(|end| name.strip_suffix(*end));
+        let is_listed = REFERENCE.contains(&format!("`{}`", histogram.unwrap_or(name)));
+        assert!(is_listed, "gateway/src/reference/metrics.rs lacks {name}");
     }
 }
 

@@ -57,13 +57,23 @@ impl BudgetMetrics {
             current: Mutex::default(),
         };
         Self {
-            bytes: gauges("budget_bytes", "Estimated size of the stored events of a budget"),
-            max_bytes: gauges("budget_max_bytes", "Limit of a budget, unless it is lifted"),
-            burst_used: gauges("budget_burst_used_bytes", "Used part of a budget's burst"),
+            bytes: gauges(
+                "budget_bytes",
+                "Estimated size of the stored events of a budget. The topic is empty unless a joined topic has \
+                 its own budget",
+            ),
+            max_bytes: gauges(
+                "budget_max_bytes",
+                "Limit of a budget. A lifted budget has no series",
+            ),
+            burst_used: gauges(
+                "budget_burst_used_bytes",
+                "Used part of the burst of a limited budget for strangers",
+            ),
             burst: gauges("budget_burst_bytes", "What peers may deliver of strangers at once"),
             topic_bytes: gauges(
                 "budget_topic_bytes",
-                "Estimated size of the stored events that peers delivered in a public topic",
+                "Estimated size of the stored events that peers delivered in a joined public topic",
             ),
             known_authors,
             low_disk,

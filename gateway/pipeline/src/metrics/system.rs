@@ -24,10 +24,16 @@ impl SystemMetrics {
     pub(super) fn register(registry: &mut Registry) -> Self {
         let mut unused = Registry::default();
         let linux = if cfg!(target_os = "linux") { &mut *registry } else { &mut unused };
-        let memory = register(linux, "memory_bytes", "Resident memory that the process allocated");
-        let help = "Resident memory of mapped files, which the kernel can reclaim";
+        let memory = register(
+            linux,
+            "memory_bytes",
+            "Resident memory that the process allocated, without plugins that are programs. Only on Linux",
+        );
+        let help = "Resident memory of mapped files, like the program and the database, which the kernel \
+                    can reclaim. Only on Linux";
         let mapped = register(linux, "memory_mapped_bytes", help);
-        let cpu_seconds = register(linux, "cpu_seconds", "Processor time of the process");
+        let cpu_seconds =
+            register(linux, "cpu_seconds", "Processor time of the process. Only on Linux");
         Self {
             memory,
             mapped,

@@ -1,6 +1,6 @@
 # Two gateways that find one another without any public network. `docker compose up --build`, then
 # publish on ws://127.0.0.1:4869/topic/global and watch ws://127.0.0.1:4879/topic/global.
-# Grafana is at http://127.0.0.1:3000. For a single gateway in the public network, see docs/containers.md.
+# Grafana is at http://127.0.0.1:3000. For a single gateway in the public network, see docs/reference/install.md.
 
 # What both gateways are told. The same block starts the gateways of the end-to-end scenario.
 x-gateway-environment: &gateway-environment

@@ -39,7 +39,7 @@ timing *FILTER:
 scenarios *FILTER:
     cargo test --workspace --test scenarios -- --include-ignored --nocapture {{FILTER}}
 
-# Kills, power failures and disk errors, so many of each; the tests have a few: docs/reliability.md
+# Kills, power failures and disk errors, so many of each; the tests have a few: tests/README.md
 faults ROUNDS="200":
     FAULT_ROUNDS={{ROUNDS}} cargo test --workspace --test faults -- --include-ignored --nocapture
 
@@ -71,7 +71,7 @@ package ARCHITECTURE="":
     esac
     config/packaging/build "$built/nostr-gateway" "$CI_TARGET/package"
 
-# Builds for other systems and uses the result: windows under Wine, arm64 under qemu. docs/install.md
+# Builds for other systems and uses the result: windows under Wine, arm64 under qemu. docs/reference/install.md
 cross *SYSTEMS="windows arm64":
     CARGO_TARGET_DIR="$CI_TARGET" tests/packaging/cross {{SYSTEMS}}
 

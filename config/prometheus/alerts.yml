@@ -1,4 +1,4 @@
-# Prometheus alert rules for gateways that are scraped by a job named nostr-gateway; see docs/monitoring.md.
+# Prometheus alert rules for gateways that are scraped by a job named nostr-gateway; see docs/reference/monitoring.md.
 # After a change: promtool test rules alerts.test.yml
 groups:
   - name: nostr-gateway

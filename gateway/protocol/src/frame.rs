@@ -1,6 +1,6 @@
 //! Gossip frames between gateways, and the ALPN for their direct streams.
 //!
-//! `docs/protocol.md` specifies the format for other implementations.
+//! `docs/spec/protocol.md` specifies the format for other implementations.
 
 use sha2::{Digest, Sha256};
 

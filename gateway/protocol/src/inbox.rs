@@ -1,5 +1,5 @@
 //! Inboxes, which receive direct messages without a server: the card that says where a user's inbox is, the
-//! messages of a delivery, and its proof of work. `docs/inbox.md` specifies them.
+//! messages of a delivery, and its proof of work. `docs/spec/protocol.md` specifies them.
 
 use std::{net::SocketAddr, ops::Range};
 

@@ -1,4 +1,4 @@
-//! The web page on the relay's port. Its files are in `static/`; `docs/page.md` says who may do what.
+//! The web page on the relay's port. Its files are in `static/`; `docs/reference/page.md` says who may do what.
 //!
 //! The page reads events over the relay's websocket like any client. Everything else is a POST, because
 //! browsers name the origin of those.

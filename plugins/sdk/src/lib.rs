@@ -2,7 +2,7 @@
 //!
 //! Implement [`EventFilter`], pass the type to [`export_event_filter!`], build the crate as a
 //! `cdylib` for `wasm32-unknown-unknown` and convert it into a component. `nostr-gateway plugin new` and
-//! `plugin build` automate this. See `docs/writing-plugins.md` for a tutorial. [`testing`] runs plugins in
+//! `plugin build` automate this. See `docs/guide/plugin.md` for a tutorial. [`testing`] runs plugins in
 //! ordinary tests.
 //!
 //! ```

@@ -51,7 +51,7 @@ impl Meetings {
 }
 
 /// Writes garbage with the highest sequence number into all slots that the meeting can use. It follows
-/// `docs/protocol.md`, not the gateway's code.
+/// `docs/spec/protocol.md`, not the gateway's code.
 async fn block(dht: &Testnet, topic: &str, levels: u8) {
     let client = Dht::builder().bootstrap(&dht.bootstrap).port(0).build().unwrap().as_async();
     let (topic, now) = (TopicId::new(topic), events::now() / 60);

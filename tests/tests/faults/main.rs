@@ -3,7 +3,7 @@
 //!
 //! Every test compares a store with the published events (`ledger.rs`) and checks its tables for consistency
 //! (`tables.rs`). `FAULT_SEED` repeats the random choices of a run, and `FAULT_ROUNDS` sets its length.
-//! Results are in docs/reliability.md.
+//! `tests/README.md` describes them.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "test code fails loudly")]
 

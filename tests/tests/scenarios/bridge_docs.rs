@@ -153,7 +153,7 @@ async fn the_readme_bridge_example_works() {
 async fn the_bridging_guide_works_as_written() {
     let mut all = realistic_events(50, events::now() - 3_600);
     let relay = ReferenceRelay::start(&all).await;
-    let guide = fs::read_to_string(Path::new(ROOT).join("docs/bridging.md")).unwrap();
+    let guide = fs::read_to_string(Path::new(ROOT).join("docs/reference/bridging.md")).unwrap();
     let blocks = blocks(&guide, &relay.url());
     let mut machine = Machine::new();
     let (mut runs, mut said) = (0, String::new());

@@ -24,14 +24,14 @@ const MEETING: Duration = Duration::from_secs(60);
 
 /// An invite of another member, from the published test vectors.
 fn invite() -> String {
-    let vectors = include_str!("../../../docs/private-topics.json");
+    let vectors = include_str!("../../../docs/spec/private-topics.json");
     let vectors: Value = serde_json::from_str(vectors).unwrap();
     vectors["invite"].as_str().unwrap().to_owned()
 }
 
 /// The admin key of the published test vectors.
 fn admin_key() -> String {
-    let vectors = include_str!("../../../docs/private-topics.json");
+    let vectors = include_str!("../../../docs/spec/private-topics.json");
     let vectors: Value = serde_json::from_str(vectors).unwrap();
     vectors["admin key"].as_str().unwrap().to_owned()
 }

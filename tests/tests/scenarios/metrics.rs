@@ -121,7 +121,7 @@ async fn direct_messages_and_private_topics_have_no_times_in_metrics() {
             .map(|series| series["nostr_gateway_".len()..].split('{').next().unwrap())
             .collect();
         names.dedup();
-        // docs/monitoring.md lists them.
+        // docs/reference/metrics.md lists them.
         assert_eq!(
             names,
             ["frames_received_total", "frames_sent_total", "neighbors", "topic_state"]

@@ -118,7 +118,7 @@ async fn wasm_toolchain_the_plugin_guide_works_as_written() {
         let one = format!("(cat; sleep 5) | {WS_PIPE:?} \"$2\" | sed -n '2{{p;q;}}'");
         workshop.tool("websocat", &one);
     }
-    let guide = fs::read_to_string(Path::new(ROOT).join("docs/writing-plugins.md")).unwrap();
+    let guide = fs::read_to_string(Path::new(ROOT).join("docs/guide/plugin.md")).unwrap();
     let blocks = commands(&guide);
     let runs = blocks.iter().position(|block| block == "nostr-gateway run").unwrap();
     let (before, after) = (&blocks[..runs], &blocks[runs + 1..]);

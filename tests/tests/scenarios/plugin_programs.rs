@@ -254,11 +254,11 @@ async fn a_program_ends_with_the_gateway() {
     poll_until("it has ended", SOON, async || (!lives(running)).then_some(())).await;
 }
 
-/// Runs the example of docs/strfry-plugins.md as it is written.
+/// Runs the example of docs/reference/plugin-languages.md as it is written.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs python3 and node"]
 async fn the_documented_strfry_example_works() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/strfry-plugins.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/plugin-languages.md");
     let text = fs::read_to_string(path).unwrap();
     let block = |language: &str| {
         let (_, after) = text.split_once(&format!("```{language}\n")).expect(language);

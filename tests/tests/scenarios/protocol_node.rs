@@ -1,4 +1,4 @@
-//! Test nodes that implement the protocol of `docs/private-topics.md` without a gateway, and record all data
+//! Test nodes that implement the protocol of `docs/spec/private-topics.md` without a gateway, and record all data
 //! that they receive.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};

@@ -109,7 +109,7 @@ async fn clients_authenticate_under_every_name_of_the_relay() {
 #[ignore = "needs root, ip, nft, nginx and openssl"]
 async fn the_nginx_block_of_the_docs_works_as_printed() {
     let network = Network::create();
-    let docs = include_str!("../../../docs/access.md");
+    let docs = include_str!("../../../docs/reference/access.md");
     let (_, docs) = docs.split_once("## Behind a reverse proxy").unwrap();
     let block = |fence: &str| docs.split_once(fence).unwrap().1.split_once("```").unwrap().0;
     let (host, keys) = (Arc::new(network.add_isolated("nginx")), Keys::generate());

@@ -1,4 +1,4 @@
-//! Tests several gateways that serve one relay, with the settings that `docs/operating.md` prints.
+//! Tests several gateways that serve one relay, with the settings that `docs/reference/operating.md` prints.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ const NAME: &str = "wss://relay.example.org";
 const PAGE: &str = "https://client.example.org";
 
 async fn start(name: &str, command: &[&str]) -> Gateway {
-    let docs = include_str!("../../../docs/operating.md");
+    let docs = include_str!("../../../docs/reference/operating.md");
     let (_, section) = docs.split_once("## More than one machine").unwrap();
     let settings = section.split("```").nth(1).unwrap().strip_prefix("toml").unwrap();
     let builder = GatewayBuilder::new(GATEWAY, name).table(settings).set(

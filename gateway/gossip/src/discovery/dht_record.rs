@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use super::{advertisement::PeerAdvertisement, dht_slot::Slot};
 
 /// The secret of all public topics ("initial secret" in distributed-topic-tracker). It protects nothing, and
-/// is documented in `docs/protocol.md`; the format requires one.
+/// is documented in `docs/spec/protocol.md`; the format requires one.
 pub const PUBLIC_SECRET: &[u8] = b"nostr-gateway";
 
 /// Maximum size of the value of a DHT item (BEP 44).

@@ -1,6 +1,6 @@
 //! Fetches events that gossip announced by id, and serves the sync ALPN, which `sync` uses as well.
 //!
-//! `docs/protocol.md` describes the wire format.
+//! `docs/spec/protocol.md` describes the wire format.
 
 pub(super) mod claims;
 mod connection_pool;

@@ -1,4 +1,4 @@
-//! Carries gift wraps to the inbox of another gateway (`docs/inbox.md`).
+//! Carries gift wraps to the inbox of another gateway (`docs/spec/protocol.md`).
 //!
 //! Each inbox, and each connection to one, has an endpoint of its own, so that neither can be linked to the
 //! gateway's identity in topics. These endpoints publish no addresses: the card says how to reach an inbox.

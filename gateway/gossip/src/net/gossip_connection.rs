@@ -1,4 +1,4 @@
-//! Reads and writes one gossip connection. `docs/protocol.md` specifies its datagrams.
+//! Reads and writes one gossip connection. `docs/spec/protocol.md` specifies its datagrams.
 
 use std::{
     collections::{HashMap, hash_map::Entry},

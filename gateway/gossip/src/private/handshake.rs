@@ -1,5 +1,5 @@
 //! The handshake that begins every direct stream of a private topic: both sides identify the topic, update to
-//! the newest roster and prove that they have its secret ("Direct streams" in `docs/private-topics.md`).
+//! the newest roster and prove that they have its secret ("Direct streams" in `docs/spec/private-topics.md`).
 
 use std::{sync::Arc, time::Duration};
 

@@ -52,7 +52,7 @@ impl TopicPersistence {
         &self.peers
     }
 
-    /// Durably saves a state that follows the saved state `before`. As `docs/private-topics.md` requires,
+    /// Durably saves a state that follows the saved state `before`. As `docs/spec/private-topics.md` requires,
     /// there is never a roster on disk without its secret.
     pub async fn save(&self, epochs: &Epochs, before: &Epochs) -> Result<(), PrivateTopicError> {
         let over = epochs.secret_state_over(before);

@@ -2,7 +2,7 @@
 //! misses. A neighbor lists ids from all its public topics, and the requester fetches what it lacks.
 //!
 //! Queries use the gossip connection, and only with peers that serve requests there: version 0.1.0 does not,
-//! and would count them as violations. `docs/protocol.md` has the wire format.
+//! and would count them as violations. `docs/spec/protocol.md` has the wire format.
 
 mod follows;
 mod lookups;

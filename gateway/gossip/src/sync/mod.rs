@@ -1,7 +1,7 @@
 //! Reconciles topics with other gateways: finds the missing events of both sides by negentropy.
 //!
 //! The initiator compares its ids with those of the responder, range by range. Then both sides fetch what
-//! they lack at the same time, by separate requests. `docs/protocol.md` describes the wire format.
+//! they lack at the same time, by separate requests. `docs/spec/protocol.md` describes the wire format.
 //!
 //! The compared sets include the ids of discarded events: those that were verified, but are deliberately not
 //! stored. So two gateways with different rules still reach equal sets, and do not offer each other the same

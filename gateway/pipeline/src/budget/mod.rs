@@ -1,4 +1,4 @@
-//! Budgets: what peers, caches and web pages may cost this gateway. `docs/budgets.md` is the manual.
+//! Budgets: what peers, caches and web pages may cost this gateway. `docs/reference/budgets.md` is the manual.
 //!
 //! Every stored event that is not kept is charged to an [`Account`], and the store evicts from the largest
 //! accounts. What peers deliver of strangers is also metered, before it is verified. Nothing here does I/O.

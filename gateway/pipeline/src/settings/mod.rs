@@ -1,5 +1,5 @@
 //! Declares a section of the configuration. From one declaration follow the struct, its defaults, the checks of
-//! its values, `config/default.toml` and the table in `docs/configuration.md`.
+//! its values, `config/default.toml` and the table in `docs/reference/settings.md`.
 
 pub mod checks;
 

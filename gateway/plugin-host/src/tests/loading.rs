@@ -152,7 +152,7 @@ fn a_core_module_is_recognized() {
     let cause = |bytes: &[u8]| Plugins::new().folder("a", manifest, bytes).load().cause("a");
     assert_eq!(
         cause(b"\0asm\x01\0\0\0"),
-        "plugin.wasm: it is a core module, not a component; see docs/writing-plugins.md"
+        "plugin.wasm: it is a core module, not a component; see docs/guide/plugin.md"
     );
     // A valid component that exports nothing.
     assert!(

@@ -35,7 +35,7 @@ pub enum PluginError {
     Read(#[from] io::Error),
     #[error("it is larger than {MAX_COMPONENT_BYTES} bytes")]
     TooLarge,
-    #[error("it is a core module, not a component; see docs/writing-plugins.md")]
+    #[error("it is a core module, not a component; see docs/guide/plugin.md")]
     CoreModule,
     #[error("it does not compile as a component: {0}")]
     Compile(String),

@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn invalid_admin_keys_are_reported() {
-        let invite = include_str!("../../../../docs/private-topics.json");
+        let invite = include_str!("../../../../docs/spec/private-topics.json");
         let invite = invite.split('"').find(|word| word.starts_with("ngw1")).unwrap();
         assert_eq!(AdminKey::parse(invite), Err(AdminKeyError::Mistyped));
         let print = |bytes: &[u8]| AdminKey::parse(&bech32m::encode(KIND, bytes).unwrap());

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::TopicName;
 
-/// A message does not match its specification in `docs/private-topics.md`.
+/// A message does not match its specification in `docs/spec/private-topics.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed")]
 pub struct Malformed;

@@ -1,7 +1,7 @@
 //! Private topics: keys, encryption, membership and invites.
 //!
 //! All of this is pure code: secrets, time and messages come in, decisions and bytes go out.
-//! `docs/private-topics.md` specifies the bytes for other implementations.
+//! `docs/spec/private-topics.md` specifies the bytes for other implementations.
 //!
 //! - [`derive`] has all key derivations of the protocol.
 //! - [`seal`] encrypts gossip frames, deterministically.

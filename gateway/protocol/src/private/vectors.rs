@@ -1,5 +1,5 @@
-//! Test vectors for other implementations: `docs/private-topics.json`, also shown in
-//! `docs/private-topics.md`. A change to any of them is a new protocol version.
+//! Test vectors for other implementations: `docs/spec/private-topics.json`, also shown in
+//! `docs/spec/private-topics.md`. A change to any of them is a new protocol version.
 
 use std::{fs, path::Path};
 
@@ -118,7 +118,7 @@ fn vectors() -> Value {
 /// Run this with `UPDATE_SNAPSHOTS=1` to rewrite both files after an intended change.
 #[test]
 fn the_documented_vectors_match_the_code() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/spec");
     let expected = serde_json::to_string_pretty(&vectors()).unwrap() + "\n";
     let (file, page) = (docs.join("private-topics.json"), docs.join("private-topics.md"));
     let text = fs::read_to_string(&page).unwrap();

@@ -124,7 +124,7 @@ pub(super) fn new(args: &NewArgs) -> Result<CommandOutput, CommandFailure> {
     if args.lang != Language::Rust && args.world != Template::EventFilter {
         return Err(CommandFailure(
             "this language has only a template for event filters; see \
-             docs/plugins-javascript-python.md"
+             docs/reference/plugin-languages.md"
                 .to_owned(),
         ));
     }

@@ -1,5 +1,5 @@
 //! Computes the audience and the topics of an event. This is the only place that decides them, for every way
-//! in, and it does no I/O. `docs/reference/sharing.md` has the rules as tables.
+//! in, and it does no I/O. `docs/spec/sharing.md` has the rules as tables.
 //!
 //! It first places the event as if it were new, from its way in and from the events that it refers to. If the
 //! gateway knows the event, its present audience then widens only as far as this way in has the authority.

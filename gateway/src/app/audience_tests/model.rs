@@ -1,4 +1,4 @@
-//! A short model of audiences, written from `docs/reference/sharing.md` and not from the code.
+//! A short model of audiences, written from the two `sharing.md` in `docs/` and not from the code.
 
 use std::collections::BTreeSet;
 

@@ -36,9 +36,9 @@ def add(a: Point, b: Point) -> Point:
     return x, (slope * (a[0] - x) - a[1]) % P
 
 
-def key_pair() -> tuple[int, bytes]:
-    """A random secret whose point has an even y, and the point's x."""
-    secret = secrets.randbelow(N - 1) + 1
+def key_pair(secret: Optional[int] = None) -> tuple[int, bytes]:
+    """This secret or a random one, negated if its point has an odd y, and the point's x."""
+    secret = secret or secrets.randbelow(N - 1) + 1
     point = G
     for bit in bin(secret)[3:]:
         point = add(point, point)
@@ -47,11 +47,12 @@ def key_pair() -> tuple[int, bytes]:
     return (N - secret if point[1] % 2 else secret), point[0].to_bytes(32, "big")
 
 
-def note(text: str) -> dict[str, object]:
-    """A note of a new key, signed according to BIP 340."""
-    (secret, public), (nonce, commitment) = key_pair(), key_pair()
-    fields = {"pubkey": public.hex(), "created_at": int(time.time()), "kind": 1, "tags": [], "content": text}
-    digest = hashlib.sha256(json.dumps([0, *fields.values()], separators=(",", ":")).encode()).digest()
+def note(text: str, kind: int = 1, tags: object = (), key: Optional[int] = None) -> dict[str, object]:
+    """An event of this key or of a new one, signed according to BIP 340."""
+    (secret, public), (nonce, commitment) = key_pair(key), key_pair()
+    fields = {"pubkey": public.hex(), "created_at": int(time.time()), "kind": kind, "tags": tags, "content": text}
+    serialized = json.dumps([0, *fields.values()], separators=(",", ":"), ensure_ascii=False)
+    digest = hashlib.sha256(serialized.encode()).digest()
     tag = hashlib.sha256(b"BIP0340/challenge").digest()
     challenge = int.from_bytes(hashlib.sha256(tag + tag + commitment + public + digest).digest(), "big")
     signature = commitment + ((nonce + challenge * secret) % N).to_bytes(32, "big")

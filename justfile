@@ -56,6 +56,12 @@ fuzz PARSER SECONDS="60":
 clients *LIBRARY:
     tests/clients/run {{LIBRARY}}
 
+# Checks the links of the docs, and runs the commands of the guides; `just guides FILE` runs one. Needs root
+guides *GUIDE:
+    tests/guides/links
+    cargo build --locked --release
+    tests/guides/run "$CI_TARGET/release/nostr-gateway" {{GUIDE}}
+
 # Builds the shipped plugins as components
 plugins:
     plugins/build.sh

@@ -55,6 +55,7 @@ pub(super) struct Accepted {
     pub connection: u64,
     pub peer: IpAddr,
     pub here: Option<SocketAddr>,
+    pub is_tls: bool,
 }
 
 /// Answers one request. An upgraded connection continues as a session, which keeps the permit.
@@ -65,7 +66,9 @@ pub(super) async fn answer(
     permit: Arc<OwnedSemaphorePermit>,
     tasks: &Tasks,
 ) -> Answer {
-    let client = Client::of(accepted.peer, request.headers(), &relay.config.trusted_proxies);
+    let mut client = Client::of(accepted.peer, request.headers(), &relay.config.trusted_proxies);
+    // A tunnel or TCP proxy on this machine cannot add a forwarding header to an encrypted request.
+    client.local &= !accepted.is_tls;
     if client.unnamed && !relay.silent_proxy.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             proxy = %client.address,

@@ -109,6 +109,7 @@ impl Ports {
     /// Accepts connections until it is dropped.
     async fn listen(&self, sockets: &RelaySockets, permits: &Arc<Semaphore>, port: Port) {
         let is_for_phones = matches!(port, Port::Phone(_));
+        let is_tls = matches!(port, Port::Tls(_));
         loop {
             if permits.available_permits() == 0 {
                 let limit = if is_for_phones { "port for phones" } else { "relay.max_connections" };
@@ -121,8 +122,9 @@ impl Ports {
                 continue;
             }
             let connection = self.last_connection.fetch_add(1, Ordering::Relaxed) + 1;
+            let here = stream.local_addr().ok();
             let connection = Connection {
-                accepted: http::Accepted { connection, peer, here: stream.local_addr().ok() },
+                accepted: http::Accepted { connection, peer, here, is_tls },
                 relay: self.relay.clone(),
                 permit: Arc::new(permit),
                 tasks: self.tasks.clone(),

@@ -68,6 +68,20 @@ async fn clients_publish_and_read_over_tls() {
 }
 
 #[tokio::test]
+async fn a_tls_client_on_loopback_is_not_local() {
+    let gateway = Certificate::generate().install(listening(0)).start().await;
+    gateway.command(&["topic", "create", "family", "--private"]).await.assert_success();
+    let secret = events::note(&Keys::generate(), "secret");
+    let family = format!("{}/topic/family", gateway.url().trim_end_matches('/'));
+    RawClient::connect(&family).await.publish_accepted(&secret).await;
+
+    let mut program = RawClient::connect(&gateway.url()).await;
+    assert_eq!(program.stored_ids(&[json!({"kinds": [1]})]).await, [secret.id.to_hex()]);
+    let mut tunnel = RawClient::connect_tls(&tls::url(&gateway).unwrap()).await;
+    assert!(tunnel.stored_ids(&[json!({"kinds": [1]})]).await.is_empty());
+}
+
+#[tokio::test]
 async fn bad_files_are_reported_and_the_previous_certificate_stays() {
     let (first, second) = (Certificate::generate(), Certificate::generate());
     let gateway = first.install(listening(0)).start().await;

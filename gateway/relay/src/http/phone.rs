@@ -28,7 +28,7 @@ use crate::{
 /// Answers one request. `off` ends the session of an upgraded connection.
 pub(crate) fn answer(
     mut request: Request<Incoming>,
-    Accepted { connection, peer: address, here }: Accepted,
+    Accepted { connection, peer: address, here, .. }: Accepted,
     relay: Arc<Relay>,
     permit: Arc<OwnedSemaphorePermit>,
     off: CancellationToken,

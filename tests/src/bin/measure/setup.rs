@@ -94,9 +94,12 @@ impl Setup {
 
     /// Configures a gateway in the topic, without peers.
     pub fn builder(&self, name: &str) -> GatewayBuilder {
-        let builder = self.plain(name).unset("endpoint", "idle_timeout_s").topics(&[TOPIC]);
-        // With network namespaces, clients are not local and would be limited.
-        UNLIMITED.iter().fold(builder, |builder, rate| builder.set("rates", rate, "0"))
+        self.unlimited(name).unset("endpoint", "idle_timeout_s").topics(&[TOPIC])
+    }
+
+    /// Configures a gateway without rate limits, for clients that are not local: in network namespaces, or with TLS.
+    pub fn unlimited(&self, name: &str) -> GatewayBuilder {
+        UNLIMITED.iter().fold(self.plain(name), |builder, rate| builder.set("rates", rate, "0"))
     }
 
     /// Configures a gateway with these peers.

@@ -50,6 +50,8 @@ pub struct GatewayStatus {
     pub relay: String,
     pub relay_url: String,
     tls: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls_problem: Option<String>,
     /// The address of the port for phones, while it is open.
     phone: Option<String>,
     pub admin: Option<String>,
@@ -117,6 +119,7 @@ impl Command for Status {
             relay: running.relay.clone(),
             relay_url: running.relay_url.clone(),
             tls: running.tls_urls.clone(),
+            tls_problem: running.tls.as_ref().and_then(|tls| tls.problem()),
             phone,
             admin: running.admin.clone(),
             store: StoreStatus { events, bytes: gateway.store.bytes() },
@@ -157,6 +160,7 @@ impl Command for Status {
             ("config", config_line(&status.config)),
         ];
         rows.extend((!status.tls.is_empty()).then(|| ("tls", joined(&status.tls))));
+        rows.extend(status.tls_problem.clone().map(|problem| ("tls problem", problem)));
         rows.extend(status.phone.as_ref().map(|address| {
             ("phones", format!("on {address}; `nostr-gateway phone status` shows the URL"))
         }));

@@ -100,6 +100,8 @@ async fn bad_files_are_reported_and_the_previous_certificate_stays() {
         assert_eq!(tls::presented(&url).await.unwrap(), first.der);
     }
     assert_eq!(doctor(&gateway, "TLS").await.0, "failed");
+    let status = gateway.command(&["status"]).await.stdout;
+    assert!(status.contains("not a complete private key"), "{status}");
 
     second.write_beside(&gateway.config_file());
     assert_eq!(next_certificate(&url, &first.der).await, second.der);
@@ -196,7 +198,7 @@ async fn acme_issues_and_renews_and_survives_an_outage() {
     client.publish_accepted(&events::note(&Keys::generate(), "after the renewal")).await;
 
     pebble.kill().await;
-    logs(&gateway, &["cannot get a certificate", "the previous certificate stays in use"]).await;
+    logs(&gateway, &["ACME server is unreachable", "the previous certificate stays in use"]).await;
     let last = tls::presented(&url).await.unwrap();
     assert!(gateway.interrupt().await.success());
     let _gateway = gateway.restart().await;

@@ -14,7 +14,8 @@ use tokio_rustls::rustls::{
     sign::CertifiedKey,
 };
 use tokio_rustls_acme::{
-    AcmeConfig, AcmeState, EventError, EventOk, ResolvesServerCertAcme, caches::DirCache,
+    AcmeConfig, AcmeState, EventError, EventOk, OrderError, ResolvesServerCertAcme,
+    acme::AcmeError, caches::DirCache,
 };
 use url::Url;
 
@@ -115,12 +116,19 @@ async fn run(mut state: AcmeState<io::Error>, resolvers: &Resolvers, health: &Tl
             Ok(EventOk::AccountCacheStore) => {}
             Err(EventError::Order(error)) => {
                 let effect = if resolvers.serving.lock().is_some() {
-                    "the previous certificate stays in use"
+                    "the previous certificate stays in use until it expires"
                 } else {
-                    "the server must reach tls.listen at port 443 of the name in relay.url"
+                    "wss:// does not work yet"
                 };
-                health
-                    .fail(format!("cannot get a certificate by ACME: {error}; retrying; {effect}"));
+                let why = if matches!(error, OrderError::Acme(AcmeError::HttpRequest(_))) {
+                    "the ACME server is unreachable, or refuses the request"
+                } else {
+                    "the ACME server must reach tls.listen at port 443 of the name in relay.url"
+                };
+                // The library's text is long and technical, so it comes last.
+                health.fail(format!(
+                    "cannot get a certificate by ACME: {why}; retrying; {effect} ({error})"
+                ));
             }
             Err(error) => {
                 is_saved &= !matches!(error, EventError::CertCacheStore(_));

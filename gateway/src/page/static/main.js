@@ -102,6 +102,7 @@ function problemsOf(status) {
     const { errors = [], needs_restart = [] } = status?.config ?? {};
     return [
         ["bad", status?.trouble ? messageOf(status.trouble) : ""],
+        ["warn", status?.tls_problem ? `TLS: ${status.tls_problem}` : ""],
         ["warn", errors.length ? `The configuration has an error, so the previous one is in effect: ${errors[0]}` : ""],
         ["warn", needs_restart.length ? `Restart the gateway to apply: ${needs_restart.join(", ")}.` : ""],
         ["warn", sessionProblem],

@@ -12,7 +12,7 @@ interface Window {
 
 interface Overview { role: "visitor" | "local" | "operator"; now: number; status?: Status; pictures?: boolean; has_owner?: boolean }
 interface Status {
-    version: string; uptime_s: number; trouble: string | null; data_dir: string; relay_url: string;
+    version: string; uptime_s: number; trouble: string | null; data_dir: string; relay_url: string; tls_problem?: string;
     endpoint: string; addresses: string[]; store: { events: number; bytes: number };
     budgets: Budgets; topics: Topic[]; sites: Site[]; upstreams: Stream[]; plugins: PluginSummary[];
     config: { file: string | null; errors: string[]; needs_restart: string[] };

@@ -62,6 +62,12 @@ pub enum RestoreError {
     Secrets(#[from] SecretsError),
     #[error("cannot change the data directory {}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
+    #[error(
+        "cannot finish the restore in {}: {error}; close other programs that use its files. The next \
+         start of the gateway puts the backup in place",
+        path.display()
+    )]
+    Unfinished { path: PathBuf, error: io::Error },
 }
 
 /// A verified backup, unpacked into a new folder in the data directory.
@@ -116,7 +122,14 @@ pub fn restore(
         progress(done, of);
         ControlFlow::Continue(())
     })?;
-    let failed = |error| RestoreError::Io { path: path.to_owned(), error };
+    let failed = |error| {
+        let path = path.to_owned();
+        if replace::is_begun(&path) {
+            RestoreError::Unfinished { path, error }
+        } else {
+            RestoreError::Io { path, error }
+        }
+    };
     let before = replace::commit(path, &prepared.before).map_err(failed)?;
     Ok(Restored {
         events: prepared.events,

@@ -204,6 +204,11 @@ impl Note {
         let (mut lock, path) = note.into_parts();
         lock.lock()?;
         serde_json::to_writer(&mut lock, noted)?;
+        if cfg!(windows) {
+            // There, an exclusive lock keeps the next backup from reading the note.
+            lock.unlock()?;
+            lock.lock_shared()?;
+        }
         Ok(Self { _path: path, _lock: lock })
     }
 }

@@ -4,10 +4,14 @@ use std::{
     fs::{self, File},
     io::{self, Write as _},
     path::{Path, PathBuf},
+    thread,
+    time::{Duration, Instant},
 };
 
 /// Maximum length of a chain of links, as on Linux.
 const MAX_LINKS: usize = 40;
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
+const IN_USE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The file to which a path leads through links, whether it exists or not.
 pub fn real_path(path: &Path) -> PathBuf {
@@ -43,8 +47,28 @@ pub fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<File>) -> i
     draft.push(".new");
     let draft = Path::new(&draft);
     flush(&create(draft)?)?;
-    fs::rename(draft, &path)?;
+    rename(draft, &path)?;
     flush_name(&path)
+}
+
+/// Like [`fs::rename`]. On Windows it waits some seconds for files that are in use, because virus scanners and
+/// the search index open new files.
+///
+/// # Errors
+/// When the file or folder cannot be renamed.
+pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+    // ERROR_ACCESS_DENIED, which a folder with an open file gives, and ERROR_SHARING_VIOLATION.
+    let is_in_use =
+        |error: &io::Error| cfg!(windows) && matches!(error.raw_os_error(), Some(5 | 32));
+    let started_at = Instant::now();
+    loop {
+        match fs::rename(&from, &to) {
+            Err(error) if is_in_use(&error) && started_at.elapsed() < IN_USE_TIMEOUT => {
+                thread::sleep(IN_USE_RETRY_INTERVAL);
+            }
+            renamed => return renamed,
+        }
+    }
 }
 
 /// Like [`fs::write`], and syncs the content to disk.

@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{clock::unix_now, files::rename};
 
 use crate::sqlite;
 
@@ -116,7 +116,7 @@ pub fn schedule(data_dir: &Path, aside: &str) -> io::Result<()> {
     // Windows cannot rename a folder with an open file in it.
     drop(file);
     sqlite::flush_folder(&new)?;
-    fs::rename(new, data_dir.join(READY))?;
+    rename(new, data_dir.join(READY))?;
     sqlite::flush_folder(data_dir)
 }
 
@@ -155,7 +155,7 @@ pub fn finish(data_dir: &Path) -> io::Result<bool> {
             let stays = name == DATABASE && incoming.is_some() && path.is_symlink();
             if !stays && fs::symlink_metadata(&path).is_ok() {
                 fs::create_dir_all(&aside)?;
-                fs::rename(&path, aside.join(name))?;
+                rename(&path, aside.join(name))?;
             }
         }
         let key = data_dir.join("secrets.key");
@@ -163,7 +163,7 @@ pub fn finish(data_dir: &Path) -> io::Result<bool> {
             if ready.join("secrets.key").exists() {
                 // Also if there are no other old files, because what it encrypts may be elsewhere.
                 fs::create_dir_all(&aside)?;
-                fs::rename(&key, aside.join("secrets.key"))?;
+                rename(&key, aside.join("secrets.key"))?;
             } else if aside.exists() {
                 // It decrypts the old secrets, and perhaps the new ones too, so the old files get a copy.
                 copy_key(&key, &aside)?;
@@ -174,7 +174,7 @@ pub fn finish(data_dir: &Path) -> io::Result<bool> {
             sqlite::flush_folder(&aside)?;
         }
         sqlite::flush_folder(data_dir)?;
-        fs::rename(&ready, &placing)?;
+        rename(&ready, &placing)?;
         sqlite::flush_folder(data_dir)?;
     }
     if !placing.exists() {
@@ -187,7 +187,7 @@ pub fn finish(data_dir: &Path) -> io::Result<bool> {
         {
             put_in_place_elsewhere(&incoming)?;
         } else if entry.file_name() != ASIDE {
-            fs::rename(entry.path(), data_dir.join(entry.file_name()))?;
+            rename(entry.path(), data_dir.join(entry.file_name()))?;
         }
     }
     sqlite::flush_folder(data_dir)?;
@@ -213,7 +213,7 @@ fn put_aside_elsewhere(incoming: &Path, aside: &Path) -> io::Result<()> {
     let old = sqlite::with_ending(&real, &ending);
     for (from, to) in sqlite::names(&real).iter().zip(sqlite::names(&old)) {
         if fs::symlink_metadata(from).is_ok() {
-            fs::rename(from, to)?;
+            rename(from, to)?;
         }
     }
     let link = aside.join(DATABASE);
@@ -230,7 +230,7 @@ fn put_in_place_elsewhere(incoming: &Path) -> io::Result<()> {
     let real = name_of(incoming);
     // It may have received this name before a crash.
     if incoming.exists() || !real.exists() {
-        fs::rename(incoming, &real)?;
+        rename(incoming, &real)?;
     }
     sqlite::flush_folder(real.parent().unwrap_or(Path::new("/")))
 }
@@ -258,7 +258,7 @@ fn copy_contents(key: &Path, copy: &Path) -> io::Result<()> {
     let mut file = options.open(&draft)?;
     file.write_all(&content)?;
     sqlite::flush(&file)?;
-    fs::rename(draft, copy)
+    rename(draft, copy)
 }
 
 fn remove(path: &Path) -> io::Result<()> {

@@ -15,6 +15,8 @@ const MAX_BYTES: u64 = 4 << 20;
 /// Any program that can read the folder can lock it, so the wait is limited.
 const LOCK_ATTEMPTS: usize = 500;
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
+/// Windows cannot lock folders. Hidden, so that it does not count as a file of a plugin.
+const LOCK_FILE: &str = ".nostr-gateway.lock";
 
 pub(super) struct StoredText {
     /// Where links lead.
@@ -88,12 +90,17 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Locks the folder, because the file is replaced by another one. Not all systems support it.
+/// Locks the folder, because the file is replaced by another one. Not all file systems support it.
 fn lock_folder(folder: &Path) -> Option<File> {
-    let folder = File::open(folder).ok()?;
+    let opened = if cfg!(windows) {
+        File::options().create(true).truncate(false).write(true).open(folder.join(LOCK_FILE))
+    } else {
+        File::open(folder)
+    };
+    let lock = opened.ok()?;
     for _ in 0..LOCK_ATTEMPTS {
-        match folder.try_lock() {
-            Ok(()) => return Some(folder),
+        match lock.try_lock() {
+            Ok(()) => return Some(lock),
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_INTERVAL),
             Err(TryLockError::Error(_)) => break,
         }
@@ -139,4 +146,20 @@ fn inherit_access(folder: &Path, file: &File, path: &Path) -> io::Result<()> {
 #[cfg(not(unix))]
 fn inherit_access(_: &Path, _: &File, _: &Path) -> io::Result<()> {
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_is_locked_while_its_file_is_edited() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = StoredText::read(&dir.path().join("a.toml")).unwrap();
+        let locked = if cfg!(windows) { dir.path().join(LOCK_FILE) } else { dir.path().to_owned() };
+        let other = File::open(locked).unwrap();
+        assert!(matches!(other.try_lock(), Err(TryLockError::WouldBlock)));
+        drop(stored);
+        other.lock().unwrap();
+    }
 }

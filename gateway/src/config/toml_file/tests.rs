@@ -13,7 +13,8 @@ fn edited(before: &[u8], edit: impl FnOnce(&mut TomlFile) -> Result<(), EditErro
     let mut file = TomlFile::open(&path).unwrap();
     edit(&mut file).unwrap();
     file.save().unwrap();
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no draft is left");
+    let with_lock_file = 1 + usize::from(cfg!(windows));
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), with_lock_file, "no draft is left");
     fs::read(path).unwrap()
 }
 

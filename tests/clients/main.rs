@@ -130,6 +130,7 @@ const LIBRARIES: &[Library] = &[
             "inbox",
             "access rules",
             "activity",
+            "phone",
             "keyboard",
             "foreign page",
             "hundred topics",

@@ -305,6 +305,29 @@ await check("activity", async () => {
     assert.match(await restored.run("export"), /from a web client/);
 });
 
+await check("phone", async () => {
+    const gateway = await new Gateway("phone", `relay = { url = "wss://relay.example.org", phone_listen = "127.0.0.1:0" }`).start();
+    const view = await tab(await browser.newContext(), await gateway.run("open", "--print"));
+    await sees(view, "Sign out");
+    await view.goto(`${gateway.page}#/start`);
+    await view.getByRole("img", { name: "QR code of wss://relay.example.org" }).waitFor();
+    const npub = npubEncode(getPublicKey(mine));
+    await view.getByLabel("The npub that your phone uses").fill(npub);
+    await press(view, "Turn on");
+    await view.getByText("Only these keys are served").getByTitle(npub).waitFor();
+    const { urls } = JSON.parse(await gateway.run("phone", "status", "--json"));
+    const { data, width, height } = PNG.sync.read(await view.getByRole("img", { name: "QR code of ws://" }).screenshot());
+    assert.equal(readQr(data, width, height).data.toLowerCase(), urls[0]);
+    await assertLayout(view, "phone");
+    await gateway.run("owner", "remove", npub);
+    await sees(view, "No key is served");
+    await press(view, "Turn off");
+    await sees(view, "Turn on");
+    assert.equal(JSON.parse(await gateway.run("phone", "status", "--json")).on, false);
+    await view.close();
+    await gateway.stop();
+});
+
 await check("keyboard", async () => {
     await go(page, "Topics");
     await page.keyboard.press("Tab");

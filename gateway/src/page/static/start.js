@@ -29,6 +29,7 @@ export function start(context) {
         ? [all.map(({ pubkey }) => p(person(pubkey))), all.filter((owner) => owner.unfetched_messages > 0).map(unfetched), p(link("owners", "See where your notes went"))]
         : [p("Nobody yet. An owner's notes are shared at once and kept forever, and so are old versions of their follow list."), addOwnerForm(context)]);
     const test = testNote(context);
+    const phones = phone(overview, isLoopback);
     const connect = card("Add this relay to your client",
         copyable(clientUrl(), "relay URL"),
         h("details", { open: true }, h("summary", {}, "Where it goes"), facts(RECIPES),
@@ -44,12 +45,13 @@ export function start(context) {
                 overview.role !== "visitor" && card("Owner", overview.role === "operator" ? owners.element : signInNotice("see and choose the owner")),
                 overview.role !== "visitor" && card("A second machine", p("Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, open the topic under ", link("topics", "Topics"), ", and give the other gateway its link.")),
                 overview.role !== "visitor" && card("A private conversation", p("Create a private topic under ", link("topics", "Topics"), ", and give your friend an invite. You can both write on this page.")),
-                card("On your phone", phone(overview, isLoopback)))),
+                card("On your phone", phones.content))),
             overview.role === "visitor" && [card("Latest notes", feed(new Relay(undefined, context.signal), context.signal, { hasSearch: true }).element), signInNotice("manage this gateway")],
         ],
         async update({ status }) {
             test.offer(status?.topics.map((topic) => topic.name) ?? []);
             if (overview.role === "operator") owners.show((await ownerCommand("list")).owners);
+            await phones.update();
         },
     };
 }

@@ -1,6 +1,6 @@
 // Lets the owner's phone connect over the local network, and shows its URL.
 import { clientUrl, command } from "./api.js";
-import { fill, region } from "./dom.js";
+import { fill, h, region } from "./dom.js";
 import { publicKey } from "./keys.js";
 import { qrCode } from "./pictures.js";
 import { button, code, copyable, field, form, identifier, muted, notice, p, signInNotice, stack } from "./widgets.js";
@@ -47,7 +47,7 @@ export function phone(overview, isLoopback) {
     const run = async (name, fields) => view.show(await command(name, fields));
     const view = region((/** @type {Phone} */ state) => portForPhones(state, run));
     return {
-        content: [publicUrl && address(publicUrl, "public URL"), isOperator ? view.element : !publicUrl && signInNotice("connect a phone")],
+        content: [publicUrl && address(publicUrl, "public URL"), isOperator ? [publicUrl && h("h3", {}, "In this network only"), view.element] : !publicUrl && signInNotice("connect a phone")],
         update: async () => (isOperator ? run("phone_status") : undefined),
     };
 }

@@ -37,6 +37,23 @@ async fn stored(builder: &GatewayBuilder) -> usize {
     ids(&exported.stdout).len()
 }
 
+#[tokio::test]
+async fn a_restore_that_cannot_finish_says_that_the_next_start_does() {
+    let place = tempfile::tempdir().unwrap();
+    let backup = text(&place.path().join("gateway.backup"));
+    let (builder, (_dir, path)) = (GatewayBuilder::new(GATEWAY, "A"), file(&lines(&notes(3, 1))));
+    builder.command(&["import", &path]).await.assert_success();
+    builder.command(&["backup", &backup]).await.assert_success();
+
+    // Like a file that another program has open on Windows, this cannot be deleted.
+    let other = GatewayBuilder::new(GATEWAY, "B");
+    let obstacle = other.data_dir().join("search.db-journal");
+    fs::create_dir_all(&obstacle).unwrap();
+    other.command(&["restore", &backup]).await.assert_fails(1, &["The next start"]);
+    fs::remove_dir(obstacle).unwrap();
+    assert_eq!(stored(&other).await, 3);
+}
+
 /// The backup contains everything that was acknowledged before it started, and can be restored elsewhere.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_complete_while_events_stream_in() {

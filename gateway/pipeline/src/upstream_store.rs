@@ -36,6 +36,8 @@ pub struct PublishCursor {
     pub started_at: Seq,
     /// Of the events stored up to `started_at`, only those created since this Unix time are sent.
     pub since: u64,
+    /// The latest Unix time at which it was saved. One in the future shows that the clock was set back.
+    pub saved_at: u64,
 }
 
 /// An event that a relay rejected, or that was not sent because the relay would reject it.

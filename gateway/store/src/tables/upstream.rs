@@ -68,16 +68,17 @@ impl UpstreamTables {
 
     async fn read_up(&self, of: StreamRelay) -> Result<Option<PublishCursor>, StoreError> {
         let question = sqlx::query_as(
-            "SELECT seq, began, since FROM upstream_up WHERE stream = ?1 AND url = ?2",
+            "SELECT seq, began, since, written_at FROM upstream_up WHERE stream = ?1 AND url = ?2",
         )
         .bind(of.stream.to_string())
         .bind(of.url.to_string());
-        let row: Option<(i64, i64, i64)> =
+        let row: Option<(i64, i64, i64, i64)> =
             self.0.read(|c| Box::pin(question.fetch_optional(c))).await?;
-        Ok(row.map(|(seq, started_at, since)| PublishCursor {
+        Ok(row.map(|(seq, started_at, since, saved_at)| PublishCursor {
             seq: seq.cast_unsigned(),
             started_at: started_at.cast_unsigned(),
             since: since.cast_unsigned(),
+            saved_at: saved_at.cast_unsigned(),
         }))
     }
 
@@ -96,7 +97,7 @@ impl UpstreamTables {
         .bind(number(cursor.seq))
         .bind(number(cursor.started_at))
         .bind(number(cursor.since))
-        .bind(number(unix_now()));
+        .bind(number(cursor.saved_at));
         let forget = sqlx::query(
             "DELETE FROM upstream_up WHERE (stream, url) IN (SELECT stream, url FROM upstream_up \
              ORDER BY written_at > unixepoch(), written_at DESC, stream, url LIMIT -1 OFFSET ?1)",
@@ -287,7 +288,8 @@ mod tests {
         assert_eq!(tables.covered_spans(a.clone(), 1).await.unwrap(), []);
         assert_eq!(tables.covered_spans(b.clone(), u64::MAX).await.unwrap(), []);
 
-        let up = PublishCursor { seq: 5, started_at: 3, since: 1_700_000_000 };
+        let up =
+            PublishCursor { seq: 5, started_at: 3, since: 1_700_000_000, saved_at: 1_700_000_009 };
         tables.save_publish_cursor(b.clone(), up, Vec::new()).await.unwrap();
         let on = PublishCursor { seq: 6, ..up };
         tables.save_publish_cursor(b.clone(), on, Vec::new()).await.unwrap();
@@ -310,7 +312,7 @@ mod tests {
             at: u64::from(n),
             reason: "x".repeat(1_000),
         };
-        let up = PublishCursor { seq: 1, started_at: 0, since: 0 };
+        let up = PublishCursor { seq: 1, started_at: 0, since: 0, saved_at: 0 };
         let other = relay("t", "wss://a");
         tables.save_publish_cursor(other, up, vec![event(200)]).await.unwrap();
         for n in 0..3 {

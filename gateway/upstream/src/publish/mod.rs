@@ -4,6 +4,7 @@
 mod low_watermark;
 pub mod ok_message;
 mod queue;
+mod rewind;
 mod selection;
 mod status;
 
@@ -33,6 +34,7 @@ use super::{
 use ok_message::{OkAction, PublishRefusal};
 pub(crate) use queue::{ENDS_CONNECTION, LARGE_EVENT_BYTES};
 use queue::{PublishPause, PublishQueue, QueueAction, QueuedEvent};
+use rewind::{CLOCK_CHECK_INTERVAL, rewound};
 pub use selection::PublishSelection;
 pub use status::PublishStatus;
 
@@ -159,7 +161,7 @@ impl RelayPublisherConfig {
         let (started_at, at) = self.started_at;
         let since = self.history.since(at);
         let seq = if self.history == History::None { started_at } else { 0 };
-        let cursor = PublishCursor { seq, started_at, since };
+        let cursor = PublishCursor { seq, started_at, since, saved_at: at };
         self.store.save_publish_cursor(self.relay(), cursor, Vec::new()).await?;
         Ok(cursor)
     }
@@ -173,6 +175,8 @@ impl RelayPublisher {
         let mut connection = self.start.connection.clone();
         connection.mark_changed();
         let mut save_at = Instant::now() + SAVE_INTERVAL;
+        let has_span = matches!(self.start.history, History::Seconds(_));
+        let mut check_clock_at = Instant::now();
         loop {
             // Takes minutes with a long log and a narrow filter.
             let failed = tokio::select! {
@@ -219,6 +223,12 @@ impl RelayPublisher {
                     save_at = Instant::now() + SAVE_INTERVAL;
                     self.save().await;
                 }
+                () = sleep_until(check_clock_at), if has_span => {
+                    check_clock_at = Instant::now() + CLOCK_CHECK_INTERVAL;
+                    if self.rewind().await {
+                        sending.clear();
+                    }
+                }
             }
             // First, because an ephemeral event may have arrived together with the connection.
             if connection.has_changed().unwrap_or(false) {
@@ -235,6 +245,25 @@ impl RelayPublisher {
                 ephemerals.push(self.deliver(client.clone(), queued_event));
             }
         }
+    }
+
+    /// Starts over if the stream has started while the clock was ahead. Returns whether it did.
+    async fn rewind(&mut self) -> bool {
+        let (history, reader) = (self.start.history, self.start.reader.clone());
+        let Some(cursor) = rewound(self.cursor, history, &*reader).await else { return false };
+        let relay = self.start.relay();
+        // The next check tries again.
+        if self.start.store.save_publish_cursor(relay, cursor, Vec::new()).await.is_err() {
+            return false;
+        }
+        let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
+        tracing::info!(stream, url, "the clock was set back; publishing the history again");
+        let queue = PublishQueue::new(self.start.choice.url.clone(), cursor.seq);
+        let mut old = std::mem::replace(&mut self.publish_queue, queue);
+        self.dropped.extend(old.dropped());
+        self.publish_queue.sent = old.sent;
+        self.cursor = cursor;
+        true
     }
 
     /// Reads on in the log while there is room. Safe to cancel.
@@ -424,6 +453,7 @@ impl RelayPublisher {
         if cursor == self.cursor && self.dropped.is_empty() {
             return;
         }
+        let cursor = PublishCursor { saved_at: cursor.saved_at.max(unix_now()), ..cursor };
         let dropped = self.dropped.clone();
         match self.start.store.save_publish_cursor(self.start.relay(), cursor, dropped).await {
             Ok(()) => {

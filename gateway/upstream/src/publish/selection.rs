@@ -96,7 +96,7 @@ mod tests {
         Reach::after(Previous::Same, Audience::Public)
     }
 
-    const FROM: PublishCursor = PublishCursor { seq: 0, started_at: 0, since: 0 };
+    const FROM: PublishCursor = PublishCursor { seq: 0, started_at: 0, since: 0, saved_at: 0 };
     const NOW: u64 = 1_700_000_000;
 
     fn note() -> Event {
@@ -202,7 +202,7 @@ mod tests {
         let reaction = Author::new(1).sign(1_600_000_000, 7, &[], "+");
         assert!(!notes.wants(&entry(reaction, None, public(), "client"), &FROM, NOW));
         let old = entry(note(), None, public(), "client");
-        let from = |started_at, since| PublishCursor { seq: 0, started_at, since };
+        let from = |started_at, since| PublishCursor { started_at, since, ..FROM };
         assert!(!notes.wants(&old, &from(10, 1_600_000_001), NOW));
         assert!(notes.wants(&old, &from(10, 1_600_000_000), NOW));
         assert!(

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use nostr_gateway_pipeline::metrics::StreamOutcomeLabels;
+use nostr_gateway_sys::clock;
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -55,6 +56,45 @@ async fn history_selects_older_events_to_send() {
     gateway.apply(&[stream("s", &relay, settings)]).await;
     relay.has_exactly(&recent).await;
     assert_eq!(relay.events_when_quiet(QUIET_PERIOD).await, 3);
+}
+
+fn shift_clock(days: i64) {
+    clock::freeze_at(events::now().saturating_add_signed(days * 86_400));
+    clock::follow_tokio();
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_is_sent_when_a_clock_that_was_ahead_is_corrected() {
+    for is_restarted in [false, true] {
+        let (gateway, relay) = (Gateway::start().await, Relay::empty());
+        let recent = new_notes(3);
+        gateway.publish(&notes(1, events::now() - 7_200)).await;
+        gateway.publish(&recent).await;
+        shift_clock(1);
+        let settings = json!({"direction": "up", "topics": [], "history": "1h"});
+        gateway.apply(&[stream("s", &relay, settings)]).await;
+        assert_eq!(relay.events_when_quiet(QUIET_PERIOD).await, 0);
+        if is_restarted {
+            gateway.streams.pause("s").await.unwrap();
+        }
+        shift_clock(-1);
+        if is_restarted {
+            gateway.streams.resume("s").await.unwrap();
+        }
+        relay.has_exactly(&recent).await;
+        assert_eq!(relay.events_when_quiet(QUIET_PERIOD).await, 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_falls_behind_sends_no_older_events() {
+    let (gateway, relay) = (Gateway::start().await, Relay::empty());
+    gateway.publish(&notes(3, events::now() - 7_200)).await;
+    let settings = json!({"direction": "up", "topics": [], "history": "1h"});
+    gateway.apply(&[stream("s", &relay, settings)]).await;
+    assert_eq!(relay.events_when_quiet(QUIET_PERIOD).await, 0);
+    shift_clock(-365);
+    assert_eq!(relay.events_when_quiet(Duration::from_secs(90)).await, 0);
 }
 
 #[tokio::test(start_paused = true)]

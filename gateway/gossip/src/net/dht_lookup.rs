@@ -114,29 +114,42 @@ async fn put(dht: &SharedDht, key: &SecretKey, record: MutableItem) -> Result<()
     if matches!(put, Err(PutMutableError::Concurrency(_)))
         && let Some(newest) = client.get_mutable_most_recent(record.key(), None).await
     {
-        let signer = SigningKey::from_bytes(&Zeroizing::new(key.to_bytes()));
-        let seq = newest.seq().saturating_add(1);
-        put = client.put_mutable(MutableItem::new(signer, record.value(), seq, None), None).await;
+        put = client.put_mutable(successor(key, record.value(), newest.seq()), None).await;
     }
     put.map(drop).map_err(|error| error.to_string())
 }
 
-fn encode(key: &SecretKey, data: EndpointData) -> Option<MutableItem> {
-    let packet = EndpointInfo::from_parts(key.public(), data)
+/// Signs a value so that it replaces the record with this sequence number.
+pub fn successor(key: &SecretKey, value: &[u8], seq: i64) -> MutableItem {
+    let signer = SigningKey::from_bytes(&Zeroizing::new(key.to_bytes()));
+    MutableItem::new(signer, value, seq.saturating_add(1), None)
+}
+
+/// Signs our addresses with the current time.
+pub fn sign(key: &SecretKey, data: EndpointData) -> Option<SignedPacket> {
+    EndpointInfo::from_parts(key.public(), data)
         .to_pkarr_signed_packet(key, TTL_S)
         .inspect_err(|error| tracing::warn!(%error, "our addresses do not fit into a DHT record"))
-        .ok()?;
+        .ok()
+}
+
+fn encode(key: &SecretKey, data: EndpointData) -> Option<MutableItem> {
+    let packet = sign(key, data)?;
     let (signature, seq) = (packet.signature().to_bytes(), packet.timestamp().as_micros());
     let (key, value) = (*key.public().as_bytes(), packet.encoded_packet());
     Some(MutableItem::new_signed_unchecked(key, signature, value, seq.cast_signed(), None))
 }
 
+/// Converts a record without verifying its signature.
+pub fn to_packet(record: &MutableItem) -> Option<SignedPacket> {
+    let time = Timestamp::from_micros(record.seq().cast_unsigned());
+    SignedPacket::from_parts_unchecked(record.key(), record.signature(), time, record.value()).ok()
+}
+
 /// The DHT client has verified the record's signature.
 fn decode(record: &MutableItem) -> Option<Item> {
-    let time = Timestamp::from_micros(record.seq().cast_unsigned());
-    let packet =
-        SignedPacket::from_parts_unchecked(record.key(), record.signature(), time, record.value());
-    Some(Item::new(EndpointInfo::from_pkarr_signed_packet(&packet.ok()?).ok()?, "pkarr", None))
+    let info = EndpointInfo::from_pkarr_signed_packet(&to_packet(record)?).ok()?;
+    Some(Item::new(info, "pkarr", None))
 }
 
 #[cfg(test)]

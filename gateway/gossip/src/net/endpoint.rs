@@ -8,7 +8,7 @@ use std::{
 
 use iroh::{
     Endpoint, RelayMode, RelayUrl, SecretKey,
-    address_lookup::{AddressLookupBuilder, PkarrPublisher, PkarrResolver, memory::MemoryLookup},
+    address_lookup::{AddressLookupBuilder, PkarrRelayClient, PkarrResolver, memory::MemoryLookup},
     dns::DnsResolver,
     endpoint::{BindError, BindOpts, PortmapperConfig, QuicTransportConfig, VarInt, presets},
     tls::CaTlsConfig,
@@ -18,7 +18,7 @@ use url::Url;
 
 use super::{
     address_filter::Published, connection_tracker::ConnectionTracker, dht_lookup::DhtLookup,
-    shared_dht::SharedDht, throttled_lookup::ThrottledLookup,
+    pkarr_publisher::PkarrPublisher, shared_dht::SharedDht, throttled_lookup::ThrottledLookup,
 };
 use crate::{
     GossipError,
@@ -95,8 +95,9 @@ pub async fn bind(
     lookups.add(configured);
     if let Some(url) = pkarr_relay {
         let filter = Published::of(config, discovery).filter();
-        let publisher = PkarrPublisher::builder(url.clone()).addr_filter(filter);
-        add(&endpoint, &connection_tracker, "pkarr relay", publisher);
+        let resolver = endpoint.dns_resolver().map_err(|_| GossipError::Closed)?.clone();
+        let client = PkarrRelayClient::new(url.clone(), endpoint.tls_config().clone(), resolver);
+        lookups.add(PkarrPublisher::new(client, endpoint.secret_key().clone(), filter));
         add(&endpoint, &connection_tracker, "pkarr relay", PkarrResolver::builder(url));
     }
     Ok(endpoint)

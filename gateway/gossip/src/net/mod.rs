@@ -12,6 +12,7 @@ pub(super) mod gossip_io;
 pub(super) mod identity;
 pub(super) mod log_filter;
 pub(super) mod monitor;
+mod pkarr_publisher;
 pub(super) mod port_mapping;
 pub(super) mod shared_dht;
 pub(super) mod stack;

@@ -8,12 +8,13 @@ use rusqlite::Connection;
 use super::{
     Maintenance,
     rule::Rule,
-    selection::{self, AppliedRule, Evictor},
+    selection::{self, AppliedRule, CUTOFF_MARGIN_S, Evictor},
 };
 use crate::{discarded, memory::topic_versions::ChangeTracker, write::queue::WriteCommand};
 
 impl Maintenance {
     pub(super) fn retain(&mut self) -> Result<(), StoreError> {
+        self.limit_cutoffs();
         for rule in &self.rules {
             if self.is_stopped() {
                 return Ok(());
@@ -21,6 +22,20 @@ impl Maintenance {
             self.apply(rule)?;
         }
         self.keep_size()
+    }
+
+    /// Keeps the cutoffs of a clock that was ahead from refusing every new event.
+    fn limit_cutoffs(&mut self) {
+        let now = self.now();
+        for rule in &self.rules {
+            rule.entry.limit_to(now);
+        }
+        if let Some(size_limit) = &mut self.size_limit {
+            size_limit.limit_to(now);
+        }
+        for horizon in self.horizons.write().values_mut() {
+            *horizon = (*horizon).min(now.saturating_sub(CUTOFF_MARGIN_S));
+        }
     }
 
     fn apply(&self, rule: &Rule) -> Result<(), StoreError> {

@@ -17,6 +17,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, TopicName};
 use parking_lot::RwLock;
 
+use super::selection::CUTOFF_MARGIN_S;
 use crate::{config::RetentionConfig, write::tombstones::is_lasting};
 
 /// The retention rules, as checked for new events. Without rules, a check costs one atomic load.
@@ -45,6 +46,14 @@ pub(super) struct RetentionCutoff {
 impl RetentionCutoff {
     pub fn of(&self, class: Class) -> &AtomicU64 {
         self.lower_classes.get(class as usize).unwrap_or(&self.removed_before)
+    }
+
+    /// Lowers the cutoffs to what can be set at this Unix time. Later ones are from a clock that was ahead.
+    pub fn limit_to(&self, now: u64) {
+        self.removed_before.fetch_min(now, Ordering::AcqRel);
+        for cutoff in &self.lower_classes {
+            cutoff.fetch_min(now.saturating_sub(CUTOFF_MARGIN_S), Ordering::AcqRel);
+        }
     }
 
     /// Lifts the cutoffs of the lower classes. Returns whether there were any.

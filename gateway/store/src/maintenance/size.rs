@@ -91,6 +91,13 @@ impl SizeLimit {
         self.max_bytes
     }
 
+    /// Lowers the cutoffs to what can be set at this Unix time.
+    pub fn limit_to(&mut self, now: u64) {
+        self.ordinary.entry.limit_to(now);
+        self.exempt.entry.limit_to(now);
+        self.tombstones_since = self.tombstones_since.min(now);
+    }
+
     fn cutoff(rule: &Rule) -> u64 {
         rule.entry.removed_before.load(Ordering::Acquire)
     }

@@ -111,6 +111,24 @@ async fn events_that_are_too_old_are_removed_and_stay_away() {
 }
 
 #[tokio::test]
+async fn cutoffs_of_a_clock_that_was_ahead_refuse_no_new_events() {
+    // The limit stays reached, so no cutoff is lifted.
+    let mut bench = Bench::with(&[RetentionConfig { max_events: 1, ..Default::default() }]).await;
+    bench.write(vec![hours_old(1, 1, 1)]).await;
+    let (town, tomorrow) = (TopicName::new("town").unwrap(), unix_now() + 86_400);
+    let maintenance = bench.maintenance.as_ref().unwrap();
+    let entry = maintenance.rules[0].entry();
+    for cutoff in entry.lower_classes.iter().chain([&entry.removed_before]) {
+        cutoff.store(tomorrow, std::sync::atomic::Ordering::Release);
+    }
+    maintenance.horizons.write().insert(town.clone(), tomorrow);
+    bench.round().await;
+    assert_eq!(bench.presence(&hours_old(2, 1, 0), &[]).await, Presence::Unknown);
+    assert!(bench.store.retention_filter.strangers_since(&town) <= unix_now() - 3_600);
+    bench.store.close().await;
+}
+
+#[tokio::test]
 async fn a_rule_covers_its_kinds_and_its_topic() {
     let rules = [
         RetentionConfig { kinds: vec![0, 7], max_age_s: 10 * 3_600, ..Default::default() },

@@ -1,4 +1,4 @@
-//! Notices damage of the database, looks for it on request, and reads the event log around it.
+//! Notices damage of the database, and looks for it on request.
 
 use std::{
     path::Path,
@@ -9,12 +9,12 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{LogEntry, Seq, StoreError};
+use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::{Event, compute_id};
 use nostr_gateway_sys::tasks;
 use rusqlite::{Connection, ErrorCode, InterruptHandle};
 
-use crate::{Store, open, query, sqlite};
+use crate::{Store, open, sqlite};
 
 /// How long [`check`] may read. The write-ahead log cannot restart during that time.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -125,68 +125,9 @@ pub(crate) fn check_events(connection: &Connection) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// A part of the event log.
-pub struct ReadableLog {
-    pub entries: Vec<LogEntry>,
-    /// The position after which the next part begins.
-    pub end: Seq,
-    /// Positions that cannot be read. Some may have had no entry.
-    pub unreadable: u64,
-}
-
 impl Store {
     /// Records a failure outside the store's own queries. If it is damage, [`Store::problem`] says so.
     pub fn note_failure(&self, error: &StoreError) {
         self.memory.damage.note(error);
-    }
-
-    /// Reads about `max` log entries after a position, and skips damaged ones. Later ones than `until` may be
-    /// among them.
-    ///
-    /// # Errors
-    /// When the database fails for another reason.
-    pub async fn readable_log(
-        &self,
-        after: Seq,
-        until: Seq,
-        max: usize,
-    ) -> Result<ReadableLog, StoreError> {
-        let scan = move |connection: &Connection| {
-            let entries = query::log_after(connection, after, max)?;
-            // A page in the wrong place would make the caller skip or repeat parts.
-            let positions = [after].into_iter().chain(entries.iter().map(|entry| entry.seq));
-            if positions.is_sorted_by(|earlier, later| earlier < later) {
-                Ok(entries)
-            } else {
-                Err(StoreError::damaged("the event log is out of order"))
-            }
-        };
-        match self.query(scan).await {
-            Ok(entries) => {
-                let end = entries.last().map_or(until, |last| last.seq);
-                return Ok(ReadableLog { entries, end, unreadable: 0 });
-            }
-            Err(error) if !error.is_damage() => return Err(error),
-            Err(_) => {}
-        }
-        // A scan ends at a damaged page, but a lookup reads only the pages on its own path.
-        let look_up = move |connection: &Connection| {
-            let mut part = ReadableLog { entries: Vec::new(), end: after, unreadable: 0 };
-            let mut bytes = 0;
-            while part.end < until.min(after + max as u64) && bytes < query::PAGE_BYTES {
-                part.end += 1;
-                match query::log_at(connection, part.end) {
-                    Ok(Some(entry)) => {
-                        bytes += entry.event.json().len();
-                        part.entries.push(entry);
-                    }
-                    Ok(None) => {}
-                    Err(error) if error.is_damage() => part.unreadable += 1,
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok(part)
-        };
-        self.query(look_up).await
     }
 }

@@ -26,6 +26,7 @@ pub mod owners;
 mod peer_names;
 mod query;
 mod read;
+mod readable_log;
 pub mod refusals;
 mod removed_private;
 pub mod repair;
@@ -72,6 +73,7 @@ pub use maintenance::dry_run::{
 };
 pub use open::OpenError;
 pub use read::neighbor_queries::NeighborQueries;
+pub use readable_log::{ReadableLog, SeqSet};
 pub use tables::{
     follow_groups::FollowTable,
     joined_topics::JoinedTable,

@@ -13,7 +13,7 @@ use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, Needs, topic},
     pipeline::{Audience, EventReader, LogEntry, StoreError},
     protocol::{Event, TopicName},
-    store::Store,
+    store::{SeqSet, Store},
 };
 
 const PAGE: usize = 500;
@@ -62,24 +62,30 @@ impl Command for Export {
         let (store, marks) = (&*gateway.store, Marks::load(gateway).await?);
         let until = *store.head().borrow();
         // An event that is added to another topic later has another entry in the log.
-        let is_wanted = |entry: &&LogEntry| {
+        let is_in_scope = |entry: &LogEntry| {
             (if self.topic.is_some() { entry.topic == self.topic } else { entry.is_first() })
                 && entry.seq <= until
-                && filter.as_ref().is_none_or(|filter| filter.matches(&entry.event))
         };
+        let is_wanted =
+            |entry: &&LogEntry| filter.as_ref().is_none_or(|filter| filter.matches(&entry.event));
         let (steps, mut after, mut exported) = (gateway.begin(self), 0, 0);
-        let mut skipped = 0;
+        let (mut read, mut unreadable, mut unmarked) = (SeqSet::default(), 0, 0);
         while after < until {
             let (mut events, mut bytes, started_at) = (Vec::new(), 0, Instant::now());
             loop {
-                let page = store.readable_log(after, until, PAGE).await?;
+                let mut page = store.readable_log(after, until, PAGE).await?;
                 after = page.end;
+                unreadable += page.unreadable;
+                page.entries.retain(is_in_scope);
+                for entry in &page.entries {
+                    read.insert(entry.seq);
+                }
                 let wanted = page.entries.iter().filter(is_wanted);
                 let wanted =
                     wanted.map(|entry| (&*entry.event, entry.reach.audience == Audience::Public));
                 let wanted = Vec::from_iter(wanted);
                 let lines = readable_lines(&marks, store, &wanted).await?;
-                skipped += page.unreadable + (wanted.len() - lines.len()) as u64;
+                unmarked += (wanted.len() - lines.len()) as u64;
                 bytes += lines.iter().map(|line| line.len()).sum::<usize>();
                 events.extend(lines);
                 if after >= until
@@ -93,6 +99,8 @@ impl Command for Export {
             let (position, of) = (Some(after), Some(until));
             steps.send(Listed { events: Some(events), position, of, ..Listed::default() }).await;
         }
+        let missed = store.count_missed(self.topic.clone(), read, until).await?;
+        let skipped = missed.max(unreadable) + unmarked;
         Ok(Exported { exported, skipped: (skipped > 0).then_some(skipped) })
     }
 

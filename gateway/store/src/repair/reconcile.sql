@@ -75,6 +75,15 @@ DELETE FROM deliveries
     WHERE state = 'pending' AND id IN (SELECT id FROM events JOIN repair_doubtful USING (row));
 DELETE FROM unfetched_messages WHERE id NOT IN (SELECT id FROM events WHERE kind = 1059);
 
+-- An event whose log entry for a topic is lost gets a new one. Readers of the log would miss it otherwise.
+INSERT INTO joins (seq, event, topic, origin)
+    SELECT (SELECT value FROM state WHERE name = 'head') + row_number() OVER (ORDER BY row, lost.topic),
+        row, lost.topic, origin
+    FROM (SELECT event, topic FROM memberships
+          EXCEPT SELECT row, topic FROM events EXCEPT SELECT event, topic FROM joins) AS lost
+    JOIN events ON events.row = lost.event;
+UPDATE state SET value = max(value, (SELECT coalesce(max(seq), 0) FROM joins)) WHERE name = 'head';
+
 -- The log skips entries without an origin.
 CREATE TABLE repair_origins AS
     SELECT origin FROM events UNION SELECT origin FROM joins EXCEPT SELECT origin FROM origins;

@@ -216,6 +216,65 @@ async fn damage_is_reported_skipped_in_the_log_and_never_backed_up() {
     store.close().await;
 }
 
+/// Reads the whole log as an export does, and returns the number of missed events.
+async fn missed(store: &Store, name: Option<&str>) -> u64 {
+    let (name, until) = (name.map(topic), *store.head().borrow());
+    let (mut read, mut after) = (crate::SeqSet::default(), 0);
+    while after < until {
+        let part = store.readable_log(after, until, 50).await.unwrap();
+        after = part.end;
+        for entry in &part.entries {
+            if name.as_ref().map_or(entry.is_first(), |name| entry.topic.as_ref() == Some(name)) {
+                read.insert(entry.seq);
+            }
+        }
+    }
+    store.count_missed(name, read, until).await.unwrap()
+}
+
+#[tokio::test]
+async fn events_that_are_lost_without_an_error_count_as_missed() {
+    let sample = Sample::new().await;
+    let start = |leaf: usize| (sample.leaves[leaf].0 as usize - 1) * PAGE;
+    let (at, cells) = (start(20), u64::from(sample.leaves[20].1));
+    let [mut fewer_cells, mut misplaced, mut changed] = [(); 3].map(|()| sample.bytes.clone());
+    // The lower byte of the number of cells.
+    fewer_cells[at + 4] -= 1;
+    misplaced.copy_within(start(5)..start(5) + PAGE, at);
+    // The last cell of the page is in use, unlike the space between cells.
+    let word = changed[at..at + PAGE].windows(5).rposition(|text| text == b"word ").unwrap();
+    changed[at + word] = b'c';
+    let cases = [(sample.bytes.clone(), 0), (fewer_cells, 1), (misplaced, cells), (changed, 1)];
+    for (n, (bytes, lost)) in cases.into_iter().enumerate() {
+        let dir = with_database(&bytes);
+        let store = open(&dir).await;
+        assert_eq!(missed(&store, None).await, lost, "{n}");
+        assert_eq!(missed(&store, Some("town")).await, lost, "{n}");
+        assert_eq!(store.problem().is_some(), lost > 0, "{n}");
+        store.close().await;
+    }
+}
+
+#[tokio::test]
+async fn a_lost_log_entry_for_a_topic_is_missed_until_it_is_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    write(&store, &Author::new(1).verified(1, 1, &[], ""), &["town", "cats"]).await;
+    assert_eq!((missed(&store, Some("town")).await, missed(&store, Some("cats")).await), (0, 0));
+    store.close().await;
+    let database = Connection::open(dir.path().join("gateway.db")).unwrap();
+    assert_eq!(database.execute("DELETE FROM joins", []).unwrap(), 1);
+    drop(database);
+    for lost in [1, 0] {
+        let store = open(&dir).await;
+        assert_eq!(missed(&store, Some("town")).await + missed(&store, Some("cats")).await, lost);
+        store.close().await;
+        if lost > 0 {
+            try_to_repair(&dir).await.unwrap();
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_changed_event_is_never_backed_up() {
     let dir = tempfile::tempdir().unwrap();

@@ -74,7 +74,8 @@ pub(super) fn document(about: &About<'_>, scope: &Scope) -> String {
         "name": name,
         "description": description,
         "supported_nips": supported_nips(about),
-        "software": env!("CARGO_PKG_REPOSITORY"),
+        // NIP-11 wants the URL of the project here, but it has none.
+        "software": "nostr-gateway",
         "version": env!("CARGO_PKG_VERSION"),
         "limitation": limitation,
         "shares_events": about.shares_events,

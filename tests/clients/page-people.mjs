@@ -74,6 +74,7 @@ await check("private conversation", async () => {
     const [question, answer] = ["Dinner on Friday?", "Gladly."].map((text) => notes.find(({ content }) => content === text));
     assert.deepEqual(answer.tags, [["e", question.id, "", "root"], ["p", getPublicKey(ada)], ["-"]]);
     for (const { url } of [first, second]) assert.deepEqual(await stored(`${url}/topic/global`, { kinds: [1] }), []);
+    for (const gateway of [first, second]) assert.deepEqual(JSON.parse(await gateway.run("refused", "--json")).refusals, []);
 });
 
 await check("name a neighbor", async () => {
@@ -159,6 +160,7 @@ await check("older notes and search", async () => {
 
 await check("hide and mute", async () => {
     await page.goto(`${first.page}#/topics/global`);
+    await first.publish(spammer, { kind: 0, content: JSON.stringify({ name: "W".repeat(40) }) });
     for (const content of ["cheap pills", "cheap watches", "cheap flights"]) await first.publish(spammer, { content });
     const cheap = () => stored(first.url, { kinds: [1], authors: [getPublicKey(spammer)] });
     await moderate("cheap pills", "Hide this note");
@@ -168,6 +170,7 @@ await check("hide and mute", async () => {
     await refusal(first.publish(spammer, { content: "cheap again" }));
     await go(page, "Moderation");
     await sees(page, "plugin blocklist");
+    await sees(page, "WWWW");
     await assertLayout(page, "hidden");
     await press(page, "Unmute");
     await sees(page, "Nobody is muted");

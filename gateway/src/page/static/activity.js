@@ -12,17 +12,23 @@ const POOLS = { strangers: "Strangers", known: "Known authors", messages: "Direc
 /** @type {(used: Stored) => Child} */
 export const budgetName = ({ pool, topic }) => [POOLS[pool] ?? pool, topic !== null && [" in ", h("bdi", {}, topic)]];
 
+/**
+ * A budget without a limit and without events says nothing.
+ * @type {(used: Budgets["pools"][number]) => boolean}
+ */
+export const isRelevant = (used) => used.max_bytes !== null || used.bytes > 0;
+
 /** @type {(budgets: Budgets) => Child} */
 const budgetTables = ({ pools, topics, kept_events, known_authors, low_disk }) => [
     low_disk && notice("warn", "The disk is nearly full. Events of peers, caches and web pages are refused until there is room."),
-    table(["Budget", "Stored", "Limit", "Burst used"], pools.map((used) => [
+    table(["Budget", "Stored", "Limit", "Burst used"], pools.filter(isRelevant).map((used) => [
         budgetName(used),
         amount(used.events, used.bytes),
         used.max_bytes === null ? "none" : size(used.max_bytes),
         used.burst === null ? "–" : `${size(used.burst_used ?? 0)} of ${size(used.burst)}`,
     ]), ""),
     table(["From peers", "Stored"], topics.filter((used) => used.events > 0).map((used) => [budgetName(used), amount(used.events, used.bytes)]),
-        "Nothing from peers counts so far."),
+        "No events of peers count against a budget yet."),
     muted(`${plural(kept_events, "event")} kept outside the budgets; ${plural(known_authors, "known author")}.`),
 ];
 
@@ -48,7 +54,7 @@ export function activity(context) {
     return {
         title: "Activity",
         content: [
-            card("New events", row(period), rates.element, muted("Stored events are counted since the gateway's start.")),
+            card("New events", row(period), rates.element, muted("Stored events are counted from the gateway's last start.")),
             streams.element,
             card("Budgets", budgets.element),
             columns(

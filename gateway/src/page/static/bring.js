@@ -6,7 +6,7 @@ import { publicKey } from "./keys.js";
 import { person } from "./people.js";
 import { Relay, signer } from "./relay.js";
 import { relayUrl } from "./streams.js";
-import { button, dialog, field, form, messageOf, muted, notice, p, stack, toast } from "./widgets.js";
+import { button, dialog, field, form, messageOf, muted, notice, p, row, stack, toast } from "./widgets.js";
 
 const MAX_RELAYS = 10;
 
@@ -36,7 +36,9 @@ export function offerToBring(key, refresh) {
     });
     bring.children[0].className = "stack";
     const text = p("The gateway can copy them from your relays, with the notes that mention you. It then knows your name and the people you follow. The copies are not shared.");
-    dialog("Bring your profile, lists and notes?", [p(person(key)), text, bring, outcome]).addEventListener("close", () => closed.abort());
+    const element = dialog("Bring your profile, lists and notes?", [p(person(key)), text, bring, outcome]);
+    element.addEventListener("close", () => closed.abort());
+    bring.append(row(bring.querySelector("button"), element.querySelector(".dismiss")));
     // Their relay list (NIP-65) may be here already.
     new Relay(undefined, closed.signal).query({ kinds: [10002], authors: [key] }).then(([list]) => {
         const written = list?.tags.filter(([name, url, marker]) => name === "r" && url?.startsWith("wss://") && marker !== "read") ?? [];

@@ -27,6 +27,8 @@ export function threadOf({ tags }) {
 export async function publish({ relay, isPrivate }, kind, tags, content) {
     const event = await signer().signEvent({ kind, created_at: Math.floor(Date.now() / 1000), tags: isPrivate ? [...tags, ["-"]] : tags, content });
     allowAuthentication();
+    // Without this, the first attempt would be refused, and would be listed under Refused.
+    if (isPrivate) await relay.requestChallenge();
     await relay.publish(event);
     return event;
 }

@@ -1,5 +1,5 @@
 // The first view of a gateway that is set up: what needs attention, topics, people and budgets.
-import { budgetName } from "./activity.js";
+import { budgetName, isRelevant } from "./activity.js";
 import { clientUrl, command, ownerCommand, request } from "./api.js";
 import { h, region } from "./dom.js";
 import { number, plural, size, sum } from "./format.js";
@@ -64,10 +64,10 @@ export function overviewView({ overview, signal }) {
         peers.length > 0 && [h("h3", {}, "Neighbors"), peers.slice(0, SHOWN).map((peer) => p(peerLabel(peer))), peers.length > SHOWN && muted(`and ${peers.length - SHOWN} more`)],
     ]);
     const budgets = region((/** @type {Budgets["pools"]} */ pools) => [
-        pools.filter((used) => used.max_bytes !== null || used.bytes > 0).map((used) => h("div", {},
+        pools.filter(isRelevant).map((used) => h("div", {},
             spread(h("span", {}, budgetName(used)), h("span", { class: "muted" }, size(used.bytes), used.max_bytes !== null && ` of ${size(used.max_bytes)}`)),
             used.max_bytes !== null && h("progress", { value: used.bytes, max: used.max_bytes || 1, "aria-hidden": "true" }))),
-        muted("A full budget makes room by removing its oldest events."),
+        muted("A full budget removes some of its events. What owners write is always kept."),
     ]);
     const rates = region(chart);
 

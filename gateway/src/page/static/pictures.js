@@ -26,12 +26,14 @@ export async function qrCode(text, what) {
 export function network(peers) {
     const placed = peers.map((peer, index) => {
         const angle = (2 * Math.PI * index) / peers.length - Math.PI / 6;
-        return { peer, x: Math.round(140 * Math.cos(angle)), y: Math.round(80 * Math.sin(angle)) };
+        return { peer, x: Math.round(130 * Math.cos(angle)), y: Math.round(80 * Math.sin(angle)) };
     });
     const label = `This gateway and ${plural(peers.length, "neighbor")}`;
     const heights = placed.map(({ y }) => y);
     const [top, bottom] = [Math.min(0, ...heights) - 35, Math.max(10, ...heights) + 35];
-    return svg("svg", { class: "network", viewBox: `-190 ${top} 380 ${bottom - top}`, role: "img", "aria-label": label },
+    const columns = placed.map(({ x }) => x);
+    const middle = (Math.min(0, ...columns) + Math.max(0, ...columns)) / 2;
+    return svg("svg", { class: "network", viewBox: `${middle - 190} ${top} 380 ${bottom - top}`, role: "img", "aria-label": label },
         placed.map(({ peer, x, y }) => [
             svg("line", { x2: x, y2: y, class: peer.path }),
             svg("circle", { cx: x, cy: y, r: 10 }),

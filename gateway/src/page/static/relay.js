@@ -128,6 +128,12 @@ export class Relay {
         return answered.finally(() => this.#unanswered.delete(event.id));
     }
 
+    /** Authenticates if that is allowed and still needed. The relay challenges only on demand, as for direct messages (NIP-59). */
+    async requestChallenge() {
+        // What needs the authentication reports its failure.
+        if (!this.#hasTried) await this.query({ kinds: [1059], limit: 0 }).catch(() => {});
+    }
+
     /** Authenticates with the key of the user's extension. */
     async authenticate() {
         const tags = [["relay", this.#url], ["challenge", this.#challenge]];

@@ -10,6 +10,9 @@ const MAX_DEPTH = 3;
 /** @type {(schema?: Schema) => boolean} */
 const isScalar = (schema) => ["string", "integer", "number"].includes(String(schema?.type));
 
+/** @type {(schema?: Schema) => boolean} */
+const isKeyList = (schema) => schema?.items?.format === "public-key";
+
 /** @type {(schema: Schema, value: unknown) => string} */
 const toText = ({ format }, value) => (format === "public-key" && isHex(value) ? bech32("npub", value) : String(value ?? ""));
 
@@ -78,7 +81,9 @@ function input(name, schema, value, isWithheld, depth) {
  * @returns {{elements: HTMLElement[], changes: () => Record<string, unknown>}} A key that the user has cleared is `undefined`.
  */
 export function fieldsOf(schema, values, withheld, depth = 0) {
-    const inputs = Object.entries(schema.properties ?? {}).map(([name, part]) => {
+    // The properties arrive in alphabetical order. Lists of people are what users set first.
+    const properties = Object.entries(schema.properties ?? {}).sort(([, a], [, b]) => Number(isKeyList(b)) - Number(isKeyList(a)));
+    const inputs = properties.map(([name, part]) => {
         const { element, read } = input(name, part ?? {}, values[name], withheld.includes(name), depth);
         return { name, element, read, before: JSON.stringify(read()) };
     });

@@ -30,6 +30,7 @@ export function start(context) {
         : [p("Nobody yet. An owner's notes are shared at once and kept forever, and so are old versions of their follow list."), addOwnerForm(context)]);
     const test = testNote(context);
     const phones = phone(overview, isLoopback);
+    const phoneCard = card("On your phone", phones.content);
     const connect = card("Add this relay to your client",
         copyable(clientUrl(), "relay URL"),
         h("details", { open: true }, h("summary", {}, "Where it goes"), facts(RECIPES),
@@ -43,9 +44,11 @@ export function start(context) {
             columns(connect, stack(
                 test.element,
                 overview.role !== "visitor" && card("Owner", overview.role === "operator" ? owners.element : signInNotice("see and choose the owner")),
-                overview.role !== "visitor" && card("A second machine", p("Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, open the topic under ", link("topics", "Topics"), ", and give the other gateway its link.")),
-                overview.role !== "visitor" && card("A private conversation", p("Create a private topic under ", link("topics", "Topics"), ", and give your friend an invite. You can both write on this page.")),
-                card("On your phone", phones.content))),
+                overview.role === "visitor" && phoneCard)),
+            overview.role !== "visitor" && columns(stack(
+                card("A second machine", p("Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, open the topic under ", link("topics", "Topics"), ", and give the other gateway its link.")),
+                card("A private conversation", p("Create a private topic under ", link("topics", "Topics"), ", and give your friend an invite. You can both write on this page, with a browser extension that signs."))),
+            phoneCard),
             overview.role === "visitor" && [card("Latest notes", feed(new Relay(undefined, context.signal), context.signal, { hasSearch: true }).element), signInNotice("manage this gateway")],
         ],
         async update({ status }) {
@@ -98,7 +101,7 @@ function testNote({ overview, signal }) {
         return run(topic, connections.signal).finally(() => connections.abort());
     });
     return {
-        element: card("Try it", publish, steps, muted("The note has a key of its own. Everyone in the topic can read it for ten minutes.")),
+        element: card("Try it", publish, steps, muted("The note is signed with a throwaway key. Everyone in the topic can read it for ten minutes.")),
         offer(names) {
             const chosen = select.value || "global";
             topics.show(names);

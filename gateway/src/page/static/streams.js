@@ -38,7 +38,7 @@ function askToAdd(topics, refresh) {
         else toast(`Added ${name}.`);
         await refresh();
     }
-    confirm("Add a stream", "A stream copies events between another relay and this gateway. That relay learns your IP address.", "Add", async ({ url, direction, topic, history, kinds }) => {
+    confirm("Add a stream", "A stream copies events between another relay and this gateway. That relay learns your IP address. Without a topic, received events stay on this gateway, and all public ones are sent.", "Add", async ({ url, direction, topic, history, kinds }) => {
         if (!/^[\d\s,]*$/.test(kinds)) throw new Error("Kinds are numbers, like 0, 1, 7.");
         const request = { url: relayUrl(url), direction, topics: topic ? [topic] : [], history, kinds: kinds.match(/\d+/g)?.map(Number) };
         await add(request).catch((error) => {
@@ -48,7 +48,7 @@ function askToAdd(topics, refresh) {
     }, [
         field("Relay", "url", { required: true, placeholder: "wss://relay.example.org" }),
         select("Direction", "direction", [["down", "Receive from it"], ["up", "Send to it"], ["both", "Receive and send"]]),
-        select("Topic", "topic", [["", "None: keep them here, or send all public ones"], ...topics.filter((topic) => !topic.private).map(({ name }) => [name, name])]),
+        select("Topic", "topic", [["", "None"], ...topics.filter((topic) => !topic.private).map(({ name }) => [name, name])]),
         select("Events", "history", HISTORIES),
         field("Kinds (optional)", "kinds", { placeholder: "all; or 0, 1, 7" }),
     ]);

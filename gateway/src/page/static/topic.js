@@ -11,7 +11,7 @@ import { topicState } from "./topics.js";
 import { button, card, code, confirm, copyable, dialog, facts, link, muted, notice, p, row, signInNotice, spread, stack, table, toast } from "./widgets.js";
 
 /** @type {Record<string, string>} */
-const FOUND_BY = { dht: "found in the DHT", mdns: "on the local network", configured: "from a link or setting", remembered: "known before", incoming: "it found us" };
+const FOUND_BY = { dht: "found in the DHT", mdns: "on the local network", configured: "from a link or setting", remembered: "known before", incoming: "it found us", invite: "from the invite", members: "a known member" };
 /** @type {Record<string, string>} */
 const METHODS = { dht_lookup: "DHT search", dht_publish: "DHT record", mdns: "Local network", configured: "Links, settings", remembered: "Known peers", invite: "Invite", members: "Members" };
 
@@ -57,15 +57,15 @@ export function topic(context) {
     const members = region((/** @type {PrivateTopic | null} */ secret) => secret && (secret.is_admitted
         ? `${plural(secret.members.length, "member")}. ${secret.is_admin ? "This gateway is an admin." : "Only an admin's gateway can invite."}`
         : "Waiting for a member to admit this gateway. One of them must be running."), muted());
-    const actions = region((/** @type {boolean} */ isAdmin) => [
+    const actions = region((/** @type {{isAdmin: boolean, isAlone: boolean}} */ { isAdmin, isAlone }) => [
         !joined.private && button("Link and QR code", showLink),
-        isAdmin && [button("Invite one gateway", () => invite(true)), button("Invite several", () => invite(false))],
+        isAdmin && [button("Invite one gateway", () => invite(true), { style: isAlone ? "primary" : undefined }), button("Invite several", () => invite(false))],
         button("Leave", () => leave(isAdmin)),
     ], row());
     const sites = region((/** @type {Site[]} */ allowed) => allowedSites(allowed, overview.role, refresh));
     const picture = region((/** @type {Parameters<typeof network>[0]} */ all) => all.length > 0 && network(all));
     const peers = region((/** @type {Peer[]} */ all) => all.length === 0
-        ? muted(`No other gateway has been found yet. ${joined.private ? "Invite one." : "Join this topic on another one, or give it the link."}`)
+        ? muted(joined.private ? "No other member is connected." : "No other gateway has been found yet. Join this topic on another one, or give it the link.")
         : all.map((peer) => spread(
             h("div", {}, peerLabel(peer), muted(peer.path ? `${peer.path === "relay" ? "by iroh relay" : "direct"}, ${peer.rtt_ms || "under 1"} ms` : "opening", ` · ${FOUND_BY[peer.topics[name]] ?? peer.topics[name]}`)),
             isOperator && renameButton(peer, refresh))));
@@ -109,14 +109,15 @@ export function topic(context) {
             const reply = await (isOperator ? command("topic_show", { name }) : command("peers"));
             const names = await peerNames(overview);
             const here = reply.peers.filter((peer) => Object.hasOwn(peer.topics, name)).map((peer) => ({ ...peer, name: names[peer.id] }));
-            const attempts = Object.entries(here.length ? {} : reply.topic?.steps ?? {});
-            search.show(attempts.map(([method, { error, result }]) => [method, error ?? result ?? "trying"]));
+            const isAlone = reply.private?.members.length === 1;
+            const attempts = Object.entries(here.length > 0 || isAlone ? {} : reply.topic?.steps ?? {});
+            search.show(attempts.map(([method, { error, result }]) => [method, error ?? result?.replace("asked no peers", "none to ask") ?? "trying"]));
             const former = isOperator ? reply.former_peers.map((peer) => ({ ...peer, name: names[peer.id], isFormer: true })) : [];
             // Without the round trip time, which changes all the time and would end a selection.
             const current = here.map((peer) => ({ ...peer, rtt_ms: 0 }));
             deliveries.show([...current, ...former].filter((peer) => peer.delivered_events + peer.stored_events > 0));
             members.show(reply.private ?? null);
-            actions.show(reply.private?.is_admin ?? false);
+            actions.show({ isAdmin: reply.private?.is_admin ?? false, isAlone });
             picture.show(here.map((peer) => ({ id: peer.id, name: peer.name, path: peer.path })));
             peers.show(here.map((peer) => ({ ...peer, rtt_ms: Math.round(peer.rtt_ms ?? 0) })));
             await moderators?.update();

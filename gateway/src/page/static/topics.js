@@ -31,7 +31,7 @@ export function topics({ overview, refresh }) {
     async function enter(name, fields) {
         const reply = await command(name, fields);
         const isLink = "topic" in fields && /^ngwlink/i.test(String(fields.topic));
-        toast(isLink ? `Connecting to the link's gateway in ${reply.name}.` : reply.already ? `Already in ${reply.name}.` : `Joined ${reply.name}.`);
+        toast(isLink ? `Connecting to the link's gateway in ${reply.name}.` : reply.already ? `Already in ${reply.name}.` : `${"private" in fields && fields.private ? "Created" : "Joined"} ${reply.name}.`);
         await refresh();
         // Going to a view closes all dialogs.
         if (reply.suggested_moderators) addEventListener("hashchange", () => offerModerators(reply.name, reply.suggested_moderators, refresh), { once: true });
@@ -76,7 +76,7 @@ export function topics({ overview, refresh }) {
         content: [
             actions,
             card("Joined", list.element),
-            overview.role === "operator" && card("Discover", found, button("Ask the neighbors", discover)),
+            overview.role === "operator" && card("Discover", muted("Other gateways can list their public topics."), found, button("Ask the neighbors", discover)),
         ],
         update: ({ status }) => list.show(status?.topics ?? []),
     };

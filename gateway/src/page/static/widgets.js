@@ -57,7 +57,7 @@ export function identifier(prefix, hex) {
 
 /** @type {(purpose: string) => HTMLElement} */
 export const signInNotice = (purpose) =>
-    notice("", `To ${purpose}, sign in: run `, code("nostr-gateway open"), " on the gateway's machine.");
+    notice("", `To ${purpose}, sign in: run `, h("code", { class: "unbroken" }, "nostr-gateway open"), " on the gateway's machine.");
 
 /** @type {(entries: [string, Child][]) => HTMLElement} */
 export const facts = (entries) =>

@@ -53,14 +53,9 @@ impl Machine {
         let dir = tempfile::tempdir().unwrap();
         let bin = dir.path().join("bin");
         fs::create_dir(&bin).unwrap();
-        let run = format!("exec {GATEWAY:?} \"$@\"");
-        // `cargo run --release` starts the binary under test.
-        let cargo = format!("[ \"$1 $2 $3\" = 'run --release --' ] || exit 9; shift 3; {run}");
-        for (name, script) in [("nostr-gateway", run.clone()), ("cargo", cargo)] {
-            let file = bin.join(name);
-            fs::write(&file, format!("#!/bin/sh\n{script}\n")).unwrap();
-            fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
-        }
+        let file = bin.join("nostr-gateway");
+        fs::write(&file, format!("#!/bin/sh\nexec {GATEWAY:?} \"$@\"\n")).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(dir.path().join("config.toml"), "").unwrap();
         Self { dir, relay: format!("127.0.0.1:{}", free_port()), running: None }
     }

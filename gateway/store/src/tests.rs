@@ -5,6 +5,7 @@ mod damage;
 mod deletion_targets;
 mod deliveries;
 mod durable;
+mod event_cache;
 mod fairness;
 mod full_disk;
 mod gone;

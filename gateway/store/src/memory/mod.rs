@@ -2,6 +2,7 @@
 
 pub(super) mod bloom;
 pub(super) mod charge_alarm;
+pub(super) mod event_cache;
 pub(super) mod newest;
 pub(super) mod recent_log;
 pub(super) mod topic_versions;
@@ -24,6 +25,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 use super::{damage::Damage, discarded, notify::StopFlag, open, search::Search};
 use bloom::{BloomFilter, Rebuild};
 use charge_alarm::ChargeAlarm;
+use event_cache::EventCache;
 use newest::{AuthorNumbers, Newest};
 use topic_versions::Versions;
 
@@ -41,6 +43,7 @@ pub(super) struct MemoryIndex {
     pub has_private: AtomicBool,
     pub newest: Newest,
     pub authors: AuthorNumbers,
+    pub events: EventCache,
     pub versions: Versions,
     /// The search index; not set when search is disabled.
     pub search: OnceLock<Search>,

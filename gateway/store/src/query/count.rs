@@ -15,9 +15,8 @@ use super::{
     limits::{QueryEnd, QueryLimits, ScanBudget, TimeAndRowLimit},
     lookup::topic_number,
     matches::{Matches, Wanted},
-    row_filter::AUTHOR_COLUMN,
 };
-use crate::memory::MemoryIndex;
+use crate::memory::{MemoryIndex, event_cache::EventRow};
 
 pub(super) const KEY_OF: &str = "SELECT pubkey FROM authors WHERE author = ?1";
 /// After this time, the count so far is returned.
@@ -65,9 +64,7 @@ pub(super) fn run(
         let wanted = Wanted { events: usize::MAX, text: false, in_order: false, now, scan_budget };
         let mut each = || -> Result<(), QueryEnd> {
             let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
-            while let Some((row, author)) =
-                matches.next(stop, |found| found.get::<_, u32>(AUTHOR_COLUMN))?
-            {
+            while let Some((row, EventRow { author, .. })) = matches.next(stop)? {
                 match &mut hll {
                     Some(hll) if authors.insert(author) => {
                         hll.add(&PublicKey(key_of.query_row([author], |found| found.get(0))?))

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use nostr_gateway_pipeline::{IdSet, Scope, StoreError, Viewer};
-use nostr_gateway_protocol::{EventId, Filter};
+use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::Connection;
 
@@ -12,7 +12,6 @@ use super::{
     limits::{QueryEnd, QueryLimits, ScanBudget, TimeAndRowLimit},
     lookup::topic_number,
     matches::{Matches, Wanted},
-    row_filter::ID_COLUMN,
 };
 use crate::memory::MemoryIndex;
 
@@ -67,16 +66,13 @@ pub(super) fn run(
         now: unix_now(),
         scan_budget,
     };
-    let pair = |row: &rusqlite::Row<'_>| {
-        Ok((row.get::<_, i64>(2)?.cast_unsigned(), EventId(row.get(ID_COLUMN)?)))
-    };
     let mut collect = || -> Result<bool, QueryEnd> {
         let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
         while found.len() < limit {
-            match matches.next(stop, pair)? {
+            match matches.next(stop)? {
                 None => break,
                 Some(_) if found.len() == max => return Ok(false),
-                Some((_, pair)) => found.push(pair),
+                Some((_, event)) => found.push((event.created_at.cast_unsigned(), event.id)),
             }
         }
         Ok(true)

@@ -1,7 +1,7 @@
 //! Yields the events that match a filter and that the viewer may see, newest first.
 
 use nostr_gateway_pipeline::Viewer;
-use rusqlite::{CachedStatement, Connection, Row};
+use rusqlite::{CachedStatement, Connection};
 
 use super::{
     conditions::Conditions,
@@ -11,7 +11,7 @@ use super::{
     row_filter::RowFilter,
     time_scan::TimeScanStep,
 };
-use crate::memory::MemoryIndex;
+use crate::memory::{MemoryIndex, event_cache::EventRow};
 
 pub(super) const ID_OF: &str = "SELECT id FROM events WHERE row = ?1";
 
@@ -57,7 +57,7 @@ impl<'q> Matches<'q> {
         let mut matches = Self {
             planner,
             plan: None,
-            check: RowFilter::new(connection, conditions, viewer, now, text)?,
+            check: RowFilter::new(connection, &memory.events, conditions, viewer, now, text)?,
             ids,
             second: Vec::new(),
             created_at: 0,
@@ -76,19 +76,15 @@ impl<'q> Matches<'q> {
         Ok(())
     }
 
-    /// The next match: its row, and the result of `take`. `None` at the end.
-    pub fn next<T>(
-        &mut self,
-        stop: &impl QueryLimits,
-        take: impl Fn(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Result<Option<(i64, T)>, QueryEnd> {
+    /// The next match, with the number of its row. `None` at the end.
+    pub fn next(&mut self, stop: &impl QueryLimits) -> Result<Option<(i64, EventRow)>, QueryEnd> {
         loop {
             while let Some(place) = self.second.pop() {
                 stop.check()?;
                 if self.is_beside(place, stop)?
-                    && let Some(taken) = self.check.take(place, &take)?
+                    && let Some(event) = self.check.take(place)?
                 {
-                    return Ok(Some((place.row, taken)));
+                    return Ok(Some((place.row, event)));
                 }
             }
             if !self.next_second(stop)? {

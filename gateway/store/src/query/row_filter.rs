@@ -1,5 +1,7 @@
 //! Checks on an event's row what the scanned indexes do not cover.
 
+use std::sync::Arc;
+
 use nostr_gateway_pipeline::{Relation, StoreError, Viewer, WriterId};
 use nostr_gateway_protocol::{EventId, VerifiedEvent, kinds};
 use rusqlite::{CachedStatement, Connection, Row, types::Type};
@@ -11,12 +13,12 @@ use super::{
     plan::DrivingIndex,
     second_index::SecondIndexScan,
 };
-use crate::{audience, deletion_targets, hidden};
+use crate::{
+    audience, deletion_targets, hidden,
+    memory::event_cache::{EventCache, EventRow},
+};
 
-/// Columns of the row that [`RowFilter::take`] passes on.
-pub(super) const AUTHOR_COLUMN: usize = 0;
-pub(super) const ID_COLUMN: usize = 5;
-pub(super) const JSON_COLUMN: usize = 6;
+const JSON_COLUMN: usize = 6;
 
 pub(super) const WITHOUT_TEXT: &str =
     "SELECT author, kind, created_at, expires_at, audience, id FROM events WHERE row = ?1";
@@ -36,7 +38,11 @@ pub(super) struct RowFilter<'q> {
     viewer: &'q Viewer,
     now: i64,
     event: CachedStatement<'q>,
-    has_text: bool,
+    /// Whether the caller needs the JSON.
+    wants_text: bool,
+    cache: &'q EventCache,
+    /// Whether the candidates are known to be in the snapshot, which the cache cannot tell.
+    is_stored: bool,
     /// Tag conditions that are looked up in the index before the event is read.
     probes: Vec<usize>,
     tagged: CachedStatement<'q>,
@@ -55,6 +61,7 @@ impl<'q> RowFilter<'q> {
     /// `text` is whether the caller needs the JSON.
     pub fn new(
         connection: &'q Connection,
+        cache: &'q EventCache,
         conditions: &'q Conditions<'q>,
         viewer: &'q Viewer,
         now: u64,
@@ -68,7 +75,9 @@ impl<'q> RowFilter<'q> {
             viewer,
             now: now.cast_signed(),
             event,
-            has_text,
+            wants_text: text,
+            cache,
+            is_stored: false,
             probes: Vec::new(),
             tagged: connection.prepare_cached(TAGGED)?,
             ask_topic: true,
@@ -89,6 +98,8 @@ impl<'q> RowFilter<'q> {
         let is_known = |condition| driver == condition || beside.iter().any(|b| b.0 == condition);
         self.ask_topic = !is_known(DrivingIndex::Topic);
         self.ask_id = driver == DrivingIndex::Words;
+        // The search index is a database of its own, and may still have removed events.
+        self.is_stored = driver != DrivingIndex::Words;
         self.probes.clear();
         for n in 0..self.conditions.tags.len() {
             // Rows from the search index come without their time, which a lookup needs.
@@ -111,12 +122,8 @@ impl<'q> RowFilter<'q> {
         }
     }
 
-    /// Passes the event's row to `take` if the event matches and the viewer may see it.
-    pub fn take<T>(
-        &mut self,
-        place: RowPosition,
-        take: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Result<Option<T>, StoreError> {
+    /// Returns the event's row if the event matches and the viewer may see it.
+    pub fn take(&mut self, place: RowPosition) -> Result<Option<EventRow>, StoreError> {
         for n in &self.probes {
             let Some(tag) = self.conditions.tags.get(*n) else { continue };
             let mut is_tagged = false;
@@ -127,22 +134,17 @@ impl<'q> RowFilter<'q> {
                 return Ok(None);
             }
         }
-        let mut rows = self.event.query([place.row])?;
-        let Some(row) = rows.next()? else { return Ok(None) };
-        let kind: u16 = row.get(1)?;
-        if !self.conditions.allows_kind(kind) || !self.conditions.allows_author(row.get(0)?) {
+        let Some(found) = self.read(place.row)? else { return Ok(None) };
+        let (kind, created_at) = (found.kind, found.created_at);
+        if found.expires_at.is_some_and(|at| at <= self.now) {
             return Ok(None);
         }
-        if row.get::<_, Option<i64>>(3)?.is_some_and(|at| at <= self.now) {
-            return Ok(None);
-        }
-        let created_at: i64 = row.get(2)?;
         if created_at < self.conditions.since || created_at > self.conditions.until {
             return Ok(None);
         }
         if self.ask_id
             && let Some(ids) = &self.conditions.filter.ids
-            && ids.binary_search(&EventId(row.get(ID_COLUMN)?)).is_err()
+            && ids.binary_search(&found.id).is_err()
         {
             return Ok(None);
         }
@@ -157,13 +159,9 @@ impl<'q> RowFilter<'q> {
         {
             return Ok(None);
         }
-        let audience = audience::decode(row.get(4)?, kind);
-        let event = || {
-            if self.has_text {
-                parse(text(row)?).map(Some)
-            } else {
-                event_of(self.connection, place.row)
-            }
+        let event = || match &found.json {
+            Some(json) => parse(json).map(Some),
+            None => event_of(self.connection, place.row),
         };
         let is_related = |relation| -> Result<bool, StoreError> {
             let (connection, viewer) = (self.connection, self.viewer);
@@ -198,21 +196,53 @@ impl<'q> RowFilter<'q> {
                 }
             })
         };
-        if !self.conditions.tags.is_empty() {
-            let json = text(row)?;
-            if !self.conditions.tags.iter().all(|tag| tag.holds(json)) {
-                return Ok(None);
-            }
+        let may_read = self.viewer.may_read(kind, found.audience, is_related)?;
+        Ok(may_read.then_some(found))
+    }
+
+    /// Reads an event from the cache or the table, if its kind, author and tags match.
+    fn read(&mut self, number: i64) -> rusqlite::Result<Option<EventRow>> {
+        let conditions = self.conditions;
+        let allows = |kind: u16, author: u32| {
+            conditions.allows_kind(kind) && conditions.allows_author(author)
+        };
+        let has_tags = |json: &str| conditions.tags.iter().all(|tag| tag.holds(json));
+        if self.wants_text
+            && self.is_stored
+            && let Some(event) = self.cache.get(number)
+        {
+            let matches =
+                allows(event.kind, event.author) && event.json.as_deref().is_some_and(has_tags);
+            return Ok(matches.then_some(event));
         }
-        if !self.viewer.may_read(kind, audience, is_related)? {
+        let mut rows = self.event.query([number])?;
+        let Some(row) = rows.next()? else { return Ok(None) };
+        let (author, kind): (u32, u16) = (row.get(0)?, row.get(1)?);
+        if !allows(kind, author) {
             return Ok(None);
         }
-        Ok(Some(take(row)?))
+        let json = if self.wants_text || !conditions.tags.is_empty() { text(row)? } else { "" };
+        if !has_tags(json) {
+            return Ok(None);
+        }
+        let event = EventRow {
+            author,
+            kind,
+            created_at: row.get(2)?,
+            expires_at: row.get(3)?,
+            audience: audience::decode(row.get(4)?, kind),
+            id: EventId(row.get(5)?),
+            json: self.wants_text.then(|| Arc::from(json)),
+        };
+        if self.wants_text {
+            self.cache.offer(number, &event, self.now);
+        }
+        Ok(Some(event))
     }
 }
 
 /// The canonical JSON in a row of [`WITH_TEXT`].
-pub(super) fn text<'r>(row: &'r Row<'_>) -> rusqlite::Result<&'r str> {
+fn text<'r>(row: &'r Row<'_>) -> rusqlite::Result<&'r str> {
     row.get_ref(JSON_COLUMN)?.as_str().map_err(|error| {
         rusqlite::Error::FromSqlConversionFailure(JSON_COLUMN, Type::Text, Box::new(error))
     })

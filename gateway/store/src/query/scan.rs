@@ -12,9 +12,11 @@ use super::{
     limits::{QueryEnd, QueryLimits, RowLimit, ScanBudget},
     lookup::topic_number,
     matches::{Matches, Wanted},
-    row_filter,
 };
-use crate::{memory::MemoryIndex, open};
+use crate::{
+    memory::{MemoryIndex, event_cache::EventRow},
+    open,
+};
 
 pub(super) const ANY_MESSAGE: &str =
     "SELECT 1 FROM events INDEXED BY events_by_kind WHERE kind IN (4, 1059)";
@@ -101,8 +103,7 @@ pub(super) fn run(
         let wanted = Wanted { events, text: true, in_order: true, now, scan_budget };
         let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
         while left > 0 {
-            let next = matches.next(stop, |row| row_filter::text(row).map(Arc::<str>::from))?;
-            let Some((row, json)) = next else { break };
+            let Some((row, EventRow { json: Some(json), .. })) = matches.next(stop)? else { break };
             left -= 1;
             if filters.len() == 1 || sent.insert(row) {
                 send(json)?;
@@ -110,10 +111,10 @@ pub(super) fn run(
         }
         if left == 0 {
             let few = RowLimit::new(stop, LOOKAHEAD);
-            completeness = match matches.next(&few, |_| Ok(())) {
+            completeness = match matches.next(&few) {
                 Ok(None) => completeness,
                 // With several filters, another one may send that event.
-                Ok(Some((row, ()))) => {
+                Ok(Some((row, _))) => {
                     further.push(row);
                     Completeness::Unknown
                 }

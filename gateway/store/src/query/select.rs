@@ -57,7 +57,7 @@ pub(crate) fn select(
         let mut matches = Matches::new(snapshot, memory, &conditions, viewer, wanted, &limits)?;
         let mut rows = Vec::new();
         while rows.len() < max {
-            let Some((row, ())) = matches.next(&limits, |_| Ok(()))? else { break };
+            let Some((row, _)) = matches.next(&limits)? else { break };
             rows.push(row);
         }
         Ok(rows)

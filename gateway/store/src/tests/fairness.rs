@@ -50,7 +50,7 @@ async fn a_client_with_many_long_queries_does_not_delay_others() {
     let ended = Arc::new(AtomicUsize::new(0));
     let long: Vec<_> = (0..LONG)
         .map(|_| {
-            let scan = store.scan(all(40), Scope::All, page.clone());
+            let scan = store.scan(all(80), Scope::All, page.clone());
             let ended = ended.clone();
             tasks::spawn_owned("long", async move {
                 let events = read(scan).await;

@@ -267,6 +267,28 @@ fn the_planner_returns_the_same_events_as_a_naive_filter() {
     });
 }
 
+#[test]
+fn a_cached_event_expires() {
+    const EXPIRES_AT: u64 = 4_000_000_000;
+    let (dir, store) = empty_store();
+    let event = Author::new(1).verified(1, 1, &[&["expiration", &EXPIRES_AT.to_string()]], "");
+    write(&store, &event, &[], &PrivateTopics::default());
+    let connection = open::reader(&dir.path().join("gateway.db")).unwrap();
+    let (filter, viewer) = (Filter::default(), Viewer::default());
+    let conditions = Conditions::new(&connection, &store.memory, &filter, None).unwrap();
+    let stop = TimeAndRowLimit::new(|| false, None, u64::MAX);
+    let found_at = |now: u64| {
+        let scan_budget = ScanBudget::USUAL;
+        let wanted = Wanted { events: 1, text: true, in_order: true, now, scan_budget };
+        let mut matches =
+            Matches::new(&connection, &store.memory, &conditions, &viewer, wanted, &stop).unwrap();
+        matches.next(&stop).unwrap().map(|(row, _)| row)
+    };
+    let row = found_at(EXPIRES_AT - 1).unwrap();
+    assert!(store.memory.events.get(row).is_some());
+    assert_eq!(found_at(EXPIRES_AT), None);
+}
+
 /// NIP-45 requires this.
 #[test]
 fn a_count_that_reaches_a_limit_is_marked_as_approximate() {
@@ -345,7 +367,7 @@ fn the_time_limit_applies_without_matching_rows() {
             let memory = MemoryIndex::default();
             let mut matches =
                 Matches::new(&connection, &memory, &conditions, &viewer, wanted, &stop)?;
-            while matches.next(&stop, |_| Ok(()))?.is_some() {}
+            while matches.next(&stop)?.is_some() {}
             Ok(())
         };
         assert!(matches!(read(), Err(QueryEnd::Stopped)), "{filter:?}");

@@ -3,6 +3,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::VecDeque,
     net::IpAddr,
     sync::{
         Arc,
@@ -13,6 +14,7 @@ use std::{
 };
 
 use nostr_gateway_protocol::client_message::Completeness;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::{Seq, StoreError};
@@ -69,10 +71,10 @@ const MAX_PENDING: usize = 1_024;
 /// Limit on bytes that the client has not read yet.
 const MAX_PENDING_BYTES: usize = 16 << 20;
 /// Limits of a batch. The last event may exceed the byte limit.
-const BATCH: usize = 64;
+const BATCH: usize = 256;
 const BATCH_BYTES: usize = 64 << 10;
-/// How long an event waits for others in its batch. Each batch wakes the receiver.
-const BATCH_WAIT: Duration = Duration::from_micros(500);
+/// How long an event waits for others in its batch. Each batch costs a wake-up and a write to the socket.
+const BATCH_WAIT: Duration = Duration::from_millis(2);
 /// Calls of [`ScanSender::check`] per clock read.
 const CHECKS_PER_CLOCK_READ: u32 = 64;
 /// Total time that a reader thread waits for the client before it cancels the scan.
@@ -88,13 +90,22 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Scan {
     items: mpsc::Receiver<ScanItem>,
-    pending_bytes: Arc<AtomicUsize>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// Size of the batches in the channel.
+    pending_bytes: AtomicUsize,
+    /// The last batch and the end, which are read when the channel is closed. So they arrive with one
+    /// wake-up, and most replies take one write to the socket.
+    last_items: Mutex<VecDeque<ScanItem>>,
 }
 
 /// The sending end, on a reader thread.
 pub struct ScanSender {
     items: mpsc::Sender<ScanItem>,
-    pending_bytes: Arc<AtomicUsize>,
+    shared: Arc<Shared>,
     started: Instant,
     /// Total time spent waiting for the client.
     waited: Cell<Duration>,
@@ -121,11 +132,11 @@ impl Scan {
     #[allow(clippy::new_ret_no_self, reason = "creates both ends, like a channel")]
     pub fn new() -> (ScanSender, Self) {
         let (sender, items) = mpsc::channel(MAX_PENDING);
-        let pending_bytes = Arc::new(AtomicUsize::new(0));
+        let shared = Arc::new(Shared::default());
         let started = Instant::now();
         let sender = ScanSender {
             items: sender,
-            pending_bytes: pending_bytes.clone(),
+            shared: shared.clone(),
             started,
             waited: Cell::default(),
             paused: Cell::default(),
@@ -133,7 +144,7 @@ impl Scan {
             checks: Cell::default(),
             sharing: None,
         };
-        (sender, Self { items, pending_bytes })
+        (sender, Self { items, shared })
     }
 
     /// A scan that could not start.
@@ -145,9 +156,11 @@ impl Scan {
 
     /// The next item; `None` after the last one.
     pub async fn next(&mut self) -> Option<ScanItem> {
-        let item = self.items.recv().await?;
+        let Some(item) = self.items.recv().await else {
+            return self.shared.last_items.lock().pop_front();
+        };
         if let ScanItem::Events(events) = &item {
-            self.pending_bytes.fetch_sub(size(events), Ordering::Relaxed);
+            self.shared.pending_bytes.fetch_sub(size(events), Ordering::Relaxed);
         }
         Some(item)
     }
@@ -163,9 +176,7 @@ impl ScanSender {
             let mut batch = self.batch.borrow_mut();
             batch.bytes += json.len();
             batch.events.push(json);
-            batch.events.len() >= BATCH
-                || batch.bytes >= BATCH_BYTES
-                || batch.last.elapsed() >= BATCH_WAIT
+            batch.events.len() >= BATCH || batch.bytes >= BATCH_BYTES
         };
         if full { self.flush() } else { Ok(()) }
     }
@@ -179,10 +190,10 @@ impl ScanSender {
         if events.is_empty() {
             return Ok(());
         }
-        while self.pending_bytes.load(Ordering::Relaxed) > MAX_PENDING_BYTES {
+        while self.shared.pending_bytes.load(Ordering::Relaxed) > MAX_PENDING_BYTES {
             self.wait()?;
         }
-        self.pending_bytes.fetch_add(size(&events), Ordering::Relaxed);
+        self.shared.pending_bytes.fetch_add(size(&events), Ordering::Relaxed);
         let sent = self.send(ScanItem::Events(events));
         self.batch.borrow_mut().last = Instant::now();
         sent
@@ -203,11 +214,13 @@ impl ScanSender {
     }
 
     /// Ends the scan successfully; see [`ScanItem::End`].
-    pub fn end(&self, at: Seq, completeness: Completeness) {
-        if self.flush().is_ok() {
-            // Ignore a receiver that is gone.
-            let _ = self.send(ScanItem::End { at, completeness });
+    pub fn end(self, at: Seq, completeness: Completeness) {
+        let events = self.batch.into_inner().events;
+        let mut last_items = self.shared.last_items.lock();
+        if !events.is_empty() {
+            last_items.push_back(ScanItem::Events(events));
         }
+        last_items.push_back(ScanItem::End { at, completeness });
     }
 
     pub fn fail(&self, error: StoreError) {
@@ -286,4 +299,26 @@ impl ScanSender {
 
 fn size(events: &[Arc<str>]) -> usize {
     events.iter().map(|json| json.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn the_last_batch_arrives_together_with_the_end() {
+        let (sender, mut scan) = Scan::new();
+        let mut next = || scan.next().now_or_never();
+        for _ in 0..BATCH + 2 {
+            sender.event("{}".into()).unwrap();
+        }
+        assert!(matches!(next(), Some(Some(ScanItem::Events(events))) if events.len() == BATCH));
+        assert!(next().is_none());
+        sender.end(7, Completeness::Finish);
+        assert!(matches!(next(), Some(Some(ScanItem::Events(events))) if events.len() == 2));
+        assert!(matches!(next(), Some(Some(ScanItem::End { at: 7, .. }))));
+        assert!(matches!(next(), Some(None)));
+    }
 }

@@ -6,7 +6,7 @@
 //! tungstenite still writes pings, pongs and close frames: its output is sent before ours, and ours always as
 //! whole frames.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::SinkExt;
 use nostr_gateway_protocol::client_message;
@@ -55,6 +55,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
     pub async fn event(&mut self, subscription: &str, json: &str) -> Result<(), ClientGone> {
         append_text(&mut self.frames, client_message::event(subscription, json));
         self.write_if_full().await
+    }
+
+    /// Makes room for these events at once, because a growing buffer is copied several times.
+    pub fn reserve_events(&mut self, subscription: &str, events: &[Arc<str>]) {
+        /// The frame header, and the message around subscription id and event.
+        const FRAMING: usize = 24;
+        let sizes = events.iter().map(|json| FRAMING + subscription.len() + json.len());
+        self.frames.reserve(sizes.sum());
     }
 
     /// Writes the rest of a frame that direct delivery started. This comes first, even before pongs.

@@ -379,7 +379,7 @@ impl EventReader for Store {
         let client = viewer.client().unwrap_or_else(|| self.readers.own());
         let job = move |connection: &Connection, slice: TimeSlice| {
             out.begin(Box::new(slice));
-            query::scan(connection, &memory, &filters, &scope, &viewer, &out);
+            query::scan(connection, &memory, &filters, &scope, &viewer, out);
         };
         match self.readers.quick.run(client, Box::new(job)) {
             Ok(()) => scan,

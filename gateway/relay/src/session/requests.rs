@@ -113,6 +113,7 @@ impl Session {
         match item {
             Some(ScanItem::Events(events)) => {
                 let may_read_messages = !self.viewer.load().keys().is_empty();
+                self.out.reserve_events(&id, &events);
                 for json in events {
                     if may_read_messages
                         && json.contains(GIFT_WRAP_FIELD)

@@ -30,7 +30,7 @@ pub(crate) fn scan(
     filters: &[Filter],
     scope: &Scope,
     viewer: &Viewer,
-    out: &ScanSender,
+    out: ScanSender,
 ) {
     let sent = Cell::new(0);
     let send = |json| {
@@ -39,7 +39,8 @@ pub(crate) fn scan(
     };
     let has_all_ids =
         || matches!(filters, [Filter { ids: Some(ids), .. }] if ids.len() == sent.get());
-    match run(connection, memory, filters, scope, viewer, ScanBudget::USUAL, out, send) {
+    let ended = run(connection, memory, filters, scope, viewer, ScanBudget::USUAL, &out, send);
+    match ended {
         Ok((at, Completeness::Finish))
             if *scope == Scope::All
                 && !has_all_ids()

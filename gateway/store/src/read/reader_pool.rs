@@ -59,7 +59,8 @@ pub(crate) struct ReaderPool {
     name: &'static str,
     database: PathBuf,
     limits: PoolLimits,
-    /// Threads that are kept when idle.
+    /// Threads that are kept when idle: twice as many as at the start. Otherwise nearly every pause of a query
+    /// would start a thread, which must open the database and map its pages again.
     kept: usize,
     /// Pauses before each query on request; only for pools of long queries.
     throttle: Option<LongQueryThrottle>,
@@ -109,7 +110,7 @@ impl ReaderPool {
     ) -> io::Result<Arc<Self>> {
         // Sending never blocks, because each message is for an idle thread.
         let (start, starts) = crossbeam_channel::bounded(limits.threads);
-        let kept = connections.len();
+        let kept = 2 * connections.len();
         let pool = Arc::new(Self {
             name,
             database: database.to_owned(),

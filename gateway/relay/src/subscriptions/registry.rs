@@ -1,6 +1,9 @@
 //! Registry of all live subscriptions: matches events against them and queues deliveries.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
 
 use nostr_gateway_pipeline::{EphemeralEvent, LogEntry, Seq};
 use nostr_gateway_protocol::Event;
@@ -12,6 +15,11 @@ use super::{
     index::{Index, Slot},
 };
 
+/// Limit on subscriptions that are not indexed yet.
+const MAX_UNINDEXED: usize = 16;
+/// Testing a subscription against this many events costs less than indexing a few hundred authors.
+const MAX_UNINDEXED_EVENTS: u64 = 128;
+
 pub(super) struct Registry {
     /// Sequence number up to which everything was delivered.
     pub position: Seq,
@@ -21,6 +29,9 @@ pub(super) struct Registry {
     live: Vec<Option<Live>>,
     free: Vec<Slot>,
     index: Index,
+    /// The newest subscriptions, oldest first, each with the `stamp` at its start. They are tested against
+    /// every event instead of being indexed, because clients close most subscriptions right after EOSE.
+    unindexed: VecDeque<(Slot, u64)>,
     /// Reused for each event.
     candidates: Vec<Slot>,
     /// Number of the current event, used to visit each subscription only once per event.
@@ -55,6 +66,7 @@ impl Registry {
             live: Vec::new(),
             free: Vec::new(),
             index: Index::default(),
+            unindexed: VecDeque::new(),
             candidates: Vec::new(),
             stamp: 0,
             touched: Vec::new(),
@@ -99,8 +111,21 @@ impl Registry {
             }
         };
         entry.live.insert(subscription.clone(), slot);
-        self.index.insert(slot, &interest.filters);
         self.live[slot as usize] = Some(live);
+        self.unindexed.push_back((slot, self.stamp));
+        self.index_overdue();
+    }
+
+    /// Indexes the subscriptions that exceed one of the limits on unindexed ones.
+    fn index_overdue(&mut self) {
+        while let Some(&(slot, since)) = self.unindexed.front()
+            && (self.unindexed.len() > MAX_UNINDEXED || self.stamp - since > MAX_UNINDEXED_EVENTS)
+        {
+            self.unindexed.pop_front();
+            if let Some(Some(live)) = self.live.get(slot as usize) {
+                self.index.insert(slot, &live.interest.filters);
+            }
+        }
     }
 
     pub fn remove(&mut self, connection: u64, subscription: &Arc<str>) {
@@ -119,7 +144,12 @@ impl Registry {
 
     fn vacate(&mut self, slot: Slot) {
         if let Some(live) = self.live.get_mut(slot as usize).and_then(Option::take) {
-            self.index.remove(slot, &live.interest.filters);
+            match self.unindexed.iter().position(|(other, _)| *other == slot) {
+                Some(at) => {
+                    self.unindexed.remove(at);
+                }
+                None => self.index.remove(slot, &live.interest.filters),
+            }
             self.free.push(slot);
         }
     }
@@ -155,8 +185,10 @@ impl Registry {
     /// removes the subscription from the index, and an ephemeral one is dropped.
     fn offer(&mut self, event: &Arc<Event>, seq: Option<Seq>, wants: impl Fn(&Live) -> bool) {
         self.stamp += 1;
+        self.index_overdue();
         let mut candidates = std::mem::take(&mut self.candidates);
         self.index.candidates(event, &mut candidates);
+        candidates.extend(self.unindexed.iter().map(|(slot, _)| *slot));
         for slot in candidates.drain(..) {
             let Some(Some(live)) = self.live.get_mut(slot as usize) else { continue };
             if std::mem::replace(&mut live.seen, self.stamp) == self.stamp || !wants(live) {
@@ -186,5 +218,51 @@ impl Registry {
             }
         }
         self.candidates = candidates;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_pipeline::{
+        Audience, Owners, PrivateTopics, QueryClient, Reach, Role, Scope, SharedViewer,
+    };
+    use nostr_gateway_protocol::{Filter, test_events::Author};
+
+    use super::*;
+
+    #[test]
+    fn subscriptions_receive_events_before_and_after_they_are_indexed() {
+        const CONNECTIONS: usize = MAX_UNINDEXED + 4;
+        let (client, private) = (QueryClient::Connection(0), PrivateTopics::default());
+        let interest = Arc::new(Interest {
+            filters: vec![Filter::parse(r#"{"kinds":[1]}"#).unwrap()],
+            scope: Scope::All,
+            viewer: SharedViewer::new(client, Role::Remote.into(), &private),
+            owners: Owners::default(),
+        });
+        let (mut registry, id) = (Registry::new(0), Arc::<str>::from("s"));
+        for connection in 0..CONNECTIONS as u64 {
+            registry.connect(connection, None);
+            registry.insert(connection, &id, 1, &interest, 0);
+        }
+        assert_eq!(registry.unindexed.len(), MAX_UNINDEXED);
+        // One of them is indexed, the other is not.
+        registry.remove(0, &id);
+        registry.remove(CONNECTIONS as u64 - 1, &id);
+
+        let [wanted, other] = [1, 7].map(|kind| Arc::new(Author::new(1).sign(1, kind, &[], "")));
+        for seq in 1..=MAX_UNINDEXED_EVENTS {
+            for (event, receivers) in [(&wanted, CONNECTIONS - 2), (&other, 0)] {
+                let (event, reach) = (Arc::clone(event), Reach::first(Audience::Public));
+                let entry = LogEntry { seq, event, topic: None, reach, origin: "client".into() };
+                let touched = registry.deliver(&[entry], 0);
+                assert_eq!(touched.len(), receivers, "{seq}");
+                touched.iter().for_each(|inbox| inbox.wake());
+            }
+        }
+        assert!(registry.unindexed.is_empty());
+        let mut indexed = Vec::new();
+        registry.index.candidates(&wanted, &mut indexed);
+        assert_eq!(indexed.len(), CONNECTIONS - 2);
     }
 }

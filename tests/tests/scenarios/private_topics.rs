@@ -55,6 +55,7 @@ pub async fn invite(gateway: &Gateway, once: bool) -> String {
     command.extend(once.then_some("--once"));
     let made = gateway.command(&command).await;
     made.assert_success();
+    assert!(made.stderr.contains("Keep this invite secret"), "{:?}", made.stderr);
     made.stdout.trim().to_owned()
 }
 
@@ -219,7 +220,9 @@ async fn any_member_accepts_an_invite_and_a_single_use_invite_works_once() {
     let c = joined("C", Some(&dht), &once).await;
     becomes(&c, &all).await;
     let mut d = builder("D", Some(&dht)).start().await;
-    d.command(&["topic", "join", &once]).await.assert_success();
+    reaches_invites(&c, 1).await;
+    let waiting = d.command(&["topic", "join", &once]).await;
+    assert!(waiting.stdout.starts_with("waiting for a member"), "{waiting:?}");
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_eq!(epoch(&d).await, 0, "the invite was for one");
     assert!(held(&d).await.is_empty());
@@ -242,7 +245,7 @@ async fn any_member_accepts_an_invite_and_a_single_use_invite_works_once() {
 }
 
 async fn reaches_invites(gateway: &Gateway, count: u64) {
-    poll_until("the roster with the invite is there", SOON, async || {
+    poll_until("the usable invites are counted", SOON, async || {
         (show(gateway).await["private"]["invites"] == count).then_some(())
     })
     .await;
@@ -281,9 +284,9 @@ async fn rotation_excludes_a_member_and_loses_no_event() {
     let rotate = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let c = c.endpoint.clone();
-        a.command(&["topic", "rotate", "den", "--exclude", &c, "--grace", "0s"])
-            .await
-            .assert_success();
+        let said = a.command(&["topic", "rotate", "den", "--exclude", &c, "--grace", "0s"]).await;
+        let wanted = format!("excluded {c}\nall open invites have ended");
+        assert!(said.stdout.contains(&wanted), "{said:?}");
     };
     tokio::join!(publish(&a, &from_a), publish(&b, &from_b), rotate);
     all.extend(from_a);

@@ -69,7 +69,7 @@ pub struct PrivateStatus {
     /// The epochs whose secrets this gateway has, oldest first.
     pub reads: Vec<u64>,
     pub members: Vec<Member>,
-    /// Open invites.
+    /// Invites that can still admit a gateway.
     pub invites: usize,
     /// When the roster expires, in Unix seconds.
     pub valid_until: Option<u64>,
@@ -389,7 +389,7 @@ impl PrivateTopic {
             since: epochs.epoch_since(),
             reads: epochs.reads().iter().map(|epoch| epoch.number).collect(),
             members: members.collect(),
-            invites: roster.map_or(0, |roster| roster.body().invites.len()),
+            invites: epochs.usable_invites(),
             valid_until: self.valid_until(),
             is_confirmed: self.is_confirmed(),
         }

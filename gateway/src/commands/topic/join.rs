@@ -52,10 +52,16 @@ impl Joined {
         })
     }
 
-    fn text(&self, remark: &str) -> String {
+    fn text(&self, is_invite: bool) -> String {
         let Self { name, already, url, suggested_moderators, chosen_moderators } = self;
         let mut text = if *already {
+            let unused = "the invite was not used; after an exclusion, run `topic leave` first\n";
+            let remark = if is_invite { unused } else { "" };
             format!("{name} is already joined, and stays joined\n{remark}{url}\n")
+        } else if is_invite {
+            format!(
+                "waiting for a member to admit this gateway to {name}; see `topic show`\n{url}\n"
+            )
         } else {
             format!("joined {name}\n{url}\n")
         };
@@ -90,7 +96,7 @@ impl Command for TopicCreate {
     }
 
     fn text(&self, reply: &Joined) -> String {
-        reply.text("")
+        reply.text(false)
     }
 }
 
@@ -159,8 +165,6 @@ impl Command for TopicJoin {
     }
 
     fn text(&self, reply: &Joined) -> String {
-        let unused = "the invite was not used; after an exclusion, run `topic leave` first\n";
-        let is_invite = matches!(Joinable::parse(&self.topic), Ok(Joinable::Invite(_)));
-        reply.text(if is_invite { unused } else { "" })
+        reply.text(matches!(Joinable::parse(&self.topic), Ok(Joinable::Invite(_))))
     }
 }

@@ -70,7 +70,12 @@ impl Command for TopicInvite {
     }
 
     fn advice(&self, reply: &Invited) -> Option<String> {
-        moderators::advice(&reply.moderators)
+        let admits = if self.once { "one gateway" } else { "any number of gateways" };
+        let mut lines = vec![format!(
+            "Keep this invite secret: it lets {admits} join the topic and read all its events."
+        )];
+        lines.extend(moderators::advice(&reply.moderators));
+        Some(lines.join("\n"))
     }
 }
 
@@ -103,7 +108,12 @@ impl Command for TopicRotate {
     }
 
     fn text(&self, reply: &Named) -> String {
-        format!("{} has a new secret\n", reply.name)
+        let mut text = format!("{} has a new secret\n", reply.name);
+        text.extend(self.exclude.iter().map(|member| format!("excluded {member}\n")));
+        if !self.exclude.is_empty() {
+            text += "all open invites have ended; `topic invite` makes a new one\n";
+        }
+        text
     }
 }
 

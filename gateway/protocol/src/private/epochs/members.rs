@@ -22,6 +22,14 @@ impl Epochs {
         listed.chain(self.admissions.keys()).copied().collect()
     }
 
+    /// Counts the invites that can still admit a gateway. A used one stays on the roster until the next.
+    pub fn usable_invites(&self) -> usize {
+        let invites = self.roster().into_iter().flat_map(|roster| &roster.body().invites);
+        invites
+            .filter(|(key, uses)| **uses != Uses::Once || self.users(key).next().is_none())
+            .count()
+    }
+
     /// Whether this endpoint may receive secrets, events and responses of this topic.
     pub fn is_member(&self, peer: MemberId) -> bool {
         self.roster().is_some_and(|roster| roster.body().members.contains_key(&peer))

@@ -99,7 +99,7 @@ impl ChainEntry {
             on_failure: self.on_failure,
             loaded: Loaded::Broken(cause),
             digest: [0; 32],
-            health: PluginHealth::new(&self.id, self.on_failure, 0),
+            health: PluginHealth::new(&self.id, self.world.consequence(self.on_failure), 0),
             update: Mutex::default(),
             spares: Mutex::default(),
         };
@@ -115,11 +115,7 @@ impl ChainEntry {
     /// Logs that the plugin does not run, and the consequence.
     pub fn log_broken(&self, file: &Path) {
         let Loaded::Broken(cause) = &self.loaded else { return };
-        let consequence = match (self.world, self.on_failure) {
-            (World::SecretRotation, _) => "it does not rotate secrets",
-            (_, OnFailure::Stop) => "events in its scope are refused",
-            (_, OnFailure::Pass) => "events in its scope pass unchecked",
-        };
+        let consequence = self.world.consequence(self.on_failure);
         tracing::error!(
             plugin = %self.id, file = %file.display(),
             "plugin failed to load; {consequence}: {cause}"

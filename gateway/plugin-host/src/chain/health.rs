@@ -9,17 +9,15 @@ use std::{
 };
 
 use super::circuit_breaker::{CircuitBreaker, FailureAction, Permit};
-use crate::{
-    package::manifest::OnFailure,
-    wasm::{
-        bindings::nostr_gateway::plugin::log::Level, call_error::CallError, capabilities::PluginLog,
-    },
+use crate::wasm::{
+    bindings::nostr_gateway::plugin::log::Level, call_error::CallError, capabilities::PluginLog,
 };
 
 pub struct PluginHealth {
     /// The plugin's id.
     id: String,
-    on_failure: OnFailure,
+    /// What its quarantine means for users.
+    consequence: &'static str,
     pub breaker: CircuitBreaker,
     /// Failed calls since it was loaded.
     pub failures: AtomicU64,
@@ -29,10 +27,10 @@ pub struct PluginHealth {
 }
 
 impl PluginHealth {
-    pub fn new(id: &str, on_failure: OnFailure, quarantine_after: u32) -> Arc<Self> {
+    pub fn new(id: &str, consequence: &'static str, quarantine_after: u32) -> Arc<Self> {
         Arc::new(Self {
             id: id.to_owned(),
-            on_failure,
+            consequence,
             breaker: CircuitBreaker::new(quarantine_after),
             failures: 0.into(),
             times: 0.into(),
@@ -69,13 +67,10 @@ impl PluginHealth {
             return self.breaker.release_trial(permit);
         }
         if let FailureAction::Quarantined(pause) = self.breaker.failed(&cause, Instant::now()) {
-            let consequence = match self.on_failure {
-                OnFailure::Stop => "refused",
-                OnFailure::Pass => "passed unchecked",
-            };
+            let consequence = self.consequence;
             tracing::error!(
                 plugin = %self.id,
-                "plugin quarantined after repeated failures; events in its scope are {consequence}. \
+                "plugin quarantined after repeated failures; {consequence}. \
                  Next attempt in {} s, or run `nostr-gateway plugin enable {}`",
                 pause.as_secs(),
                 self.id

@@ -20,7 +20,7 @@ pub const FILE_NAME: &str = "grants.toml";
 
 /// Comment at the top of the file.
 const HEAD: &str = "\
-# Capabilities granted to plugins, and disabled plugins. log, config and clock need no grant.
+# Capabilities granted to plugins, and disabled plugins. log, config, clock and facts need no grant.
 # `nostr-gateway plugin` rewrites this file. You can also edit it; no restart is needed.
 ";
 
@@ -188,7 +188,10 @@ mod tests {
     #[test]
     fn harmless_capabilities_need_no_grant() {
         let granted = Grants::default();
-        let harmless = [Capability::LOG, Capability::CONFIG, Capability::CLOCK];
+        let harmless = [Capability::LOG, Capability::CONFIG, Capability::CLOCK, Capability::FACTS];
+        for capability in Capability::ALL.iter().filter(|capability| !capability.needs_grant) {
+            assert!(HEAD.contains(capability.name), "the header omits {}", capability.name);
+        }
         assert!(granted.missing("a", &harmless).is_empty());
         assert!(granted.is_enabled("a"));
     }

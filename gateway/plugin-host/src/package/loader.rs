@@ -359,14 +359,15 @@ impl PluginFiles {
     fn entry(&self, id: String, loaded: Loaded, quarantine_after: u32) -> ChainEntry {
         let manifest = self.manifest.as_ref().ok();
         let on_failure = manifest.map_or(OnFailure::Stop, |m| m.on_failure);
+        let world = manifest.map_or(World::EventFilter, |m| m.world);
         ChainEntry {
-            health: PluginHealth::new(&id, on_failure, quarantine_after),
+            health: PluginHealth::new(&id, world.consequence(on_failure), quarantine_after),
             id,
             version: manifest.map(|m| m.version.clone()).unwrap_or_default(),
             folder: self.folder.clone(),
             order: manifest.map(|m| m.order),
             is_program: manifest.is_some_and(Manifest::is_program),
-            world: manifest.map_or(World::EventFilter, |m| m.world),
+            world,
             applies_to: manifest.map_or_else(AppliesTo::default, |m| m.applies_to.clone()),
             on_failure,
             loaded,

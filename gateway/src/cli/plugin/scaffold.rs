@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use serde_json::json;
 
 use super::{CommandFailure, CommandOutput, Output, sdk};
-use crate::pipeline::settings::checks::is_plugin_id;
+use crate::{pipeline::settings::checks::is_plugin_id, plugins::package::manifest::Manifest};
 
 #[derive(Debug, Args)]
 pub struct NewArgs {
@@ -134,6 +134,7 @@ pub(super) fn new(args: &NewArgs) -> Result<CommandOutput, CommandFailure> {
         Language::Js => of_example(name, JAVASCRIPT, &format!("{name}.js")),
         Language::Python => of_example(name, PYTHON, &format!("{}.py", name.replace('-', "_"))),
     };
+    let add = format!("plugin add .{}", grant_flags(&files));
     write_all(&dir, files)
         .map_err(|error| CommandFailure(format!("{}: {error}", dir.display())))?;
     let shown = dir.display();
@@ -145,9 +146,18 @@ pub(super) fn new(args: &NewArgs) -> Result<CommandOutput, CommandFailure> {
         "created {shown}. Next steps:\n\ncd {shown}\n{own_tests}\
          nostr-gateway plugin build     # builds {name}.wasm\n\
          nostr-gateway plugin test      # runs it on events.jsonl\n\
-         nostr-gateway plugin add .     # installs it\n"
+         nostr-gateway {add:<16} # installs it\n"
     );
     Ok(CommandOutput { json: json!({ "name": name, "dir": dir }), text })
+}
+
+/// The flags of `plugin add` that allow all capabilities of the manifest.
+fn grant_flags(files: &[(String, String)]) -> String {
+    let manifest = files.iter().find(|(path, _)| path == "plugin.toml");
+    let manifest = manifest.and_then(|(_, text)| Manifest::parse(text).ok());
+    let linked = manifest.map(|manifest| manifest.linked()).unwrap_or_default();
+    let needed = linked.iter().filter(|capability| capability.needs_grant);
+    needed.map(|capability| format!(" --grant {}", capability.name)).collect()
 }
 
 /// Cargo derives the name of the library from it.
@@ -200,10 +210,14 @@ fn write_all(dir: &Path, files: Files) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plugins::{
-        package::manifest::Manifest,
-        test_run::{TestQuestion, parse},
-    };
+    use crate::plugins::test_run::{TestQuestion, parse};
+
+    #[test]
+    fn the_next_steps_grant_what_the_template_uses() {
+        assert_eq!(grant_flags(&of_rust("a", Template::EventFilter)), " --grant hiding");
+        assert_eq!(grant_flags(&of_example("a", PYTHON, "a.py")), " --grant hiding");
+        assert_eq!(grant_flags(&of_rust("a", Template::SecretRotation)), "");
+    }
 
     #[test]
     fn each_template_has_a_valid_manifest_and_events() {

@@ -4,8 +4,9 @@ use crate::{
     commands::format::{fields, joined, plain, size, table},
     plugins::{
         ManifestSummary, PluginDetails, PluginState, PluginSummary,
-        package::manifest::{AppliesTo, OnFailure},
+        package::manifest::{AppliesTo, OnFailure, World},
     },
+    plural::pluralize,
 };
 
 /// Describes a plugin: what it is, the capabilities it needs, its scope and limits.
@@ -15,7 +16,9 @@ pub fn requirements(plugin: &ManifestSummary) -> String {
         [] => String::new(),
         optional => format!("; optional {}", joined(optional)),
     };
+    let is_rotation = plugin.world == World::SecretRotation.name();
     let on_failure = match plugin.on_failure {
+        _ if is_rotation => "it does not rotate secrets",
         OnFailure::Pass => "events pass",
         OnFailure::Stop => "events are refused",
     };
@@ -23,7 +26,7 @@ pub fn requirements(plugin: &ManifestSummary) -> String {
         ("plugin", format!("{} {}", plugin.id, plugin.version)),
         ("world", plugin.world.clone()),
         ("needs", joined(&plugin.capabilities) + &optional),
-        ("applies to", scope(&plugin.applies_to)),
+        ("applies to", scope(&plugin.applies_to, is_rotation)),
         ("limits", format!("{} ms{memory}", plugin.limits.time_ms)),
         ("when it fails", on_failure.to_owned()),
     ];
@@ -39,9 +42,15 @@ pub fn requirements(plugin: &ManifestSummary) -> String {
     fields(15, rows)
 }
 
-fn scope(AppliesTo { directions, origins, kinds, topics }: &AppliesTo) -> String {
+fn scope(
+    AppliesTo { directions, origins, kinds, topics }: &AppliesTo,
+    is_rotation: bool,
+) -> String {
+    if is_rotation && topics.is_empty() {
+        return "all private topics whose admin key is here".to_owned();
+    }
     let parts = [
-        Some(format!("directions {}", joined(directions))),
+        (!is_rotation).then(|| format!("directions {}", joined(directions))),
         (!kinds.is_empty()).then(|| format!("kinds {}", joined(kinds))),
         (!origins.is_empty()).then(|| format!("origins {}", joined(origins))),
         (!topics.is_empty()).then(|| format!("topics {}", joined(topics))),
@@ -90,7 +99,7 @@ pub fn state(plugin: &PluginSummary) -> String {
         }
         PluginState::Broken { cause } => format!("broken: {cause}"),
         PluginState::Ready { failures: failures @ 1.. } => {
-            format!("ready, {failures} calls failed")
+            format!("ready, {} failed", pluralize(*failures, "call", "calls"))
         }
         state => state.name().to_owned(),
     };
@@ -114,6 +123,7 @@ mod tests {
         for (mut plugin, text) in [
             (json!({"state": {"ready": {"failures": 0}}}), "ready"),
             (json!({"state": {"ready": {"failures": 3}}}), "ready, 3 calls failed"),
+            (json!({"state": {"ready": {"failures": 1}}}), "ready, 1 call failed"),
             (json!({"state": {"broken": {"cause": "x"}}}), "broken: x"),
             (json!({"state": {"disabled": {}}}), "disabled"),
             (
@@ -137,6 +147,12 @@ mod tests {
     #[test]
     fn a_scope_lists_its_restrictions() {
         let applies_to = from_value(json!({"origins": ["client"], "kinds": [1, 7]})).unwrap();
-        assert_eq!(scope(&applies_to), "directions in; kinds 1, 7; origins client");
+        assert_eq!(scope(&applies_to, false), "directions in; kinds 1, 7; origins client");
+    }
+
+    #[test]
+    fn the_scope_of_a_rotation_policy_has_only_topics() {
+        assert!(scope(&AppliesTo::default(), true).starts_with("all private topics"));
+        assert_eq!(scope(&from_value(json!({"topics": ["den"]})).unwrap(), true), "topics den");
     }
 }

@@ -14,6 +14,7 @@ use super::{
     errors::ConfigError,
     file::{File, Toml},
     provenance::{ENVIRONMENT, FILE, FLAG, FOLLOWS},
+    set::value_of,
     suggestion::closest,
 };
 use crate::upstream::config::SYNC_NAME;
@@ -221,26 +222,18 @@ impl Target {
         }
     }
 
-    /// Parses the variable's value: a string is used as it is, a list is written as in TOML.
+    /// Parses the variable's value: a string is used as it is, all else as by `config set`.
     fn read(&self, text: &str) -> Result<Dict, String> {
         match self {
-            Self::List(section) => {
-                Ok(Dict::from([((*section).to_owned(), toml(text, "a list of tables")?)]))
-            }
+            Self::List(section) => Ok(Dict::from([((*section).to_owned(), tables(text)?)])),
             Self::Key(section, key) => {
                 let value = match &key.form {
                     Form::Text(_) => text.into(),
-                    // An IPv6 address begins with a bracket too.
-                    Form::WordOrTexts(_, check)
-                        if check(text).is_ok() || !text.trim_start().starts_with('[') =>
-                    {
-                        text.into()
+                    // A URL may contain a comma.
+                    Form::WordOrTexts(_, check) if check(text).is_ok() => text.into(),
+                    form => {
+                        Value::serialize(value_of(form, text)).map_err(|error| error.to_string())?
                     }
-                    Form::Switch | Form::Number(..) => {
-                        // Invalid TOML is reported later, with the allowed values.
-                        toml(text, "").unwrap_or_else(|_| text.into())
-                    }
-                    _ => toml(text, "a list of texts, like [\"one\", \"two\"]")?,
                 };
                 let table = Dict::from([(key.name.to_owned(), value)]);
                 Ok(Dict::from([((*section).to_owned(), table.into())]))
@@ -249,8 +242,9 @@ impl Target {
     }
 }
 
-fn toml(text: &str, wanted: &str) -> Result<Value, String> {
-    let invalid = || format!("{} is not {wanted}, written as in TOML", checks::quoted(text));
+fn tables(text: &str) -> Result<Value, String> {
+    let invalid =
+        || format!("{} is not a list of tables, written as in TOML", checks::quoted(text));
     let mut tree: Dict = Toml::from_str(&format!("v = {text}")).map_err(|_| invalid())?;
     match (tree.remove("v"), tree.is_empty()) {
         (Some(value), true) => Ok(value),

@@ -1,5 +1,7 @@
 //! Sets one key of the configuration file from the text of a command line.
 
+use std::net::SocketAddr;
+
 use serde_json::Value;
 
 use super::{
@@ -65,9 +67,12 @@ fn find(key: &str) -> Result<([&'static str; 2], &'static Form), EditError> {
 }
 
 /// What cannot be read stays a string, so that the check names the allowed values.
-fn value_of(form: &Form, text: &str) -> Value {
+pub(super) fn value_of(form: &Form, text: &str) -> Value {
     let parsed = |text: &str| parse_value(text).unwrap_or_else(|| text.into());
-    let is_list = text.trim_start().starts_with('[');
+    // An IPv6 address begins with a bracket too.
+    let is_address =
+        split_list(text).next().is_some_and(|first| first.parse::<SocketAddr>().is_ok());
+    let is_list = text.trim_start().starts_with('[') && !is_address;
     match form {
         Form::Text(_) => parse_text(text),
         Form::Texts(_) if !is_list => split_list(text).map(parse_text).collect(),
@@ -76,7 +81,6 @@ fn value_of(form: &Form, text: &str) -> Value {
             split_list(text).map(parse_text).collect()
         }
         Form::WordOrTexts(..) if !is_list => parse_text(text),
-        // An IPv6 address begins with a bracket too, but is not TOML.
         _ => parsed(text),
     }
 }
@@ -106,6 +110,8 @@ mod tests {
             ("topics.join", "a, b", json!(["a", "b"])),
             ("topics.join", "['a,b']", json!(["a,b"])),
             ("topics.listed", "", json!([])),
+            ("tls.listen", "[::1]:443", json!(["[::1]:443"])),
+            ("tls.listen", "", json!([])),
         ] {
             assert_eq!(file.set(key, text).unwrap(), value);
         }

@@ -431,7 +431,7 @@ fn remote_access_needs_access_rules() {
     let warnings = loaded.config.warnings().join("\n");
     assert!(warnings.contains("relay.listen is 0.0.0.0:4869"), "{warnings}");
     assert!(warnings.contains("relay.url is empty"), "{warnings}");
-    assert!(warnings.contains("access.pubkeys and relay.admins are empty"), "{warnings}");
+    assert!(warnings.contains("keys that you add with `nostr-gateway allow`"), "{warnings}");
     // An error is reported only once.
     refused(
         "[relay]\nlisten = \"0.0.0.0:4869\"\n[access]\nread = \"opne\"\nwrite = \"open\"\n",
@@ -570,7 +570,7 @@ fn variables_and_flags_are_named_in_errors() {
     let user = User::new()
         .variable("NOSTR_GATEWAY_RELAY__LISTEN", "")
         .variable("NOSTR_GATEWAY_RELAY__LISTN", "x")
-        .variable("NOSTR_GATEWAY_TOPICS__JOIN", "a,b")
+        .variable("NOSTR_GATEWAY_TOPICS__JOIN", "[a,b")
         .variable("NOSTR_GATEWAY_DISCOVERY__RETRIES", "many")
         .variable("NOSTR_GATEWAY_FOO", "x")
         // Set by Kubernetes for a service named nostr-gateway.
@@ -592,9 +592,23 @@ fn variables_and_flags_are_named_in_errors() {
          NOSTR_GATEWAY_RELAY__LISTEN: relay.listen: \"\" is not an address with a port; write it \
          like 127.0.0.1:4869\n\
          NOSTR_GATEWAY_RELAY__LISTN: unknown variable; did you mean NOSTR_GATEWAY_RELAY__LISTEN?\n\
-         NOSTR_GATEWAY_TOPICS__JOIN: topics.join: \"a,b\" is not a list of texts, like [\"one\", \
-         \"two\"], written as in TOML"
+         NOSTR_GATEWAY_TOPICS__JOIN: topics.join: \"[a,b\" is not a list of texts, like [\"one\", \
+         \"two\"]"
     );
+}
+
+#[test]
+fn a_variable_sets_a_list_without_brackets() {
+    for address in ["127.0.0.1:443", "[::1]:443"] {
+        let user = User::with_file("[tls]\ncertificate = \"c\"\nkey = \"k\"\n")
+            .variable("NOSTR_GATEWAY_TLS__LISTEN", address)
+            .variable("NOSTR_GATEWAY_RELAY__LISTEN", "[::1]:1,127.0.0.1:2")
+            .variable("NOSTR_GATEWAY_TOPICS__JOIN", "a, b");
+        let config = user.load().config;
+        assert_eq!(Vec::from_iter(config.tls.listen.iter().map(ToString::to_string)), [address]);
+        assert_eq!(config.relay.listen[1].port(), 2);
+        assert_eq!(names(&config.topics.join), ["a", "b"]);
+    }
 }
 
 #[test]

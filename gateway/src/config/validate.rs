@@ -79,8 +79,8 @@ impl Config {
         }
         match (rules.contains(&AccessRule::List), access.pubkeys.is_empty()) {
             (true, true) if relay.admins.is_empty() => warnings.push(
-                "access.pubkeys and relay.admins are empty: nobody has access, and nobody can \
-                 grant it"
+                "access.pubkeys is empty: \"list\" admits only the keys that you add with \
+                 `nostr-gateway allow`"
                     .to_owned(),
             ),
             (false, false) => warnings.push(

@@ -476,7 +476,6 @@ fn each_stream_is_checked() {
          config.toml:4: upstream[0].direction: \"sideways\" is not one of: \"down\", \"up\", \
          \"both\"\n\
          config.toml:8: upstream[1].urls: missing; name relays in urls, or public keys in follow\n\
-         config.toml:9: upstream[1].topics[0]: \"c\" is not in topics.join\n\
          config.toml:11: upstream[2].urls: missing; name relays in urls, or public keys in follow\n\
          config.toml:12: upstream[2].name: \"b\" is the name of another stream too",
     );

@@ -255,12 +255,10 @@ fn topics(config: &Config, problems: &mut Vec<Problem>) {
             problems.push(Problem::new(format!("{key}[{index}]"), text).with("topics.join"));
         }
     };
+    // Streams may also use topics that commands have joined. They wait while one is missing.
     joined("topics.default".to_owned(), &config.topics.default);
     for (index, route) in config.route.iter().enumerate() {
         joined(format!("route[{index}].topics"), &route.topics);
-    }
-    for (index, upstream) in config.upstream.iter().enumerate() {
-        joined(format!("upstream[{index}].topics"), &upstream.topics);
     }
 }
 

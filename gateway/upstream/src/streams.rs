@@ -392,6 +392,12 @@ impl Streams {
 
     fn begin(&self, entry: &mut Entry) {
         let config = &entry.config;
+        let is_private = |topic: &&TopicName| self.start.private.contains(topic);
+        if config.direction.is_up()
+            && let Some(topic) = config.topics.iter().find(is_private)
+        {
+            tracing::warn!(stream = %config.name, %topic, "a private topic is never sent to relays");
+        }
         let tasks = self.start.tasks.child();
         // Must be set before the first event.
         self.start.scopes.set(&config.name.as_str().into(), config.plugins.as_deref());

@@ -28,6 +28,18 @@ async fn an_added_stream_runs_at_once_in_a_new_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stream_with_follow_finds_its_lists_at_the_relay() {
+    let relay = ReferenceRelay::start(&[]).await;
+    let (builder, key) =
+        (GatewayBuilder::new(GATEWAY, "A"), Keys::generate().public_key().to_hex());
+    builder.command(&["upstream", "add", &relay.url(), "--follow", &key]).await.assert_success();
+    let file = fs::read_to_string(builder.config_file()).unwrap();
+    for wanted in ["follow = [\"npub1", "discover = [\"ws://", "fallback = [\"ws://"] {
+        assert!(file.contains(wanted), "{file}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_removed_stream_stops_at_once() {
     let relay = ReferenceRelay::start(&[]).await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);

@@ -131,6 +131,16 @@ async fn topics_and_routes_follow_the_configuration_file() {
     assert_eq!(answer["needs_restart"], json!(["route", "private_topic"]), "{answer}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_waits_for_a_topic_that_a_command_joins() {
+    let notes = [events::note(&Keys::generate(), "about cats")];
+    let relay = ReferenceRelay::start(&notes).await;
+    let gateway = builder("A").upstream("cats", &relay.url(), "cats").start().await;
+    assert_eq!(gateway.stream("cats").await["reason"], "the topic \"cats\" is not joined");
+    gateway.command(&["topic", "join", "cats"]).await.assert_success();
+    wait_for_event(&gateway, "cats", &notes[0]).await;
+}
+
 /// Until the restart the topic stays public: events are still routed there, and a new stream into it waits.
 #[tokio::test(flavor = "multi_thread")]
 async fn making_a_topic_private_needs_a_restart() {

@@ -12,11 +12,12 @@ use crate::{
     commands::{
         Audited, Command, CommandError, Context, config_file, events,
         format::{escaped, joined},
+        owner::KeyParser,
         topic,
     },
     config::{ConfigFile, Sources, stream_warning},
     page::Role,
-    protocol::{Filter, TopicName, normal_url},
+    protocol::{Filter, PublicKey, TopicName, normal_url},
     upstream::{
         self, StreamError, UpstreamConfig,
         config::{Direction, History},
@@ -34,6 +35,11 @@ pub struct UpstreamAdd {
     #[arg(long = "topic", value_name = "NAME", value_parser = topic::name)]
     #[serde(default)]
     topics: Vec<TopicName>,
+    /// Read everyone whom this key follows, each from their own relays. URL then serves to find their
+    /// lists, and authors without one. Repeatable
+    #[arg(long, value_name = "KEY", value_parser = KeyParser)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    follow: Vec<PublicKey>,
     /// down (from the relay), up (to it) or both
     #[arg(long, default_value = "down", value_parser = direction)]
     #[serde(default)]
@@ -107,7 +113,9 @@ impl UpstreamAdd {
         let (url, filter) = (self.normal_url()?, self.whole_filter()?);
         let mut file = ConfigFile::open(sources)?;
         let is_same = |other: &&UpstreamConfig| {
-            other.urls.iter().any(|other| normal_url(other).as_ref() == Some(&url))
+            let mut urls = other.urls.iter().chain(&other.discover);
+            urls.any(|other| normal_url(other).as_ref() == Some(&url))
+                && other.follow == self.follow
                 && other.direction == self.direction
                 && other.topics == self.topics
                 && other.filter == filter
@@ -125,7 +133,13 @@ impl UpstreamAdd {
                 joined.push(topic.clone());
             }
         }
-        let mut keys = vec![("urls", json!([url])), ("direction", json!(self.direction))];
+        let mut keys = if self.follow.is_empty() {
+            vec![("urls", json!([url]))]
+        } else {
+            let follow = Vec::from_iter(self.follow.iter().map(PublicKey::npub));
+            vec![("follow", json!(follow)), ("discover", json!([url])), ("fallback", json!([url]))]
+        };
+        keys.push(("direction", json!(self.direction)));
         keys.extend((!self.topics.is_empty()).then(|| ("topics", json!(self.topics))));
         keys.extend((filter != Filter::default()).then(|| ("filter", json!(filter))));
         keys.extend(self.history.map(|history| ("history", json!(history))));
@@ -169,7 +183,7 @@ impl Command for UpstreamAdd {
 
     /// The page neither uses the gateway's key nor names other keys.
     fn page_role(&self) -> Option<Role> {
-        (!self.auth && self.filter.is_none()).then_some(Role::Operator)
+        (!self.auth && self.filter.is_none() && self.follow.is_empty()).then_some(Role::Operator)
     }
 
     fn text(&self, reply: &StreamAdded) -> String {
@@ -285,6 +299,6 @@ mod tests {
         assert_eq!(role("kinds", json!([1])), Some(Role::Operator));
         assert_eq!(role("auth", json!(true)), None);
         assert_eq!(role("filter", json!("{}")), None);
-        assert_eq!(role("follow", json!([])), None);
+        assert_eq!(role("follow", json!(["ab".repeat(32)])), None);
     }
 }

@@ -15,7 +15,7 @@ use iroh::{
     Endpoint, RelayMode, SecretKey, Watcher as _, address_lookup::memory::MemoryLookup,
     endpoint::RelayStatus, unstable_net_report::NetReport,
 };
-use nostr_gateway_sys::tasks;
+use nostr_gateway_sys::{plural::pluralize, tasks};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -177,12 +177,12 @@ async fn check_dht(client: impl Future<Output = Option<Result<SharedDht, String>
     if timeout(DHT_TIMEOUT, client.bootstrapped()).await != Ok(true) {
         return CheckResult::new(DHT, CheckStatus::Failed, "no DHT node responds").advise(ADVICE);
     }
-    let known = client.to_bootstrap().await.len();
+    let known = pluralize(client.to_bootstrap().await.len() as u64, "node answers", "nodes answer");
     let seen = match client.info().await.public_address() {
         Some(address) => format!(", they see us as {address}"),
         None => String::new(),
     };
-    CheckResult::new(DHT, CheckStatus::Ok, format!("{known} nodes answer{seen}"))
+    CheckResult::new(DHT, CheckStatus::Ok, format!("{known}{seen}"))
 }
 
 /// `running` is how many gateways the running one sees, or why its mDNS does not run.

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use nostr_gateway_sys::plural::pluralize;
+
 use super::{
     SecretsError,
     file::{self, SecretFile},
@@ -38,7 +40,8 @@ pub(super) async fn to_keyring(
     keyring.call(Keyring::end_move).await?;
     private_file::remove(&data_dir.join(file::FILE))?;
     file::drop_own_key(&Source::beside(data_dir), given)?;
-    tracing::info!("{count} secrets moved from {} to the keyring", file::FILE);
+    let moved = pluralize(count as u64, "secret", "secrets");
+    tracing::info!("{moved} moved from {} to the keyring", file::FILE);
     Ok(())
 }
 
@@ -60,7 +63,8 @@ pub(super) async fn to_file(
     let count = all.len();
     file.call(move |file| file.put_all(all)).await?;
     clear(keyring).await;
-    tracing::info!("{count} secrets moved from the keyring to {}", file::FILE);
+    let moved = pluralize(count as u64, "secret", "secrets");
+    tracing::info!("{moved} moved from the keyring to {}", file::FILE);
     Ok(())
 }
 

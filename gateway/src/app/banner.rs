@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use crate::plural::pluralize;
+
 pub(super) struct Banner {
     pub relay: SocketAddr,
     /// The other addresses of `relay.listen`.
@@ -59,7 +61,12 @@ impl std::fmt::Display for Banner {
         writeln!(f, "  peers     none yet; see the log")?;
         writeln!(f, "  upstream  {}", list(&self.upstreams))?;
         writeln!(f, "  plugins   {}", list(&self.plugins))?;
-        writeln!(f, "  store     {} events in {}", self.events, self.data_dir)?;
+        writeln!(
+            f,
+            "  store     {} in {}",
+            pluralize(self.events, "event", "events"),
+            self.data_dir
+        )?;
         writeln!(f, "ready")
     }
 }

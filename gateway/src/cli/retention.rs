@@ -14,6 +14,7 @@ use crate::{
     commands::format,
     config::{Config, Loaded},
     data_dir::{DataDir, DataDirError, replace},
+    plural::pluralize,
     store::{
         EventSummary, KindSummaries, RetentionConfig, RetentionForecast, RetentionSettings,
         forecast_retention,
@@ -152,8 +153,7 @@ fn to_text(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Stri
         let EventSummary { events, bytes, .. } = EventSummary::sum(cause.kinds.values());
         let amount = match events {
             0 => "nothing".to_owned(),
-            1 => format!("1 event, {}", format::size(bytes)),
-            _ => format!("{events} events, {}", format::size(bytes)),
+            _ => format!("{}, {}", pluralize(events, "event", "events"), format::size(bytes)),
         };
         let estimate = if cause.is_estimate() { " (an estimate)" } else { "" };
         text += &format!("{} ({}): {amount}{estimate}\n", cause.name, cause.limits);
@@ -166,9 +166,9 @@ fn to_text(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Stri
     }
     let removed = total(causes);
     text + &format!(
-        "would remove {} of {} events, {} of {} of JSON; nothing was changed\n",
+        "would remove {} of {}, {} of {} of JSON; nothing was changed\n",
         removed.events,
-        forecast.stored_events,
+        pluralize(forecast.stored_events, "event", "events"),
         format::size(removed.bytes),
         format::size(forecast.stored_bytes)
     )

@@ -4,9 +4,12 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::{Failure, GlobalArgs, Outcome, Output, Session, print_reply};
-use crate::commands::{
-    format::{joined, plain},
-    review::{HeldEvent, ReviewDecide, ReviewList},
+use crate::{
+    commands::{
+        format::{joined, plain},
+        review::{HeldEvent, ReviewDecide, ReviewList},
+    },
+    protocol::PublicKey,
 };
 
 /// Characters of an event's content in the list.
@@ -54,6 +57,7 @@ fn list(output: Output, global: &GlobalArgs) -> Outcome {
 fn describe(HeldEvent { event, reason, topics, .. }: &HeldEvent) -> String {
     let [id, kind, author, content] =
         ["id", "kind", "pubkey", "content"].map(|field| plain(&event[field]));
+    let author = PublicKey::from_text(&author).map_or(author, |key| key.npub());
     let mut chars = content.chars();
     let content: String = chars.by_ref().take(SHOWN_CHARS).collect();
     let cut = if chars.next().is_some() { "… (--json shows all)" } else { "" };

@@ -129,7 +129,9 @@ impl BudgetReport {
 
     /// The table of the budgets, and that of the topics in which peers have delivered something.
     pub(super) fn tables(&self) -> Vec<String> {
-        let pools = Vec::from_iter(self.pools.iter().map(|used| {
+        // Only an upgrade fills that pool.
+        let shown = self.pools.iter().filter(|used| used.pool != Pool::Existing || used.events > 0);
+        let pools = Vec::from_iter(shown.map(|used| {
             let name = used.pool.name();
             let burst = used.burst_used.zip(used.burst);
             vec![
@@ -311,6 +313,7 @@ mod tests {
             "pools": [
                 { "pool": "strangers", "events": 2, "bytes": 2000, "max_bytes": 8000, "burst_used": 500, "burst": 2000 },
                 { "pool": "strangers", "topic": "cats", "events": 0, "bytes": 0 },
+                { "pool": "existing", "events": 0, "bytes": 0 },
             ],
             "topics": [
                 { "topic": "cats", "pool": "strangers", "events": 0, "bytes": 0 },

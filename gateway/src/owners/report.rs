@@ -170,9 +170,21 @@ impl OwnerService {
             })
             .collect();
         let remark = Remark::of(&stored.event, placement, &self.setup.routing.private, unix_now());
+        // The end of its hold would not share it.
+        let has_no_way_out = audience == Audience::Local(LocalReason::Held)
+            && !self.setup.streams.sends_events()
+            && self
+                .setup
+                .store
+                .held_events()
+                .await?
+                .iter()
+                .any(|held| held.id == id && held.hold.topics.is_empty());
         let local = match (remark, audience) {
             _ if !deliveries.is_empty() => None,
-            (Some(Remark::Local(reason)), _) => Some((reason.name(), reason.text())),
+            (Some(Remark::Local(reason)), _) if !has_no_way_out => {
+                Some((reason.name(), reason.text()))
+            }
             (Some(Remark::Undeliverable(why)), Audience::Private | Audience::Isolated) => {
                 Some(("private", why))
             }

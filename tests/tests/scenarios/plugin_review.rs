@@ -59,6 +59,7 @@ async fn held_events_wait_for_the_operator() {
     assert_eq!(gateway.command(&["export"]).await.stdout, "");
     gateway.sigkill().await;
     assert_eq!(queue(&gateway).await, ids);
+    assert!(gateway.command(&["review", "list"]).await.stdout.contains("kind 1 by npub1"));
     gateway.command(&["review", "approve", &ids[0]]).await.assert_success();
 
     let gateway = gateway.restart().await;

@@ -249,3 +249,11 @@ async fn users_learn_how_to_join_a_topic() {
         assert_eq!(joined.stderr.contains("hashtags are lower case"), warns, "{joined:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_topics_a_first_event_is_not_said_to_be_shared() {
+    let gateway = builder("A").topics(&[]).start().await;
+    let first = note(&Keys::generate(), "first");
+    RawClient::connect(&gateway.url()).await.publish_accepted(&first).await;
+    assert_eq!(locate(&gateway, &first).await["local"]["reason"], "no_topic");
+}

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use nostr_gateway_sys::plural::pluralize;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
@@ -95,7 +96,10 @@ impl<'a> DhtSearch<'a> {
             _ if found.is_empty() => Err("timed out".to_owned()),
             // No records and an empty routing table: no node has answered.
             0 if !self.items.dht.knows_nodes().await => Err("no DHT node responds".to_owned()),
-            count => Ok(format!("found {count} records of other gateways{note}")),
+            count => Ok(format!(
+                "found {}{note}",
+                pluralize(count as u64, "record of another gateway", "records of other gateways")
+            )),
         };
         let has_answered = result.is_ok();
         state.step(DiscoveryMethod::DhtLookup, started_at, result);
@@ -157,7 +161,10 @@ impl<'a> DhtSearch<'a> {
         let result = loop {
             let neighbors = state.neighbors();
             match self.items.write(slot, &neighbors).await {
-                Ok(()) => break Ok(format!("published with {} neighbors", neighbors.len())),
+                Ok(()) => {
+                    let named = pluralize(neighbors.len() as u64, "neighbor", "neighbors");
+                    break Ok(format!("published with {named}"));
+                }
                 Err(WriteError::Blocked) => {
                     // Another attempt would fail, too. The next lookup shows whether to repeat it.
                     self.published.lock().published(slot, Instant::now().into(), &mut rand::rng());

@@ -275,18 +275,18 @@ impl TopicState {
         if !known.neighbors.insert(peer) {
             return self.publish(known);
         }
-        let found_by = self.count_found(&mut known, &peer);
+        let found_by = self.count_found(&mut known, &peer).name();
         if known.first_neighbor.is_none() {
             let took = self.joining_since.elapsed();
             known.first_neighbor = Some(took);
             let took_ms = millis(took);
-            tracing::info!(peer = %peer.fmt_short(), ?found_by, took_ms, "first neighbor");
+            tracing::info!(peer = %peer.fmt_short(), %found_by, took_ms, "first neighbor");
         } else if known.neighbors.len() == 1 {
-            tracing::info!(peer = %peer.fmt_short(), ?found_by, "connected to a neighbor again");
+            tracing::info!(peer = %peer.fmt_short(), %found_by, "connected to a neighbor again");
             // The peer may not have noticed the loss, and would not reconcile.
             known.lagged = true;
         } else {
-            tracing::debug!(peer = %peer.fmt_short(), ?found_by, "neighbor up");
+            tracing::debug!(peer = %peer.fmt_short(), %found_by, "neighbor up");
         }
         self.publish(known);
     }

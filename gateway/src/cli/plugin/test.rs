@@ -33,6 +33,7 @@ use crate::{
         package::{install::Package, manifest::World},
         test_run::{Answer, TestAnswer, TestCase, TestQuestion, TestRun},
     },
+    plural::pluralize,
     protocol::VerifiedEvent,
     store::{Store, config::StorageConfig},
     text_encoding,
@@ -328,14 +329,15 @@ impl Golden {
 
     fn format_summary(&self, differences: usize, failed: usize) -> String {
         match self {
-            Self::None if failed > 0 => format!("{failed} calls failed\n"),
+            Self::None if failed > 0 => pluralize(failed as u64, "call", "calls") + " failed\n",
             Self::None => {
                 "no golden file to compare with; --golden FILE --update writes one\n".to_owned()
             }
             Self::Written(file) => format!("wrote {}\n", file.display()),
             Self::Read(file, _) if differences == 0 => format!("matches {}\n", file.display()),
             Self::Read(file, _) => {
-                format!("{differences} differences from {}; --update replaces it\n", file.display())
+                let differences = pluralize(differences as u64, "difference", "differences");
+                format!("{differences} from {}; --update replaces it\n", file.display())
             }
         }
     }
@@ -416,7 +418,8 @@ impl Times {
 impl std::fmt::Display for Times {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { calls, p50, p99 } = self;
-        write!(f, "{calls} calls: p50 {p50:.1} µs, p99 {p99:.1} µs")
+        let calls = pluralize(*calls as u64, "call", "calls");
+        write!(f, "{calls}: p50 {p50:.1} µs, p99 {p99:.1} µs")
     }
 }
 

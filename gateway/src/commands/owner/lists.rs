@@ -11,6 +11,7 @@ use crate::{
     },
     owners::{ListHistory, RestoredList},
     page::Role,
+    plural::pluralize,
     protocol::PublicKey,
     store::owners::list_versions::ListVersion,
 };
@@ -77,10 +78,10 @@ fn created(version: &ListVersion) -> String {
 
 pub(super) fn warning(list: &ListHistory) -> Option<String> {
     Some(format!(
-        "{} shrank from {} to {} entries {}; `nostr-gateway lists restore` brings them back",
+        "{} shrank from {} to {} {}; `nostr-gateway lists restore` brings them back",
         list.name,
         list.shrunk_from.as_ref()?.entries,
-        plain(list.entries),
+        pluralize(list.entries.unwrap_or(0).into(), "entry", "entries"),
         ago(list.shrunk_at),
     ))
 }

@@ -2,18 +2,21 @@
 
 use crate::{
     commands::format::{duration, joined, plain, table},
+    plural::pluralize,
     upstream::{Exception, FollowStatus},
 };
 
 /// Shows how authors are spread over relays, which problems there are, and which substitutes are used.
 pub(super) fn followed(follow: &FollowStatus) -> String {
     let FollowStatus { authors, with_list, at_home, stood_in, nowhere, too_many, .. } = follow;
+    let authors = pluralize(*authors as u64, "author", "authors");
     let mut text = format!(
-        "\n{authors} authors, {with_list} with a relay list: {at_home} read from their own relays, \
+        "\n{authors}, {with_list} with a relay list: {at_home} read from their own relays, \
          {stood_in} from substitutes, {nowhere} from none\n"
     );
     if *too_many > 0 {
-        text += &format!("{too_many} more followed authors ignored: limit reached\n");
+        text += &pluralize(*too_many as u64, "more followed author", "more followed authors");
+        text += " ignored: limit reached\n";
     }
     for key in &follow.without_follows {
         text += &format!("no contact list found yet for {key}\n");
@@ -50,7 +53,8 @@ fn exception(exception: &Exception) -> String {
     let instead = joined(instead.chain(none));
     let away = if away.is_empty() { String::new() } else { format!(" ({})", joined(away)) };
     let more = if *authors > keys.len() { ", …" } else { "" };
-    format!("\n{authors} authors, {why}{away}; substitutes: {instead}\n  {}{more}\n", joined(keys))
+    let authors = pluralize(*authors as u64, "author", "authors");
+    format!("\n{authors}, {why}{away}; substitutes: {instead}\n  {}{more}\n", joined(keys))
 }
 
 #[cfg(test)]

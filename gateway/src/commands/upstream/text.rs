@@ -6,6 +6,7 @@ use super::{StreamDetails, follow};
 use crate::{
     clock::unix_now,
     commands::format::{ago, duration, fields, joined, plain, table},
+    plural::pluralize,
     upstream::{ConfiguredRelayStatus, StreamReport},
 };
 
@@ -108,9 +109,10 @@ fn relay_lines(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> St
     rows.extend(down.notice.clone().map(|notice| ("notice", notice)));
     let backfill = &down.catch_up;
     if let Some(way) = &backfill.way {
-        let (done, parts, fetched) = (backfill.done, backfill.parts, backfill.fetched);
+        let (done, parts) = (backfill.done, backfill.parts);
+        let fetched = pluralize(backfill.fetched, "event", "events");
         let state = if backfill.crowded_at.is_some() { "read" } else { "complete" };
-        rows.push(("backfill", format!("{done} of {parts} {state} ({way}), {fetched} events")));
+        rows.push(("backfill", format!("{done} of {parts} {state} ({way}), {fetched}")));
     }
     if backfill.withheld > 0 {
         rows.push(("withheld", format!("{} listed by the relay, but not sent", backfill.withheld)));

@@ -58,7 +58,7 @@ pub(super) enum BackfillError {
     /// The relay's answers are unusable.
     #[error("{0}")]
     Misbehaved(String),
-    #[error("{0} events could not be stored; see the log")]
+    #[error("could not store {0} of the events; see the log")]
     NotTaken(usize),
     #[error("NIP-77 reconciliation failed: {0}")]
     Compare(String),

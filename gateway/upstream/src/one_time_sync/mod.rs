@@ -176,7 +176,7 @@ pub enum RelaySyncError {
     )]
     Undecided { events: u64 },
     #[error(
-        "incomplete: the relay may have more events than it returned for {seconds} timestamps; \
+        "incomplete: the relay may have more events than it returned for {seconds} of the timestamps; \
          fetch them with a narrower --filter"
     )]
     Truncated { seconds: u64 },

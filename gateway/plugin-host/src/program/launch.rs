@@ -192,6 +192,8 @@ pub fn become_program(mut words: impl Iterator<Item = OsString>) -> String {
         if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
             return format!("cannot make the program end with the gateway: {error}");
         }
+        // The service may bind low ports, but its programs need not. A kernel that fails has no such set.
+        let _ = rustix::thread::clear_ambient_capability_set();
         // The gateway may have ended before.
         let parent = getppid().map(|parent| parent.as_raw_nonzero().get());
         if parent != gateway {

@@ -59,7 +59,7 @@ section! {
         #[serde(default)]
         filter: Filter, Filter;
         /// Down, the topics that get the events. Up, only events in these topics are sent; if empty, all
-        /// public ones. The stream waits until all are joined, by the file or by a command. Direct
+        /// public ones. Private topics work down only. The stream waits until all are joined. Direct
         /// messages, protected events (NIP-70), authentication events and private events are never sent.
         #[serde(default)]
         topics: Vec<TopicName>, Texts(checks::topic);

@@ -122,7 +122,7 @@ pub(super) fn total(
 pub(super) fn kinds(connection: &Connection, topic: i64) -> rusqlite::Result<Vec<u16>> {
     connection
         .prepare_cached("SELECT kind FROM totals WHERE topic = ?1 AND kind >= 0")?
-        .query_map([topic], |row| row.get(0))?
+        .query_map([topic], |row| row.get::<_, u16>(0))?
         .collect()
 }
 

@@ -152,8 +152,11 @@ impl CompileCache {
 /// # Errors
 /// When it does not compile.
 pub fn compile(engine: &Engine, compiler: &Engine, bytes: &[u8]) -> wasmtime::Result<Component> {
+    #[cfg(not(test))]
     let compiled = compiler.precompile_component(bytes)?;
-    // SAFETY: compiled one line above, by an engine with the same settings.
+    #[cfg(test)]
+    let compiled = tests::compiled_once(compiler, bytes)?;
+    // SAFETY: compiled above, by an engine with the same settings.
     unsafe { Component::deserialize(engine, &compiled) }
 }
 
@@ -234,12 +237,28 @@ fn require_own(_: &fs::Metadata) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use parking_lot::Mutex;
+
     use super::super::engine;
     use super::*;
 
     const FIXTURES: &[u8] = include_bytes!("../../../../plugins/fixtures/fixtures.wasm");
     /// An empty component.
     const EMPTY: &[u8] = b"\0asm\x0d\0\x01\0";
+
+    /// This package's tests load the same few components many times, which is slow in a debug build.
+    pub fn compiled_once(compiler: &Engine, bytes: &[u8]) -> wasmtime::Result<Vec<u8>> {
+        static COMPILED: Mutex<BTreeMap<String, Vec<u8>>> = Mutex::new(BTreeMap::new());
+        let name = name(compiler, bytes);
+        if let Some(compiled) = COMPILED.lock().get(&name) {
+            return Ok(compiled.clone());
+        }
+        let compiled = compiler.precompile_component(bytes)?;
+        COMPILED.lock().insert(name, compiled.clone());
+        Ok(compiled)
+    }
 
     fn files(cache: &CompileCache) -> Vec<PathBuf> {
         let entries = fs::read_dir(&cache.dir).unwrap().map(|entry| entry.unwrap().path());

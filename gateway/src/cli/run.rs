@@ -18,6 +18,7 @@ use crate::{
 };
 
 /// The hidden flag of a gateway that restarts itself after a restore. Its value is the port of the relay.
+#[cfg(unix)]
 const AFTER_RESTORE: &str = "--after-restore";
 /// How long the restarted gateway waits if another command has locked the data directory first.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);

@@ -64,7 +64,7 @@ async fn a_fresh_gateway_has_all_metrics_and_labels_that_the_files_use() {
             .any(|series| series.split('{').next() == Some(name) && series.contains(label))
     };
     let queries = dashboard_queries().join("\n");
-    for (text, at_least) in [(queries.as_str(), 50), (ALERTS, 16), (MANUAL, 0)] {
+    for (text, at_least) in [(queries.as_str(), 50), (ALERTS, 16), (MANUAL, 5)] {
         let selectors = selectors(text);
         assert!(selectors.len() >= at_least, "{selectors:?}");
         for (name, labels) in selectors {

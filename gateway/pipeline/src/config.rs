@@ -45,8 +45,8 @@ section! {
     /// `join`, `default` and `tagged_also_default` take effect without a restart.
     TopicsConfig ["topics"] {
         /// Topics to join, at most 100, each once. A name has 1 to 128 bytes. To leave one, remove it here;
-        /// it stays joined if it was also joined by command or by a visit. Routes and streams cannot use
-        /// topics that were only joined in those ways.
+        /// it stays joined if it was also joined by command or by a visit. Routes cannot use topics that
+        /// were only joined in those ways.
         join: Vec<TopicName> = vec![name("global"), name("announcements")], Texts(checks::topic);
         /// Topics for events that no `[[route]]` and no `t` tag assigns; each must be joined or private. If
         /// this key is not set and `global` is not joined, it is the same as `join`.

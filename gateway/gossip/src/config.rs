@@ -81,7 +81,7 @@ section! {
         /// Ask neighbors for the events of followed authors, and for those that local clients miss. They learn
         /// the owners, their follows, and what is looked up.
         ask_neighbors: bool = true, Switch;
-        /// Answer such queries of neighbors, from all joined public topics.
+        /// Answer the queries that neighbors send with `ask_neighbors`, from all joined public topics.
         answer_neighbors: bool = true, Switch;
         /// Seconds for which the admin's signature on a private topic's members is valid; 0 for ever. After
         /// that, events are sent only while two other members confirm it.
@@ -107,8 +107,8 @@ section! {
             Text(checks::word::<PublishAddresses>);
         /// Find gateways on the local network.
         mdns: bool = true, Switch;
-        /// The mDNS service name for that: 1 to 62 of a-z, 0-9 and `-`. Only gateways with the same name
-        /// find each other.
+        /// The mDNS service name on the local network: 1 to 62 of a-z, 0-9 and `-`. Only gateways with the
+        /// same name find each other.
         mdns_service: String = "nostr-gateway".to_owned(), Text(checks::mdns_service);
         /// Known gateways to connect to first: an endpoint id (64 hex digits), or `ID@IP:PORT`.
         peers: Vec<String> = Vec::new(), Texts(checks::peer);

@@ -45,8 +45,8 @@ section! {
     /// `join`, `default` and `tagged_also_default` take effect without a restart.
     TopicsConfig ["topics"] {
         /// Topics to join, at most 100, each once. A name has 1 to 128 bytes. To leave one, remove it here;
-        /// it stays joined if it was also joined by command or by a visit. Routes cannot use topics that
-        /// were only joined in those ways.
+        /// it stays joined if it was also joined by command or by a visit. `default` and `[[route]]` cannot
+        /// use topics that were only joined in those ways; streams can.
         join: Vec<TopicName> = vec![name("global"), name("announcements")], Texts(checks::topic);
         /// Topics for events that no `[[route]]` and no `t` tag assigns; each must be joined or private. If
         /// this key is not set and `global` is not joined, it is the same as `join`.
@@ -60,7 +60,7 @@ section! {
         /// `relay.trusted_origins`, connects to their URL; 0 for none. Topics left with `topic leave` are
         /// not joined this way until the next start.
         join_on_visit: usize = 0, Number(0, 100);
-        /// Seconds after which such a topic is left when no client is connected to its URL.
+        /// Seconds without a client at its URL after which a topic that `join_on_visit` joined is left.
         visit_idle_s: u64 = 3_600, Number(1, 2_592_000);
         /// Joined public topics that other gateways see with `topic discover`.
         listed: Vec<TopicName> = Vec::new(), Texts(checks::topic);
@@ -94,8 +94,8 @@ section! {
         /// authenticating (NIP-42).
         #[serde(default)]
         readers: Vec<PublicKey>, Texts(checks::public_key);
-        /// Its gateways serve one relay: all their clients can use it, and they exchange direct messages,
-        /// too.
+        /// The topic's gateways serve one relay: all their clients can use the topic, and they exchange
+        /// direct messages, too.
         #[serde(default)]
         replicas: bool, Switch;
     }
@@ -109,7 +109,7 @@ replicas = false
 
 section! {
     /// Routes choose the topics of events that clients publish on `/`. All routes with a matching filter
-    /// apply. Changes take effect without a restart. Only routes to a new `[[private_topic]]` wait for one,
+    /// apply. Changes take effect without a restart. Only routes to a new `[[private_topic]]` need a restart,
     /// because their events would be public until then.
     RouteConfig [["route"]] {
         /// A NIP-01 filter.

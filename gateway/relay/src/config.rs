@@ -43,7 +43,8 @@ section! {
         /// Accept protected events (NIP-70) on `/` that enter no private topic. They are not shared, and
         /// clients do not show that.
         store_protected: bool = false, Switch;
-        /// The name that clients show (NIP-11). Changes made over HTTP override this and the next values.
+        /// The name that clients show (NIP-11). Changes made over HTTP (NIP-86) override `name`,
+        /// `description` and `icon`.
         name: String = "nostr-gateway".to_owned(), Text(checks::any);
         /// The description that clients show.
         description: String = "A local relay that is a window onto peer-to-peer topics".to_owned(),
@@ -63,15 +64,16 @@ section! {
         /// Ids, authors, kinds and tag values in all subscriptions of one connection from this machine. A
         /// tag value counts once more for each 64 bytes.
         max_filter_values: usize = 100_000, Number(1, 10_000_000);
-        /// The same for other machines.
+        /// Ids, authors, kinds and tag values in all subscriptions of one connection from another machine,
+        /// counted like `max_filter_values`.
         max_filter_values_remote: usize = 20_000, Number(1, 10_000_000);
         /// Stored events that one filter may return. A larger limit in a filter is lowered to this.
         max_limit: u64 = 5_000, Number(1, 1_000_000);
         /// Stored events for a filter without a limit; at most `max_limit`.
         default_limit: u64 = 500, Number(1, 1_000_000);
         /// Events that one synchronization may cover (NIP-77). If there are more, the client gets an error.
-        /// Each event takes 40 bytes of memory until then, and there is memory for four synchronizations of
-        /// this size.
+        /// It takes 40 bytes of memory per event, and there is memory for four synchronizations
+        /// of this size.
         max_negentropy_events: usize = 500_000, Number(1, 10_000_000);
         /// Largest message from a client, in bytes; at least `limits.max_event_bytes`.
         max_message_bytes: usize = 2_097_152, Number(1_024, 67_108_864);
@@ -132,10 +134,11 @@ section! {
         /// PEM file with the certificate, followed by its intermediate certificates. It is loaded again when
         /// it changes.
         certificate: PathBuf = PathBuf::new(), Text(checks::any);
-        /// PEM file with its private key.
+        /// PEM file with the private key of `certificate`.
         key: PathBuf = PathBuf::new(), Text(checks::any);
-        /// Instead of these files, get and renew a certificate for the `wss://` names in `relay.url`. This
-        /// accepts the terms of the ACME server, which must reach `listen` at port 443 of these names.
+        /// Instead of using `certificate` and `key`, get and renew a certificate for the `wss://` names in
+        /// `relay.url`. This accepts the terms of the ACME server, which must reach `listen` at port 443 of
+        /// these names.
         acme: bool = false, Switch;
         /// The directory URL of the ACME server.
         acme_directory: String = "https://acme-v02.api.letsencrypt.org/directory".to_owned(),
@@ -152,9 +155,10 @@ section! {
         /// authenticate with any key (NIP-42). `"list"`: with a key in `pubkeys`, or one that an admin has
         /// allowed. Empty is the same as `"open"`, but only allowed while no other machine can connect.
         read: AccessRule = AccessRule::Unstated, Text(checks::word::<AccessRule>);
-        /// Who may publish, with the same words. Requests to vanish (NIP-62) are accepted from all.
+        /// Who may publish: `"open"`, `"authenticated"`, `"list"` or empty, as for `read`. Requests to vanish
+        /// (NIP-62) are accepted from all.
         write: AccessRule = AccessRule::Unstated, Text(checks::word::<AccessRule>);
-        /// Public keys, as 64 hex digits or `npub1...`.
+        /// The public keys that `"list"` admits, as 64 hex digits or `npub1...`.
         pubkeys: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
     }
 }
@@ -187,16 +191,17 @@ section! {
         filters_per_ip: u32 = 10_000, Number(0, 10_000_000);
         /// Messages per second and connection; 0 is unlimited.
         messages_per_s: u32 = 100, Number(0, 1_000_000);
-        /// Their bytes; 0 is unlimited.
+        /// Bytes of messages per second and connection; 0 is unlimited.
         bytes_per_s: u32 = 1_048_576, Number(0, 100_000_000);
         /// Messages per second and address; 0 is unlimited.
         messages_per_s_per_ip: u32 = 500, Number(0, 1_000_000);
-        /// Their bytes; 0 is unlimited.
+        /// Bytes of messages per second and address; 0 is unlimited.
         bytes_per_s_per_ip: u32 = 4_194_304, Number(0, 100_000_000);
         /// Events per minute and address; 0 is unlimited.
         events_per_minute_per_ip: u32 = 3_000, Number(0, 10_000_000);
-        /// Burst size for messages and bytes, in seconds of their rates. In bytes, it must be at least
-        /// `relay.max_message_bytes`; with the default of that, 1 MiB is accepted with a warning.
+        /// A client may send this many seconds' worth of messages and bytes at once. Each rate of bytes times
+        /// this must be at least `relay.max_message_bytes`. While that has its default, 1 MiB or more only
+        /// causes a warning.
         // The largest rate (100 million) times 40 still fits the token buckets.
         burst_s: u32 = 10, Number(1, 40);
     }

@@ -4,7 +4,7 @@ use figment::value::{Dict, Value};
 
 use super::{SECTIONS, check, show::toml};
 use crate::{
-    pipeline::settings::{Form, Key, Section},
+    pipeline::settings::{CENTURY_S, Form, Key, MAX_BYTES, Section},
     reference::{assert_file, assert_page, table},
 };
 
@@ -36,6 +36,9 @@ fn rows_of(prefix: &str, keys: &[Key], defaults: &Value) -> Vec<Row> {
         let name = format!("{prefix}{}", key.name);
         let range = match key.form {
             Form::Table(keys) => return rows_of(&format!("{name}."), keys, defaults),
+            // These maximums only catch typing errors.
+            Form::Number(0, CENTURY_S | MAX_BYTES) => String::new(),
+            Form::Number(min, CENTURY_S | MAX_BYTES) => format!(" At least {min}."),
             Form::Number(min, max) | Form::Numbers(min, max) => format!(" From {min} to {max}."),
             _ => String::new(),
         };

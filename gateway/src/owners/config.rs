@@ -25,7 +25,7 @@ section! {
         /// Relays to search for relay lists, in addition to the owner's write relays. They also get the
         /// relay lists that owners publish.
         discover: Vec<String> = Vec::new(), Texts(checks::upstream_url);
-        /// Also use listed relays with private and loopback addresses.
+        /// Also use relays with private and loopback addresses that relay lists name.
         allow_private_relays: bool = false, Switch;
         /// Also use listed hidden services (`.onion`, `.i2p`), which need a proxy: see `upstream_proxy.url`.
         allow_onion_relays: bool = false, Switch;

@@ -25,8 +25,8 @@ section! {
         /// Write all pages of a commit to SQLite's write-ahead log at once, which is faster. With `false`,
         /// SQLite writes each page separately.
         batch_log_writes: bool = true, Switch;
-        /// Recent refusals that are kept for `nostr-gateway refused`. As many again are kept safe from
-        /// floods. 0 records none and deletes `refusals.db`.
+        /// Recent refusals that are kept for `nostr-gateway refused`. As many more are kept where a flood of
+        /// refusals cannot displace them. 0 records none and deletes `refusals.db`.
         max_refusals: u64 = 100_000, Number(0, 10_000_000);
     }
 }
@@ -43,18 +43,19 @@ pub enum Durability {
 }
 
 section! {
-    /// Rules that remove events from all their topics: strangers, known authors, then the others, each oldest
-    /// first; events of owners never. Each needs one of the three limits. New events that a rule would remove
-    /// at once are refused, from any source. Deletions stay in effect. Removal runs in the background, so a
-    /// limit can be exceeded by about 20,000 events; beyond that, new events wait. `nostr-gateway retention
-    /// --dry-run` shows what would be removed.
+    /// Rules that limit the age, number or size of stored events. Each needs `max_age_s`, `max_events` or
+    /// `max_bytes`. Events of strangers are removed first, then those of known authors, then the rest, each
+    /// oldest first. Events of owners are never removed. A removed event leaves all its topics, and deletions
+    /// stay in effect. A new event that a rule would remove at once is refused, from any source. Removal runs
+    /// in the background: a limit can be exceeded by about 20,000 events, and then new events wait.
+    /// `nostr-gateway retention --dry-run` shows what would be removed.
     #[derive(Default)]
     RetentionConfig [["retention"]] {
-        /// The kinds that it covers. If empty, all but profiles, follow lists, deletions, requests to vanish,
-        /// relay lists and inbox cards (0, 3, 5, 62, 10002 and 30050).
+        /// The kinds that the rule covers. If empty, all but profiles, follow lists, deletions, requests to
+        /// vanish, relay lists and inbox cards (0, 3, 5, 62, 10002 and 30050).
         #[serde(default)]
         kinds: Vec<u16>, Numbers(0, 65_535);
-        /// The topic that it covers; empty for all events.
+        /// The topic that the rule covers; empty for all events.
         #[serde(default)]
         topic: String, Text(checks::topic_or_empty);
         /// Maximum age by `created_at`, in seconds; 0 is unlimited.

@@ -33,8 +33,8 @@ section! {
     /// A proxy for connections to relays, of all streams, `sync` and the outbox. Topics and inboxes do not use it.
     #[derive(Eq)]
     UpstreamProxyConfig ["upstream_proxy"] {
-        /// Like `socks5://127.0.0.1:9050` for Tor, or `http://proxy.example.org:3128`. If empty, the variables
-        /// `HTTPS_PROXY`, `HTTP_PROXY` and `ALL_PROXY` apply; `"none"` ignores them.
+        /// The proxy's URL, like `socks5://127.0.0.1:9050` for Tor, or `http://proxy.example.org:3128`. If
+        /// empty, the variables `HTTPS_PROXY`, `HTTP_PROXY` and `ALL_PROXY` apply; `"none"` ignores them.
         url: String = String::new(), Text(crate::client::ProxyRules::check_setting);
     }
 }
@@ -68,8 +68,8 @@ section! {
         /// relay that is new in the stream; `"none"` if not set.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         history: Option<History>, Text(checks::word::<History>);
-        /// Only these plugins, at least one, check the stream's events. If not set, all whose scope
-        /// includes them.
+        /// Only these plugins, at least one, check the stream's events. If not set, all plugins whose scope
+        /// includes these events.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plugins: Option<Vec<String>>, Texts(checks::plugin_id);
         /// Authenticate to the relays with the gateway's key (NIP-42).
@@ -95,8 +95,8 @@ section! {
         /// With `follow`: also use listed relays with private and loopback addresses, on any port.
         #[serde(default)]
         allow_private_relays: bool, Switch;
-        /// With `follow`: also use listed hidden services (`.onion`, `.i2p`), which the system must
-        /// resolve.
+        /// With `follow`: also use listed hidden services (`.onion`, `.i2p`), which need a proxy: see
+        /// `upstream_proxy.url`.
         #[serde(default)]
         allow_onion_relays: bool, Switch;
     }

@@ -19,14 +19,16 @@ section! {
     /// On a disk of less than 20 GB, the defaults shrink in proportion. Events of owners, local programs, private
     /// topics, imports and streams never count.
     BudgetConfig ["budget"] {
-        /// What peers deliver of strangers, in all topics together: on disk, and also per day. A quarter of
-        /// it may arrive at once. 0 also lifts `known_bytes` and `history_days`.
+        /// Bytes of strangers' events from peers, in all topics together: on disk, and also per day.
+        /// Strangers are authors who are neither owners nor known. A quarter of the bytes may arrive at once.
+        /// 0 also lifts `known_bytes` and `history_days`.
         strangers_bytes: u64 = GB, Number(0, MAX_BYTES);
-        /// Known authors: those followed by an owner, or by two such authors.
+        /// Bytes of events of known authors: those whom an owner follows, or whom two followed authors
+        /// follow.
         known_bytes: u64 = 4 * GB, Number(0, MAX_BYTES);
-        /// Direct messages to owners from the inbox, web pages and other machines.
+        /// Bytes of direct messages to owners from the inbox, web pages and other machines.
         messages_bytes: u64 = GB / 4, Number(0, MAX_BYTES);
-        /// What caches and web pages write of strangers.
+        /// Bytes of strangers' events from web pages, and from clients that use this relay as a cache.
         clients_bytes: u64 = GB, Number(0, MAX_BYTES);
         /// Days of strangers' history that are taken from peers; 0 for all.
         history_days: u64 = 30, Number(0, 36_500);

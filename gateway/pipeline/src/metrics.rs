@@ -217,14 +217,16 @@ impl Default for Metrics {
             events: register(
                 &mut registry,
                 "events",
-                "Events from all sources. The reason is empty unless they were refused",
+                "Events from all sources. Outcomes: joined is a stored event that entered another topic, passed is \
+                 ephemeral, shadowed is dropped but reported as accepted. The reason is empty unless they were \
+                 refused",
             ),
             store_failures: register(&mut registry, "store_failures", "Failed writes to the store"),
             store_commits: register(&mut registry, "store_commits", "Group commits"),
             events_held: register(
                 &mut registry,
                 "events_held",
-                "Stored events, updated once a minute",
+                "Stored events, updated once a minute. The name does not refer to events held for review",
             ),
             events_gone: register(
                 &mut registry,
@@ -335,21 +337,26 @@ impl Default for Metrics {
                 "New neighbors, by how they were found",
             ),
             fetches: register(&mut registry, "fetches", "Fetches of announced events from peers"),
-            syncs: register(&mut registry, "syncs", "Reconciliations with peers by result"),
+            syncs: register(
+                &mut registry,
+                "syncs",
+                "Synchronizations with peers by result. Completed ones are led if this gateway started them, and \
+                 followed if the peer did",
+            ),
             sync_rounds: register(
                 &mut registry,
                 "sync_rounds",
-                "Reconciliation messages exchanged with other gateways",
+                "Synchronization messages exchanged with peers",
             ),
             sync_bytes: register(
                 &mut registry,
                 "sync_bytes",
-                "Bytes of reconciliation messages, and of events fetched and served",
+                "Bytes of synchronization messages (ids), and of events fetched and served",
             ),
             sync_events: register(
                 &mut registry,
                 "sync_events",
-                "Events fetched after reconciliation, offered to peers, and discarded there",
+                "Events fetched after synchronization, offered to peers, and discarded there",
             ),
             violations: register(
                 &mut registry,
@@ -394,7 +401,7 @@ impl Default for Metrics {
             plugin_calls: register(
                 &mut registry,
                 "plugin_calls",
-                "Plugin calls by verdict. Only programs can be busy",
+                "Plugin calls by verdict. Only plugins that are programs can be busy",
             ),
             plugin_traps: register(
                 &mut registry,

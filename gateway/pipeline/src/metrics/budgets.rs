@@ -50,8 +50,16 @@ pub struct BudgetMetrics {
 
 impl BudgetMetrics {
     pub(super) fn register(registry: &mut Registry) -> Self {
-        let known_authors = register(registry, "known_authors", "Authors in the class known");
-        let low_disk = register(registry, "disk_low", "1 while a nearly full disk stops peers");
+        let known_authors = register(
+            registry,
+            "known_authors",
+            "Known authors: those whom an owner follows, or whom two followed authors follow",
+        );
+        let low_disk = register(
+            registry,
+            "disk_low",
+            "1 while a nearly full disk limits what is taken from peers",
+        );
         let mut gauges = |name: &'static str, help: &'static str| PoolGauges {
             family: register(registry, name, help),
             current: Mutex::default(),
@@ -59,18 +67,19 @@ impl BudgetMetrics {
         Self {
             bytes: gauges(
                 "budget_bytes",
-                "Estimated size of the stored events of a budget. The topic is empty unless a joined topic has \
-                 its own budget",
+                "Estimated size of the stored events of a budget. The pool is the budget's name: remote for \
+                 clients on other machines, existing for what peers delivered to version 0.1.0. The topic is \
+                 empty unless a joined topic has its own budget",
             ),
             max_bytes: gauges(
                 "budget_max_bytes",
-                "Limit of a budget. A lifted budget has no series",
+                "Limit of a budget. An unlimited budget has no series",
             ),
-            burst_used: gauges(
-                "budget_burst_used_bytes",
-                "Used part of the burst of a limited budget for strangers",
+            burst_used: gauges("budget_burst_used_bytes", "Used part of budget_burst_bytes"),
+            burst: gauges(
+                "budget_burst_bytes",
+                "Bytes of strangers' events that peers may deliver at once, if their budget is limited",
             ),
-            burst: gauges("budget_burst_bytes", "What peers may deliver of strangers at once"),
             topic_bytes: gauges(
                 "budget_topic_bytes",
                 "Estimated size of the stored events that peers delivered in a joined public topic",

@@ -1,6 +1,6 @@
 //! The arguments of `nostr-gateway ban`, `unban`, `allow` and `unallow`.
 
-use clap::Args;
+use clap::{Arg, Args};
 
 use super::{Failure, GlobalArgs, Outcome, Output, show};
 use crate::{
@@ -14,8 +14,8 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub struct TargetArgs {
-    /// A key (npub1… or 64 hex digits) or an event (note1…, nevent1…). For ban and unban also an IP address,
-    /// or a network like 203.0.113.0/24, or a peer's endpoint id. Bare digits are a key, unless they are a known peer
+    /// A key (npub1…), an event (note1…, nevent1…), an IP address, a network like 203.0.113.0/24, or a peer's
+    /// endpoint id. 64 hex digits are a key, unless they are a known peer
     #[arg(value_name = "TARGET")]
     target: String,
     /// The 64 hex digits are an event's id, not a key
@@ -38,6 +38,15 @@ pub struct RuleArgs {
     reason: Option<String>,
     #[command(flatten)]
     target: TargetArgs,
+}
+
+/// Adapts the help for `allow` and `unallow`, which take no addresses and peers. The hidden flags still parse.
+pub(super) fn for_allow_lists(arg: Arg) -> Arg {
+    match arg.get_id().as_str() {
+        "target" => arg.help("A key (npub1… or 64 hex digits) or an event (note1…, nevent1…)"),
+        "key" | "peer" => arg.hide(true),
+        _ => arg,
+    }
 }
 
 impl TargetArgs {

@@ -189,12 +189,14 @@ enum Command {
     /// Add a key to the access list, or exempt an event from bans
     ///
     /// A key may then read and write where [access] says "list". An event is exempt from bans of authors and
-    /// kinds, and approved if it is held for review. Both lift a ban. Plugins and limits still apply. With or
-    /// without a running gateway.
+    /// kinds, and approved if it is held for review. A ban of that key or event is lifted. Plugins and limits
+    /// still apply. With or without a running gateway.
+    #[command(mut_args = bans::for_allow_lists)]
     Allow(bans::RuleArgs),
     /// Undo allow
     ///
     /// With or without a running gateway.
+    #[command(mut_args = bans::for_allow_lists)]
     Unallow(bans::TargetArgs),
     /// Import events from a file as if a client had published them
     ///

@@ -18,7 +18,7 @@ pub struct OpenArgs {
     /// container's published port, like http://127.0.0.1:8080
     #[arg(long, value_parser = page_url)]
     url: Option<Url>,
-    /// Instead, sign all browsers out and withdraw unused links
+    /// Open nothing; sign all browsers out and withdraw unused links
     #[arg(long, conflicts_with_all = ["print", "url"])]
     sign_out_all: bool,
     #[command(flatten)]

@@ -21,8 +21,15 @@ fn usage(arg: &Arg) -> String {
     format!("{short}`{arg}`{required}")
 }
 
+/// Turns `[default: …]` and `[env: …]` of a help text into sentences, like the defaults that clap knows.
+fn without_brackets(help: &str) -> String {
+    let Some((text, default)) = help.split_once(" [default: ") else { return help.to_owned() };
+    let default = default.replace("] [env: ", ". Environment variable: ").replacen(']', "", 1);
+    format!("{text}. Default: {default}")
+}
+
 fn meaning(arg: &Arg) -> String {
-    let mut text = sentences(arg.get_long_help().or(arg.get_help()));
+    let mut text = without_brackets(&sentences(arg.get_long_help().or(arg.get_help())));
     let values = arg.get_possible_values();
     if !values.is_empty() {
         let shown = values.iter().filter(|value| !value.is_hide_set());
@@ -47,15 +54,32 @@ fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|sub| !sub.is_hide_set())
 }
 
-/// A row for the command and for each of its arguments, then those of its subcommands.
-fn rows(command: &Command, path: &str) -> Vec<[String; 3]> {
+fn is_json_flag(arg: &Arg) -> bool {
+    arg.get_long() == Some("json") && !arg.get_action().takes_values()
+}
+
+/// The paths of this command or its subcommands, if they lack the flag `--json`.
+fn without_json(command: &Command, path: &str) -> Vec<String> {
+    if !command.has_subcommands() && !arguments(command).any(is_json_flag) {
+        return vec![path.to_owned()];
+    }
+    let of_sub = |sub: &Command| without_json(sub, &format!("{path} {}", sub.get_name()));
+    subcommands(command).flat_map(of_sub).collect()
+}
+
+/// A row for the command and for each of its arguments, then those of its subcommands. A global flag is listed
+/// where it is defined, and `--json` only at the top of the page.
+fn rows(command: &Command, parent: &Command, path: &str) -> Vec<[String; 3]> {
     let about = sentences(command.get_long_about().or(command.get_about()));
     let mut all = vec![[format!("`{path}`"), String::new(), about]];
-    let mut own = Vec::from_iter(arguments(command).filter(|arg| !arg.is_global_set()));
+    let mut own = Vec::from_iter(arguments(command).filter(|arg| !is_json_flag(arg)));
+    own.retain(|arg| {
+        !arguments(parent).any(|above| above.is_global_set() && above.get_id() == arg.get_id())
+    });
     own.sort_by_key(|arg| !arg.is_positional());
     all.extend(own.into_iter().map(|arg| [String::new(), usage(arg), meaning(arg)]));
     for sub in subcommands(command) {
-        all.extend(rows(sub, &format!("{path} {}", sub.get_name())));
+        all.extend(rows(sub, command, &format!("{path} {}", sub.get_name())));
     }
     all
 }
@@ -66,10 +90,15 @@ fn command_line() -> String {
     let mut text = table(["Flag", "Meaning"], arguments(&root).map(|a| [usage(a), meaning(a)]));
     let mut commands = Vec::from_iter(subcommands(&root));
     commands.sort_by_key(|command| command.get_name());
+    let plain = commands.iter().flat_map(|command| without_json(command, command.get_name()));
+    text += &format!(
+        "With the flag `--json`, all commands print JSON, except {}.\n\n",
+        code_list(plain)
+    );
     for command in commands {
         let name = command.get_name();
         text += &format!("## {name}\n\n");
-        text += &table(["Command", "Argument", "Meaning"], rows(command, name));
+        text += &table(["Command", "Argument", "Meaning"], rows(command, &root, name));
     }
     text
 }

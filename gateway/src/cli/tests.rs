@@ -44,6 +44,21 @@ fn global_flags_may_come_before_or_after_the_subcommand() {
 }
 
 #[test]
+fn flags_for_peers_are_listed_only_for_bans_and_parse_everywhere() {
+    for (name, is_listed) in [("ban", true), ("unban", true), ("allow", false), ("unallow", false)]
+    {
+        let help = Cli::command().find_subcommand_mut(name).unwrap().render_help().to_string();
+        for flag in ["--key", "--peer"] {
+            assert_eq!(help.contains(flag), is_listed, "{help}");
+            assert!(
+                Cli::try_parse_from(["nostr-gateway", name, flag, "x"]).is_ok(),
+                "{name} {flag}"
+            );
+        }
+    }
+}
+
+#[test]
 fn flags_can_be_repeated() {
     let line = ["nostr-gateway", "run", "--topic", "a", "--topic", "b", "--upstream", "wss://x"];
     let Command::Run(args) = Cli::try_parse_from(line).unwrap().command else { panic!() };

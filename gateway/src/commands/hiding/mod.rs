@@ -146,7 +146,7 @@ pub struct Hidden {
     /// How many events to list, at most 500 [default: 50]
     #[arg(long, value_name = "N")]
     pub limit: Option<u32>,
-    /// Continue an earlier list, which names this number
+    /// Continue an earlier list; it prints the number to use here
     #[arg(long, value_name = "N")]
     pub before: Option<u64>,
 }

@@ -20,6 +20,7 @@ use crate::{
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicCreate {
+    /// The topic's name
     #[arg(value_parser = name)]
     pub name: TopicName,
     /// Only gateways with an invite can join

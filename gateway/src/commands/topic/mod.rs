@@ -113,6 +113,7 @@ impl Command for TopicList {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicShow {
+    /// The topic's name
     #[arg(value_parser = name)]
     name: TopicName,
 }
@@ -163,6 +164,7 @@ impl Command for TopicShow {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicPeers {
+    /// The topic's name
     #[arg(value_parser = name)]
     name: TopicName,
 }
@@ -197,6 +199,7 @@ impl Command for TopicPeers {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicLeave {
+    /// The topic's name
     #[arg(value_parser = name)]
     name: TopicName,
     /// Leave even if the topic's admin key is stored here. Without the key nobody can invite or exclude
@@ -231,6 +234,7 @@ impl Command for TopicLeave {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicLink {
+    /// The topic's name
     #[arg(value_parser = name)]
     name: TopicName,
     /// Print its QR code even if the output is not a terminal
@@ -317,6 +321,7 @@ impl Command for TopicDiscover {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicSync {
+    /// The topic's name
     #[arg(value_parser = name)]
     name: TopicName,
 }

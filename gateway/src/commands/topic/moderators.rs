@@ -88,6 +88,7 @@ pub(super) fn advice(suggested: &[PublicKey]) -> Option<String> {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicModerators {
+    /// The topic's name
     #[arg(value_parser = name)]
     pub name: TopicName,
     /// Choose this moderator: npub1… or 64 hex digits. Repeatable

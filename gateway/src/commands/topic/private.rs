@@ -19,6 +19,7 @@ use crate::{
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicInvite {
+    /// The private topic's name
     #[arg(value_parser = name)]
     name: TopicName,
     /// Valid for one gateway only
@@ -82,6 +83,7 @@ impl Command for TopicInvite {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicRotate {
+    /// The private topic's name
     #[arg(value_parser = name)]
     name: TopicName,
     /// Exclude this member. Repeatable
@@ -120,6 +122,7 @@ impl Command for TopicRotate {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TopicExportAdmin {
+    /// The private topic's name
     #[arg(value_parser = name)]
     name: TopicName,
 }
@@ -194,6 +197,7 @@ pub type TopicDisallow = SiteAccess<false>;
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SiteAccess<const ALLOW: bool> {
+    /// The private topic's name
     #[arg(value_parser = name)]
     name: TopicName,
     /// The client's address, like https://client.example

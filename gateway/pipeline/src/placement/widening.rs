@@ -1,0 +1,100 @@
+//! Decides how far another copy of a known event may widen its audience.
+
+use nostr_gateway_protocol::{Prefix, Reason, kinds};
+
+use super::{Placing, extend};
+use crate::{Audience, LocalReason, Origin, Placement, Target};
+
+/// What a way in may do to an event that the gateway knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Authority {
+    /// Nothing: an untrusted client with an event of others.
+    None,
+    /// Share a copy or an old event that is local.
+    ShareCopy,
+    /// Share any local event.
+    ShareLocal,
+    /// Widen any audience.
+    Deliberate,
+}
+
+impl Placing<'_> {
+    /// The placement of a known event after this copy; `None` if the copy may not change it.
+    pub(super) fn widen(&self, present: &Placement, wanted: &Placement) -> Option<Placement> {
+        let authority = self.authority(present);
+        let is_allowed = match present.audience {
+            Audience::Public => true,
+            // Direct messages enter only private topics, and leave only to replicas.
+            Audience::Parties if self.event.kind != kinds::DELETION => true,
+            Audience::Local(reason) if reason.is_inherent() => {
+                matches!(authority, Authority::ShareLocal | Authority::Deliberate)
+            }
+            Audience::Local(_) => authority != Authority::None,
+            // Its topic was not joined when it was first imported.
+            Audience::Isolated if matches!(self.way.target, Target::Marked(_)) => {
+                wanted.audience.is_private()
+            }
+            // A timeline in a private topic brought it back during its hold. A client's copy would have ended that.
+            Audience::Private if matches!(self.way.target, Target::Released(_)) => {
+                present.is_from_relay
+            }
+            Audience::Parties | Audience::Private | Audience::Isolated => {
+                authority == Authority::Deliberate
+            }
+        };
+        if !is_allowed {
+            return None;
+        }
+        let audience = match (present.audience, wanted.audience) {
+            (Audience::Local(LocalReason::Waiting), wanted) if self.way.target.is_decided() => {
+                wanted
+            }
+            (Audience::Public, _) | (_, Audience::Local(_)) => present.audience,
+            (Audience::Private, Audience::Isolated | Audience::Parties) => Audience::Private,
+            (_, wanted) => wanted,
+        };
+        let mut widened = Placement { audience, ..self.unchanged(present) };
+        extend(&mut widened.topics, wanted.topics.iter().cloned());
+        widened.is_from_relay |= wanted.is_from_relay;
+        Some(widened)
+    }
+
+    /// The present placement. A topic may have been left, or become public, since the event entered it.
+    pub(super) fn unchanged(&self, present: &Placement) -> Placement {
+        let mut same = present.clone();
+        same.is_from_relay |= self.is_from_relay();
+        same.topics.retain(|topic| self.routing.private.contains(topic));
+        if same.audience == Audience::Private && same.topics.is_empty() {
+            same.audience = Audience::Isolated;
+        }
+        same
+    }
+
+    fn authority(&self, present: &Placement) -> Authority {
+        match (&self.way.origin, &self.way.target) {
+            // The members of that topic have the event.
+            (Origin::Gossip { .. } | Origin::Fetch { .. } | Origin::Sync { .. }, _) => {
+                Authority::Deliberate
+            }
+            (Origin::Import | Origin::Upstream { .. }, _) => Authority::ShareCopy,
+            (Origin::Client { .. }, Target::Released(_) | Target::Approved(_)) => {
+                Authority::ShareLocal
+            }
+            (Origin::Client { .. }, _) if self.is_deliberate() => Authority::Deliberate,
+            (Origin::Client { viewer, .. }, _)
+                if viewer.is_trusted()
+                    || viewer.is_author(self.event)
+                    || viewer.is_writer(present.writer) =>
+            {
+                Authority::ShareLocal
+            }
+            (Origin::Client { .. }, _) => Authority::None,
+        }
+    }
+
+    pub(super) fn not_its_author(&self) -> Reason {
+        let has_keys = self.client().is_some_and(|viewer| !viewer.keys().is_empty());
+        let prefix = if has_keys { Prefix::Restricted } else { Prefix::AuthRequired };
+        Reason::new(prefix, "this event is stored here, and only its author may add it to a topic")
+    }
+}

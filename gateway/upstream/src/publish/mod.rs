@@ -1,6 +1,7 @@
 //! Publishes events to one relay of a stream. Reads the event log from a saved position, so that events
 //! written while the relay was away are delivered later. Ephemeral events are sent only while connected.
 
+mod delivery;
 mod low_watermark;
 pub mod ok_message;
 mod queue;
@@ -10,14 +11,14 @@ mod status;
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
     DroppedEvent, EphemeralEvent, EventReader, PublishCursor, Receipt, Seq, StoreError,
     StreamRelay, UpstreamStore, Withheld,
     metrics::{Metrics, StreamOutcomeLabels},
     upstream_store::MAX_DROPPED,
 };
-use nostr_gateway_protocol::{Event, EventId, Prefix, Reason, pow};
+use nostr_gateway_protocol::{EventId, Prefix};
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
 use tokio::{
@@ -27,11 +28,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    client::{Ack, RelayClient, RelayClientError},
+    client::{RelayClient, RelayClientError},
     config::History,
     egress_policy::EgressPolicy,
 };
-use ok_message::{OkAction, PublishRefusal};
+use delivery::{SendOutcome, Sending};
+use ok_message::PublishRefusal;
 pub(crate) use queue::{ENDS_CONNECTION, LARGE_EVENT_BYTES};
 use queue::{PublishPause, PublishQueue, QueueAction, QueuedEvent};
 use rewind::{CLOCK_CHECK_INTERVAL, rewound};
@@ -43,16 +45,10 @@ const PAGE: usize = 500;
 /// How often the position is saved. Events that were answered since then are sent again after a crash; the
 /// relay has them already.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Answers that are recorded between two saves.
-const MAX_RECEIPTS: usize = 100;
 /// Delay before retrying after a local failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// An event that was pending for longer is looked up before it is sent, because it may be gone.
-const RECHECK_AFTER: Duration = Duration::from_secs(5);
 /// Ephemeral events in flight; further ones are dropped.
 const MAX_EPHEMERAL_IN_FLIGHT: usize = 64;
-/// What a message contains besides the event.
-const FRAME: usize = "[\"EVENT\",]".len();
 
 /// What publishing to a relay needs.
 pub struct RelayPublisherConfig {
@@ -90,18 +86,6 @@ struct RelayPublisher {
     rate_limit: Instant,
     reported: PublishStatus,
 }
-
-/// Outcome of an event that was to be sent.
-enum SendOutcome {
-    Acked(Ack),
-    Failed(RelayClientError),
-    Stays(Withheld),
-    RuledOut(PublishRefusal, String),
-    /// It cannot be decided now whether to send it.
-    NotNow,
-}
-
-type Sending = BoxFuture<'static, (Seq, SendOutcome)>;
 
 /// All outcomes in the metrics.
 pub fn outcomes() -> Vec<&'static str> {
@@ -329,55 +313,6 @@ impl RelayPublisher {
         true
     }
 
-    /// Asks the plugins, and then sends the event to the relay.
-    fn deliver(&self, client: RelayClient, queued_event: QueuedEvent) -> Sending {
-        let (egress, stream) = (self.start.egress.clone(), self.start.choice.stream.clone());
-        let reader = self.start.reader.clone();
-        let receipts = self.receipts.clone();
-        let has_waited = queued_event.seq > 0 && queued_event.since.elapsed() > RECHECK_AFTER;
-        // Checked again, because the event may have been selected long ago.
-        let stays = self.start.choice.is_withdrawn(&queued_event, unix_now());
-        let has_topics = !self.start.choice.topics.is_empty();
-        Box::pin(async move {
-            let QueuedEvent { seq, event, topic, origin, .. } = queued_event;
-            if stays {
-                return (seq, SendOutcome::Stays(Withheld::Silently));
-            }
-            if has_waited {
-                match reader.log_after(seq - 1, 1).await {
-                    Ok(entries)
-                        if entries.first().is_some_and(|entry| {
-                            entry.seq == seq && !entry.reach.hidden.applies(has_topics)
-                        }) => {}
-                    // Deleted, replaced, evicted or hidden.
-                    Ok(_) => return (seq, SendOutcome::Stays(Withheld::Silently)),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot read the event log");
-                        return (seq, SendOutcome::NotNow);
-                    }
-                }
-            }
-            if let Some((refusal, reason)) = ruled_out(&client, &event) {
-                return (seq, SendOutcome::RuledOut(refusal, reason));
-            }
-            let topics = topic.into_iter().collect();
-            if let Err(stays) = egress.check(&event, &stream, topics, &origin).await {
-                return (seq, SendOutcome::Stays(stays));
-            }
-            let done = match client.publish(&event).await {
-                Ok(ack) => SendOutcome::Acked(ack),
-                Err(error) => SendOutcome::Failed(error),
-            };
-            if let SendOutcome::Acked(ack) = &done
-                && seq > 0
-                && &*origin == "client"
-            {
-                record_receipt(&mut receipts.lock(), event.id, ack);
-            }
-            (seq, done)
-        })
-    }
-
     /// An ephemeral event, if it is to be sent. It has no position in the log.
     fn select_ephemeral(&self, ephemeral: &EphemeralEvent) -> Option<QueuedEvent> {
         let is_paused = self.publish_queue.current_pause().is_some();
@@ -507,36 +442,9 @@ impl RelayPublisher {
     }
 }
 
-/// Records an answer if it is final.
-fn record_receipt(receipts: &mut Vec<Receipt>, id: EventId, ack: &Ack) {
-    let refusal = match ok_message::read(ack.accepted, &ack.message) {
-        OkAction::Accepted | OkAction::Duplicate => None,
-        OkAction::Refused(_) => Some(ack.message.clone()),
-        OkAction::RateLimited | OkAction::Retry => return,
-    };
-    if receipts.len() < MAX_RECEIPTS {
-        receipts.push(Receipt { id, refusal });
-    }
-}
-
 /// What to do next.
 enum Step {
     More(QueuedEvent),
     /// Nothing to send before this time, or before something happens.
     Until(Option<Instant>),
-}
-
-/// Why the relay would refuse the event, according to its NIP-11 document.
-fn ruled_out(client: &RelayClient, event: &Event) -> Option<(PublishRefusal, String)> {
-    let limits = client.limits();
-    if let Some(reason) = pow::refusal(event, limits.min_pow) {
-        return Some((PublishRefusal::Pow, reason.to_string()));
-    }
-    if let Some(reason) = limits.refusal_of_expiring(event) {
-        return Some((PublishRefusal::Expiring, reason.to_string()));
-    }
-    let bytes = event.json().len() + FRAME;
-    let max = limits.max_message_length.filter(|max| bytes > *max)?;
-    let text = format!("message of {bytes} bytes exceeds the relay's limit of {max}");
-    Some((PublishRefusal::TooLong, Reason::invalid(text).to_string()))
 }

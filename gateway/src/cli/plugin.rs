@@ -277,6 +277,13 @@ impl PluginDirs {
                 "{requirements}not installed: {why}, add it with --grant {missing}"
             )));
         }
+        // Stopping it here would let events pass unchecked without the operator's knowledge.
+        if replace && self.is_locked_by_program(&id) {
+            return Err(CommandFailure(format!(
+                "not installed: Windows cannot replace a running program. First run `nostr-gateway plugin \
+                 disable {id}`; events then pass unchecked until you add it again"
+            )));
+        }
         let unfit = |error: &dyn std::error::Error| {
             CommandFailure(format!(
                 "with the installed [config], {error}\nedit it, or use --reset-config"
@@ -308,6 +315,10 @@ impl PluginDirs {
     }
 
     fn remove(&self, id: &str, keep_data: bool) -> Result<CommandOutput, CommandFailure> {
+        if self.is_locked_by_program(id) {
+            self.change(id, GrantChange::Disable)?;
+            self.rescan(None)?;
+        }
         let folder = installed::remove(&self.dir, id)?;
         let details = json!({ "id": id, "keep_data": keep_data });
         Audit::new(&self.data_dir).record(Actor::Operator, "plugin_remove", details);
@@ -359,6 +370,14 @@ impl PluginDirs {
             eprintln!("warning: what {id} has hidden is shown only at the next start: {error}");
         }
         Ok(())
+    }
+
+    /// Windows cannot rename or delete the working directory of a process.
+    fn is_locked_by_program(&self, id: &str) -> bool {
+        cfg!(windows)
+            && self.details(id).is_ok_and(|PluginDetails { summary, .. }| {
+                !summary.sandboxed && matches!(summary.state, PluginState::Ready { .. })
+            })
     }
 
     fn require(&self, id: &str) -> Result<(), CommandFailure> {

@@ -283,7 +283,7 @@ impl Package {
         self.write(&draft, dir).map_err(failed(&draft))?;
         let placed = match existing {
             Some(_) => replace_folder(&folder, &draft, &dir.join(format!(".{id}.previous"))),
-            None => fs::rename(&draft, &folder),
+            None => files::rename(&draft, &folder),
         };
         placed.and_then(|()| files::flush_folder(dir)).map_err(failed(&folder))?;
         Ok(folder)
@@ -321,10 +321,10 @@ impl Package {
 fn replace_folder(folder: &Path, new: &Path, previous: &Path) -> io::Result<()> {
     remove_all(previous)?;
     if exchange(folder, new).is_ok() {
-        return fs::rename(new, previous);
+        return files::rename(new, previous);
     }
-    fs::rename(folder, previous)?;
-    fs::rename(new, folder).inspect_err(|_| drop(fs::rename(previous, folder)))
+    files::rename(folder, previous)?;
+    files::rename(new, folder).inspect_err(|_| drop(files::rename(previous, folder)))
 }
 
 /// Exchanges the names of two folders, so that even a crash leaves both. Not all file systems support it.

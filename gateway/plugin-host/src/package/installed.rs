@@ -2,9 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
+
+use nostr_gateway_sys::files;
 
 use super::{
     folders::folders,
@@ -44,7 +46,7 @@ pub fn remove(dir: &Path, id: &str) -> Result<PathBuf, InstallError> {
     // Renamed to a hidden name first, so that a scan never finds a partly deleted plugin.
     let doomed = dir.join(format!(".{}.removed", folder_name(&folder)));
     remove_all(&doomed).map_err(failed)?;
-    fs::rename(&folder, &doomed).map_err(failed)?;
+    files::rename(&folder, &doomed).map_err(failed)?;
     remove_all(&doomed).map_err(failed)?;
     Ok(folder)
 }

@@ -18,9 +18,9 @@ pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of files watched in one folder.
 const MAX_FILES: usize = 256;
 /// Extensions of source code. Programs write other files themselves, such as logs and state.
-const SOURCE_EXTENSIONS: [&str; 15] = [
-    "awk", "bash", "cjs", "jar", "jq", "js", "lua", "mjs", "php", "pl", "pm", "py", "rb", "sh",
-    "ts",
+const SOURCE_EXTENSIONS: [&str; 18] = [
+    "awk", "bash", "bat", "cjs", "cmd", "jar", "jq", "js", "lua", "mjs", "php", "pl", "pm", "ps1",
+    "py", "rb", "sh", "ts",
 ];
 /// Extensions of files that are not the program, even if its command line names them first.
 const DATA_EXTENSIONS: [&str; 13] = [
@@ -114,7 +114,7 @@ pub fn watched(folder: &Path) -> Vec<OsString> {
 
 /// Whether a change of this file is a new version of the program.
 fn restarts_program(manifest: &Manifest, name: &OsStr) -> bool {
-    let is_command = |word: &str| name == word.trim_start_matches("./");
+    let is_command = |word: &str| name == word.trim_start_matches("./").trim_start_matches(".\\");
     let has_extension = |extensions: &[&str]| {
         Path::new(name).extension().is_some_and(|own| extensions.iter().any(|other| own == *other))
     };

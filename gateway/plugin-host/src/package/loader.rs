@@ -67,14 +67,14 @@ impl Loader {
             cache,
             quarantine_after,
             services,
-            programs: Programs::new(None),
+            programs: Programs::new(None, false),
             logs: Mutex::default(),
         }
     }
 
-    /// Sets the executable that starts programs.
+    /// Makes this the loader of installed plugins, with the executable that starts programs.
     pub fn with_launcher(mut self, launcher: Option<PathBuf>) -> Self {
-        self.programs = Programs::new(launcher);
+        self.programs = Programs::new(launcher, true);
         self
     }
 

@@ -4,7 +4,7 @@ use std::{
     ffi::OsString,
     fs,
     io::{self, Read},
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
     process::Stdio,
 };
 
@@ -13,8 +13,22 @@ use tokio::process::{Child, Command};
 
 /// Environment variables that a program gets, if they are set: paths, language
 /// and time zone. All others may be secret.
-const ENVIRONMENT: &[&str] =
-    &["PATH", "HOME", "LANG", "LC_ALL", "LC_CTYPE", "TZ", "TMPDIR", "SYSTEMROOT", "PATHEXT"];
+const ENVIRONMENT: &[&str] = if cfg!(windows) {
+    &[
+        "PATH",
+        "PATHEXT",
+        "COMSPEC",
+        "SYSTEMROOT",
+        "SYSTEMDRIVE",
+        "USERPROFILE",
+        "APPDATA",
+        "LOCALAPPDATA",
+        "TEMP",
+        "TMP",
+    ]
+} else {
+    &["PATH", "HOME", "LANG", "LC_ALL", "LC_CTYPE", "TZ", "TMPDIR"]
+};
 
 /// Hidden command of the gateway's own executable, which replaces itself with the program. Before that, it
 /// asks the kernel to end the program with the gateway. To do so between fork and exec would need unsafe
@@ -29,17 +43,22 @@ pub struct Launch {
     folder: PathBuf,
     /// The gateway's own executable, if it supports [`COMMAND`].
     launcher: Option<PathBuf>,
+    /// Otherwise the program is only tested, in a folder that the user has named.
+    pub(super) is_installed: bool,
 }
 
 impl Launch {
-    /// `words` are the program and its arguments. A program name with a `/` is relative to the folder.
+    /// `words` are the program and its arguments. A program name with a `/` is relative to the folder. On
+    /// Windows, so is the bare name of a file there.
     ///
     /// # Errors
     /// When there is no such file, or it cannot be executed. The text names it.
     pub fn new(folder: &Path, words: &[String], launcher: Option<&Path>) -> Result<Self, String> {
         let folder = folder.canonicalize().map_err(|error| format!("{error}"))?;
         let (name, arguments) = words.split_first().ok_or_else(|| "no program".to_owned())?;
-        let (mut program, file) = if name.contains('/') {
+        let is_path =
+            name.contains(path::is_separator) || cfg!(windows) && folder.join(name).is_file();
+        let (mut program, file) = if is_path {
             let path = folder.join(name);
             is_executable(&path)
                 .and_then(|()| check_interpreter(&path, &folder))
@@ -64,7 +83,13 @@ impl Launch {
             program = "/bin/sh".into();
             arguments.insert(0, script.into_os_string());
         }
-        Ok(Self { program, arguments, folder, launcher: launcher.map(Path::to_owned) })
+        Ok(Self {
+            program,
+            arguments,
+            folder,
+            launcher: launcher.map(Path::to_owned),
+            is_installed: false,
+        })
     }
 
     /// Starts the program in its own process group.
@@ -72,9 +97,8 @@ impl Launch {
     /// # Errors
     /// When the system cannot, or other users can change the files of an installed plugin.
     pub fn start(&self) -> io::Result<Child> {
-        // Checked at every start, because the files may have changed. Without a launcher the program is only
-        // tested, in a folder that the user has named.
-        if self.launcher.is_some() {
+        // Checked at every start, because the files may have changed.
+        if self.is_installed {
             Trust::of_process().check_tree(&self.folder).map_err(io::Error::other)?;
         }
         let mut command = match &self.launcher {
@@ -96,10 +120,12 @@ impl Launch {
             .kill_on_drop(true);
         #[cfg(unix)]
         command.process_group(0);
-        // CREATE_NEW_PROCESS_GROUP
+        // CREATE_NEW_PROCESS_GROUP. Python would read the requests in the system's code page.
         #[cfg(windows)]
-        command.creation_flags(0x200);
-        command.spawn()
+        command.creation_flags(0x200).env("PYTHONUTF8", "1");
+        command.spawn().map_err(|error| {
+            io::Error::new(error.kind(), format!("{}: {error}", self.program.to_string_lossy()))
+        })
     }
 }
 
@@ -122,6 +148,9 @@ fn needs_shell(file: &Path) -> bool {
 fn check_interpreter(script: &Path, folder: &Path) -> Result<(), String> {
     let head = head(script);
     let head = String::from_utf8_lossy(&head);
+    if cfg!(windows) && head.trim_start_matches('\u{feff}').starts_with("#!") {
+        return Err("Windows ignores #! lines; name what runs it, as in program = [\"python\", \"policy.py\"]".to_owned());
+    }
     if head.starts_with("\u{feff}#!") {
         return Err("a byte order mark hides its #! line; save it as UTF-8 without one".to_owned());
     }
@@ -222,5 +251,17 @@ mod tests {
         let child = Launch::new(folder.path(), &words, None).unwrap().start().unwrap();
         assert_eq!(child.wait_with_output().await.unwrap().stdout, b"two words\n");
         assert!(!needs_shell(Path::new("/bin/sh")));
+    }
+
+    #[tokio::test]
+    async fn an_installed_program_is_checked_without_a_launcher() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).unwrap();
+        // Other users may be unable to reach the directory for temporary files.
+        let is_safe = Trust::of_process().check_tree(folder.path()).is_ok();
+        let mut launch = Launch::new(folder.path(), &["true".to_owned()], None).unwrap();
+        assert!(launch.start().is_ok());
+        launch.is_installed = true;
+        assert_eq!(launch.start().is_ok(), is_safe);
     }
 }

@@ -155,15 +155,18 @@ impl Program {
 pub struct Programs {
     /// The gateway's own executable, if programs must end with the gateway.
     launcher: Option<PathBuf>,
+    /// Whether the programs are in the plugins folder, and not only tested.
+    are_installed: bool,
     ends: ShutdownTokens,
     room: SharedCapacity,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Programs {
-    pub fn new(launcher: Option<PathBuf>) -> Self {
+    pub fn new(launcher: Option<PathBuf>, are_installed: bool) -> Self {
         Self {
             launcher,
+            are_installed,
             ends: ShutdownTokens::default(),
             room: SharedCapacity::for_all(),
             threads: Mutex::default(),
@@ -181,8 +184,9 @@ impl Programs {
         log: Arc<PluginLog>,
         metrics: &Metrics,
     ) -> Result<Arc<Program>, PluginError> {
-        let launch = Launch::new(folder, &manifest.program, self.launcher.as_deref())
+        let mut launch = Launch::new(folder, &manifest.program, self.launcher.as_deref())
             .map_err(PluginError::Program)?;
+        launch.is_installed = self.are_installed;
         let room = QueueLimits::new(self.room.clone());
         let labels = PluginLabels { plugin: manifest.id.clone(), verdict: "busy" };
         let busy = metrics.plugin_calls.get_or_create_owned(&labels);

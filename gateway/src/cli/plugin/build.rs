@@ -19,6 +19,10 @@ use crate::{
 /// A target without any system interface.
 const TARGET: &str = "wasm32-unknown-unknown";
 
+/// Windows adds only `.exe` to a name, and Python's installer creates no `python3` there.
+const NPM: &str = if cfg!(windows) { "npm.cmd" } else { "npm" };
+const PYTHON: &str = if cfg!(windows) { "python" } else { "python3" };
+
 #[derive(Debug, Args)]
 pub struct BuildArgs {
     /// The plugin's folder with its plugin.toml
@@ -60,7 +64,7 @@ pub(super) fn build(args: &BuildArgs) -> Result<CommandOutput, CommandFailure> {
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension("wasm.new");
     fs::write(&draft, bytes)?;
-    fs::rename(&draft, path)
+    crate::files::rename(&draft, path)
 }
 
 /// Where the standard library for the target comes from.
@@ -144,7 +148,7 @@ fn rust_flags(sysroot: &Path) -> Vec<String> {
         return Vec::new();
     }
     let cargo_home = env::var_os("CARGO_HOME").map(PathBuf::from);
-    let usual = || Some(PathBuf::from(env::var_os("HOME")?).join(".cargo"));
+    let usual = || Some(env::home_dir()?.join(".cargo"));
     let places = [
         (cargo_home.or_else(usual), "/cargo"),
         (Some(sysroot.join("lib/rustlib/src/rust")), "/rust"),
@@ -192,9 +196,9 @@ fn encode(module: &[u8]) -> Result<Vec<u8>, CommandFailure> {
 fn npm(dir: &Path, out: &Path) -> Result<(), CommandFailure> {
     if !dir.join("node_modules").is_dir() {
         let install = if dir.join("package-lock.json").is_file() { "ci" } else { "install" };
-        step(dir, "npm", &[install, "--no-audit", "--no-fund"], "install Node.js")?;
+        step(dir, NPM, &[install, "--no-audit", "--no-fund"], "install Node.js")?;
     }
-    step(dir, "npm", &["run", "build"], "install Node.js")?;
+    step(dir, NPM, &["run", "build"], "install Node.js")?;
     check_output_exists(out)
 }
 
@@ -206,16 +210,17 @@ fn python(dir: &Path, file: &str) -> Result<(), CommandFailure> {
     } else {
         file.strip_suffix(".wasm").unwrap_or(file).replace('-', "_")
     };
-    let tool = PathBuf::from(if cfg!(windows) { "venv/Scripts" } else { "venv/bin" });
-    if !dir.join(&tool).join("componentize-py").is_file() {
-        step(dir, "python3", &["-m", "venv", "venv"], "install Python 3 with venv")?;
+    let tools = if cfg!(windows) { "venv/Scripts" } else { "venv/bin" };
+    let [pip, componentize] =
+        ["pip", "componentize-py"].map(|name| format!("{tools}/{name}{}", env::consts::EXE_SUFFIX));
+    if !dir.join(&componentize).is_file() {
+        step(dir, PYTHON, &["-m", "venv", "venv"], "install Python 3 with venv")?;
         let install = ["install", "--quiet", "--only-binary", ":all:", "-r", "requirements.txt"];
-        step(dir, &tool.join("pip").display().to_string(), &install, "it is part of venv")?;
+        step(dir, &pip, &install, "it is part of venv")?;
     }
     let arguments = ["--wit-path", "wit", "--world", "plugin", "componentize", "--stub-wasi"];
     let arguments = [&arguments, [module.as_str(), "--output", file].as_slice()].concat();
-    let tool = tool.join("componentize-py").display().to_string();
-    step(dir, &tool, &arguments, "add it to requirements.txt")?;
+    step(dir, &componentize, &arguments, "add it to requirements.txt")?;
     check_output_exists(&in_folder(dir, file))
 }
 
@@ -229,7 +234,7 @@ fn step(
     let command_line = format!("{program} {}", arguments.join(" "));
     eprintln!("{command_line}");
     // A program with a folder in its path is looked up in the plugin's folder, on all systems.
-    let found = dir.canonicalize()?.join(program);
+    let found = std::path::absolute(dir.join(program))?;
     let mut command =
         Command::new(if found.is_file() { found.as_path() } else { Path::new(program) });
     let status = command.args(arguments).current_dir(dir).stdout(io::stderr()).status();

@@ -373,6 +373,8 @@ pub fn main() -> ExitCode {
         eprintln!("{}", crate::plugins::program::become_program(words));
         return ExitCode::from(CANNOT_RUN);
     }
+    #[cfg(windows)]
+    crate::terminal::enable_colors();
     let Cli { global_args, command } = match Cli::try_parse() {
         Ok(cli) => cli,
         // This includes --help and --version, which clap prints to standard output.

@@ -33,6 +33,27 @@ pub fn escape_line(text: &str) -> String {
     escape(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
+/// Makes the console act on the escape sequences of colored logs and QR codes. The classic console window
+/// prints them as text otherwise.
+#[cfg(windows)]
+#[allow(unsafe_code, reason = "the crates for this give up if one of the streams is redirected")]
+pub fn enable_colors() {
+    use std::{io, os::windows::io::AsRawHandle};
+
+    use windows_sys::Win32::System::Console::{
+        ENABLE_VIRTUAL_TERMINAL_PROCESSING, GetConsoleMode, SetConsoleMode,
+    };
+    for handle in [io::stdout().as_raw_handle(), io::stderr().as_raw_handle()] {
+        let mut mode = 0;
+        // SAFETY: `mode` outlives the call, and both calls only fail for a handle that is no console.
+        unsafe {
+            if GetConsoleMode(handle, &raw mut mode) != 0 {
+                SetConsoleMode(handle, mode | ENABLE_VIRTUAL_TERMINAL_PROCESSING);
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

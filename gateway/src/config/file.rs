@@ -58,6 +58,13 @@ impl File {
                 ("duplicate key", Some(key)) => format!("duplicate key `{key}`"),
                 // Usually an address or a version.
                 ("invalid float, expected nothing", _) => "text must be in quotes".to_owned(),
+                // Usually a path of Windows.
+                (message, _)
+                    if message.contains("escaped value") || message.contains("unicode") =>
+                {
+                    "invalid escape; write text with backslashes in single quotes, like 'C:\\Users'"
+                        .to_owned()
+                }
                 (message, _) => message.to_owned(),
             };
             ConfigError::new(format!("{}:{line}:{column}", place()), format!("not TOML: {message}"))

@@ -620,6 +620,14 @@ fn toml_errors_have_line_and_column() {
         "[relay]\nname = \"a\"\nname = \"b\"\n",
         "config.toml:3:1: not TOML: duplicate key `name`",
     );
+    for (path, column) in [(r"C:\Users\a", 12), (r"C:\data", 11)] {
+        let advice =
+            r"invalid escape; write text with backslashes in single quotes, like 'C:\Users'";
+        refused(
+            &format!("[tls]\nkey = \"{path}\"\n"),
+            &format!("config.toml:2:{column}: not TOML: {advice}"),
+        );
+    }
     refused("[relay\n", "config.toml:1:7: not TOML: unclosed table, expected `]`");
     refused(
         "[relay]\nmax_limit = 99999999999999999999\n",

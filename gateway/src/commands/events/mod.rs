@@ -48,7 +48,14 @@ pub struct Listed {
 }
 
 pub fn filter(text: &str) -> Result<Filter, CommandError> {
-    Filter::from_text(text).map_err(|error| CommandError::invalid(format!("the filter: {error}")))
+    // cmd.exe and Windows PowerShell do not pass them on.
+    let hint = if cfg!(windows) && text.contains(':') && !text.contains('"') {
+        r#"; the shell removed its quotation marks: write "{\"kinds\":[1]}" in cmd, or '{\"kinds\":[1]}' in PowerShell 5"#
+    } else {
+        ""
+    };
+    Filter::from_text(text)
+        .map_err(|error| CommandError::invalid(format!("the filter: {error}{hint}")))
 }
 
 /// The beginning of a filter, for the audit file.

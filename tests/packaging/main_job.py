@@ -112,6 +112,36 @@ def share_a_topic(gateway: Gateway, peer_program: list[str]) -> None:
         check("the peer gets a stored note", client.read(peer.url, "first"))
         check("a note from the peer", client.publish(peer.url, "inbound") or client.read(gateway.url, "inbound"))
         check("a note to the peer", client.publish(gateway.url, "outbound") or client.read(peer.url, "outbound"))
+        gateway.command("topic", "create", "--private", "club")
+        peer.command("topic", "join", gateway.command("topic", "invite", "club").strip())
+        local, remote = (url.replace("town", "club") for url in (gateway.url, peer.url))
+        check("a note in a private topic", client.publish(local, "private") or client.read(remote, "private"))
+
+
+def use_files(gateway: Gateway) -> None:
+    # As Windows PowerShell redirects output.
+    (gateway.folder / "my notes.jsonl").write_bytes(f"{json.dumps(client.note('imported'))}\r\n".encode("utf-16"))
+    gateway.command("import", "my notes.jsonl", says="1 new")
+    gateway.command("export", "--output", "all notes.jsonl.zst")
+    gateway.command("import", "--no-topics", "all notes.jsonl.zst", says="0 new")
+    gateway.command("config", "set", "topics.join", "town,city", says="in effect now")
+    gateway.command("topic", "list", says="city")
+    gateway.command("repair", code=1, says="stop it first")
+
+
+def remove_a_program(gateway: Gateway) -> None:
+    """Windows locks the folder of a running program. This one waits for its input, and gets no events."""
+    (gateway.folder / "idle").mkdir()
+    (gateway.folder / "idle/plugin.toml").write_text("""
+id = "idle"
+version = "1.0.0"
+world = "event-filter"
+program = ["cmd", "/c", "set", "/p", "line="]
+applies_to = { kinds = [9999] }
+""")
+    gateway.command("plugin", "add", r".\idle", "--grant", "program", says="in the running gateway it is ready")
+    gateway.command("plugin", "add", "idle", "--replace", code=1, says="plugin disable idle")
+    gateway.command("plugin", "remove", "idle", says="removed idle")
 
 
 def main_job(gateway: Gateway, peer_program: list[str], is_windows: bool, is_emulated: bool) -> None:
@@ -125,6 +155,10 @@ def main_job(gateway: Gateway, peer_program: list[str], is_windows: bool, is_emu
         with build_opener(ProxyHandler({})).open(link, timeout=TIMEOUT) as page:
             check("the page", page.status != 200)
         share_a_topic(gateway, peer_program)
+        use_files(gateway)
+        if is_windows:
+            gateway.command("scan", "{kinds:[1]}", code=2, says="removed its quotation marks")
+            remove_a_program(gateway)
         gateway.command("plugin", "add", "blocklist", says="in the running gateway it is ready")
         interrupt(process)
 
@@ -141,6 +175,7 @@ def main_job(gateway: Gateway, peer_program: list[str], is_windows: bool, is_emu
             gateway.command("restore", "--force", "saved.backup", says="running again")
         check("publish before a kill", client.publish(gateway.url, "before the kill"))
 
+    gateway.command("repair", says="lost 0")
     gateway.command("export", says="before the kill")
     gateway.command("restore", "--force", "saved.backup", says="restored")
     with gateway.running() as process:

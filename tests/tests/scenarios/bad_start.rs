@@ -71,7 +71,7 @@ async fn configuration_errors_name_the_line() {
     refuses_to_start(&section, 2, &[&file(&section), "relais", "relay"]).await;
     let not_toml = builder().table("[[upstream");
     refuses_to_start(&not_toml, 2, &[&file(&not_toml)]).await;
-    let elsewhere = builder().upstream("elsewhere", "ws://127.0.0.1:1", "village");
+    let elsewhere = builder().table("[[route]]\nfilter = { kinds = [1] }\ntopics = [\"village\"]");
     refuses_to_start(&elsewhere, 2, &[&file(&elsewhere), "village"]).await;
     let variable = "NOSTR_GATEWAY_RELAY__MAX_LIMIT";
     refuses_to_start(&builder().env(variable, "many"), 2, &[variable]).await;

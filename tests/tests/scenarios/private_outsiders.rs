@@ -57,6 +57,10 @@ async fn outsiders_and_former_members_get_nothing() {
     let joining = member.node.gossip.subscribe_and_join(swarm, bootstrap);
     let (sender, mut receiver) =
         tokio::time::timeout(SOON, joining).await.expect("a member joins").unwrap().split();
+    // B may become a neighbor first, and would drop the bad frames in A's place.
+    while !receiver.neighbors().any(|neighbor| neighbor.to_string() == a.endpoint) {
+        tokio::time::timeout(SOON, receiver.next()).await.expect("A becomes a neighbor");
+    }
     let sealed = notes(1, "sealed by the member");
     let open = notes(2, "not sealed");
     sender.broadcast(events::json(&open[0]).into()).await.unwrap();

@@ -77,8 +77,8 @@ package ARCHITECTURE="":
     esac
     config/packaging/build "$built/nostr-gateway" "$CI_TARGET/package"
 
-# Builds for other systems and uses the result: windows under Wine, arm64 under qemu. docs/reference/install.md
-cross *SYSTEMS="windows arm64":
+# Runs a build for windows under Wine and one for arm64 under qemu, and lints the code for macos
+cross *SYSTEMS="windows arm64 macos":
     CARGO_TARGET_DIR="$CI_TARGET" tests/packaging/cross {{SYSTEMS}}
 
 # The container image nostr-gateway

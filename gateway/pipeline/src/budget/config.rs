@@ -23,8 +23,7 @@ section! {
         /// Strangers are authors who are neither owners nor known. A quarter of the bytes may arrive at once.
         /// 0 also lifts `known_bytes` and `history_days`.
         strangers_bytes: u64 = GB, Number(0, MAX_BYTES);
-        /// Bytes of events of known authors: those whom an owner follows, or whom two followed authors
-        /// follow.
+        /// Bytes of events of known authors: those followed by an owner, or by two followed authors.
         known_bytes: u64 = 4 * GB, Number(0, MAX_BYTES);
         /// Bytes of direct messages to owners from the inbox, web pages and other machines.
         messages_bytes: u64 = GB / 4, Number(0, MAX_BYTES);

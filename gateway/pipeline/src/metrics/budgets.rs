@@ -53,7 +53,7 @@ impl BudgetMetrics {
         let known_authors = register(
             registry,
             "known_authors",
-            "Known authors: those whom an owner follows, or whom two followed authors follow",
+            "Known authors: those followed by an owner, or by two followed authors",
         );
         let low_disk = register(
             registry,

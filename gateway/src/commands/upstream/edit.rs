@@ -35,7 +35,7 @@ pub struct UpstreamAdd {
     #[arg(long = "topic", value_name = "NAME", value_parser = topic::name)]
     #[serde(default)]
     topics: Vec<TopicName>,
-    /// Read everyone whom this key follows, each from their own relays. URL then serves to find their
+    /// Read everyone that this key follows, each from their own relays. URL then serves to find their
     /// lists, and authors without one. Repeatable
     #[arg(long, value_name = "KEY", value_parser = KeyParser)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -26,7 +26,7 @@ test *FILTER:
 
 # The system tests, too. Needs root and the programs that .ci/run installs
 test-all *FILTER:
-    cargo test {{FILTER}}
+    cargo test -- --include-ignored {{FILTER}}
     cargo test --workspace --test scenarios --test faults -- --include-ignored {{FILTER}}
 
 # The speed goals, against an optimized build. Needs root and an idle machine

@@ -283,10 +283,10 @@ mod tests {
         Trust { accounts }
     }
 
-    /// A directory that other users can open, with `data/plugins/a/run` in it. `None` if they cannot open
-    /// the directory for temporary files.
-    fn place() -> Option<(TempDir, PathBuf)> {
-        let place = tempfile::tempdir().unwrap();
+    /// A directory that other users can open, with `data/plugins/a/run` in it.
+    fn place() -> (TempDir, PathBuf) {
+        // `TMPDIR` may be private, as on macOS.
+        let place = tempfile::tempdir_in("/tmp").unwrap();
         chmod(place.path(), 0o755);
         let data = fs::canonicalize(place.path()).unwrap().join("data");
         fs::create_dir_all(data.join("plugins/a")).unwrap();
@@ -294,14 +294,12 @@ mod tests {
         for path in ["", "plugins", "plugins/a", "plugins/a/run"] {
             chmod(&data.join(path), 0o755);
         }
-        let found = fs::metadata(&data).unwrap();
-        let is_reachable = data.ancestors().skip(1).all(|dir| mode(dir) & SEARCH != 0);
-        (is_reachable && found.is_dir()).then_some((place, data))
+        (place, data)
     }
 
     #[test]
     fn a_directory_that_others_can_write_is_refused_with_the_command_that_fixes_it() {
-        let Some((_place, data)) = place() else { return };
+        let (_place, data) = place();
         let trust = trust();
         for fine in [0o700, 0o750, 0o755, 0o2755] {
             chmod(&data, fine);
@@ -321,7 +319,7 @@ mod tests {
 
     #[test]
     fn a_parent_that_others_can_write_is_refused_unless_it_is_sticky() {
-        let Some((_place, data)) = place() else { return };
+        let (_place, data) = place();
         let (trust, inner) = (trust(), data.join("plugins"));
         chmod(&data, 0o777);
         let insecure = trust.check(&inner).unwrap_err().to_string();
@@ -340,7 +338,7 @@ mod tests {
 
     #[test]
     fn links_are_followed_and_trees_are_checked_to_their_leaves() {
-        let Some((_place, data)) = place() else { return };
+        let (_place, data) = place();
         let (trust, program) = (trust(), data.join("plugins/a/run"));
         let link = data.join("link");
         symlink("plugins/../plugins/a", &link).unwrap();
@@ -365,14 +363,11 @@ mod tests {
         assert_eq!(trust.check(&data.join("gone")), Ok(()));
     }
 
-    /// Only root can change the owner of a file.
     #[test]
+    #[ignore = "needs root"]
     fn files_of_other_users_are_refused() {
         use std::os::unix::fs::chown;
-        let Some((_place, data)) = place() else { return };
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
+        let (_place, data) = place();
         let (trust, plugins) = (trust(), data.join("plugins"));
         chown(&data, Some(4321), Some(4321)).unwrap();
         let insecure = trust.check(&data).unwrap_err().to_string();

@@ -62,6 +62,8 @@ impl Drop for ControlSocket {
 /// # Errors
 /// `NotFound` and `ConnectionRefused` mean that no gateway is running there.
 pub async fn connect(data_dir: &Path) -> io::Result<UnixStream> {
+    // Without a socket, it does not matter whether its path would be too long.
+    fs::symlink_metadata(data_dir.join(FILE))?;
     let (_directory, address) = address(data_dir, FILE)?;
     UnixStream::connect(address).await
 }

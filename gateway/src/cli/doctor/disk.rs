@@ -123,7 +123,7 @@ fn try_write(data_dir: &Path) -> io::Result<Duration> {
         let mut file = File::create(&path)?;
         let started_at = Instant::now();
         file.write_all(&[0x5a; 4_096])?;
-        file.sync_all()?;
+        crate::files::flush(&file)?;
         Ok(started_at.elapsed())
     })();
     match fs::remove_file(&path) {

@@ -327,7 +327,7 @@ fn write_blocks(mut file: &File, from: u64, to: u64) -> io::Result<()> {
         let length = usize::try_from(to - at).unwrap_or(BLOCK.len()).min(BLOCK.len());
         file.write_all(BLOCK.get(..length).unwrap_or(&BLOCK))?;
     }
-    file.sync_data()
+    nostr_gateway_sys::files::flush(file)
 }
 
 #[derive(Default)]

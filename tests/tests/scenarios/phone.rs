@@ -118,7 +118,7 @@ async fn the_port_stays_on_across_restarts_until_it_is_switched_off() {
     assert_eq!(phone_on(&gateway, &former).await, url);
     let shown = gateway.command(&["phone", "on"]).await;
     assert!(shown.stdout.starts_with(&url) && shown.stdout.contains('█'), "{shown:?}");
-    assert!(shown.stderr.contains("not encrypted"), "{shown:?}");
+    assert!(shown.stderr.contains("not encrypted") && shown.stderr.contains("Damus"), "{shown:?}");
     let mut phone = connect(&url, &former).await;
     gateway.command(&["owner", "remove", &former.public_key().to_hex()]).await.assert_success();
     assert!(phone.read_until_close().await.0[0].contains("only the owners"));

@@ -16,7 +16,7 @@ export const topicUrl = `${url}topic/one%20two`;
 export const now = () => Math.floor(Date.now() / 1000);
 
 /** How long an answer that must come may take, in milliseconds. */
-const PATIENCE = 15_000;
+const TIMEOUT = 15_000;
 /** How long is waited for what must not come. */
 const SILENCE = 500;
 
@@ -71,7 +71,7 @@ export class Inbox {
             look();
         });
         const end = () => this.#waiting.splice(this.#waiting.indexOf(look), 1);
-        return await within(PATIENCE, what, found).finally(end);
+        return await within(TIMEOUT, what, found).finally(end);
     }
 
     /** Waits for the event with this id. */

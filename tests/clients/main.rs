@@ -43,7 +43,7 @@ const TOPIC: &str = "one two";
 const MODERATOR: &str = "npub1nzwqkakt2cuhrlwfhme3asrvx4s0xfyadm57tkpu2a39t9hqtahs7fsn89";
 
 /// Timeout for the program of one library.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A client library with its test program and the required checks.
 struct Library {
@@ -267,7 +267,7 @@ async fn run(library: &'static Library) -> (usize, usize) {
 
     let mut seen: Vec<String> = Vec::new();
     let (mut passed, mut strange) = (0, 0);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut lines = 0;
     while let Some(line) = child.next_stdout_line(&mut lines, deadline).await {
         let name = library.name;

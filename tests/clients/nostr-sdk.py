@@ -27,7 +27,7 @@ from nostr_sdk import (
 URL = RelayUrl.parse(sys.argv[1])
 TOPIC_URL = RelayUrl.parse(f"{sys.argv[1]}topic/one%20two")
 # How long an answer that must come may take, and how long is waited for what must not come.
-PATIENCE = timedelta(seconds=15)
+TIMEOUT = timedelta(seconds=15)
 SILENCE = 0.5
 
 
@@ -65,7 +65,7 @@ async def connect(keys=None, database=None, url=URL):
     # The shortest that the library allows.
     options = RelayOptions().retry_interval(timedelta(seconds=5)).adjust_retry_interval(False)
     await client.add_relay(url, opts=options)
-    connected = await client.try_connect(PATIENCE)
+    connected = await client.try_connect(TIMEOUT)
     holds(not connected.failed, f"cannot connect: {connected.failed}")
     return client, await client.relay(url)
 
@@ -79,7 +79,7 @@ async def publish(*events):
 
 
 async def fetch(relay, query):
-    return await relay.fetch_events(query, timeout=PATIENCE)
+    return await relay.fetch_events(query, timeout=TIMEOUT)
 
 
 async def count(relay, query):
@@ -116,7 +116,7 @@ class Inbox:
         async with self.came:
             waiting = self.came.wait_for(lambda: wanted in self.all)
             try:
-                await asyncio.wait_for(waiting, PATIENCE.total_seconds())
+                await asyncio.wait_for(waiting, TIMEOUT.total_seconds())
             except asyncio.TimeoutError:
                 raise AssertionError(f"{wanted} did not come; got {self.all}") from None
 

@@ -12,10 +12,10 @@ const CAPACITY: usize = 8_192;
 
 /// Recent ephemeral events, so that one that arrives again by another path is not delivered twice.
 #[derive(Default)]
-pub(super) struct RecentEphemeral(Mutex<RecentSet>);
+pub(super) struct RecentEphemeral(Mutex<Delivered>);
 
 #[derive(Default)]
-struct RecentSet {
+struct Delivered {
     /// Where each event was delivered.
     known: HashMap<EventId, Placement>,
     order: VecDeque<EventId>,

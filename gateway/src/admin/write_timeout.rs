@@ -92,19 +92,19 @@ mod tests {
     use super::*;
     use crate::tasks;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[tokio::test(start_paused = true)]
     async fn slow_readers_are_served_and_stalled_ones_time_out() {
         let (ours, mut theirs) = duplex(8);
-        let mut ours = TimeoutStream::new(ours, PATIENCE);
+        let mut ours = TimeoutStream::new(ours, TIMEOUT);
         let writing = tasks::spawn_owned("writing", async move {
             let written = ours.write_all(&[7; 80]).await;
             (ours, written)
         });
         // Longer than the timeout in total.
         for _ in 0..10 {
-            tokio::time::sleep(PATIENCE / 2).await;
+            tokio::time::sleep(TIMEOUT / 2).await;
             theirs.read_exact(&mut [0; 8]).await.unwrap();
         }
         let (mut ours, written) = writing.await.unwrap();
@@ -113,6 +113,6 @@ mod tests {
         let begun = tokio::time::Instant::now();
         let stalled = ours.write_all(&[7; 8]).await.unwrap_err();
         assert_eq!(stalled.kind(), io::ErrorKind::TimedOut);
-        assert!((PATIENCE..PATIENCE * 2).contains(&begun.elapsed()));
+        assert!((TIMEOUT..TIMEOUT * 2).contains(&begun.elapsed()));
     }
 }

@@ -110,7 +110,7 @@ impl IntakeStats {
 struct ForgedEventCounter(AtomicU64);
 
 /// Above this weight of forged events, the relay is given up.
-const MOST_FORGED: u64 = 1_000;
+const MAX_FORGED: u64 = 1_000;
 /// One valid event outweighs this many forged ones.
 const VALID_EVENT_WEIGHT: u64 = 10;
 
@@ -125,7 +125,7 @@ impl ForgedEventCounter {
     }
 
     pub fn is_too_much(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > MOST_FORGED
+        self.0.load(Ordering::Relaxed) > MAX_FORGED
     }
 }
 

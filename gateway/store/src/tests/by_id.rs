@@ -13,7 +13,7 @@ use super::*;
 /// The topics of the events; the last one is private.
 const TOPICS: [&str; 3] = ["a", "b", "private"];
 /// Changes that may share a commit.
-const AT_ONCE: usize = 3;
+const BATCH: usize = 3;
 
 type Done = crossbeam_channel::Sender<Result<(), StoreError>>;
 
@@ -103,7 +103,7 @@ impl World {
             hold: None,
             account: None,
             vanish: event.kind == kinds::VANISH,
-            in_flight: 2 * AT_ONCE,
+            in_flight: 2 * BATCH,
             origin: client(),
             done: tells(done),
             event,
@@ -111,12 +111,12 @@ impl World {
     }
 
     fn live_on(&mut self) {
-        let (done, outcomes) = crossbeam_channel::bounded(AT_ONCE);
-        for _ in 0..AT_ONCE {
+        let (done, outcomes) = crossbeam_channel::bounded(BATCH);
+        for _ in 0..BATCH {
             let change = self.change(&done);
             self.store.writes.send(change).unwrap();
         }
-        (0..AT_ONCE).for_each(|_| outcomes.recv().unwrap().unwrap());
+        (0..BATCH).for_each(|_| outcomes.recv().unwrap().unwrap());
     }
 
     /// Compares the results from memory and from the database.

@@ -46,7 +46,7 @@ use super::{
 /// After a failed reconciliation, only paging is used for this long.
 const NEGENTROPY_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 /// With more events that could not be stored, the backfill stops and is retried later.
-const MOST_FAILED: usize = 500;
+const MAX_FAILED: usize = 500;
 
 /// Why a backfill ended early.
 #[derive(Debug, thiserror::Error)]
@@ -294,7 +294,7 @@ impl Failed {
 
     /// Fails if there are too many to continue.
     fn check_limit(&self) -> Result<(), BackfillError> {
-        if self.0.len() > MOST_FAILED { self.check_empty() } else { Ok(()) }
+        if self.0.len() > MAX_FAILED { self.check_empty() } else { Ok(()) }
     }
 
     /// Fails if there are any.
@@ -323,7 +323,7 @@ mod tests {
         assert!(failed.check_limit().is_ok());
         assert!(matches!(failed.check_empty(), Err(BackfillError::NotTaken(3))));
         assert_eq!(failed.times(), BTreeSet::from([7, 9]));
-        failed.note(&[(3, IntakeResult::Failed(1)); MOST_FAILED]);
+        failed.note(&[(3, IntakeResult::Failed(1)); MAX_FAILED]);
         assert!(matches!(failed.check_limit(), Err(BackfillError::NotTaken(503))));
     }
 

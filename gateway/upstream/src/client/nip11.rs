@@ -23,7 +23,7 @@ const ID: usize = 67;
 /// Ids per request.
 const IDS: usize = 500;
 /// The number of bits in an id.
-const MOST_POW: u64 = 256;
+const MAX_POW: u64 = 256;
 
 /// Limits that a relay announces. Missing and implausible values are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -170,7 +170,7 @@ pub(super) fn parse(body: &[u8]) -> RemoteLimits {
         max_filters: size("max_filters", 1),
         max_limit: number("max_limit", 1),
         max_message_length: size("max_message_length", LEAST_MESSAGE),
-        min_pow: u32::try_from(number("min_pow_difficulty", 0).unwrap_or(0).min(MOST_POW))
+        min_pow: u32::try_from(number("min_pow_difficulty", 0).unwrap_or(0).min(MAX_POW))
             .unwrap_or(0),
         negentropy: nips.is_some_and(|nips| nips.iter().any(|nip| nip.as_u64() == Some(77))),
         expiration: nips.is_some_and(|nips| nips.iter().any(|nip| *nip == 40 || *nip == "40")),

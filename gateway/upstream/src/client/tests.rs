@@ -24,7 +24,7 @@ use url::Url;
 use super::*;
 
 /// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A relay that answers each message as its script says.
 pub(crate) struct Scripted {
@@ -86,7 +86,7 @@ impl Scripted {
                 }
             }
         };
-        timeout(PATIENCE, hearing).await.unwrap_or_else(|_| panic!("no {verb}"))
+        timeout(TIMEOUT, hearing).await.unwrap_or_else(|_| panic!("no {verb}"))
     }
 
     async fn client(&self) -> RelayClient {
@@ -153,7 +153,7 @@ async fn serve(
 
 fn options() -> RelayClientOptions {
     let mut options = RelayClientOptions::new(64 * 1_024);
-    options.timeouts.answer = PATIENCE;
+    options.timeouts.answer = TIMEOUT;
     options
 }
 
@@ -177,11 +177,11 @@ fn notes() -> Filter {
 }
 
 async fn next(request: &mut Request) -> Item {
-    timeout(PATIENCE, request.next()).await.expect("in time").expect("the link lives")
+    timeout(TIMEOUT, request.next()).await.expect("in time").expect("the link lives")
 }
 
 async fn closed(client: &RelayClient) -> RelayClientError {
-    timeout(PATIENCE, client.closed()).await.expect("it ends")
+    timeout(TIMEOUT, client.closed()).await.expect("it ends")
 }
 
 #[tokio::test]
@@ -224,7 +224,7 @@ async fn no_message_is_lost_when_many_are_combined() {
     let client = relay.client().await;
     let events: Vec<_> = (0..500).map(|n| Arc::new(event(n, 1))).collect();
     let publishing = events.iter().map(|event| client.publish(event));
-    let acks = timeout(PATIENCE, futures_util::future::join_all(publishing)).await.unwrap();
+    let acks = timeout(TIMEOUT, futures_util::future::join_all(publishing)).await.unwrap();
     assert!(acks.iter().all(|ack| ack.as_ref().is_ok_and(|ack| ack.accepted)), "{acks:?}");
     let mut heard = 0;
     while let Ok(message) = relay.heard.try_recv() {
@@ -365,7 +365,7 @@ async fn a_reconciliation_can_end_before_its_answers_are_read() {
     assert_eq!(session.exchange(&[1]).await.unwrap(), [1]);
     sleep(Duration::from_millis(300)).await;
     let error = loop {
-        let exchange = timeout(PATIENCE, session.exchange(&[2])).await;
+        let exchange = timeout(TIMEOUT, session.exchange(&[2])).await;
         match exchange.expect("it does not wait for the end of the connection") {
             Ok(_) => {}
             Err(error) => break error,
@@ -728,7 +728,7 @@ async fn a_link_ends_with_its_last_handle() {
     drop(request);
     let started_at = Instant::now();
     while relay.ended.load(Ordering::Relaxed) == 0 {
-        assert!(started_at.elapsed() < PATIENCE);
+        assert!(started_at.elapsed() < TIMEOUT);
         sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(relay.opened.load(Ordering::Relaxed), 1);
@@ -737,5 +737,5 @@ async fn a_link_ends_with_its_last_handle() {
     client.close();
     assert_eq!(closed(&client).await, RelayClientError::ClosedHere);
     assert!(client.request(&[notes()]).await.is_err());
-    assert!(own.stop(PATIENCE).await);
+    assert!(own.stop(TIMEOUT).await);
 }

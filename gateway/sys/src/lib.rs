@@ -8,6 +8,7 @@ pub mod clock;
 pub mod control_socket;
 pub mod files;
 pub mod leaky_bucket;
+pub mod pacer;
 pub mod permissions;
 pub mod plural;
 pub mod progress;

@@ -5,10 +5,9 @@ use std::{
     future::Future,
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     thread,
-    time::Duration,
 };
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -16,7 +15,7 @@ use nostr_gateway_pipeline::{
     Candidate, Ingest, Origin, Outcome, PrivateTopics, Target, metrics::Metrics,
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName, kinds};
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, watch},
@@ -146,7 +145,7 @@ pub(super) struct IntakeSource {
     /// Private topics: relays must not learn what they contain.
     pub private: PrivateTopics,
     /// Limits live and backfilled events together.
-    pub rate_limit: EventRateLimit,
+    pub rate_limit: Mutex<Pacer>,
     /// The lowest `created_at` of the events that were dated too far in the future.
     pub too_early: watch::Sender<Option<u64>>,
 }
@@ -194,8 +193,9 @@ impl<'s> IntakeBatch<'s> {
         source.taken.received.fetch_add(1, Ordering::Relaxed);
         source.intake.metrics.upstream_events.inc();
         source.seen.insert(&event.id);
-        let due = source.rate_limit.next();
-        if let Some(due) = due {
+        let now = Instant::now();
+        let due = source.rate_limit.lock().reserve(now);
+        if due > now {
             self.drain_while(sleep_until(due)).await;
         }
         while self.in_flight.len() >= MAX_IN_FLIGHT {
@@ -313,56 +313,11 @@ fn can_skip_repeat(outcome: &Outcome, is_private: bool, is_early: bool) -> bool 
     }
 }
 
-/// Limits events per second, with bursts of up to one second's worth.
-#[derive(Debug)]
-pub(super) struct EventRateLimit {
-    events_per_s: AtomicU32,
-    /// When the next event is due at exactly this rate.
-    next: Mutex<Instant>,
-}
-
-impl EventRateLimit {
-    /// 0 is unlimited.
-    pub fn new(events_per_s: u32) -> Self {
-        Self { events_per_s: events_per_s.into(), next: Mutex::new(Instant::now()) }
-    }
-
-    pub fn set(&self, events_per_s: u32) {
-        self.events_per_s.store(events_per_s, Ordering::Relaxed);
-    }
-
-    /// Reserves the next slot. Returns when the event may be submitted; `None` means now.
-    fn next(&self) -> Option<Instant> {
-        let events_per_s = self.events_per_s.load(Ordering::Relaxed);
-        if events_per_s == 0 {
-            return None;
-        }
-        let now = Instant::now();
-        let burst = Duration::from_secs(1);
-        let earliest = now.checked_sub(burst).unwrap_or(now);
-        let mut next = self.next.lock();
-        *next = (*next).max(earliest) + burst / events_per_s;
-        (*next > now).then_some(*next)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use nostr_gateway_protocol::{Prefix, Reason};
 
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn one_rate_limit_covers_all_events_of_a_relay() {
-        let rate_limit = EventRateLimit::new(10);
-        tokio::time::advance(Duration::from_secs(5)).await;
-        let now = Instant::now();
-        let turns: Vec<_> = (0..30).map(|_| rate_limit.next()).collect();
-        assert_eq!(turns.iter().filter(|due| due.is_none()).count(), 10, "a second's worth");
-        assert_eq!(turns.last(), Some(&Some(now + Duration::from_secs(2))));
-        rate_limit.set(0);
-        assert_eq!(rate_limit.next(), None);
-    }
 
     /// A plugin that fails or is rate-limiting has not decided.
     #[test]

@@ -8,7 +8,7 @@ use nostr_gateway_protocol::{
     Event,
     frame::{self, MAX_ANNOUNCED, MAX_EPHEMERAL_BYTES},
 };
-use nostr_gateway_sys::leaky_bucket::LeakyBucket;
+use nostr_gateway_sys::{leaky_bucket::LeakyBucket, pacer::Pacer};
 use tokio::time::Instant;
 
 /// Queue length of a topic. When it is full, the publisher continues from the log later.
@@ -89,14 +89,14 @@ pub struct SendQueue {
     gossip_only: bool,
     /// The queue of the frame that [`Self::next`] returned last.
     pub(super) line: QueueKind,
-    rate_limit: FrameRate,
+    rate_limit: Pacer,
     load: LoadMeter,
 }
 
 impl SendQueue {
     pub fn new(now: Instant) -> Self {
         let (frames, whole_too) = (VecDeque::new(), VecDeque::new());
-        let (rate_limit, load) = (FrameRate::new(now), LoadMeter::new(now));
+        let (rate_limit, load) = (Pacer::new(FRAMES_PER_S, BURST, now), LoadMeter::new(now));
         Self { frames, whole_too, gossip_only: false, line: QueueKind::Frames, rate_limit, load }
     }
 
@@ -182,10 +182,8 @@ impl SendQueue {
     /// Removes the frame that [`Self::next`] returned, because it was sent.
     pub fn sent(&mut self, now: Instant) {
         self.pop();
-        self.rate_limit.record_sent(
-            now,
-            if self.line == QueueKind::WholeToo { GOSSIP_ONLY_COST } else { 1.0 },
-        );
+        let frames = if self.line == QueueKind::WholeToo { GOSSIP_ONLY_COST } else { 1.0 };
+        self.rate_limit.record(frames, now);
     }
 
     /// Removes that frame from its queue.
@@ -245,25 +243,6 @@ fn plan(batch: Vec<Outgoing>, longest: usize, gossip_only: bool, under_load: boo
     let announcements = ids.chunks(MAX_ANNOUNCED).map(frame::announce);
     plan.frames.extend(announcements.map(|frame| Frame::Encoded(frame.into())));
     plan
-}
-
-/// Limits the frame rate.
-struct FrameRate(LeakyBucket);
-
-impl FrameRate {
-    fn new(now: Instant) -> Self {
-        Self(LeakyBucket::new(now))
-    }
-
-    /// When the next frame may be sent.
-    fn next(&mut self, now: Instant) -> Instant {
-        let over = (self.0.drain(FRAMES_PER_S, now) + 1.0 - BURST).max(0.0);
-        now + Duration::from_secs_f64(over / FRAMES_PER_S)
-    }
-
-    fn record_sent(&mut self, now: Instant, frames: f64) {
-        self.0.level = self.0.drain(FRAMES_PER_S, now) + frames;
-    }
 }
 
 /// Detects a high rate of events.
@@ -348,22 +327,6 @@ pub mod tests {
         let plan = plan(batch, MAX_GOSSIP_BYTES, true, true);
         assert_eq!((plan.frames.len(), plan.too_long, plan.whole_too.len()), (30, 1, 0));
         assert!(plan.frames.iter().all(|frame| announced(frame) == 0));
-    }
-
-    #[test]
-    fn the_rate_applies_after_a_burst() {
-        let start = Instant::now();
-        let mut rate_limit = FrameRate::new(start);
-        let mut now = start;
-        for _ in 0..(BURST as usize + 500) {
-            now = rate_limit.next(now);
-            rate_limit.record_sent(now, 1.0);
-        }
-        let took = now - start;
-        assert!(
-            took > Duration::from_millis(950) && took < Duration::from_millis(1_050),
-            "{took:?}"
-        );
     }
 
     #[test]

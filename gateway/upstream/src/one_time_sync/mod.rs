@@ -9,7 +9,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target};
 use nostr_gateway_protocol::{EventId, Filter, TopicName};
-use nostr_gateway_sys::tasks::Tasks;
+use nostr_gateway_sys::{pacer::Pacer, tasks::Tasks};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -20,7 +20,7 @@ use super::{
     client::{RelayClient, RelayClientError, RelayClientOptions},
     config::SYNC_NAME,
     egress_policy::EgressPolicy,
-    intake::{EventRateLimit, Intake, IntakeSource},
+    intake::{Intake, IntakeSource},
     refused_events::RefusedEvents,
     seen::SeenEvents,
 };
@@ -277,7 +277,7 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
         observer: Box::new(move |outcome| counts.record(outcome)),
         refusals: Arc::new(RefusedEvents::new()),
         private: parts.private.clone(),
-        rate_limit: EventRateLimit::new(0),
+        rate_limit: Pacer::with_rate(0).into(),
         too_early: Default::default(),
     }
 }

@@ -19,7 +19,7 @@ use nostr_gateway_pipeline::{
     upstream_store::MAX_DROPPED,
 };
 use nostr_gateway_protocol::{EventId, Prefix};
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
 use tokio::{
     sync::{broadcast, watch},
@@ -82,8 +82,7 @@ struct RelayPublisher {
     dropped: Vec<DroppedEvent>,
     /// Answers to the events of clients that are not saved yet.
     receipts: Arc<Mutex<Vec<Receipt>>>,
-    /// When the next event may be sent, if the rate is limited.
-    rate_limit: Instant,
+    rate_limit: Pacer,
     reported: PublishStatus,
 }
 
@@ -111,7 +110,7 @@ impl RelayPublisherConfig {
             cursor,
             dropped: Vec::new(),
             receipts: Arc::default(),
-            rate_limit: Instant::now(),
+            rate_limit: Pacer::with_rate(self.per_second),
             reported: PublishStatus::default(),
             start: self,
         };
@@ -221,11 +220,13 @@ impl RelayPublisher {
                 ephemerals.clear();
                 self.publish_queue.disconnected((Instant::now(), unix_now()));
             }
+            let now = Instant::now();
             if let Some((event, client)) = ephemeral.zip(client.as_ref())
                 && ephemerals.len() < MAX_EPHEMERAL_IN_FLIGHT
                 && let Some(queued_event) = self.select_ephemeral(&event)
-                && self.takes_turn(Instant::now())
+                && self.rate_limit.next(now) == now
             {
+                self.rate_limit.record(1.0, now);
                 ephemerals.push(self.deliver(client.clone(), queued_event));
             }
         }
@@ -279,38 +280,22 @@ impl RelayPublisher {
             return Step::Until(None);
         }
         loop {
-            if now < self.rate_limit {
-                return Step::Until(
-                    (self.publish_queue.watermark().len() > 0).then_some(self.rate_limit),
-                );
+            let due = self.rate_limit.next(now);
+            if due > now {
+                return Step::Until((self.publish_queue.watermark().len() > 0).then_some(due));
             }
             match self.publish_queue.next(now) {
                 QueueAction::Send(queued_event) if (self.start.seen)(&queued_event.event.id) => {
                     self.publish_queue.skip(queued_event.seq);
                 }
                 QueueAction::Send(queued_event) => {
-                    self.takes_turn(now);
+                    self.rate_limit.record(1.0, now);
                     return Step::More(queued_event);
                 }
                 QueueAction::At(at) => return Step::Until(Some(at)),
                 QueueAction::Nothing => return Step::Until(None),
             }
         }
-    }
-
-    /// Whether the rate allows another event now. If so, it counts as sent.
-    fn takes_turn(&mut self, now: Instant) -> bool {
-        let per_second = self.start.per_second;
-        if per_second == 0 {
-            return true;
-        }
-        if now < self.rate_limit {
-            return false;
-        }
-        // Up to one second's worth may be sent at once.
-        let earliest = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);
-        self.rate_limit = self.rate_limit.max(earliest) + Duration::from_secs(1) / per_second;
-        true
     }
 
     /// An ephemeral event, if it is to be sent. It has no position in the log.

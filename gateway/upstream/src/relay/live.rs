@@ -129,7 +129,7 @@ impl LiveSubscriptions<'_> {
                 }
             }
             let wanted = demand.borrow_and_update().clone();
-            self.relay.source.rate_limit.set(wanted.events_per_s);
+            self.relay.source.rate_limit.lock().set_rate(wanted.events_per_s);
             if self.again.is_none()
                 && let Err(why) = self.subscribe(&wanted).await
             {

@@ -15,7 +15,7 @@ use nostr_gateway_pipeline::{
     upstream_store::{StreamRelay, UpstreamStore},
 };
 use nostr_gateway_protocol::TopicName;
-use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
+use nostr_gateway_sys::{clock::unix_now, pacer::Pacer, tasks::Tasks};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -27,7 +27,7 @@ use url::Url;
 use super::{
     backfill::BackfillState,
     client::{Document, RelayClient, RelayClientError, RelayClientOptions, RemoteLimits},
-    intake::{EventRateLimit, Intake, IntakeSource},
+    intake::{Intake, IntakeSource},
     refused_events::RefusedEvents,
     relay_query::RelayQuery,
     relay_status::{RelayState, RelayStatus, RelayStatusTracker},
@@ -97,7 +97,7 @@ impl UpstreamRelay {
         } = start;
         let key = StreamRelay { stream: stream.clone(), url: url.clone() };
         let seen = SeenEvents::new(if up { SEEN } else { 0 });
-        let rate_limit = EventRateLimit::new(demand.borrow().events_per_s);
+        let rate_limit = Pacer::with_rate(demand.borrow().events_per_s).into();
         Arc::new(Self {
             source: IntakeSource {
                 intake,

@@ -330,6 +330,21 @@ pub mod tests {
     }
 
     #[test]
+    fn the_rate_applies_after_a_burst() {
+        let start = Instant::now();
+        let mut send_queue = SendQueue::new(start);
+        let mut now = start;
+        for _ in 0..(BURST as usize + 500) {
+            now = send_queue.rate_limit.reserve(now);
+        }
+        let took = now - start;
+        assert!(
+            took > Duration::from_millis(950) && took < Duration::from_millis(1_050),
+            "{took:?}"
+        );
+    }
+
+    #[test]
     fn a_high_event_rate_is_load_until_it_drops() {
         let mut send_queue = SendQueue::new(Instant::now());
         let mut now = Instant::now();

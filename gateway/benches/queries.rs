@@ -141,7 +141,7 @@ fn fill(store: &Store, events: u64) {
             ),
             is_known: true,
             hides: Vec::new(),
-            hold: None,
+            deferred: None,
             account: None,
             vanish: false,
             in_flight: 1_024,

@@ -37,12 +37,12 @@ impl Answer {
     }
 
     /// Refuses an event whose signature was not checked.
-    pub fn unverified(cause: Cause, reason: Reason) -> Self {
+    pub fn refuse_unverified(cause: Cause, reason: Reason) -> Self {
         Self::refused(Grounds::unverified(cause, reason))
     }
 
     /// Refuses an event with a valid signature.
-    pub fn verified(cause: Cause, reason: Reason) -> Self {
+    pub fn refuse_verified(cause: Cause, reason: Reason) -> Self {
         Self::refused(Grounds::verified(cause, reason))
     }
 }

@@ -146,7 +146,7 @@ impl Ingest {
             writer,
             moderation: moderation.clone(),
             jobs: Arc::downgrade(&queue),
-            aside: Arc::default(),
+            awaiting_plugin: Arc::default(),
             routing: routing.clone(),
             ephemerals: ephemerals.clone(),
             recent: RecentEphemeral::default(),
@@ -228,7 +228,7 @@ impl Ingest {
         let Admission { account, delivery } = self.budgets.admit(&candidate, &self.routing.private);
         let Answer { outcome, grounds, remark } = match account {
             Ok(account) => self.process(candidate, account, forward).await,
-            Err(reason) => Answer::unverified(Cause::Limit, reason),
+            Err(reason) => Answer::refuse_unverified(Cause::Limit, reason),
         };
         if let Some(delivery) = delivery {
             self.budgets.settle(delivery, &outcome);
@@ -291,14 +291,14 @@ impl Ingest {
         }
         if let Some(reason) = refusal {
             let cause = if event.is_expired(now) { Cause::Retention } else { Cause::Limit };
-            return Answer::unverified(cause, reason);
+            return Answer::refuse_unverified(cause, reason);
         }
         // For a client's banned event the worker answers: some clients may not learn that it was here.
         let is_client = matches!(origin, Origin::Client { .. });
         if !(is_client && self.moderation.bans_event(&event.id))
             && let Some(reason) = self.moderation.refusal(&event)
         {
-            return Answer::unverified(Cause::Ban, reason);
+            return Answer::refuse_unverified(Cause::Ban, reason);
         }
         // The sender was checked when the event was stored or held.
         let is_checked = target.is_decided() || matches!(target, Target::Shared(_));
@@ -306,15 +306,15 @@ impl Ingest {
             && !is_checked
             && let Some(reason) = self.limits.refusal_of_work(&event)
         {
-            return Answer::unverified(Cause::Limit, reason);
+            return Answer::refuse_unverified(Cause::Limit, reason);
         }
         if !is_checked && let Some(reason) = self.protection(&event, &origin) {
-            return Answer::unverified(Cause::Access, reason);
+            return Answer::refuse_unverified(Cause::Access, reason);
         }
         let mut vanish = event.kind == kinds::VANISH;
         if vanish && let Some(reason) = self.vanish_refusal(&event, &origin) {
             if origin != Origin::Import {
-                return Answer::unverified(Cause::Routing, reason);
+                return Answer::refuse_unverified(Cause::Routing, reason);
             }
             // Exports contain requests to the relay that wrote them. They are stored, but apply only if this
             // gateway has taken over its URL.
@@ -327,7 +327,7 @@ impl Ingest {
             && !self.routing.private.contains(own)
         {
             let reason = Reason::error("this gateway has left the topic");
-            return Answer::unverified(Cause::Routing, reason);
+            return Answer::refuse_unverified(Cause::Routing, reason);
         }
         let topics = target.topics(&event, &self.routing, now);
         // A request to delete direct messages is applied, but does not enter the topics.
@@ -337,7 +337,7 @@ impl Ingest {
             && !kinds::deletes_confidential(&event)
             && let Some(why) = WayOut::PublicTopic.bars(&event, now)
         {
-            return Answer::unverified(Cause::Routing, Reason::restricted(why));
+            return Answer::refuse_unverified(Cause::Routing, Reason::restricted(why));
         }
         let is_imported = matches!(origin, Origin::Import);
         let (reply, outcome) = oneshot::channel();
@@ -372,7 +372,10 @@ impl Ingest {
             }
         };
         outcome.await.unwrap_or_else(|_| {
-            Answer::unverified(Cause::Error, Reason::error("the event could not be processed"))
+            Answer::refuse_unverified(
+                Cause::Error,
+                Reason::error("the event could not be processed"),
+            )
         })
     }
 
@@ -484,7 +487,7 @@ fn kib(event: &Event) -> u32 {
 }
 
 fn stopping() -> Answer {
-    Answer::unverified(Cause::Error, Reason::error("the gateway is shutting down"))
+    Answer::refuse_unverified(Cause::Error, Reason::error("the gateway is shutting down"))
 }
 
 #[cfg(test)]

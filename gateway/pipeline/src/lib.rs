@@ -59,7 +59,7 @@ pub use moderation::{Moderation, ModerationStore};
 pub use origin::{Origin, PeerId};
 pub use owners::{ClientApp, Owners, PublishResult, RelayHost, RootPublisher};
 pub use peer_store::{PeerStore, SavedPeer};
-pub use placement::{Hold, Related};
+pub use placement::{DeferredSharing, Related};
 pub use policy::{
     Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep, PolicyWorker,
     RotationAnswer, RotationMember, RotationPolicy, RotationQuestion, VisitPolicy, Withheld,

@@ -59,20 +59,21 @@ pub(super) struct Placed {
     /// Where it would go if it were new. A local event has the topics that it would enter if it were shared.
     /// Plugins see these, so that their verdict does not reveal what is stored.
     pub wanted: Placement,
-    pub hold: Option<Hold>,
+    pub deferred: Option<DeferredSharing>,
     pub remark: Option<Remark>,
 }
 
-/// An event's audience is decided in some seconds.
+/// The sharing of an event that stays local for some seconds first: its client may prove to be a cache, or
+/// send the same event to a private topic. Unrelated to a plugin's [`crate::Decision::Hold`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hold {
+pub struct DeferredSharing {
     pub client: i64,
     /// The audience afterwards. [`LocalReason::Held`] means public, unless the client proves to be a cache.
     pub then: Audience,
     pub topics: Vec<TopicName>,
 }
 
-/// Places an event. `is_hidden` means that its sender may not learn that the gateway knows it.
+/// Places an event. `conceal_presence` means that its sender may not learn that the gateway knows it.
 ///
 /// # Errors
 /// With the reason why the event is refused.
@@ -82,7 +83,7 @@ pub(super) fn place(
     related: &Related,
     plugins: &PluginChoice,
     routing: &Routing,
-    is_hidden: bool,
+    conceal_presence: bool,
 ) -> Result<Placed, Reason> {
     let placing = Placing { event, way, related, plugins, routing };
     let (mut wanted, mut remark) = placing.as_new();
@@ -94,28 +95,32 @@ pub(super) fn place(
     }
     wanted.writer = placing.client().and_then(Viewer::writer).or(wanted.writer);
     wanted.is_from_relay |= placing.is_from_relay();
-    let (mut placement, mut hold) = placing.hold(&wanted);
+    let (mut placement, mut deferred) = placing.defer(&wanted);
     if placement.audience == Audience::Public {
         placement.writer = None;
     }
     if let Some(present) = &related.present {
         let widened = placing.widen(present, &placement);
-        let asks_for_more = hold.is_some()
+        let asks_for_more = deferred.is_some()
             || placement.audience == Audience::Public
             || placement.topics.iter().any(|topic| !present.topics.contains(topic));
         let is_denied = widened.is_none() && asks_for_more;
-        if is_denied && !is_hidden && placing.names_private_topics() && placing.client().is_some() {
+        if is_denied
+            && !conceal_presence
+            && placing.names_private_topics()
+            && placing.client().is_some()
+        {
             return Err(placing.not_its_author());
         }
-        hold = hold.filter(|_| widened.is_some());
+        deferred = deferred.filter(|_| widened.is_some());
         placement = widened.unwrap_or_else(|| placing.unchanged(present));
-        if !is_hidden {
+        if !conceal_presence {
             let is_as_new =
                 placement.audience == wanted.audience && placement.audience.is_private();
             remark = if is_denied { Some(Remark::Unchanged) } else { remark.filter(|_| is_as_new) };
         }
     }
-    Ok(Placed { placement, wanted, hold, remark })
+    Ok(Placed { placement, wanted, deferred, remark })
 }
 
 /// The audience that a deletion request (NIP-09) may not exceed, because it reveals the ids of its targets.
@@ -227,8 +232,8 @@ impl Placing<'_> {
                 return None;
             }
             Target::Topics(topics) => !topics.is_empty(),
-            // What it answers became private during the hold. Its client may use the topic if it is trusted, or
-            // has written that, too.
+            // The answered event became private while sharing was deferred. The answer may enter that topic
+            // if its client is trusted, or also wrote the answered event.
             Target::Released(_) => related.present.as_ref().is_some_and(|present| {
                 present.writer.is_none()
                     || related.answered.iter().all(|target| target.writer == present.writer)
@@ -314,7 +319,7 @@ impl Placing<'_> {
             let affected = related.affected.iter().flat_map(|target| &target.topics);
             extend(&mut topics, routing.joined_among(affected).into_iter().filter(is_allowed));
         }
-        // A held event was not private, or it would not have been held.
+        // Only the sharing of events that are not private is deferred, so a released one is not private.
         let is_private = private.are_all_private(&topics)
             && !way.target.is_decided()
             && (is_for_private || is_barred || is_request && !has_public_target);
@@ -364,8 +369,8 @@ impl Placing<'_> {
             .or(by_rule)
     }
 
-    /// What is stored now, and what follows after a hold.
-    fn hold(&self, wanted: &Placement) -> (Placement, Option<Hold>) {
+    /// Splits a placement into what is stored now, and the sharing that is deferred.
+    fn defer(&self, wanted: &Placement) -> (Placement, Option<DeferredSharing>) {
         let mut now = wanted.clone();
         if matches!(wanted.audience, Audience::Local(_)) {
             now.topics.clear();
@@ -388,13 +393,13 @@ impl Placing<'_> {
         if waits {
             (now.audience, now.topics) = (Audience::Local(LocalReason::Waiting), Vec::new());
         }
-        let is_held = waits || wanted.audience == Audience::Local(LocalReason::Held);
-        let hold = is_held.then(|| Hold {
+        let is_deferred = waits || wanted.audience == Audience::Local(LocalReason::Held);
+        let deferred = is_deferred.then(|| DeferredSharing {
             client: rule.client,
             then: wanted.audience,
             topics: wanted.topics.clone(),
         });
-        (now, hold)
+        (now, deferred)
     }
 
     /// Whether the operator, a local program or the author has named the topic.

@@ -124,12 +124,12 @@ pub fn wait_for_decision(
 ) -> Decision {
     let mut evaluated = worker.begin_evaluation(event, context);
     loop {
-        let question = match evaluated {
+        let query = match evaluated {
             PolicyStep::Decided(decision) => return decision,
-            PolicyStep::Asks(question) => question,
+            PolicyStep::Asks(query) => query,
         };
         let (answered, answer) = mpsc::sync_channel(1);
-        question.put(Box::new(move |answer| drop(answered.send(answer))));
+        query.put(Box::new(move |answer| drop(answered.send(answer))));
         evaluated = match answer.recv() {
             Ok(answer) => worker.resume(event, context, answer),
             Err(_) => {

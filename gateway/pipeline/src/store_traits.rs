@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    Budgets, Hold, Origin, Placement, Previous, Reach, Related, Viewer,
+    Budgets, DeferredSharing, Origin, Placement, Previous, Reach, Related, Viewer,
     budget::{Account, Pool},
     hiding::Hide,
     review::{PendingReview, Queued},
@@ -86,7 +86,7 @@ pub struct Write {
     /// The placement takes a stored copy into account. Otherwise it must not widen the audience of one that
     /// was committed since, with another signature.
     pub is_known: bool,
-    pub hold: Option<Hold>,
+    pub deferred: Option<DeferredSharing>,
     pub hides: Vec<Hide>,
     /// Who pays for the event if it is new; `None` if it is kept.
     pub account: Option<Account>,
@@ -113,7 +113,7 @@ impl Write {
             event,
             placement,
             is_known: true,
-            hold: None,
+            deferred: None,
             hides: Vec::new(),
             account: None,
             vanish: false,

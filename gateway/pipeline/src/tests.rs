@@ -62,7 +62,7 @@ struct Asking {
 
 impl Asking {
     /// Waits for the next query.
-    async fn question(&self) -> Box<dyn FnOnce(ExternalAnswer) + Send> {
+    async fn query(&self) -> Box<dyn FnOnce(ExternalAnswer) + Send> {
         loop {
             if let Some(answered) = self.waiting.lock().pop() {
                 return answered;
@@ -166,14 +166,14 @@ async fn waiting_events_do_not_block_others() {
     let Pipeline { ingest, writer, policy, .. } = pipeline();
     let mut asked = Box::pin(ingest.submit(candidate(7, "asked")));
     assert!((&mut asked).now_or_never().is_none());
-    let answered = soon(policy.question()).await;
+    let answered = soon(policy.query()).await;
     // More than there are threads.
     let mut more: Vec<_> =
         (0..20).map(|n| Box::pin(ingest.submit(candidate(7, &format!("asked {n}"))))).collect();
-    let mut questions = Vec::new();
+    let mut queries = Vec::new();
     for asked in &mut more {
         assert!(asked.now_or_never().is_none());
-        questions.push(soon(policy.question()).await);
+        queries.push(soon(policy.query()).await);
     }
     for n in 0..50 {
         let other = ingest.submit(candidate(1, &n.to_string()));
@@ -185,19 +185,19 @@ async fn waiting_events_do_not_block_others() {
     answered(decided(Decision::Reject(Reason::blocked("no"))));
     assert_eq!(soon(asked).await, Outcome::Refused(Reason::blocked("no")));
 
-    for (asked, answered) in more.into_iter().zip(questions) {
+    for (asked, answered) in more.into_iter().zip(queries) {
         answered(decided(Decision::Accept));
         assert_eq!(soon(asked).await, Outcome::Stored(1));
     }
 
     let asked = ingest.submit(candidate(7, "asked again"));
-    let answer = async { soon(policy.question()).await(decided(Decision::Accept)) };
+    let answer = async { soon(policy.query()).await(decided(Decision::Accept)) };
     assert_eq!(tokio::join!(soon(asked), answer).0, Outcome::Stored(1));
     // An event is refused if its query is dropped without an answer.
-    let (asked, question) = tokio::join!(soon(ingest.submit(candidate(7, "lost"))), async {
-        drop(soon(policy.question()).await);
+    let (asked, query) = tokio::join!(soon(ingest.submit(candidate(7, "lost"))), async {
+        drop(soon(policy.query()).await);
     });
-    assert!(matches!(asked, Outcome::Refused(_)), "{question:?}");
+    assert!(matches!(asked, Outcome::Refused(_)), "{query:?}");
     soon(ingest.stop()).await;
 }
 
@@ -208,7 +208,7 @@ async fn events_are_rechecked_after_waiting() {
     let id = banned.event.id;
     let mut asked = Box::pin(ingest.submit(banned));
     assert!((&mut asked).now_or_never().is_none());
-    let answered = soon(policy.question()).await;
+    let answered = soon(policy.query()).await;
     let put = vec![(RuleList::BannedEvents, id.to_string(), String::new())];
     moderation.change(Change { put, ..Change::default() }).await.unwrap();
     answered(decided(Decision::Accept));
@@ -216,7 +216,7 @@ async fn events_are_rechecked_after_waiting() {
 
     let mut asked = Box::pin(ingest.submit(candidate(7, "left")));
     assert!((&mut asked).now_or_never().is_none());
-    let answered = soon(policy.question()).await;
+    let answered = soon(policy.query()).await;
     joined.remove(&TopicName::new("test").unwrap());
     answered(decided(Decision::Accept));
     let left = Reason::error("this gateway has left the topic");

@@ -40,7 +40,7 @@ pub(super) struct Shared {
     pub moderation: Arc<Moderation>,
     pub jobs: Weak<Sender<Job>>,
     /// Number of events that wait for an answer from outside this process.
-    pub aside: Arc<AtomicUsize>,
+    pub awaiting_plugin: Arc<AtomicUsize>,
     pub routing: Arc<Routing>,
     pub ephemerals: broadcast::Sender<EphemeralEvent>,
     pub recent: RecentEphemeral,
@@ -128,7 +128,7 @@ pub(super) struct PendingDecision {
     placed: Placed,
     presence: Presence,
     /// The client that sent it may not learn whether it is stored, deleted or banned.
-    is_hidden: bool,
+    conceal_presence: bool,
     obstacle: Option<Obstacle>,
     vanish: bool,
     forward: Option<Forward>,
@@ -144,8 +144,9 @@ impl PendingDecision {
 
     /// Places the event again, with what plugins have said.
     fn place(&mut self, plugins: &PluginChoice, shared: &Shared) -> Result<(), Reason> {
-        let Self { event, way, related, is_hidden, .. } = self;
-        self.placed = placement::place(event, way, related, plugins, &shared.routing, *is_hidden)?;
+        let Self { event, way, related, conceal_presence, .. } = self;
+        self.placed =
+            placement::place(event, way, related, plugins, &shared.routing, *conceal_presence)?;
         Ok(())
     }
 
@@ -204,15 +205,17 @@ fn evaluate(
         return answer(reply, Answer::accepted(Outcome::Duplicate));
     }
     let refusal = match presence {
-        Presence::Vanished => return answer(reply, Answer::unverified(Cause::Deleted, vanished())),
+        Presence::Vanished => {
+            return answer(reply, Answer::refuse_unverified(Cause::Deleted, vanished()));
+        }
         Presence::PastRetention => {
             let reason = Reason::restricted(
                 "too old for the retention policy ([[retention]], [budget] or storage.max_bytes)",
             );
-            return answer(reply, Answer::unverified(Cause::Retention, reason));
+            return answer(reply, Answer::refuse_unverified(Cause::Retention, reason));
         }
         Presence::Removed if !origin.is_explicit() => {
-            return answer(reply, Answer::unverified(Cause::Deleted, removed()));
+            return answer(reply, Answer::refuse_unverified(Cause::Deleted, removed()));
         }
         Presence::Deleted => Some((Obstacle::Deleted, deleted())),
         // For other origins this was checked before.
@@ -224,7 +227,7 @@ fn evaluate(
     // A client that may not read the event must get the same answer as for a new event, so all checks of a
     // new event come first.
     let recent = is_ephemeral.then(|| shared.recent.placement(&event.id)).flatten();
-    let is_hidden = match (origin.viewer(), &recent) {
+    let conceal_presence = match (origin.viewer(), &recent) {
         (None, _) => Ok(false),
         (Some(viewer), _) if kinds::is_for_parties_only(event.kind) => {
             Ok(viewer.role() != Role::Operator && !viewer.is_party(&event))
@@ -235,13 +238,13 @@ fn evaluate(
         }
         (Some(_), None) => Ok(false),
     };
-    let is_hidden = match is_hidden {
-        Ok(is_hidden) => is_hidden,
+    let conceal_presence = match conceal_presence {
+        Ok(conceal_presence) => conceal_presence,
         Err(error) => return answer(reply, store_failure(&error)),
     };
     let obstacle = match refusal {
-        Some((obstacle, reason)) if !is_hidden => {
-            return answer(reply, Answer::unverified(obstacle.cause(), reason));
+        Some((obstacle, reason)) if !conceal_presence => {
+            return answer(reply, Answer::refuse_unverified(obstacle.cause(), reason));
         }
         refusal => refusal.map(|(obstacle, _)| obstacle),
     };
@@ -261,7 +264,7 @@ fn evaluate(
     };
     related.present = related.present.or(recent);
     // A private event that is not stored may still be known, from its review or from before its removal.
-    let is_hidden = is_hidden
+    let conceal_presence = conceal_presence
         || presence == Presence::Unknown
             && origin
                 .viewer()
@@ -269,9 +272,10 @@ fn evaluate(
                 .is_some_and(|(viewer, present)| !viewer.may_read_placed(&event, present));
     let plugins = PluginChoice::default();
     let placed =
-        match placement::place(&event, &way, &related, &plugins, &shared.routing, is_hidden) {
+        match placement::place(&event, &way, &related, &plugins, &shared.routing, conceal_presence)
+        {
             Ok(placed) => placed,
-            Err(reason) => return answer(reply, Answer::verified(Cause::Access, reason)),
+            Err(reason) => return answer(reply, Answer::refuse_verified(Cause::Access, reason)),
         };
     let deciding = PendingDecision {
         event,
@@ -280,7 +284,7 @@ fn evaluate(
         related,
         placed,
         presence,
-        is_hidden,
+        conceal_presence,
         obstacle,
         vanish,
         forward,
@@ -328,15 +332,15 @@ fn continue_policy(
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
 ) {
-    let question = match evaluated {
+    let query = match evaluated {
         PolicyStep::Decided(decision) => return conclude(deciding, decision, shared, policy),
-        PolicyStep::Asks(question) => question,
+        PolicyStep::Asks(query) => query,
     };
     // During shutdown no worker can continue with the event.
     let Some(jobs) = shared.jobs.upgrade() else { return };
-    let aside = AwaitingPlugin::new(&shared.aside);
-    question.put(Box::new(move |answer| {
-        drop(aside);
+    let awaiting_plugin = AwaitingPlugin::new(&shared.awaiting_plugin);
+    query.put(Box::new(move |answer| {
+        drop(awaiting_plugin);
         // Never blocks: the queue has capacity for every event in flight.
         let _ = jobs.send(Job::Resume(Box::new(deciding), answer));
     }));
@@ -346,9 +350,9 @@ fn continue_policy(
 struct AwaitingPlugin(Arc<AtomicUsize>);
 
 impl AwaitingPlugin {
-    fn new(aside: &Arc<AtomicUsize>) -> Self {
-        aside.fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(aside))
+    fn new(awaiting_plugin: &Arc<AtomicUsize>) -> Self {
+        awaiting_plugin.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(awaiting_plugin))
     }
 }
 
@@ -363,8 +367,8 @@ impl Drop for AwaitingPlugin {
 /// conditions.
 fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<PendingDecision> {
     if let Some(reason) = shared.moderation.refusal(&deciding.event) {
-        if !deciding.is_hidden {
-            deciding.answer(Answer::verified(Cause::Ban, reason));
+        if !deciding.conceal_presence {
+            deciding.answer(Answer::refuse_verified(Cause::Ban, reason));
             return None;
         }
         deciding.obstacle = Some(Obstacle::Banned);
@@ -373,7 +377,7 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
     let joined = shared.routing.joined_among(topics);
     if !topics.iter().all(|topic| joined.contains(topic)) {
         let reason = Reason::error("this gateway has left the topic");
-        deciding.answer(Answer::verified(Cause::Routing, reason));
+        deciding.answer(Answer::refuse_verified(Cause::Routing, reason));
         return None;
     }
     Some(deciding)
@@ -381,7 +385,7 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
 
 fn store_failure(error: &super::StoreError) -> Answer {
     tracing::error!(%error, "the store failed");
-    Answer::unverified(Cause::Error, Reason::error(super::StoreError::NOT_STORED))
+    Answer::refuse_unverified(Cause::Error, Reason::error(super::StoreError::NOT_STORED))
 }
 
 /// Whether everyone may know that the event is stored.

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::{OwnerService, clients::MAX_FACTS};
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, Hold, LocalReason, Origin, Placement, StoreError, Target},
+    pipeline::{Audience, DeferredSharing, LocalReason, Origin, Placement, StoreError, Target},
     protocol::EventId,
     store::owners::{client_facts::ClientFact, held_events::HeldEvent},
 };
@@ -82,7 +82,7 @@ impl OwnerService {
 
     /// Returns the id, and the reason for which the event stays local if it was not shared.
     async fn release(&self, held: HeldEvent) -> Result<(EventId, LocalReason), StoreError> {
-        let HeldEvent { id, hold: Hold { client, then, topics }, .. } = held;
+        let HeldEvent { id, hold: DeferredSharing { client, then, topics }, .. } = held;
         let ended = Ok((id, LocalReason::CachingClient));
         let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
         let local = match then {

@@ -56,12 +56,12 @@ pub(super) fn conclude(
     let placement = &deciding.placed.placement;
     let is_unchanged = deciding.related.present.as_ref().is_some_and(|present| {
         matches!(deciding.presence, Presence::Known | Presence::KnownElsewhere)
-            && deciding.placed.hold.is_none()
+            && deciding.placed.deferred.is_none()
             && present.audience == placement.audience
             && placement.topics.iter().all(|topic| present.topics.contains(topic))
     });
     if let Some(reason) = review
-        && (deciding.is_hidden || !is_unchanged)
+        && (deciding.conceal_presence || !is_unchanged)
     {
         return hold_for_review(deciding, reason, shared);
     }
@@ -72,7 +72,7 @@ pub(super) fn conclude(
         account,
         related,
         placed,
-        is_hidden,
+        conceal_presence,
         obstacle,
         vanish,
         forward,
@@ -81,7 +81,7 @@ pub(super) fn conclude(
         ..
     } = deciding;
     let WayIn { origin, target, received_at, .. } = way;
-    let Placed { mut placement, hold, remark, wanted } = placed;
+    let Placed { mut placement, deferred, remark, wanted } = placed;
     let is_shared = matches!(wanted.audience, Audience::Public | Audience::Private);
     // A held event has a writer unless its client was trusted.
     let is_by_user = match (&target, &related.present) {
@@ -92,7 +92,7 @@ pub(super) fn conclude(
     if is_by_user && !is_ephemeral && obstacle.is_none() {
         shared.budgets.authors().add_user(event.pubkey, received_at);
     }
-    let hides_newer = origin.viewer().is_some_and(|viewer| {
+    let conceal_newer = origin.viewer().is_some_and(|viewer| {
         related.affected.iter().any(|version| !viewer.may_read_placed(&event, version))
     });
     let answer = move |result: Answer| answer(reply, result.remarking(remark));
@@ -116,7 +116,7 @@ pub(super) fn conclude(
     }
     if is_ephemeral {
         let Some((topics, reach)) = shared.recent.record(&event.id, placement) else {
-            let known = if is_hidden { Outcome::Shadowed } else { Outcome::Duplicate };
+            let known = if conceal_presence { Outcome::Shadowed } else { Outcome::Duplicate };
             return answer(Answer::accepted(known));
         };
         // Sending fails only when there are no subscribers.
@@ -143,22 +143,26 @@ pub(super) fn conclude(
             || Reason::new(Prefix::Replaced, "a newer version of this event is stored");
         let outcome = match result {
             Ok(WriteOutcome::New(seq)) => accepted(Outcome::Stored(seq)),
-            Ok(WriteOutcome::AddedToTopic(seq)) if is_hidden => accepted(Outcome::Stored(seq)),
-            Ok(WriteOutcome::Duplicate) if is_hidden => accepted(Outcome::Shadowed),
-            Ok(WriteOutcome::Deleted) if is_hidden => shadowed(Cause::Deleted, deleted()),
-            Ok(WriteOutcome::Superseded) if hides_newer => shadowed(Cause::Replaced, superseded()),
+            Ok(WriteOutcome::AddedToTopic(seq)) if conceal_presence => {
+                accepted(Outcome::Stored(seq))
+            }
+            Ok(WriteOutcome::Duplicate) if conceal_presence => accepted(Outcome::Shadowed),
+            Ok(WriteOutcome::Deleted) if conceal_presence => shadowed(Cause::Deleted, deleted()),
+            Ok(WriteOutcome::Superseded) if conceal_newer => {
+                shadowed(Cause::Replaced, superseded())
+            }
             Ok(WriteOutcome::AddedToTopic(seq)) => accepted(Outcome::AddedToTopic(seq)),
             Ok(WriteOutcome::Duplicate) => accepted(Outcome::Duplicate),
             Ok(WriteOutcome::Superseded) if is_client => {
-                Answer::verified(Cause::Replaced, superseded())
+                Answer::refuse_verified(Cause::Replaced, superseded())
             }
             // Not recorded: peers, relays and files have old versions all the time.
             Ok(WriteOutcome::Superseded) => {
                 Answer { outcome: Outcome::Refused(superseded()), grounds: None, remark: None }
             }
-            Ok(WriteOutcome::Deleted) => Answer::verified(Cause::Deleted, deleted()),
-            Ok(WriteOutcome::Vanished) => Answer::verified(Cause::Deleted, vanished()),
-            Ok(WriteOutcome::Removed) => Answer::verified(Cause::Deleted, removed()),
+            Ok(WriteOutcome::Deleted) => Answer::refuse_verified(Cause::Deleted, deleted()),
+            Ok(WriteOutcome::Vanished) => Answer::refuse_verified(Cause::Deleted, vanished()),
+            Ok(WriteOutcome::Removed) => Answer::refuse_verified(Cause::Deleted, removed()),
             Err(error) => not_stored(&error),
         };
         if let Some(forward) = forward.filter(|_| !matches!(outcome.outcome, Outcome::Refused(_))) {
@@ -170,7 +174,7 @@ pub(super) fn conclude(
     });
     // Events that wait for external answers will not reach the store soon.
     let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
-        .saturating_sub(shared.aside.load(Ordering::Relaxed));
+        .saturating_sub(shared.awaiting_plugin.load(Ordering::Relaxed));
     let is_known = related.present.is_some();
     let is_in_private_topic = placement.audience == Audience::Private
         || matches!(&target, Target::Topics(topics) if shared.routing.private.are_all_private(topics));
@@ -181,8 +185,18 @@ pub(super) fn conclude(
         tracing::warn!(%error, "cannot take an event of a private topic out of the budgets");
     }
     let account = account.filter(|_| placement.audience != Audience::Private);
-    let write =
-        Write { event, placement, is_known, hold, hides, account, vanish, in_flight, origin, done };
+    let write = Write {
+        event,
+        placement,
+        is_known,
+        deferred,
+        hides,
+        account,
+        vanish,
+        in_flight,
+        origin,
+        done,
+    };
     if let Err(error) = shared.writer.write(write) {
         // The write took the reply with it, so the submitter sees a closed channel.
         tracing::error!(%error, "the store no longer accepts events");
@@ -221,10 +235,10 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
     let (writer, from) = (shared.writer.clone(), way.source_topic().cloned());
     let mut placement = placed.placement;
     // The approval replaces the wait.
-    if let Some(hold) = placed.hold {
-        (placement.audience, placement.topics) = match hold.then {
+    if let Some(deferred) = placed.deferred {
+        (placement.audience, placement.topics) = match deferred.then {
             Audience::Public | Audience::Local(LocalReason::Held) => {
-                (Audience::Public, hold.topics)
+                (Audience::Public, deferred.topics)
             }
             local => (local, Vec::new()),
         };
@@ -262,7 +276,7 @@ fn choose_topics(
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
 ) -> Result<(), Answer> {
-    let refused = |reason| Answer::verified(Cause::Access, reason);
+    let refused = |reason| Answer::refuse_verified(Cause::Access, reason);
     let mut plugins = PluginChoice { route, withheld: Vec::new() };
     if plugins.route.is_some() {
         deciding.place(&plugins, shared).map_err(refused)?;
@@ -315,5 +329,5 @@ fn not_stored(error: &StoreError) -> Answer {
     let disk_full = StoreError::DISK_FULL;
     let is_disk_full = error.0 == disk_full;
     let why = if is_disk_full { disk_full } else { StoreError::NOT_STORED };
-    Answer::verified(Cause::Error, Reason::error(why))
+    Answer::refuse_verified(Cause::Error, Reason::error(why))
 }

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::{Audience, Hold, LocalReason, Placement, StoreError, Write};
+use nostr_gateway_pipeline::{
+    Audience, DeferredSharing, LocalReason, Placement, StoreError, Write,
+};
 use nostr_gateway_protocol::{Event, EventId};
 use rusqlite::Connection;
 
@@ -18,14 +20,14 @@ pub struct LocatedEvent {
 
 pub struct HeldEvent {
     pub id: EventId,
-    pub hold: Hold,
+    pub hold: DeferredSharing,
     pub age: Duration,
 }
 
 /// Records the event if it is held, in the transaction that stores it. A copy that will be shared replaces
 /// one that will not.
 pub(crate) fn hold(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
-    if let Some(Hold { client, then, topics }) = &write.hold {
+    if let Some(DeferredSharing { client, then, topics }) = &write.deferred {
         let topics = serde_json::json!(topics).to_string();
         connection
             .prepare_cached(
@@ -63,7 +65,7 @@ impl Store {
         self.select(sql, (), |row| {
             Ok(HeldEvent {
                 id: EventId(row.get(0)?),
-                hold: Hold {
+                hold: DeferredSharing {
                     client: row.get(1)?,
                     then: audience::decode(row.get(4)?, 1),
                     topics: serde_json::from_str(&row.get::<_, String>(2)?).unwrap_or_default(),

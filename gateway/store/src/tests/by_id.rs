@@ -100,7 +100,7 @@ impl World {
             },
             is_known: true,
             hides: Vec::new(),
-            hold: None,
+            deferred: None,
             account: None,
             vanish: event.kind == kinds::VANISH,
             in_flight: 2 * BATCH,

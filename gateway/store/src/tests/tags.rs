@@ -29,7 +29,7 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
             in_flight: 2 * events.len(),
             is_known: true,
             hides: Vec::new(),
-            hold: None,
+            deferred: None,
             account: None,
             vanish: event.kind == kinds::VANISH,
             origin: client(),

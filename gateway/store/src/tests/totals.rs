@@ -84,7 +84,7 @@ async fn authors_without_events_are_deleted() {
                 in_flight: 1_000,
                 is_known: true,
                 hides: Vec::new(),
-                hold: None,
+                deferred: None,
                 account: None,
                 vanish: false,
                 origin: Origin::Import,

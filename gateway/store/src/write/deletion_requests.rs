@@ -115,7 +115,7 @@ pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Resul
         event: event.clone(),
         placement: limit,
         is_known: false,
-        hold: None,
+        deferred: None,
         hides: write.hides.clone(),
         account: account.clone(),
         vanish: false,

@@ -222,7 +222,7 @@ mod tests {
             placement: Placement::new(Audience::Public, Vec::new()),
             is_known: true,
             hides: Vec::new(),
-            hold: None,
+            deferred: None,
             account: None,
             vanish: false,
             in_flight,

@@ -26,7 +26,7 @@ impl Writer<'_> {
             return Ok(WriteOutcome::Duplicate);
         }
         // A public event that came from others is not held: a client that writes it back is only copying it.
-        if write.hold.is_some()
+        if write.deferred.is_some()
             && (present.audience != Audience::Public
                 || event_rows::origin_of(connection, row)? == "client")
         {

@@ -781,7 +781,7 @@ async fn topics_are_joined_and_left_at_run_time() {
         origin: Origin::Gossip { topic: late.clone(), peer: PeerId([1; 32]) },
         target: Target::Topics(vec![late.clone()]),
     };
-    assert!(matches!(b.ingest.submit(belated).await, Outcome::Refused(_)));
+    assert!(matches!(b.ingest.submit(belated).await, Outcome::Refused(..)));
     assert!(!b.metrics.render().contains(r#""late""#), "{}", b.metrics.render());
     let there = [TopicPhase::Joined, TopicPhase::Syncing];
     let is_gone = || !there.contains(&a.gossip.topic(&late).unwrap().state);

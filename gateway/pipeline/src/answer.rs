@@ -33,7 +33,7 @@ impl Answer {
 
     /// The sender gets the reason of the grounds.
     pub fn refused(grounds: Grounds) -> Self {
-        Self::with(Outcome::Refused(grounds.reason.clone()), grounds)
+        Self::with(Outcome::Refused(grounds.cause, grounds.reason.clone()), grounds)
     }
 
     /// Refuses an event whose signature was not checked.

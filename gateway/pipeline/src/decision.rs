@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use nostr_gateway_protocol::{Prefix, Reason, TopicName};
 
-use super::Seq;
+use super::{Seq, refusals::Cause};
 
 /// The policy's decision about one verified event. The policy cannot change the event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,8 @@ pub enum Outcome {
     /// Shadow-rejected.
     Shadowed,
     /// Refused by limits, bans, the policy or the store. Other relays may accept the same event.
-    Refused(Reason),
+    /// The sender learns only the reason.
+    Refused(Cause, Reason),
     /// The id or the signature is wrong.
     Forged(Reason),
 }
@@ -49,23 +50,30 @@ impl Outcome {
             Self::AddedToTopic(_) | Self::Duplicate => {
                 (true, Reason::new(Prefix::Duplicate, "already have this event").to_string().into())
             }
-            Self::Refused(reason) | Self::Forged(reason) => (false, reason.to_string().into()),
+            Self::Refused(_, reason) | Self::Forged(reason) => (false, reason.to_string().into()),
         }
     }
 
     /// The reason of a refusal.
     pub const fn refusal(&self) -> Option<&Reason> {
         match self {
-            Self::Refused(reason) | Self::Forged(reason) => Some(reason),
+            Self::Refused(_, reason) | Self::Forged(reason) => Some(reason),
             _ => None,
         }
+    }
+
+    /// Whether the event was refused for a budget or a nearly full disk; see [`Cause::Budget`].
+    pub const fn is_over_budget(&self) -> bool {
+        matches!(self, Self::Refused(Cause::Budget, _))
     }
 
     /// Whether the same event would get the same result if it came again. It may not after plugin or store
     /// failures and rate limits.
     pub const fn is_settled(&self) -> bool {
         match self {
-            Self::Refused(reason) => !matches!(reason.prefix, Prefix::Error | Prefix::RateLimited),
+            Self::Refused(_, reason) => {
+                !matches!(reason.prefix, Prefix::Error | Prefix::RateLimited)
+            }
             _ => true,
         }
     }
@@ -83,7 +91,7 @@ impl Outcome {
             Self::Duplicate => "duplicate",
             Self::Ephemeral => "passed",
             Self::Shadowed => "shadowed",
-            Self::Refused(_) | Self::Forged(_) => "refused",
+            Self::Refused(..) | Self::Forged(_) => "refused",
         }
     }
 }
@@ -98,14 +106,14 @@ mod tests {
             Outcome::Stored(1),
             Outcome::Duplicate,
             Outcome::Shadowed,
-            Outcome::Refused(Reason::blocked("spam")),
-            Outcome::Refused(Reason::invalid("no")),
+            Outcome::Refused(Cause::Plugin, Reason::blocked("spam")),
+            Outcome::Refused(Cause::Limit, Reason::invalid("no")),
             Outcome::Forged(Reason::invalid("the signature is wrong")),
         ] {
             assert!(settled.is_settled(), "{settled:?}");
         }
         for open in [Reason::error("no room"), Reason::new(Prefix::RateLimited, "slow down")] {
-            assert!(!Outcome::Refused(open).is_settled());
+            assert!(!Outcome::Refused(Cause::Plugin, open).is_settled());
         }
     }
 }

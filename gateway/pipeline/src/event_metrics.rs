@@ -41,7 +41,8 @@ fn labels(origin: &'static str, outcome: &Outcome) -> EventLabels {
 /// Creates the counters of all origins and outcomes.
 pub(super) fn add_series(metrics: &Metrics) {
     use Outcome::{AddedToTopic, Duplicate, Ephemeral, Refused, Shadowed, Stored};
-    let refusals = Prefix::ALL.map(|prefix| Refused(Reason::new(prefix, "")));
+    let refusals =
+        Prefix::ALL.map(|prefix| Refused(crate::refusals::Cause::Error, Reason::new(prefix, "")));
     for outcome in
         [Stored(0), AddedToTopic(0), Duplicate, Ephemeral, Shadowed].iter().chain(&refusals)
     {

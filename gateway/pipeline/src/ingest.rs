@@ -228,7 +228,7 @@ impl Ingest {
         let Admission { account, delivery } = self.budgets.admit(&candidate, &self.routing.private);
         let Answer { outcome, grounds, remark } = match account {
             Ok(account) => self.process(candidate, account, forward).await,
-            Err(reason) => Answer::refuse_unverified(Cause::Limit, reason),
+            Err((cause, reason)) => Answer::refuse_unverified(cause, reason),
         };
         if let Some(delivery) = delivery {
             self.budgets.settle(delivery, &outcome);
@@ -254,7 +254,8 @@ impl Ingest {
         if placement.audience == Audience::Private
             && !self.routing.private.are_all_private(&placement.topics)
         {
-            return Ok(Some(Outcome::Refused(Reason::error("its private topic no longer exists"))));
+            let reason = Reason::error("its private topic no longer exists");
+            return Ok(Some(Outcome::Refused(Cause::Routing, reason)));
         }
         let target = Target::Approved(placement);
         // The operator gets the true outcome, also for private events.

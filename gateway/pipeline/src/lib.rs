@@ -36,6 +36,7 @@ mod scopes;
 pub mod secrets;
 pub mod settings;
 pub mod sites;
+mod store_error;
 mod store_traits;
 mod target;
 #[cfg(test)]
@@ -73,9 +74,10 @@ pub use scan::{QueryClient, Scan, ScanItem, ScanSender};
 pub use scopes::StreamScopes;
 pub use secrets::{MemorySecrets, Secret, SecretError, SecretLocation, SecretStore};
 pub use sites::SiteRequests;
+pub use store_error::StoreError;
 pub use store_traits::{
     Count, DiscardReason, EphemeralEvent, EventReader, EventWriter, IdSet, LogEntry, Presence,
-    Removal, Scope, Seq, Span, StoreError, TopicIds, Write, WriteOutcome,
+    Removal, Scope, Seq, Span, TopicIds, Write, WriteOutcome,
 };
 pub use target::{SharingRule, Target};
 pub use upstream_store::{DroppedEvent, PublishCursor, Receipt, StreamRelay, UpstreamStore};

@@ -21,6 +21,10 @@ pub enum Cause {
     Ban,
     /// Size, tags, time, proof of work, rates.
     Limit,
+    /// A budget is used up, or the disk is nearly full. The event may be accepted later, or from another
+    /// neighbor. Users see it as [`Self::Limit`].
+    #[serde(rename = "limit", skip_deserializing)]
+    Budget,
     /// `[access]`, readers of private topics, protected events.
     Access,
     /// Too old for a retention rule, or expired.
@@ -35,9 +39,13 @@ pub enum Cause {
     Routing,
     /// The gateway failed, or is stopping.
     Error,
+    /// The store failed, so the next event would fail too. Users see it as [`Self::Error`].
+    #[serde(rename = "error", skip_deserializing)]
+    Store,
 }
 
 impl Cause {
+    /// The causes that users see, each with a name of its own.
     pub const ALL: [Self; 11] = [
         Self::Plugin,
         Self::Review,
@@ -57,14 +65,14 @@ impl Cause {
             Self::Plugin => "plugin",
             Self::Review => "review",
             Self::Ban => "ban",
-            Self::Limit => "limit",
+            Self::Limit | Self::Budget => "limit",
             Self::Access => "access",
             Self::Retention => "retention",
             Self::Deleted => "deleted",
             Self::Replaced => "replaced",
             Self::Invalid => "invalid",
             Self::Routing => "routing",
-            Self::Error => "error",
+            Self::Error | Self::Store => "error",
         }
     }
 
@@ -222,6 +230,10 @@ mod tests {
         for cause in Cause::ALL {
             assert_eq!(serde_json::json!(cause), cause.name());
             assert_eq!(Cause::named(cause.name()), Some(cause));
+        }
+        for (cause, shown) in [(Cause::Budget, Cause::Limit), (Cause::Store, Cause::Error)] {
+            assert_eq!(cause.name(), shown.name());
+            assert_eq!(serde_json::from_value::<Cause>(serde_json::json!(cause)).unwrap(), shown);
         }
     }
 

@@ -249,7 +249,7 @@ impl ScanSender {
         }
         let age = self.started.elapsed();
         if age.saturating_sub(self.paused.get()) > SCAN_TIMEOUT || age > MAX_AGE {
-            self.fail(StoreError("the query took too long".to_owned()));
+            self.fail(StoreError::Other("the query took too long".to_owned()));
             return Err(ScanStopped);
         }
         if let Some(sharing) = &self.sharing {
@@ -278,7 +278,7 @@ impl ScanSender {
         let is_needed = self.sharing.as_ref().is_some_and(|sharing| sharing.is_thread_needed());
         let max_wait = if is_needed { READER_TIMEOUT_CONTENDED } else { READER_TIMEOUT };
         if self.waited.get() > max_wait {
-            self.fail(StoreError(
+            self.fail(StoreError::Other(
                 "query cancelled: the client did not read the results".to_owned(),
             ));
             return Err(ScanStopped);

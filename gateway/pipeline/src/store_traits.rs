@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    Budgets, DeferredSharing, Origin, Placement, Previous, Reach, Related, Viewer,
+    Budgets, DeferredSharing, Origin, Placement, Previous, Reach, Related, StoreError, Viewer,
     budget::{Account, Pool},
     hiding::Hide,
     review::{PendingReview, Queued},
@@ -20,45 +20,6 @@ use super::{
 /// Sequence number in the store's event log: assigned at commit, increasing, never reused. 0 is before the
 /// first.
 pub type Seq = u64;
-
-/// A failure of the store. The text says what to check and contains no event content.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("{0}")]
-pub struct StoreError(pub String);
-
-impl StoreError {
-    /// Why events are refused while the disk is full. Clients see this text.
-    pub const DISK_FULL: &str = "the disk is full; nothing can be stored until there is room";
-    /// The same for any other failure.
-    pub const NOT_STORED: &str = "the event could not be stored";
-    const DAMAGED: &str = "the database is damaged";
-
-    /// A failure that lasts until the database is repaired.
-    pub fn damaged(finding: impl std::fmt::Display) -> Self {
-        Self(format!(
-            "{} ({finding}); run `nostr-gateway repair` while the gateway is stopped, or restore a backup",
-            Self::DAMAGED
-        ))
-    }
-
-    pub fn is_damage(&self) -> bool {
-        self.0.starts_with(Self::DAMAGED)
-    }
-}
-
-#[cfg(feature = "rusqlite")]
-impl From<rusqlite::Error> for StoreError {
-    fn from(error: rusqlite::Error) -> Self {
-        use rusqlite::{Error, ErrorCode};
-        match (error.sqlite_error_code(), &error) {
-            (Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase), _)
-            | (_, Error::Utf8Error(..) | Error::FromSqlConversionFailure(..)) => {
-                Self::damaged(&error)
-            }
-            _ => Self(format!("the database failed: {error}")),
-        }
-    }
-}
 
 /// What the store knows about an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

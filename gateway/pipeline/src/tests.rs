@@ -26,6 +26,7 @@ use super::{
     config::LimitsConfig,
     moderation::{Change, RuleList},
 };
+use crate::refusals::Cause;
 
 /// Commits every event at once, and records the reported number of events in flight.
 #[derive(Default)]
@@ -183,7 +184,7 @@ async fn waiting_events_do_not_block_others() {
     }
     assert!((&mut asked).now_or_never().is_none());
     answered(decided(Decision::Reject(Reason::blocked("no"))));
-    assert_eq!(soon(asked).await, Outcome::Refused(Reason::blocked("no")));
+    assert_eq!(soon(asked).await, Outcome::Refused(Cause::Plugin, Reason::blocked("no")));
 
     for (asked, answered) in more.into_iter().zip(queries) {
         answered(decided(Decision::Accept));
@@ -197,7 +198,7 @@ async fn waiting_events_do_not_block_others() {
     let (asked, query) = tokio::join!(soon(ingest.submit(candidate(7, "lost"))), async {
         drop(soon(policy.query()).await);
     });
-    assert!(matches!(asked, Outcome::Refused(_)), "{query:?}");
+    assert!(matches!(asked, Outcome::Refused(..)), "{query:?}");
     soon(ingest.stop()).await;
 }
 
@@ -212,7 +213,7 @@ async fn events_are_rechecked_after_waiting() {
     let put = vec![(RuleList::BannedEvents, id.to_string(), String::new())];
     moderation.change(Change { put, ..Change::default() }).await.unwrap();
     answered(decided(Decision::Accept));
-    assert!(matches!(soon(asked).await, Outcome::Refused(_)));
+    assert!(matches!(soon(asked).await, Outcome::Refused(..)));
 
     let mut asked = Box::pin(ingest.submit(candidate(7, "left")));
     assert!((&mut asked).now_or_never().is_none());
@@ -220,7 +221,7 @@ async fn events_are_rechecked_after_waiting() {
     joined.remove(&TopicName::new("test").unwrap());
     answered(decided(Decision::Accept));
     let left = Reason::error("this gateway has left the topic");
-    assert_eq!(soon(asked).await, Outcome::Refused(left));
+    assert_eq!(soon(asked).await, Outcome::Refused(Cause::Routing, left));
 }
 
 /// The message that an event is banned would reveal that it was here.
@@ -232,7 +233,7 @@ async fn the_ban_of_an_unreadable_event_is_not_revealed() {
         .map(|banned| (RuleList::BannedEvents, banned.event.id.to_string(), String::new()));
     moderation.change(Change { put: put.into(), ..Change::default() }).await.unwrap();
     assert_eq!(soon(ingest.submit(message)).await, Outcome::Shadowed);
-    assert!(matches!(soon(ingest.submit(note)).await, Outcome::Refused(_)));
+    assert!(matches!(soon(ingest.submit(note)).await, Outcome::Refused(..)));
     assert_eq!(soon(ingest.submit(candidate(4, "another"))).await, Outcome::Stored(1));
 }
 

@@ -33,6 +33,8 @@ use super::{
 use crate::metrics::Metrics;
 use conclusion::conclude;
 
+const NOT_STORED: &str = "the event could not be stored";
+
 /// State shared by all worker threads.
 pub(super) struct Shared {
     pub writer: Arc<dyn EventWriter>,
@@ -385,7 +387,7 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
 
 fn store_failure(error: &super::StoreError) -> Answer {
     tracing::error!(%error, "the store failed");
-    Answer::refuse_unverified(Cause::Error, Reason::error(super::StoreError::NOT_STORED))
+    Answer::refuse_unverified(Cause::Store, Reason::error(NOT_STORED))
 }
 
 /// Whether everyone may know that the event is stored.

@@ -110,7 +110,7 @@ pub enum ModeratorError {
     NotRemoved(String),
     #[error("allowed, but the held event was not stored: {0}")]
     NotApproved(Reason),
-    #[error("{}", .0.0)]
+    #[error("{0}")]
     Store(#[from] StoreError),
 }
 

@@ -67,7 +67,7 @@ fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
         owners: &config.relay.owners,
     };
     forecast_retention(data_dir, &settings, now)
-        .map_err(|error| format!("cannot read the database {}: {}", database.display(), error.0))
+        .map_err(|error| format!("cannot read the database {}: {error}", database.display()))
 }
 
 /// Expiry, a rule or the size limit, with what it would remove.

@@ -58,7 +58,7 @@ impl Command for Refused {
         let (log, filter) =
             (gateway.refusals.clone(), RefusalFilter { since, author, id, cause, before, limit });
         let page = tasks::blocking(move || log.find(&filter)).await?;
-        let page = page.map_err(|error| CommandError::failed(error.0))?;
+        let page = page.map_err(|error| CommandError::failed(error.to_string()))?;
         Ok(Refusals {
             refusals: page.refusals,
             next: page.next,

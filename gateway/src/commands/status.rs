@@ -354,9 +354,11 @@ pub async fn check_database(data_dir: &Path) -> (CheckResult, Option<StoreError>
             let found = "too large to read in time; `nostr-gateway backup` checks all of it";
             (result(CheckStatus::NotChecked, found), None)
         }
-        Err(error) if error.is_damage() => (result(CheckStatus::Failed, &error.0), Some(error)),
+        Err(error) if error.is_damage() => {
+            (result(CheckStatus::Failed, &error.to_string()), Some(error))
+        }
         // The check of the data directory reports missing permissions.
-        Err(error) => (result(CheckStatus::NotChecked, &error.0), None),
+        Err(error) => (result(CheckStatus::NotChecked, &error.to_string()), None),
     }
 }
 

@@ -110,7 +110,7 @@ impl OwnerService {
         }
         let outcome = self.submit(event, origin, Target::Released(topics)).await;
         if !outcome.is_settled() {
-            return Err(StoreError(outcome.ok().1.into_owned()));
+            return Err(StoreError::Other(outcome.ok().1.into_owned()));
         }
         if self.setup.store.owners().contains(&author) {
             self.cards_changed.notify_one();

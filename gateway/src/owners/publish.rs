@@ -159,7 +159,7 @@ impl OwnerService {
 
     /// Refuses an event outside of the pipeline, and records that.
     pub(super) fn refuse(&self, subject: Subject, grounds: Grounds) -> PublishResult {
-        let outcome = Outcome::Refused(grounds.reason.clone());
+        let outcome = Outcome::Refused(grounds.cause, grounds.reason.clone());
         self.setup.relays.ingest.refusals().record(subject, grounds);
         (outcome, None)
     }

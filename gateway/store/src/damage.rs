@@ -96,7 +96,7 @@ pub async fn check(data_dir: &Path) -> Result<bool, StoreError> {
     let _interrupt = Interrupt(connection.get_interrupt_handle());
     match tokio::time::timeout(CHECK_TIMEOUT, tasks::blocking(move || read_all(&connection))).await
     {
-        Ok(read) => read.map_err(|error| StoreError(error.to_string()))?.map(|()| true),
+        Ok(read) => read.map_err(|error| StoreError::Other(error.to_string()))?.map(|()| true),
         Err(_) => Ok(false),
     }
 }

@@ -343,7 +343,7 @@ impl EventWriter for Store {
         let (answer, removed) = crossbeam_channel::bounded(1);
         let answer = Box::new(move |result| drop(answer.send(result)));
         self.writes.send(WriteCommand::Remove(removal, answer))?;
-        removed.recv().map_err(|_| StoreError("the store is closed".to_owned()))?
+        removed.recv().map_err(|_| StoreError::Closed)?
     }
 
     fn record_discarded(&self, event: &VerifiedEvent, topics: &[TopicName], why: DiscardReason) {

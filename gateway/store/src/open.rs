@@ -31,7 +31,8 @@ pub struct OpenError {
 impl OpenError {
     fn new(path: &Path, why: impl ToString) -> Self {
         let why = why.to_string();
-        let why = if damage::is_reported_in(&why) { StoreError::damaged(why).0 } else { why };
+        let why =
+            if damage::is_reported_in(&why) { StoreError::damaged(why).to_string() } else { why };
         Self { path: path.to_owned(), why }
     }
 

@@ -22,7 +22,7 @@ const PARTS: i64 = 20;
 impl Store {
     pub(super) fn queue_review(&self, review: PendingReview, done: Queued) {
         if self.failing.is_disk_full() {
-            return done(Err(StoreError(StoreError::DISK_FULL.to_owned())));
+            return done(Err(StoreError::DiskFull));
         }
         self.memory.note_audience(review.placement.audience);
         // If the store is closed, the submitter sees that the answer was dropped.

@@ -94,7 +94,7 @@ impl IntakeStats {
                 None
             }
             Outcome::Shadowed => Some("shadowed"),
-            Outcome::Refused(reason) | Outcome::Forged(reason) => Some(reason.prefix.as_str()),
+            Outcome::Refused(_, reason) | Outcome::Forged(reason) => Some(reason.prefix.as_str()),
         };
         if let Some(reason) = reason {
             let mut refused = self.refused.lock();
@@ -305,8 +305,8 @@ fn can_skip_repeat(outcome: &Outcome, is_private: bool, is_early: bool) -> bool 
         // The relay may get the genuine event later.
         Outcome::Forged(_) => false,
         // Dated in the future: it may be accepted later.
-        Outcome::Refused(_) if is_early => false,
-        Outcome::Refused(_) | Outcome::Shadowed => outcome.is_settled(),
+        Outcome::Refused(..) if is_early => false,
+        Outcome::Refused(..) | Outcome::Shadowed => outcome.is_settled(),
         // What is not public is left out of reconciliations, so the relay would offer them again.
         Outcome::Stored(_) | Outcome::AddedToTopic(_) | Outcome::Duplicate => is_private,
         Outcome::Ephemeral => false,
@@ -315,6 +315,7 @@ fn can_skip_repeat(outcome: &Outcome, is_private: bool, is_early: bool) -> bool 
 
 #[cfg(test)]
 mod tests {
+    use nostr_gateway_pipeline::refusals::Cause;
     use nostr_gateway_protocol::{Prefix, Reason};
 
     use super::*;
@@ -322,7 +323,7 @@ mod tests {
     /// A plugin that fails or is rate-limiting has not decided.
     #[test]
     fn undecided_events_are_fetched_again() {
-        let refused = |prefix| Outcome::Refused(Reason::new(prefix, "why"));
+        let refused = |prefix| Outcome::Refused(Cause::Limit, Reason::new(prefix, "why"));
         for prefix in [Prefix::Error, Prefix::RateLimited] {
             assert_eq!(settled(&refused(prefix), 7), IntakeResult::Failed(7));
             assert!(!can_skip_repeat(&refused(prefix), false, false));
@@ -353,7 +354,10 @@ mod tests {
         count(101, &Outcome::Duplicate);
         count(1_000, &forged);
         assert!(!junk.is_too_much());
-        count(5_000, &Outcome::Refused(Reason::invalid("the event has expired (NIP-40)")));
+        count(
+            5_000,
+            &Outcome::Refused(Cause::Limit, Reason::invalid("the event has expired (NIP-40)")),
+        );
         assert!(!junk.is_too_much(), "refused by local limits");
     }
 }

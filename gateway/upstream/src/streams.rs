@@ -256,7 +256,9 @@ impl Streams {
         self.start.tasks.spawn("change of streams", async move {
             let _ = done.send(change.await);
         });
-        result.await.map_err(|_| StoreError("the change was interrupted; see the log".to_owned()))
+        result
+            .await
+            .map_err(|_| StoreError::Other("the change was interrupted; see the log".to_owned()))
     }
 
     /// All streams, in the order of the configuration.

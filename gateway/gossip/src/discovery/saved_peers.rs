@@ -317,7 +317,7 @@ mod tests {
             &self,
             _topic: TopicName,
         ) -> futures_util::future::BoxFuture<'_, Result<Vec<SavedPeer>, StoreError>> {
-            let peer = self.0.clone().ok_or_else(|| StoreError("nowhere".into()));
+            let peer = self.0.clone().ok_or_else(|| StoreError::Other("nowhere".into()));
             Box::pin(async { peer.map(|peer| vec![peer]) })
         }
         fn save_peer(

@@ -6,7 +6,6 @@ use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnord
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
     Candidate, EventReader, Ingest, Origin, Outcome, Target,
-    budget::is_over_budget,
     metrics::{CauseLabels, Metrics},
 };
 use nostr_gateway_protocol::{Event, EventId};
@@ -188,7 +187,7 @@ impl AnnouncementFetcher {
                 biased;
                 Some((id, outcome)) = answer.events.next(), if !answer.events.is_empty() => {
                     job.record_outcome(id, &outcome);
-                    if is_over_budget(&outcome) {
+                    if outcome.is_over_budget() {
                         return Err("over the budget".to_owned());
                     }
                 }

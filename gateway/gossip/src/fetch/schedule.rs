@@ -12,7 +12,6 @@ use std::{
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
     Outcome,
-    budget::is_over_budget,
     metrics::{CauseLabels, Metrics},
 };
 use nostr_gateway_protocol::{EventId, Prefix};
@@ -150,13 +149,13 @@ impl FetchRequest {
     /// internal error says nothing about the event.
     pub fn record_outcome(&mut self, id: EventId, outcome: &Outcome) {
         match outcome {
-            _ if is_over_budget(outcome) => return self.exclude_peer(),
-            Outcome::Refused(reason) if reason.prefix == Prefix::Error => return,
-            Outcome::Refused(reason) if reason.prefix == Prefix::Invalid => {
+            _ if outcome.is_over_budget() => return self.exclude_peer(),
+            Outcome::Refused(_, reason) if reason.prefix == Prefix::Error => return,
+            Outcome::Refused(_, reason) if reason.prefix == Prefix::Invalid => {
                 return self.exclude_peer_for(id);
             }
             Outcome::Forged(_) => return self.exclude_peer_for(id),
-            Outcome::Refused(_) | Outcome::Shadowed => self.refused.push(id),
+            Outcome::Refused(..) | Outcome::Shadowed => self.refused.push(id),
             Outcome::Stored(_)
             | Outcome::AddedToTopic(_)
             | Outcome::Duplicate

@@ -160,7 +160,7 @@ impl Receiver {
                 Ok(())
             }
             outcome if !outcome.is_settled() => Err(InboxReply::Later),
-            Outcome::Refused(_) | Outcome::Forged(_) => Err(InboxReply::Refused),
+            Outcome::Refused(..) | Outcome::Forged(_) => Err(InboxReply::Refused),
             _ => Err(InboxReply::Accepted),
         }
     }

@@ -14,8 +14,9 @@ use iroh::{
     endpoint::{Connection, RecvStream},
 };
 use nostr_gateway_pipeline::{
-    Candidate, Ingest, Origin, Outcome, StoreError, Target,
+    Candidate, Ingest, Origin, Outcome, Target,
     neighbor_queries::{Listed, QueryStore},
+    refusals::Cause,
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use nostr_gateway_sys::{leaky_bucket::LeakyBucket, recent_set::RecentSet};
@@ -57,8 +58,6 @@ const MAX_UNSENT: usize = 8;
 const WASTE_BURST: f64 = 4_000_000.0;
 const WASTE_RATE: f64 = 100.0;
 const BUDGET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The pipeline's reasons for a failed write.
-const STORE_FAILURES: [&str; 2] = [StoreError::DISK_FULL, StoreError::NOT_STORED];
 
 /// The bytes of fetched events that added nothing to the store, by neighbor. A new connection does not reset them.
 #[derive(Default)]
@@ -141,7 +140,7 @@ pub(super) fn failure(why: impl ToString) -> WireError {
 }
 
 fn is_store_failure(outcome: &Outcome) -> bool {
-    outcome.refusal().is_some_and(|reason| STORE_FAILURES.contains(&&*reason.text))
+    matches!(outcome, Outcome::Refused(Cause::Store, _))
 }
 
 impl Neighbor {
@@ -328,7 +327,9 @@ impl Neighbor {
                         return Err(failure(outcome.reason_label()));
                     }
                 }
-                Outcome::Refused(_) | Outcome::Shadowed => refused.lock().insert((event.id, rules)),
+                Outcome::Refused(..) | Outcome::Shadowed => {
+                    refused.lock().insert((event.id, rules))
+                }
                 Outcome::Stored(_) | Outcome::AddedToTopic(_) => is_stored = true,
                 Outcome::Duplicate | Outcome::Ephemeral => is_duplicate = true,
             }
@@ -351,8 +352,6 @@ impl Neighbor {
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_protocol::Reason;
-
     use super::*;
 
     #[test]
@@ -362,11 +361,5 @@ mod tests {
         waste.add(first, 2 * WASTE_BURST as usize);
         waste.add(second, 1_000);
         assert!(waste.is_excessive(&first) && !waste.is_excessive(&second));
-    }
-
-    #[test]
-    fn a_failing_plugin_is_no_store_failure() {
-        let fails = |why: &'static str| is_store_failure(&Outcome::Refused(Reason::error(why)));
-        assert!(fails(StoreError::DISK_FULL) && !fails("the plugin did not answer"));
     }
 }

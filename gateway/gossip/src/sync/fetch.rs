@@ -4,10 +4,7 @@ use std::{collections::HashSet, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
-use nostr_gateway_pipeline::{
-    Candidate, DiscardReason, Origin, Outcome, Target,
-    budget::{Class, is_over_budget},
-};
+use nostr_gateway_pipeline::{Candidate, DiscardReason, Origin, Outcome, Target, budget::Class};
 use nostr_gateway_protocol::{Event, EventId, Prefix, VerifiedEvent, kinds::TopicPart};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -87,7 +84,7 @@ fn count_outcome(
             pulled.gained += 1;
             pulled.max_age_s = pulled.max_age_s.max(unix_now().saturating_sub(created_at));
         }
-        Outcome::Refused(reason) | Outcome::Forged(reason) => match reason.prefix {
+        Outcome::Refused(_, reason) | Outcome::Forged(reason) => match reason.prefix {
             Prefix::Error | Prefix::RateLimited => pulled.lost += 1,
             // The store records these itself.
             Prefix::Replaced => {}
@@ -269,7 +266,7 @@ impl SyncContext {
                 () = &mut stopped => break Err(std::io::Error::from(std::io::ErrorKind::Interrupted).into()),
                 Some(done) = submissions.next(), if !submissions.is_empty() => {
                     let done: Submitted = done;
-                    if is_over_budget(&done.2) {
+                    if done.2.is_over_budget() {
                         break Err(SyncError::OverBudget);
                     }
                     refused.extend(count_outcome(done, &mut guard.pulled));

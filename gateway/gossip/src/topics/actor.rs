@@ -8,7 +8,6 @@ use iroh::EndpointId;
 use iroh_gossip::TopicId;
 use nostr_gateway_pipeline::{
     Candidate, EventReader, Ingest, Origin, Target,
-    budget::is_over_budget,
     metrics::{CauseLabels, Metrics, TopicLabels},
 };
 use nostr_gateway_protocol::{
@@ -184,7 +183,7 @@ impl TopicActor {
         let refused = std::mem::take(&mut *verdicts.lock());
         // Refused events use up the budget, too, also those that claim a known author.
         if !refused.is_empty()
-            && (is_over_budget(&outcome)
+            && (outcome.is_over_budget()
                 || !self.ingest.budgets().may_fetch(&topic, peer, self.seal.is_none()))
         {
             refused.into_iter().for_each(Verdict::over_budget);

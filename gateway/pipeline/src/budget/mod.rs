@@ -33,6 +33,7 @@ pub use meter::Meter;
 
 use crate::{
     Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target, owners::MAX_FRESH_AGE_S,
+    refusals::Cause,
 };
 
 const OVER_BUDGET: &str = "over the budget for strangers (budget.strangers_bytes)";
@@ -51,7 +52,7 @@ const MAX_WORK_BITS: u32 = 32;
 /// Neighbors in topics whose deliveries are counted. Beyond that, the half that delivered least is forgotten.
 const MAX_COUNTED: usize = 4_096;
 
-/// Who is stopped because the disk is nearly full. Each level includes the one before it.
+/// The senders that are refused because the disk is nearly full. Each level includes the one before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum DiskPressure {
@@ -102,7 +103,7 @@ pub(crate) struct Delivery {
 /// The decision about a candidate.
 pub(crate) struct Admission {
     /// `None` for an event that is kept.
-    pub account: Result<Option<Account>, Reason>,
+    pub account: Result<Option<Account>, (Cause, Reason)>,
     pub delivery: Option<Delivery>,
 }
 
@@ -198,7 +199,7 @@ impl Budgets {
             (None, None) => false,
         };
         let refusal = match (&mut delivery, &account) {
-            _ if is_stopped => Some(Reason::new(Prefix::RateLimited, LOW_DISK)),
+            _ if is_stopped => Some((Cause::Budget, Reason::new(Prefix::RateLimited, LOW_DISK))),
             (Some(delivery), Some(Account { pool: Pool::Strangers, .. })) => {
                 self.prepay(event, target, delivery).err()
             }
@@ -212,34 +213,33 @@ impl Budgets {
         event: &Event,
         target: &Target,
         delivery: &mut Delivery,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), (Cause, Reason)> {
         let Delivery { topic, peer, .. } = delivery;
         if !matches!(target, Target::Found(_))
             && event.created_at < self.history_since(topic, unix_now())
         {
-            return Err(Reason::restricted(TOO_OLD));
+            return Err((Cause::Limit, Reason::restricted(TOO_OLD)));
         }
         let cost = cost(event);
         if !self.take(topic, *peer, cost, weight(event, cost)) {
-            return Err(Reason::new(Prefix::RateLimited, OVER_BUDGET));
+            return Err((Cause::Budget, Reason::new(Prefix::RateLimited, OVER_BUDGET)));
         }
         delivery.prepaid = cost;
         Ok(())
     }
 
-    /// Counts a delivery. An event that was not stored costs its download and a discarded id, whoever it
-    /// claims to be from.
+    /// Counts a delivery. An event that was not stored costs its download and a discarded id, whichever
+    /// author it names.
     pub(crate) fn settle(&self, delivery: Delivery, outcome: &Outcome) {
         let Delivery { topic, peer, bytes, is_public, prepaid } = delivery;
         let is_refused = outcome.refusal().is_some() || *outcome == Outcome::Shadowed;
-        let is_over_budget = is_over_budget(outcome);
         let due = bytes + DISCARDED_ID_COST;
         if prepaid > 0 && !matches!(outcome, Outcome::Stored(_)) {
             self.meter(Some(&topic), |meter| {
                 meter.refund(&topic, peer, prepaid.saturating_sub(due))
             });
         } else if prepaid == 0 && is_public && is_refused {
-            // Also over budget. Otherwise an event that does not fit would be fetched again and again.
+            // Charged even if it was over budget. Otherwise it would be fetched again and again.
             self.meter(Some(&topic), |meter| {
                 meter.take_part(&topic, peer, due, LARGE_WEIGHT, Instant::now())
             });
@@ -254,7 +254,7 @@ impl Budgets {
         counted.events += 1;
         counted.bytes += bytes;
         counted.refused += u64::from(is_refused);
-        counted.over_budget += u64::from(is_over_budget);
+        counted.over_budget += u64::from(outcome.is_over_budget());
     }
 
     fn take(&self, topic: &TopicName, peer: PeerId, cost: u64, weight: f64) -> bool {
@@ -285,14 +285,6 @@ const fn pressure_of(level: u8) -> DiskPressure {
         1 => DiskPressure::Public,
         _ => DiskPressure::Private,
     }
-}
-
-/// Whether an event was refused for a budget or a nearly full disk. It may be accepted later, or from another
-/// neighbor.
-pub fn is_over_budget(outcome: &Outcome) -> bool {
-    outcome.refusal().is_some_and(|reason| {
-        reason.prefix == Prefix::RateLimited && [OVER_BUDGET, LOW_DISK].contains(&&*reason.text)
-    })
 }
 
 /// Whether a user of a local program has written this event. `is_shared` tells that it is not taken for a copy.

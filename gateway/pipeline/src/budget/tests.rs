@@ -34,7 +34,7 @@ fn from_peer(event: &Event, topic: &str, peer: u8) -> Candidate {
     Candidate { event: event.clone(), origin, target: Target::Topics(vec![name(topic)]) }
 }
 
-fn pool(budgets: &Budgets, candidate: &Candidate) -> Result<Option<Pool>, Reason> {
+fn pool(budgets: &Budgets, candidate: &Candidate) -> Result<Option<Pool>, (Cause, Reason)> {
     let private = PrivateTopics::new([(name("family"), Vec::new())]);
     budgets.admit(candidate, &private).account.map(|account| account.map(|account| account.pool))
 }
@@ -92,7 +92,10 @@ async fn known_authors_and_private_topics_are_not_metered() {
     assert_eq!(pool(&budgets, &from_peer(&junk, "family", 1)), Ok(None));
 
     budgets.set_disk_pressure(DiskPressure::Public);
-    assert_eq!(pool(&budgets, &from_peer(&known, "a", 2)).unwrap_err().text, LOW_DISK);
+    assert_eq!(
+        pool(&budgets, &from_peer(&known, "a", 2)),
+        Err((Cause::Budget, Reason::new(Prefix::RateLimited, LOW_DISK)))
+    );
     assert_eq!(pool(&budgets, &from_peer(&junk, "family", 1)), Ok(None));
     budgets.set_disk_pressure(DiskPressure::Private);
     assert!(pool(&budgets, &from_peer(&junk, "family", 1)).is_err());
@@ -106,7 +109,10 @@ async fn a_topic_can_have_its_own_budget_or_none() {
     assert!(flood(&budgets, &junk, "a", 1) > BURST * 2 / 3);
     assert_eq!(flood(&budgets, &junk, "lifted", 1), 100_000 * cost(&junk));
     let old = Author::new(1).sign(unix_now() - 32 * 86_400, 1, &[], "");
-    assert_eq!(pool(&budgets, &from_peer(&old, "a", 2)).unwrap_err().text, TOO_OLD);
+    assert_eq!(
+        pool(&budgets, &from_peer(&old, "a", 2)),
+        Err((Cause::Limit, Reason::restricted(TOO_OLD)))
+    );
     assert_eq!(pool(&budgets, &from_peer(&old, "lifted", 2)), Ok(Some(Pool::Strangers)));
     let found = Candidate { target: Target::Found(Vec::new()), ..from_peer(&old, "a", 2) };
     assert_eq!(pool(&budgets, &found), Ok(Some(Pool::Strangers)));

@@ -157,15 +157,18 @@ pub(super) fn conclude(
                 Answer::refuse_verified(Cause::Replaced, superseded())
             }
             // Not recorded: peers, relays and files have old versions all the time.
-            Ok(WriteOutcome::Superseded) => {
-                Answer { outcome: Outcome::Refused(superseded()), grounds: None, remark: None }
-            }
+            Ok(WriteOutcome::Superseded) => Answer {
+                outcome: Outcome::Refused(Cause::Replaced, superseded()),
+                grounds: None,
+                remark: None,
+            },
             Ok(WriteOutcome::Deleted) => Answer::refuse_verified(Cause::Deleted, deleted()),
             Ok(WriteOutcome::Vanished) => Answer::refuse_verified(Cause::Deleted, vanished()),
             Ok(WriteOutcome::Removed) => Answer::refuse_verified(Cause::Deleted, removed()),
             Err(error) => not_stored(&error),
         };
-        if let Some(forward) = forward.filter(|_| !matches!(outcome.outcome, Outcome::Refused(_))) {
+        if let Some(forward) = forward.filter(|_| !matches!(outcome.outcome, Outcome::Refused(..)))
+        {
             forward();
         }
         answer(outcome);
@@ -207,7 +210,7 @@ pub(super) fn conclude(
 /// The answer for an event that the policy has just rejected or withheld.
 fn rejected(how: Withheld, policy: &mut dyn PolicyWorker) -> Answer {
     let (outcome, reason) = match how {
-        Withheld::Because(reason) => (Outcome::Refused(reason.clone()), reason),
+        Withheld::Because(reason) => (Outcome::Refused(Cause::Plugin, reason.clone()), reason),
         Withheld::Silently => {
             (Outcome::Shadowed, Reason::blocked("shadow-rejected; the sender was not told"))
         }
@@ -224,7 +227,7 @@ fn shadowed(cause: Cause, reason: Reason) -> Answer {
 /// Puts an event into the review queue instead of the store.
 fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
     let refused = |text: &'static str, grounds| {
-        Answer::with(Outcome::Refused(Reason::blocked(text)), grounds)
+        Answer::with(Outcome::Refused(Cause::Review, Reason::blocked(text)), grounds)
     };
     if deciding.is_ephemeral() {
         let grounds = Grounds::of_review("ephemeral events cannot be held for review", &reason);
@@ -326,8 +329,9 @@ fn record_refusal(event: &VerifiedEvent, topic: Option<&TopicName>, shared: &Sha
 /// Logs only at debug level, because the store logs the cause once for all events.
 fn not_stored(error: &StoreError) -> Answer {
     tracing::debug!(%error, "an event was not stored");
-    let disk_full = StoreError::DISK_FULL;
-    let is_disk_full = error.0 == disk_full;
-    let why = if is_disk_full { disk_full } else { StoreError::NOT_STORED };
-    Answer::refuse_verified(Cause::Error, Reason::error(why))
+    let reason = match error {
+        StoreError::DiskFull => Reason::error(error.to_string()),
+        _ => Reason::error(super::NOT_STORED),
+    };
+    Answer::refuse_verified(Cause::Store, reason)
 }

@@ -189,7 +189,7 @@ mod tests {
             let mut failures = self.failures.lock();
             if let Some(left) = failures.checked_sub(1) {
                 *failures = left;
-                return Err(StoreError("told to fail".to_owned()));
+                return Err(StoreError::Other("told to fail".to_owned()));
             }
             let mut rows = self.rows.lock();
             for change in changes {

@@ -113,7 +113,7 @@ impl Lookup for Full {
         _: &mut LookupBudget,
     ) -> Result<bool, LookupError> {
         if author == whom {
-            return Err(LookupError::Store(StoreError("it is closed".to_owned())));
+            return Err(LookupError::Store(StoreError::Other("it is closed".to_owned())));
         }
         Ok(true)
     }

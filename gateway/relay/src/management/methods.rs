@@ -89,8 +89,12 @@ impl AdminRequest<'_> {
             "listallowedkinds" => Ok(rules.allowed_kinds.keys().copied().collect()),
             "listdisallowedkinds" => Ok(rules.disallowed_kinds.keys().copied().collect()),
             "listeventsneedingmoderation" => {
-                let pending =
-                    self.moderator.reviews.pending(None).await.map_err(|error| error.0)?;
+                let pending = self
+                    .moderator
+                    .reviews
+                    .pending(None)
+                    .await
+                    .map_err(|error| error.to_string())?;
                 Ok(pending
                     .iter()
                     .map(|held| json!({ "id": held.event.id.to_string(), "reason": held.reason }))

@@ -157,7 +157,7 @@ impl Session {
             failed @ (Some(ScanItem::Failed(_)) | None) => {
                 self.close_subscription(&id);
                 let reason = Reason::error(match failed {
-                    Some(ScanItem::Failed(StoreError(why))) => why,
+                    Some(ScanItem::Failed(error)) => error.to_string(),
                     _ => "the query could not be answered".to_owned(),
                 });
                 self.send(client_message::closed(&id, &reason)).await

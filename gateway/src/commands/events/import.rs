@@ -168,9 +168,9 @@ impl Imported {
         match outcome {
             Outcome::Stored(_) | Outcome::Ephemeral => self.added += 1,
             Outcome::AddedToTopic(_) | Outcome::Duplicate => self.known += 1,
-            Outcome::Refused(reason) if reason.prefix == Prefix::Replaced => self.known += 1,
+            Outcome::Refused(_, reason) if reason.prefix == Prefix::Replaced => self.known += 1,
             Outcome::Shadowed => self.refuse(line, "blocked: rejected by a plugin".to_owned()),
-            Outcome::Refused(reason) | Outcome::Forged(reason) => {
+            Outcome::Refused(_, reason) | Outcome::Forged(reason) => {
                 self.undecided += u64::from(!outcome.is_settled());
                 self.refuse(line, reason.to_string());
             }

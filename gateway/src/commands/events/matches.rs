@@ -110,7 +110,7 @@ impl MatchPager {
                     return Ok((events, completeness == Completeness::Finish));
                 }
                 Some(ScanItem::Failed(error)) => return Err(error),
-                None => return Err(StoreError("the query stopped unexpectedly".to_owned())),
+                None => return Err(StoreError::Other("the query stopped unexpectedly".to_owned())),
             }
         }
     }

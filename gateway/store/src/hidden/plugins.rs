@@ -48,7 +48,7 @@ impl HidingStore for Store {
                 usize::MAX,
                 cost,
             )
-            .map_err(|error| StoreError(error.to_string()))
+            .map_err(|error| StoreError::Other(error.to_string()))
         })?;
         rows.sort_unstable();
         rows.dedup();
@@ -96,7 +96,7 @@ impl HidingStore for Store {
         let job =
             move |connection: &Connection, _: TimeSlice| drop(reply.send(plugins(connection)));
         self.readers.quick.run(self.readers.own(), Box::new(job))?;
-        Ok(result.recv().map_err(|_| StoreError("the store is closed".to_owned()))??)
+        Ok(result.recv().map_err(|_| StoreError::Closed)??)
     }
 
     fn undo_hiding(&self, plugin: &str) -> Result<u64, StoreError> {

@@ -120,7 +120,7 @@ fn check_format(connection: &Connection) -> Result<(), StoreError> {
     } else {
         return Ok(());
     };
-    Err(StoreError(why.to_owned()))
+    Err(StoreError::Other(why.to_owned()))
 }
 
 /// An [`Evictor`] that changes nothing.

@@ -64,7 +64,7 @@ impl Store {
                 )
             })
         });
-        committed.await.map_err(|error| StoreError(error.to_string()))?
+        committed.await.map_err(|error| StoreError::Other(error.to_string()))?
     }
 
     pub(super) async fn select<T: Send + 'static>(

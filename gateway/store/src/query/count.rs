@@ -82,7 +82,9 @@ pub(super) fn run(
         match each() {
             Ok(()) => {}
             Err(QueryEnd::OutOfBounds) => return Ok(Count { count, approximate: true, hll }),
-            Err(QueryEnd::Stopped) => return Err(StoreError("the query was cancelled".to_owned())),
+            Err(QueryEnd::Stopped) => {
+                return Err(StoreError::Other("the query was cancelled".to_owned()));
+            }
             Err(QueryEnd::Failed(error)) => return Err(error),
         }
     }

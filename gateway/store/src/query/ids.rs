@@ -80,8 +80,8 @@ pub(super) fn run(
     match collect() {
         Ok(true) => Ok(IdSet::All(found)),
         Ok(false) => Ok(IdSet::TooMany),
-        Err(QueryEnd::OutOfBounds) => Err(StoreError("the query took too long".to_owned())),
-        Err(QueryEnd::Stopped) => Err(StoreError("the query was cancelled".to_owned())),
+        Err(QueryEnd::OutOfBounds) => Err(StoreError::Other("the query took too long".to_owned())),
+        Err(QueryEnd::Stopped) => Err(StoreError::Other("the query was cancelled".to_owned())),
         Err(QueryEnd::Failed(error)) => Err(error),
     }
 }

@@ -57,7 +57,7 @@ fn answered<'a, T: Send + 'static>(
 ) -> BoxFuture<'a, Result<T, StoreError>> {
     Box::pin(async move {
         queued?;
-        let answer = result.await.map_err(|_| StoreError("the store is closed".to_owned()))?;
+        let answer = result.await.map_err(|_| StoreError::Closed)?;
         answer.inspect_err(|error| damage.note(error))
     })
 }

@@ -75,13 +75,14 @@ impl Readers {
         }
         OWN.with_borrow_mut(|own| {
             if own.as_ref().is_none_or(|(path, _)| *path != self.path) {
-                let connection = open::reader(&self.path)
-                    .map_err(|error| StoreError(format!("cannot read the database: {error}")))?;
+                let connection = open::reader(&self.path).map_err(|error| {
+                    StoreError::Other(format!("cannot read the database: {error}"))
+                })?;
                 *own = Some((self.path.clone(), connection));
             }
             match own {
                 Some((_, connection)) => query(connection),
-                None => Err(StoreError("no connection".to_owned())),
+                None => Err(StoreError::Other("no connection".to_owned())),
             }
         })
     }

@@ -151,7 +151,7 @@ impl ReaderPool {
     pub fn run(self: &Arc<Self>, client: QueryClient, job: Job) -> Result<(), StoreError> {
         let mut state = self.lock();
         if state.is_closed {
-            return Err(StoreError("the store is closed".to_owned()));
+            return Err(StoreError::Closed);
         }
         if state.running < self.limits.running && state.idle > 0 && state.queue.is_empty() {
             state.running += 1;
@@ -160,7 +160,8 @@ impl ReaderPool {
             self.send(Some(Start { client, job }));
             return Ok(());
         }
-        let refused = |_| StoreError("too many queries are pending; try again later".to_owned());
+        let refused =
+            |_| StoreError::Busy("too many queries are pending; try again later".to_owned());
         state.queue.push(client, job, MAX_PENDING).map_err(refused)?;
         self.dispatch(&mut state);
         Ok(())

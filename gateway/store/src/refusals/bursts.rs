@@ -42,8 +42,9 @@ impl BurstDetector {
         }
         let (source, author) = (&refusal.subject.source, refusal.subject.author);
         let cause = refusal.grounds.cause;
-        let is_same =
-            |group: &&mut Group| group.cause == cause && shares_quota(&group.source, source);
+        let is_same = |group: &&mut Group| {
+            group.cause.name() == cause.name() && shares_quota(&group.source, source)
+        };
         match self.groups.iter_mut().find(is_same) {
             Some(Group { authors, .. }) => {
                 if authors.len() >= MAX_PER_SOURCE

@@ -114,8 +114,8 @@ impl RefusalLog {
         let mut writer = self.writer.lock();
         self.write_pending(&mut writer);
         let found = writer.database.find(filter);
-        let mut page =
-            found.map_err(|error| StoreError(format!("cannot read refusals.db: {error}")))?;
+        let mut page = found
+            .map_err(|error| StoreError::Other(format!("cannot read refusals.db: {error}")))?;
         page.dropped.add(writer.dropped);
         Ok(page)
     }
@@ -136,8 +136,8 @@ impl RefusalLog {
             queue.total - queue.pending.len() as u64
         };
         let counts = writer.database.count(since, step_s);
-        let counts =
-            counts.map_err(|error| StoreError(format!("cannot read refusals.db: {error}")))?;
+        let counts = counts
+            .map_err(|error| StoreError::Other(format!("cannot read refusals.db: {error}")))?;
         Ok(RefusalHistory { counts, total })
     }
 

@@ -116,7 +116,7 @@ impl SmallTables {
             code.and_then(|code| code.parse::<i32>().ok()).is_some_and(|code| code & 0xff == BUSY);
         if is_busy {
             let max_wait = self.max_wait;
-            return StoreError(format!(
+            return StoreError::Busy(format!(
                 "the database was locked for {max_wait:?} by another program or a long deletion; \
                  try again"
             ));
@@ -124,7 +124,7 @@ impl SmallTables {
         if crate::damage::is_reported_in(&error.to_string()) {
             return StoreError::damaged(error);
         }
-        StoreError(error.to_string())
+        StoreError::Other(error.to_string())
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
         tables.max_wait = Duration::from_millis(200);
         let holder = lock();
         let error = tables.change(put("late")).await.unwrap_err();
-        assert!(error.0.contains("locked for 200ms"), "{error}");
+        assert!(error.to_string().contains("locked for 200ms"), "{error}");
         assert_eq!(names(&tables).await, ["waited"], "reads do not wait for the lock");
         holder.execute_batch("COMMIT").unwrap();
         tables.change(put("late")).await.unwrap();
@@ -200,7 +200,7 @@ mod tests {
             })
         });
         let error = halfway.await.unwrap_err();
-        assert!(error.0.contains("nowhere"), "{error}");
+        assert!(error.to_string().contains("nowhere"), "{error}");
         assert!(names(&tables).await.is_empty());
     }
 }

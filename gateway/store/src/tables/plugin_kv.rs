@@ -74,7 +74,7 @@ fn delete_offline(data_dir: &Path, table: &str, plugin: &str) -> Result<(), Stor
         return Ok(());
     }
     // Closing the database below copies the log.
-    wal_sync::settle_at_start(&file).map_err(|error| StoreError(error.to_string()))?;
+    wal_sync::settle_at_start(&file).map_err(|error| StoreError::Other(error.to_string()))?;
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(file, flags)?;
     connection.busy_timeout(BUSY_TIMEOUT)?;

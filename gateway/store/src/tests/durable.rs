@@ -175,12 +175,12 @@ async fn after_a_failed_flush_duplicates_are_not_acknowledged() {
     let written = slow.begin(&note).await;
     slow.allow.send(false).unwrap();
     let error = written.await.unwrap().unwrap_err();
-    assert!(error.0.contains("the disk failed"), "{error}");
+    assert!(error.to_string().contains("the disk failed"), "{error}");
     assert!(slow.store.problem().is_some());
     // A duplicate triggers a retry, and fails if the retry does.
     slow.allow.send(false).unwrap();
     let error = slow.presence(&note).await.unwrap_err();
-    assert!(error.0.contains("the disk failed"), "{error}");
+    assert!(error.to_string().contains("the disk failed"), "{error}");
     assert!(slow.store.problem().is_some());
     slow.allow.send(true).unwrap();
     assert_eq!(slow.presence(&note).await.unwrap(), Presence::Known);

@@ -52,7 +52,7 @@ impl WriteQueue {
     /// Queues a command; blocks while the queue is full.
     pub fn send(&self, order: WriteCommand) -> Result<(), StoreError> {
         let queue = self.queue.read().clone();
-        let closed = || StoreError("the store is closed".to_owned());
+        let closed = || StoreError::Closed;
         queue.ok_or_else(closed)?.send(order).map_err(|_| closed())
     }
 
@@ -69,7 +69,7 @@ impl WriteQueue {
     ) -> Result<u64, StoreError> {
         let (answer, result) = crossbeam_channel::bounded(1);
         self.send(order(Box::new(move |reply| drop(answer.send(reply)))))?;
-        result.recv().map_err(|_| StoreError("the store is closed".to_owned()))?
+        result.recv().map_err(|_| StoreError::Closed)?
     }
 
     /// Whether the writer thread is running.

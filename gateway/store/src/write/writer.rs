@@ -117,7 +117,7 @@ pub(crate) fn run(
                     outage.refused(group.len());
                     shared.metrics.store_failures.inc_by(group.len() as u64);
                     for order in group.drain(..) {
-                        order.answer(Err(StoreError(why.clone())));
+                        order.answer(Err(StoreError::Other(why.clone())));
                     }
                 }
             }
@@ -126,7 +126,7 @@ pub(crate) fn run(
         let mut refused = 0;
         for order in group.drain(..) {
             if matches!(order, WriteCommand::Write(_)) {
-                order.answer(Err(StoreError(StoreError::DISK_FULL.to_owned())));
+                order.answer(Err(StoreError::DiskFull));
                 refused += 1;
             } else if writer.store_in_reserve(&mut connection, disk, shared, &space, order) {
                 outage.retry_now();
@@ -301,7 +301,7 @@ impl Writer<'_> {
                     }
                 }
                 Err(failure) => {
-                    let error = StoreError(failure.why);
+                    let error = StoreError::Other(failure.why);
                     part.into_iter().for_each(|order| order.answer(Err(error.clone())));
                     result = Err(error);
                     break;

@@ -75,7 +75,8 @@ impl ListReader {
             // Includes lists in private topics, because they are the operator's own.
             let viewer = Arc::new(Viewer::new(Role::Program, BTreeSet::new(), &self.private));
             let mut scan = self.reader.scan(vec![filter], Scope::All, viewer);
-            let given_up = || StoreError("reading lists from the store was interrupted".to_owned());
+            let given_up =
+                || StoreError::Other("reading lists from the store was interrupted".to_owned());
             loop {
                 match scan.next().await.ok_or_else(given_up)? {
                     ScanItem::Events(events) => {

@@ -127,7 +127,7 @@ impl SharedSyncCounts {
                 stats.refused += 1;
                 count(&mut stats.reasons, "blocked: rejected by a plugin".to_owned());
             }
-            Outcome::Refused(reason) | Outcome::Forged(reason) => {
+            Outcome::Refused(_, reason) | Outcome::Forged(reason) => {
                 stats.undecided += u64::from(!outcome.is_settled());
                 stats.refused += 1;
                 count(&mut stats.reasons, reason.to_string());

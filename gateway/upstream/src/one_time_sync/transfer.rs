@@ -132,7 +132,9 @@ impl SyncRun<'_> {
                 }
                 Some(ScanItem::End { .. }) => break,
                 Some(ScanItem::Failed(error)) => return Err(error.into()),
-                None => return Err(StoreError("the query was interrupted".to_owned()).into()),
+                None => {
+                    return Err(StoreError::Other("the query was interrupted".to_owned()).into());
+                }
             }
         }
         let now = unix_now();

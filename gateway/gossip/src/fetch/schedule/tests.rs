@@ -1,6 +1,7 @@
 //! Tests of the fetch schedule: fairness between peers, bounded queues, retries and excluded peers.
 
 use iroh::SecretKey;
+use nostr_gateway_pipeline::refusals::Cause;
 use nostr_gateway_protocol::Reason;
 
 use super::*;
@@ -148,8 +149,8 @@ fn an_invalid_copy_excludes_only_the_peer_that_sent_it() {
     let mut job = schedule.start(&[], now).unwrap();
     let invalid = Outcome::Forged(Reason::invalid("a bad signature"));
     job.record_outcome(id(1), &invalid);
-    job.record_outcome(id(2), &Outcome::Refused(Reason::blocked("no")));
-    job.record_outcome(id(3), &Outcome::Refused(Reason::error("the disk is full")));
+    job.record_outcome(id(2), &Outcome::Refused(Cause::Plugin, Reason::blocked("no")));
+    job.record_outcome(id(3), &Outcome::Refused(Cause::Store, Reason::error("the disk is full")));
     schedule.ended(job, now);
     assert!(schedule.refused.contains(&id(2)) && !schedule.refused.contains(&id(1)));
 

@@ -41,6 +41,11 @@ impl Answer {
         Self::refused(Grounds::unverified(cause, reason))
     }
 
+    /// Refuses an event with a valid signature, but reports success to its sender.
+    pub fn refuse_silently(cause: Cause, reason: Reason) -> Self {
+        Self::with(Outcome::Shadowed, Grounds::verified(cause, reason))
+    }
+
     /// Refuses an event with a valid signature.
     pub fn refuse_verified(cause: Cause, reason: Reason) -> Self {
         Self::refused(Grounds::verified(cause, reason))

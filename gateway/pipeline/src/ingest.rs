@@ -59,7 +59,10 @@ pub struct StartIngest {
     pub refusals: Refusals,
 }
 
-/// A handle to the pipeline. Cheap to clone.
+/// The only way into the store. The [crate's introduction](crate) follows an event through it.
+///
+/// Cheap to clone: all clones share the worker threads, and the permits that bound the events in flight. When
+/// these are used up, [`Self::submit`] waits, which slows the sender down instead of losing its event.
 #[derive(Clone)]
 pub struct Ingest {
     limits: Arc<Limits>,
@@ -294,7 +297,8 @@ impl Ingest {
             let cause = if event.is_expired(now) { Cause::Retention } else { Cause::Limit };
             return Answer::refuse_unverified(cause, reason);
         }
-        // For a client's banned event the worker answers: some clients may not learn that it was here.
+        // The ban of a single event shows that this gateway has seen it. Only the worker knows whether this
+        // client may learn that, so it refuses such an event.
         let is_client = matches!(origin, Origin::Client { .. });
         if !(is_client && self.moderation.bans_event(&event.id))
             && let Some(reason) = self.moderation.refusal(&event)

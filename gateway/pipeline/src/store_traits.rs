@@ -44,12 +44,12 @@ pub enum Presence {
 pub struct Write {
     pub event: VerifiedEvent,
     pub placement: Placement,
-    /// The placement takes a stored copy into account. Otherwise it must not widen the audience of one that
-    /// was committed since, with another signature.
+    /// A stored copy was found when the event was placed. If not, a copy with another signature may have been
+    /// committed since, and the store must not widen its audience.
     pub is_known: bool,
     pub deferred: Option<DeferredSharing>,
     pub hides: Vec<Hide>,
-    /// Who pays for the event if it is new; `None` if it is kept.
+    /// The account that pays for the event if it is new; `None` if no budget applies.
     pub account: Option<Account>,
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
@@ -152,7 +152,7 @@ pub trait EventWriter: Send + Sync + 'static {
         false
     }
 
-    /// Takes a stored event out of the budgets, because it has come again by a way that keeps it.
+    /// Takes a stored event out of the budgets, because a copy has arrived that no budget applies to.
     fn keep(&self, id: &EventId) -> Result<(), StoreError> {
         let _ = id;
         Ok(())
@@ -165,7 +165,7 @@ pub trait EventWriter: Send + Sync + 'static {
     }
 
     /// Whether the viewer may not learn that this event is or was stored.
-    fn hides(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
+    fn conceals(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
         let _ = (event, viewer);
         Ok(false)
     }

@@ -18,10 +18,10 @@ pub enum Target {
     Marked(Placement),
     /// The operator's command `share`.
     Shared(TopicName),
-    /// A held event enters the topics that the policy chose when it was stored.
+    /// Its deferred sharing is due: it enters the topics that the policy chose when it was stored.
     Released(Vec<TopicName>),
-    /// The same for an event that the operator approved (see [`super::Ingest::approve`]), or that stays local
-    /// after its hold.
+    /// Placed earlier, and now approved by the operator (see [`super::Ingest::approve`]), or staying local after
+    /// its sharing was deferred.
     Approved(Placement),
 }
 

@@ -4,7 +4,10 @@
 //! While the policy waits for something outside this process, the event keeps its permits but occupies no
 //! thread. Any worker can continue with it.
 
+mod acceptance;
+mod checks;
 mod conclusion;
+mod store_answers;
 
 use std::{
     panic,
@@ -15,25 +18,22 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
-use nostr_gateway_protocol::{
-    Event, Prefix, Reason, TopicName, VerifiedEvent, Verifier, event::compute_id, kinds,
-};
+use nostr_gateway_protocol::{Event, Reason, TopicName, VerifiedEvent, Verifier, kinds};
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    Budgets, Context, Decision, Direction, EphemeralEvent, EventWriter, ExternalAnswer, Moderation,
-    Outcome, Policy, PolicyStep, PolicyWorker, Presence, Related, Role, Routing, Target,
+    Budgets, Context, Decision, Direction, DiscardReason, EphemeralEvent, EventWriter,
+    ExternalAnswer, Moderation, Policy, PolicyStep, PolicyWorker, Presence, Related, Routing,
     answer::Answer,
     budget::Account,
     in_flight::IngestPermits,
     placement::{self, Placed, PluginChoice, WayIn},
     recent_ephemeral::RecentEphemeral,
-    refusals::{Cause, Grounds},
+    refusals::Cause,
 };
 use crate::metrics::Metrics;
+use checks::{Checked, Obstacle};
 use conclusion::conclude;
-
-const NOT_STORED: &str = "the event could not be stored";
 
 /// State shared by all worker threads.
 pub(super) struct Shared {
@@ -49,6 +49,22 @@ pub(super) struct Shared {
     pub metrics: Arc<Metrics>,
     /// One permit per event that may be in flight.
     pub permits: Arc<Semaphore>,
+}
+
+impl Shared {
+    /// Records that an event is not wanted in the topic that delivered it, so that it is not fetched from other
+    /// members.
+    fn discard(&self, event: &VerifiedEvent, topic: Option<&TopicName>) {
+        if let Some(topic) = topic
+            && event.class() != kinds::Class::Ephemeral
+        {
+            self.writer.record_discarded(
+                event,
+                std::slice::from_ref(topic),
+                DiscardReason::Refused,
+            );
+        }
+    }
 }
 
 /// Passes an event on to the neighbors in its topic. Must not block.
@@ -161,123 +177,18 @@ impl PendingDecision {
     }
 }
 
-/// Why an event will not be stored. It is still processed when its sender may not learn the reason.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Obstacle {
-    Deleted,
-    Banned,
-}
-
-impl Obstacle {
-    const fn cause(self) -> Cause {
-        match self {
-            Self::Deleted => Cause::Deleted,
-            Self::Banned => Cause::Ban,
-        }
-    }
-}
-
+/// Checks an event, and passes it to the policy.
 fn evaluate(
     job: Evaluation,
     shared: &Shared,
     verifier: &mut Verifier,
     policy: &mut dyn PolicyWorker,
 ) {
-    let Evaluation { event, way, account, vanish, forward, reply, permits } = job;
-    let (origin, is_ephemeral) = (&way.origin, event.class() == kinds::Class::Ephemeral);
-    // Skip verification for known ids: most gossip traffic ends here.
-    let presence = if is_ephemeral {
-        Ok(shared.recent.presence(&event.id, &way.topics))
-    } else {
-        stored_presence(&event, &way, account.as_ref(), shared)
-    };
-    let presence = match presence {
-        Ok(presence) => presence,
-        Err(error) => return answer(reply, store_failure(&error)),
-    };
-    // The operator may share an event that is in a public topic since the time when that was private.
-    if presence == Presence::Known
-        && is_public(&event, &way.topics, shared)
-        && !matches!(way.target, Target::Shared(_))
-    {
-        // A forged copy can have the id of a stored event.
-        if let Some(forward) = forward.filter(|_| verifier.verify(event).is_ok()) {
-            forward();
-        }
-        return answer(reply, Answer::accepted(Outcome::Duplicate));
-    }
-    let refusal = match presence {
-        Presence::Vanished => {
-            return answer(reply, Answer::refuse_unverified(Cause::Deleted, vanished()));
-        }
-        Presence::PastRetention => {
-            let reason = Reason::restricted(
-                "too old for the retention policy ([[retention]], [budget] or storage.max_bytes)",
-            );
-            return answer(reply, Answer::refuse_unverified(Cause::Retention, reason));
-        }
-        Presence::Removed if !origin.is_explicit() => {
-            return answer(reply, Answer::refuse_unverified(Cause::Deleted, removed()));
-        }
-        Presence::Deleted => Some((Obstacle::Deleted, deleted())),
-        // For other origins this was checked before.
-        _ => origin
-            .viewer()
-            .and_then(|_| shared.moderation.refusal(&event))
-            .map(|reason| (Obstacle::Banned, reason)),
-    };
-    // A client that may not read the event must get the same answer as for a new event, so all checks of a
-    // new event come first.
-    let recent = is_ephemeral.then(|| shared.recent.placement(&event.id)).flatten();
-    let conceal_presence = match (origin.viewer(), &recent) {
-        (None, _) => Ok(false),
-        (Some(viewer), _) if kinds::is_for_parties_only(event.kind) => {
-            Ok(viewer.role() != Role::Operator && !viewer.is_party(&event))
-        }
-        (Some(viewer), Some(recent)) => Ok(!viewer.may_read_placed(&event, recent)),
-        (Some(viewer), None) if presence != Presence::Unknown || refusal.is_some() => {
-            shared.writer.hides(&event, viewer)
-        }
-        (Some(_), None) => Ok(false),
-    };
-    let conceal_presence = match conceal_presence {
-        Ok(conceal_presence) => conceal_presence,
-        Err(error) => return answer(reply, store_failure(&error)),
-    };
-    let obstacle = match refusal {
-        Some((obstacle, reason)) if !conceal_presence => {
-            return answer(reply, Answer::refuse_unverified(obstacle.cause(), reason));
-        }
-        refusal => refusal.map(|(obstacle, _)| obstacle),
-    };
-
-    let event = match verifier.verify(event) {
-        Ok(event) => event,
-        Err(error) => {
-            let reason = Reason::invalid(error.to_string());
-            let grounds = Grounds::unverified(Cause::Invalid, reason.clone());
-            return answer(reply, Answer::with(Outcome::Forged(reason), grounds));
-        }
-    };
-
-    let mut related = match shared.writer.related(&event, origin) {
-        Ok(related) => related,
-        Err(error) => return answer(reply, store_failure(&error)),
-    };
-    related.present = related.present.or(recent);
-    // A private event that is not stored may still be known, from its review or from before its removal.
-    let conceal_presence = conceal_presence
-        || presence == Presence::Unknown
-            && origin
-                .viewer()
-                .zip(related.present.as_ref())
-                .is_some_and(|(viewer, present)| !viewer.may_read_placed(&event, present));
-    let plugins = PluginChoice::default();
-    let placed =
-        match placement::place(&event, &way, &related, &plugins, &shared.routing, conceal_presence)
-        {
-            Ok(placed) => placed,
-            Err(reason) => return answer(reply, Answer::refuse_verified(Cause::Access, reason)),
+    let Evaluation { event, way, account, vanish, mut forward, reply, permits } = job;
+    let Checked { event, related, placed, presence, conceal_presence, obstacle } =
+        match checks::check(event, &way, account.as_ref(), &mut forward, shared, verifier) {
+            Ok(checked) => checked,
+            Err(result) => return answer(reply, result),
         };
     let deciding = PendingDecision {
         event,
@@ -299,32 +210,6 @@ fn evaluate(
     }
     let evaluated = policy.begin_evaluation(&deciding.event, &deciding.context(Direction::In));
     continue_policy(deciding, evaluated, shared, policy);
-}
-
-/// What the store knows about an event. A stored one leaves the budgets if this way in keeps it.
-fn stored_presence(
-    event: &Event,
-    way: &WayIn,
-    account: Option<&Account>,
-    Shared { writer, .. }: &Shared,
-) -> Result<Presence, super::StoreError> {
-    let presence = writer.presence(event, &way.topics)?;
-    match (presence, account) {
-        // The signature is not checked yet, so the author may be forged unless the id is right.
-        (Presence::Known | Presence::KnownElsewhere, None)
-            if !way.target.is_decided() && compute_id(event) == event.id =>
-        {
-            writer.keep(&event.id)?;
-        }
-        (Presence::Unknown, Some(account))
-            if !matches!(way.target, Target::Found(_))
-                && writer.is_past_cutoff(event, &way.topics, account.pool) =>
-        {
-            return Ok(Presence::PastRetention);
-        }
-        _ => {}
-    }
-    Ok(presence)
 }
 
 /// Sends the policy's external query, or applies its decision.
@@ -383,29 +268,6 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
         return None;
     }
     Some(deciding)
-}
-
-fn store_failure(error: &super::StoreError) -> Answer {
-    tracing::error!(%error, "the store failed");
-    Answer::refuse_unverified(Cause::Store, Reason::error(NOT_STORED))
-}
-
-/// Whether everyone may know that the event is stored.
-fn is_public(event: &Event, topics: &[TopicName], shared: &Shared) -> bool {
-    !kinds::is_for_parties_only(event.kind)
-        && topics.iter().any(|topic| !shared.routing.private.contains(topic))
-}
-
-fn removed() -> Reason {
-    Reason::new(Prefix::Blocked, "deleted by the relay operator")
-}
-
-fn deleted() -> Reason {
-    Reason::new(Prefix::Blocked, "the event was deleted by its author (NIP-09)")
-}
-
-fn vanished() -> Reason {
-    Reason::new(Prefix::Blocked, "the author requested to vanish (NIP-62)")
 }
 
 /// Sends the reply. A submitter that is gone does not need it.

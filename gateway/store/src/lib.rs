@@ -325,9 +325,10 @@ impl EventWriter for Store {
         self.related_to(event, origin).inspect_err(|error| self.note_failure(error))
     }
 
-    fn hides(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
-        self.readers
-            .with_own_connection(|connection| Ok(read::related::hides(connection, event, viewer)?))
+    fn conceals(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
+        self.readers.with_own_connection(|connection| {
+            Ok(read::related::conceals(connection, event, viewer)?)
+        })
     }
 
     fn write(&self, write: Write) -> Result<(), StoreError> {

@@ -1,18 +1,13 @@
-//! Carries out the policy's decision: refuses the event, holds it for review, delivers it or stores it.
+//! Carries out the policy's decision: refuses the event, holds it for review, or accepts it.
 
-use std::sync::atomic::Ordering;
+use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, kinds};
 
-use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, VerifiedEvent, kinds};
-
-use super::{Obstacle, PendingDecision, Shared, answer, deleted, removed, vanished};
+use super::{PendingDecision, Shared, acceptance::accept, answer, store_answers::write_failure};
 use crate::{
-    Audience, Context, Decision, Direction, DiscardReason, EphemeralEvent, LocalReason,
-    MAX_IN_FLIGHT, Outcome, PendingReview, PolicyWorker, Presence, StoreError, Target, Withheld,
-    Write, WriteOutcome,
+    Audience, Context, Decision, Direction, DiscardReason, LocalReason, Outcome, PendingReview,
+    PolicyWorker, Presence, Target, Withheld,
     answer::Answer,
-    budget::is_by_local_user,
-    hiding::Effects,
-    placement::{Placed, PluginChoice, WayIn},
+    placement::{PluginChoice, WayIn},
     refusals::{Cause, Grounds},
 };
 
@@ -23,188 +18,36 @@ pub(super) fn conclude(
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
 ) {
-    let Effects { hides, on_stored } = policy.take_effects();
-    // Requests to delete and to vanish must not wait, and what the operator shares is approved.
-    let review = match &decision {
-        Decision::Hold { reason, .. }
-            if !matches!(deciding.event.kind, kinds::DELETION | kinds::VANISH)
-                && !matches!(deciding.way.target, Target::Shared(_)) =>
-        {
-            Some(reason.clone())
-        }
-        _ => None,
-    };
-    let route = match decision {
-        Decision::Accept => None,
-        Decision::Route(route) => Some(route),
-        Decision::Hold { route, .. } => route,
+    let effects = policy.take_effects();
+    let (route, review) = match decision {
+        Decision::Accept => (None, None),
+        Decision::Route(route) => (Some(route), None),
+        Decision::Hold { route, reason } => (route, Some(reason)),
         Decision::Reject(reason) => {
-            let refused = rejected(Withheld::Because(reason), policy);
-            if refused.outcome.is_settled() {
-                record_refusal(&deciding.event, deciding.way.source_topic(), shared);
-            }
-            return deciding.answer(refused);
+            return reject(deciding, Withheld::Because(reason), shared, policy);
         }
-        Decision::ShadowReject => {
-            record_refusal(&deciding.event, deciding.way.source_topic(), shared);
-            return deciding.answer(rejected(Withheld::Silently, policy));
-        }
+        Decision::ShadowReject => return reject(deciding, Withheld::Silently, shared, policy),
     };
     if let Err(refused) = choose_topics(&mut deciding, route, shared, policy) {
         return deciding.answer(refused);
     }
-    let placement = &deciding.placed.placement;
-    let is_unchanged = deciding.related.present.as_ref().is_some_and(|present| {
-        matches!(deciding.presence, Presence::Known | Presence::KnownElsewhere)
-            && deciding.placed.deferred.is_none()
-            && present.audience == placement.audience
-            && placement.topics.iter().all(|topic| present.topics.contains(topic))
-    });
-    if let Some(reason) = review
-        && (deciding.conceal_presence || !is_unchanged)
-    {
-        return hold_for_review(deciding, reason, shared);
+    match review {
+        Some(reason) if needs_review(&deciding) => hold_for_review(deciding, reason, shared),
+        _ => accept(deciding, effects, shared),
     }
-    let is_ephemeral = deciding.is_ephemeral();
-    let PendingDecision {
-        event,
-        way,
-        account,
-        related,
-        placed,
-        conceal_presence,
-        obstacle,
-        vanish,
-        forward,
-        reply,
-        permits,
-        ..
-    } = deciding;
-    let WayIn { origin, target, received_at, .. } = way;
-    let Placed { mut placement, deferred, remark, wanted } = placed;
-    let is_shared = matches!(wanted.audience, Audience::Public | Audience::Private);
-    // A held event has a writer unless its client was trusted.
-    let is_by_user = match (&target, &related.present) {
-        (Target::Released(_), Some(present)) => present.writer.is_none(),
-        (_, Some(_)) => false,
-        (_, None) => is_by_local_user(&event, &origin, is_shared, received_at),
-    };
-    if is_by_user && !is_ephemeral && obstacle.is_none() {
-        shared.budgets.authors().add_user(event.pubkey, received_at);
-    }
-    let conceal_newer = origin.viewer().is_some_and(|viewer| {
-        related.affected.iter().any(|version| !viewer.may_read_placed(&event, version))
-    });
-    let answer = move |result: Answer| answer(reply, result.remarking(remark));
-    match obstacle {
-        None => {}
-        Some(Obstacle::Banned) => {
-            // The ban may have been lifted since.
-            let reason = shared.moderation.refusal(&event).unwrap_or(Reason::blocked("banned"));
-            return answer(shadowed(Cause::Ban, reason));
-        }
-        // The store refuses it, and must not record it as discarded in these topics.
-        Some(Obstacle::Deleted) => placement.topics.clear(),
-    }
-    let mut forward =
-        forward.filter(|_| origin.topic().is_some_and(|own| placement.topics.contains(own)));
-    // Only the store knows whether a version is the newest.
-    let has_versions =
-        matches!(event.class(), kinds::Class::Replaceable | kinds::Class::Addressable);
-    if let Some(forward) = forward.take_if(|_| !has_versions) {
-        forward();
-    }
-    if is_ephemeral {
-        let Some((topics, reach)) = shared.recent.record(&event.id, placement) else {
-            let known = if conceal_presence { Outcome::Shadowed } else { Outcome::Duplicate };
-            return answer(Answer::accepted(known));
-        };
-        // Sending fails only when there are no subscribers.
-        let _ =
-            shared.ephemerals.send(EphemeralEvent { event, topics: topics.into(), reach, origin });
-        return answer(Answer::accepted(Outcome::Ephemeral));
-    }
+}
 
-    if event.kind == kinds::DELETION
-        && !matches!(target, Target::Found(_))
-        && origin.topic().is_some_and(|own| !placement.topics.contains(own))
-    {
-        // The event is stored, but not in this topic, whose members would offer it again and again.
-        record_refusal(&event, origin.topic(), shared);
+fn reject(
+    deciding: PendingDecision,
+    how: Withheld,
+    shared: &Shared,
+    policy: &mut dyn PolicyWorker,
+) {
+    let refused = rejected(how, policy);
+    if refused.outcome.is_settled() {
+        shared.discard(&deciding.event, deciding.way.source_topic());
     }
-    let is_client = origin.viewer().is_some();
-    let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
-        let is_stored = matches!(result, Ok(WriteOutcome::New(_) | WriteOutcome::AddedToTopic(_)));
-        if let Some(on_stored) = on_stored.filter(|_| is_stored) {
-            on_stored();
-        }
-        let accepted = Answer::accepted;
-        let superseded =
-            || Reason::new(Prefix::Replaced, "a newer version of this event is stored");
-        let outcome = match result {
-            Ok(WriteOutcome::New(seq)) => accepted(Outcome::Stored(seq)),
-            Ok(WriteOutcome::AddedToTopic(seq)) if conceal_presence => {
-                accepted(Outcome::Stored(seq))
-            }
-            Ok(WriteOutcome::Duplicate) if conceal_presence => accepted(Outcome::Shadowed),
-            Ok(WriteOutcome::Deleted) if conceal_presence => shadowed(Cause::Deleted, deleted()),
-            Ok(WriteOutcome::Superseded) if conceal_newer => {
-                shadowed(Cause::Replaced, superseded())
-            }
-            Ok(WriteOutcome::AddedToTopic(seq)) => accepted(Outcome::AddedToTopic(seq)),
-            Ok(WriteOutcome::Duplicate) => accepted(Outcome::Duplicate),
-            Ok(WriteOutcome::Superseded) if is_client => {
-                Answer::refuse_verified(Cause::Replaced, superseded())
-            }
-            // Not recorded: peers, relays and files have old versions all the time.
-            Ok(WriteOutcome::Superseded) => Answer {
-                outcome: Outcome::Refused(Cause::Replaced, superseded()),
-                grounds: None,
-                remark: None,
-            },
-            Ok(WriteOutcome::Deleted) => Answer::refuse_verified(Cause::Deleted, deleted()),
-            Ok(WriteOutcome::Vanished) => Answer::refuse_verified(Cause::Deleted, vanished()),
-            Ok(WriteOutcome::Removed) => Answer::refuse_verified(Cause::Deleted, removed()),
-            Err(error) => not_stored(&error),
-        };
-        if let Some(forward) = forward.filter(|_| !matches!(outcome.outcome, Outcome::Refused(..)))
-        {
-            forward();
-        }
-        answer(outcome);
-        // Release the permits here: the submitter may be stalled while other copies wait.
-        drop(permits);
-    });
-    // Events that wait for external answers will not reach the store soon.
-    let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
-        .saturating_sub(shared.awaiting_plugin.load(Ordering::Relaxed));
-    let is_known = related.present.is_some();
-    let is_in_private_topic = placement.audience == Audience::Private
-        || matches!(&target, Target::Topics(topics) if shared.routing.private.are_all_private(topics));
-    if is_known
-        && is_in_private_topic
-        && let Err(error) = shared.writer.keep(&event.id)
-    {
-        tracing::warn!(%error, "cannot take an event of a private topic out of the budgets");
-    }
-    let account = account.filter(|_| placement.audience != Audience::Private);
-    let write = Write {
-        event,
-        placement,
-        is_known,
-        deferred,
-        hides,
-        account,
-        vanish,
-        in_flight,
-        origin,
-        done,
-    };
-    if let Err(error) = shared.writer.write(write) {
-        // The write took the reply with it, so the submitter sees a closed channel.
-        tracing::error!(%error, "the store no longer accepts events");
-        shared.metrics.store_failures.inc();
-    }
+    deciding.answer(refused);
 }
 
 /// The answer for an event that the policy has just rejected or withheld.
@@ -219,9 +62,22 @@ fn rejected(how: Withheld, policy: &mut dyn PolicyWorker) -> Answer {
     Answer::with(outcome, Grounds { plugin, ..Grounds::verified(Cause::Plugin, reason) })
 }
 
-/// Refuses an event, but reports success to its sender.
-fn shadowed(cause: Cause, reason: Reason) -> Answer {
-    Answer::with(Outcome::Shadowed, Grounds::verified(cause, reason))
+/// Whether an event that a plugin holds goes to the review queue.
+fn needs_review(deciding: &PendingDecision) -> bool {
+    let PendingDecision { event, way, related, placed, presence, .. } = deciding;
+    // Requests to delete and to vanish must not wait, and what the operator shares is approved.
+    if matches!(event.kind, kinds::DELETION | kinds::VANISH)
+        || matches!(way.target, Target::Shared(_))
+    {
+        return false;
+    }
+    let is_duplicate = related.present.as_ref().is_some_and(|present| {
+        matches!(presence, Presence::Known | Presence::KnownElsewhere)
+            && placed.deferred.is_none()
+            && present.audience == placed.placement.audience
+            && placed.placement.topics.iter().all(|topic| present.topics.contains(topic))
+    });
+    deciding.conceal_presence || !is_duplicate
 }
 
 /// Puts an event into the review queue instead of the store.
@@ -237,7 +93,7 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
     let PendingDecision { event, way, placed, reply, permits, .. } = deciding;
     let (writer, from) = (shared.writer.clone(), way.source_topic().cloned());
     let mut placement = placed.placement;
-    // The approval replaces the wait.
+    // An approved event is shared at once, so the queue gets the placement that would follow the deferral.
     if let Some(deferred) = placed.deferred {
         (placement.audience, placement.topics) = match deferred.then {
             Audience::Public | Audience::Local(LocalReason::Held) => {
@@ -261,7 +117,7 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
                 reason: Reason::new(Prefix::RateLimited, "too many events are waiting for review"),
                 ..grounds
             }),
-            Err(error) => not_stored(&error),
+            Err(error) => write_failure(error),
         };
         answer(reply, outcome);
         drop(permits);
@@ -314,24 +170,4 @@ fn choose_topics(
     } else {
         deciding.place(&plugins, shared).map_err(refused)
     }
-}
-
-/// Records an event that a topic delivered and the policy refused, so that it is not fetched from other
-/// members.
-fn record_refusal(event: &VerifiedEvent, topic: Option<&TopicName>, shared: &Shared) {
-    if let Some(topic) = topic
-        && event.class() != kinds::Class::Ephemeral
-    {
-        shared.writer.record_discarded(event, std::slice::from_ref(topic), DiscardReason::Refused);
-    }
-}
-
-/// Logs only at debug level, because the store logs the cause once for all events.
-fn not_stored(error: &StoreError) -> Answer {
-    tracing::debug!(%error, "an event was not stored");
-    let reason = match error {
-        StoreError::DiskFull => Reason::error(error.to_string()),
-        _ => Reason::error(super::NOT_STORED),
-    };
-    Answer::refuse_verified(Cause::Store, reason)
 }

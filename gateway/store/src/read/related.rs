@@ -49,7 +49,7 @@ impl Store {
 }
 
 /// See [`nostr_gateway_pipeline::EventWriter::hides`].
-pub(crate) fn hides(
+pub(crate) fn conceals(
     connection: &Connection,
     event: &Event,
     viewer: &Viewer,

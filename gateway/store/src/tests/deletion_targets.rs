@@ -270,7 +270,7 @@ async fn hidden_events_are_not_revealed() {
     let hidden = async |keys: &[u8], trusted, event: &VerifiedEvent| {
         let viewer = viewer(keys, trusted, &world.private);
         let (store, event) = (world.store.clone(), event.clone());
-        tasks::blocking(move || store.hides(&event, &viewer)).await.unwrap().unwrap()
+        tasks::blocking(move || store.conceals(&event, &viewer)).await.unwrap().unwrap()
     };
     let unknown = Author::new(ALICE).verified(10, 1, &[], "unknown");
     for (event, everybody, local, alice) in [

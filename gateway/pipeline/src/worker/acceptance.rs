@@ -1,0 +1,153 @@
+//! Completes an event that the policy has accepted: forwards it, and delivers or stores it.
+
+use std::sync::atomic::Ordering;
+
+use nostr_gateway_protocol::{Reason, kinds};
+
+use super::{
+    Obstacle, PendingDecision, Shared, answer,
+    store_answers::{Disclosure, write_failure, written},
+};
+use crate::{
+    Audience, EphemeralEvent, MAX_IN_FLIGHT, Outcome, StoreError, Target, Write, WriteOutcome,
+    answer::Answer, budget::is_by_local_user, hiding::Effects, placement::Placed, refusals::Cause,
+};
+
+pub(super) fn accept(mut deciding: PendingDecision, effects: Effects, shared: &Shared) {
+    match deciding.obstacle {
+        None => note_local_user(&deciding, shared),
+        Some(Obstacle::Banned) => {
+            // The ban may have been lifted since.
+            let reason =
+                shared.moderation.refusal(&deciding.event).unwrap_or(Reason::blocked("banned"));
+            return deciding.answer(Answer::refuse_silently(Cause::Ban, reason));
+        }
+        // The store refuses it, and must not record it as discarded in these topics.
+        Some(Obstacle::Deleted) => deciding.placed.placement.topics.clear(),
+    }
+    forward_or_discard(&mut deciding, shared);
+    if deciding.is_ephemeral() {
+        deliver(deciding, shared);
+    } else {
+        exempt_private_from_budgets(&mut deciding, shared);
+        store(deciding, effects, shared);
+    }
+}
+
+/// Tells the budgets if the author is a user of a local program.
+fn note_local_user(deciding: &PendingDecision, shared: &Shared) {
+    let PendingDecision { event, way, related, placed, .. } = deciding;
+    let is_shared = matches!(placed.wanted.audience, Audience::Public | Audience::Private);
+    let is_by_user = match (&way.target, &related.present) {
+        // Its sharing was deferred. A writer was saved with it only if its client was not trusted.
+        (Target::Released(_), Some(present)) => present.writer.is_none(),
+        (_, Some(_)) => false,
+        (_, None) => is_by_local_user(event, &way.origin, is_shared, way.received_at),
+    };
+    if is_by_user && !deciding.is_ephemeral() {
+        shared.budgets.authors().add_user(event.pubkey, way.received_at);
+    }
+}
+
+/// Passes the event on in the topic that delivered it, if it enters that topic. An event with versions keeps
+/// its `forward` until the commit, because only the store knows whether it is the newest.
+fn forward_or_discard(deciding: &mut PendingDecision, shared: &Shared) {
+    let PendingDecision { event, way, placed, forward, .. } = deciding;
+    let has_versions =
+        matches!(event.class(), kinds::Class::Replaceable | kinds::Class::Addressable);
+    if way.origin.topic().is_none_or(|own| !placed.placement.topics.contains(own)) {
+        *forward = None;
+        if event.kind == kinds::DELETION && !matches!(way.target, Target::Found(_)) {
+            // The request is stored outside this topic, whose members would offer it again and again.
+            shared.discard(event, way.origin.topic());
+        }
+    } else if let Some(forward) = forward.take_if(|_| !has_versions) {
+        forward();
+    }
+}
+
+/// Sends an ephemeral event to its consumers, unless they got it recently.
+fn deliver(deciding: PendingDecision, shared: &Shared) {
+    let PendingDecision { event, way, placed, conceal_presence, reply, .. } = deciding;
+    let outcome = match shared.recent.record(&event.id, placed.placement) {
+        Some((topics, reach)) => {
+            let event = EphemeralEvent { event, topics: topics.into(), reach, origin: way.origin };
+            // Sending fails only when there are no subscribers.
+            let _ = shared.ephemerals.send(event);
+            Outcome::Ephemeral
+        }
+        None if conceal_presence => Outcome::Shadowed,
+        None => Outcome::Duplicate,
+    };
+    answer(reply, Answer::accepted(outcome).remarking(placed.remark));
+}
+
+/// Takes an event of a private topic out of the budgets, also if a public topic has delivered it before.
+fn exempt_private_from_budgets(deciding: &mut PendingDecision, shared: &Shared) {
+    let PendingDecision { event, way, related, placed, account, .. } = deciding;
+    let is_private = placed.placement.audience == Audience::Private;
+    if is_private {
+        *account = None;
+    }
+    let is_in_private_topic = is_private
+        || matches!(&way.target, Target::Topics(topics) if shared.routing.private.are_all_private(topics));
+    if related.present.is_some()
+        && is_in_private_topic
+        && let Err(error) = shared.writer.keep(&event.id)
+    {
+        tracing::warn!(%error, "cannot take an event of a private topic out of the budgets");
+    }
+}
+
+fn disclosure(deciding: &PendingDecision) -> Disclosure {
+    let PendingDecision { event, way, related, .. } = deciding;
+    let viewer = way.origin.viewer();
+    Disclosure {
+        is_client: viewer.is_some(),
+        conceal_presence: deciding.conceal_presence,
+        conceal_newer: viewer.is_some_and(|viewer| {
+            related.affected.iter().any(|version| !viewer.may_read_placed(event, version))
+        }),
+    }
+}
+
+/// Queues the event for the next commit. The store's thread sends the answer.
+fn store(deciding: PendingDecision, Effects { hides, on_stored }: Effects, shared: &Shared) {
+    let disclosure = disclosure(&deciding);
+    let PendingDecision { event, account, vanish, forward, reply, permits, .. } = deciding;
+    let Placed { placement, deferred, remark, .. } = deciding.placed;
+    let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
+        let is_stored = matches!(result, Ok(WriteOutcome::New(_) | WriteOutcome::AddedToTopic(_)));
+        if let Some(on_stored) = on_stored.filter(|_| is_stored) {
+            on_stored();
+        }
+        let result = result.map_or_else(write_failure, |outcome| written(outcome, disclosure));
+        if let Some(forward) = forward.filter(|_| result.outcome.refusal().is_none()) {
+            forward();
+        }
+        answer(reply, result.remarking(remark));
+        // Release the permits here: the submitter may be stalled while other copies wait.
+        drop(permits);
+    });
+    // Events that wait for external answers will not reach the store soon.
+    let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
+        .saturating_sub(shared.awaiting_plugin.load(Ordering::Relaxed));
+    let (is_known, origin) = (deciding.related.present.is_some(), deciding.way.origin);
+    let write = Write {
+        event,
+        placement,
+        is_known,
+        deferred,
+        hides,
+        account,
+        vanish,
+        in_flight,
+        origin,
+        done,
+    };
+    if let Err(error) = shared.writer.write(write) {
+        // The write took the reply with it, so the submitter sees a closed channel.
+        tracing::error!(%error, "the store no longer accepts events");
+        shared.metrics.store_failures.inc();
+    }
+}

@@ -4,23 +4,24 @@
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv6Addr},
-    num::NonZeroU32,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
 };
 
-use governor::{DefaultDirectRateLimiter, Quota};
 use nostr_gateway_protocol::{Prefix, Reason};
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::Instant,
+};
 
 use super::config::RatesConfig;
 
 /// Refusals per minute after which a connection is closed.
-const MAX_REFUSALS_PER_MINUTE: NonZeroU32 = NonZeroU32::new(100).expect("a hundred is not zero");
+const MAX_REFUSALS_PER_MINUTE: u32 = 100;
 /// Addresses without open connections that are remembered.
 const MAX_IDLE: usize = 16_384;
 /// Seconds after which such an address is removed. By then all its buckets are full again.
@@ -83,7 +84,7 @@ impl RateLimits {
             config: self.config.clone(),
             messages: per_second(self.config.messages_per_s, burst_s),
             bytes: per_second(self.config.bytes_per_s, burst_s),
-            max_wait: DefaultDirectRateLimiter::direct(Quota::per_minute(MAX_REFUSALS_PER_MINUTE)),
+            refusals: per_minute(MAX_REFUSALS_PER_MINUTE),
             connection,
         }))
     }
@@ -131,22 +132,20 @@ pub(super) fn grouped(address: IpAddr) -> IpAddr {
     }
 }
 
-type Bucket = Option<DefaultDirectRateLimiter>;
+/// A token bucket. A rate of 0 is unlimited.
+type Bucket = Mutex<Pacer>;
 
-/// `None` means unlimited.
 fn per_second(rate: u32, burst_s: u32) -> Bucket {
-    let rate = NonZeroU32::new(rate)?;
-    let burst = rate.saturating_mul(NonZeroU32::new(burst_s).unwrap_or(NonZeroU32::MIN));
-    Some(DefaultDirectRateLimiter::direct(Quota::per_second(rate).allow_burst(burst)))
+    let burst = f64::from(rate) * f64::from(burst_s.max(1));
+    Mutex::new(Pacer::new(rate.into(), burst, Instant::now()))
 }
 
-/// Takes `cells` tokens out of the bucket, or none. Always fails for more than the bucket can hold.
-fn spend(bucket: &Bucket, cells: usize) -> bool {
-    let cells = u32::try_from(cells).unwrap_or(u32::MAX);
-    match (bucket, NonZeroU32::new(cells)) {
-        (Some(bucket), Some(cells)) => matches!(bucket.check_n(cells), Ok(Ok(()))),
-        _ => true,
-    }
+fn per_minute(rate: u32) -> Bucket {
+    Mutex::new(Pacer::new(f64::from(rate) / 60.0, rate.into(), Instant::now()))
+}
+
+fn spend(bucket: &Bucket, tokens: usize) -> bool {
+    bucket.lock().try_record(tokens as f64, Instant::now())
 }
 
 fn limited(key: &str, max: u32) -> Reason {
@@ -172,7 +171,6 @@ struct Address {
 
 impl Address {
     fn new(config: &RatesConfig) -> Self {
-        let per_minute = NonZeroU32::new(config.events_per_minute_per_ip).map(Quota::per_minute);
         Self {
             sockets: AtomicU32::new(0),
             connections: AtomicU32::new(0),
@@ -183,7 +181,7 @@ impl Address {
             sync_room: OnceLock::new(),
             messages: per_second(config.messages_per_s_per_ip, config.burst_s),
             bytes: per_second(config.bytes_per_s_per_ip, config.burst_s),
-            events: per_minute.map(DefaultDirectRateLimiter::direct),
+            events: per_minute(config.events_per_minute_per_ip),
             seen: AtomicU64::new(unix_now()),
         }
     }
@@ -249,7 +247,7 @@ pub struct ClientRateLimits {
     config: RatesConfig,
     messages: Bucket,
     bytes: Bucket,
-    max_wait: DefaultDirectRateLimiter,
+    refusals: Bucket,
     connection: CountPermit,
 }
 
@@ -324,7 +322,7 @@ impl ClientRateLimits {
     }
 
     fn refused(&self, reason: Reason) -> RateLimited {
-        RateLimited { reason, flooding: self.max_wait.check().is_err() }
+        RateLimited { reason, flooding: !spend(&self.refusals, 1) }
     }
 }
 
@@ -459,7 +457,7 @@ mod tests {
         let client = rates.connect(ip("203.0.113.7")).unwrap();
         client.message(1).unwrap();
         let flooding = (1..).find(|_| client.message(1).is_err_and(|limited| limited.flooding));
-        assert!(flooding.unwrap() > MAX_REFUSALS_PER_MINUTE.get());
+        assert!(flooding.unwrap() > MAX_REFUSALS_PER_MINUTE);
         let other = rates.connect(ip("203.0.113.7")).unwrap();
         other.message(1).unwrap();
         assert!(!other.message(1).unwrap_err().flooding);

@@ -1,4 +1,4 @@
-//! Delays work so that it keeps to a rate.
+//! Delays or refuses work so that it keeps to a rate.
 
 use std::time::Duration;
 
@@ -45,6 +45,16 @@ impl Pacer {
         }
     }
 
+    /// Counts work if all of it may be done now, and returns whether it may. More than a burst never may.
+    pub fn try_record(&mut self, units: f64, now: Instant) -> bool {
+        let fits =
+            self.per_second == 0.0 || self.done.drain(self.per_second, now) + units <= self.burst;
+        if fits {
+            self.record(units, now);
+        }
+        fits
+    }
+
     /// Schedules one unit of work, and returns when it may be done.
     pub fn reserve(&mut self, now: Instant) -> Instant {
         let due = self.next(now);
@@ -67,6 +77,17 @@ mod tests {
             pacer.record(1.0, now);
         }
         assert!((now - start).abs_diff(Duration::from_secs(1)) < Duration::from_millis(1));
+    }
+
+    #[test]
+    fn refused_work_is_not_counted() {
+        let now = Instant::now();
+        let mut pacer = Pacer::new(2.0, 10.0, now);
+        let fits = [11.0, 7.0, 4.0, 3.0, 1.0].map(|units| pacer.try_record(units, now));
+        assert_eq!(fits, [false, true, false, true, false]);
+        let later = now + Duration::from_secs(1);
+        assert_eq!([3.0, 2.0].map(|units| pacer.try_record(units, later)), [false, true]);
+        assert!(Pacer::with_rate(0).try_record(1e9, now));
     }
 
     #[test]

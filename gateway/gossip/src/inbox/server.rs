@@ -2,12 +2,10 @@
 
 use std::{
     collections::VecDeque,
-    num::NonZeroU32,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use governor::{Quota, RateLimiter};
 use iroh::{
     Endpoint, SecretKey, Watcher as _,
     endpoint::{Incoming, IncomingAddr},
@@ -22,6 +20,7 @@ use nostr_gateway_protocol::{
 };
 use nostr_gateway_sys::{
     clock::unix_now,
+    pacer::Pacer,
     tasks::{self, OwnedTask},
 };
 use parking_lot::Mutex;
@@ -32,7 +31,7 @@ use crate::config::EndpointConfig;
 
 /// A new connection ends the one that came this many before it, so idle ones cannot block the inbox.
 const MAX_CONNECTIONS: usize = 512;
-const MAX_HANDSHAKES_PER_S: NonZeroU32 = NonZeroU32::new(100).expect("it is not zero");
+const MAX_HANDSHAKES_PER_S: u32 = 100;
 /// Gateways use a new endpoint for each connection, so this slows down only floods.
 const MIN_RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
 /// Includes the time for the sender's proofs of work.
@@ -86,14 +85,14 @@ impl InboxServer {
 
 impl Receiver {
     async fn listen(self: Arc<Self>, endpoint: Endpoint) {
-        let handshakes = RateLimiter::direct(Quota::per_second(MAX_HANDSHAKES_PER_S));
+        let mut handshakes = Pacer::with_rate(MAX_HANDSHAKES_PER_S);
         let mut recent: VecDeque<(IncomingAddr, Instant, OwnedTask<()>)> = VecDeque::new();
         while let Some(incoming) = endpoint.accept().await {
             let from = incoming.remote_addr();
             let is_repeated = recent
                 .iter()
                 .any(|(other, at, _)| *other == from && at.elapsed() < MIN_RECONNECT_INTERVAL);
-            if is_repeated || handshakes.check().is_err() {
+            if is_repeated || !handshakes.try_record(1.0, Instant::now().into()) {
                 incoming.ignore();
                 continue;
             }

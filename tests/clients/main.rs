@@ -68,7 +68,7 @@ enum Program {
     Own(&'static str),
 }
 
-/// Checks required of every library.
+/// Checks required of every library. They send gift wraps to keys that the gateway does not know.
 const CHECKS: &[&str] = &[
     "publish",
     "forged",
@@ -162,7 +162,8 @@ const LIBRARIES: &[Library] = &[
         name: "nostr-tools",
         program: Program::Node("nostr-tools.mjs"),
         required: &[CHECKS, &["alive"]],
-        configure: identity,
+        // It expects an OK without text for a note that enters no topic.
+        configure: GatewayBuilder::share_all,
     },
     Library {
         name: "nostr-tools-moderation",
@@ -181,7 +182,7 @@ const LIBRARIES: &[Library] = &[
         name: "ndk",
         program: Program::Node("ndk.mjs"),
         required: &[CHECKS, &["alive"]],
-        configure: identity,
+        configure: GatewayBuilder::store_undeliverable,
     },
     Library {
         name: "old-javascript",
@@ -199,13 +200,13 @@ const LIBRARIES: &[Library] = &[
         name: "nostr-sdk-rust",
         program: Program::Own(RUST_PROGRAM),
         required: &[CHECKS],
-        configure: identity,
+        configure: GatewayBuilder::store_undeliverable,
     },
     Library {
         name: "nostr-sdk-python",
         program: Program::Python("nostr-sdk.py"),
         required: &[CHECKS],
-        configure: identity,
+        configure: GatewayBuilder::store_undeliverable,
     },
 ];
 

@@ -38,6 +38,17 @@ impl RawClient {
             .unwrap_or_else(|error| panic!("cannot connect to {url}: {error}"))
     }
 
+    /// Connects and authenticates as these users. A gateway shares their events on `/` at once, and from then on
+    /// accepts gift wraps for them from any client.
+    pub async fn connect_as(url: &str, users: &[&Keys]) -> Self {
+        let mut client = Self::connect(url).await;
+        let challenge = client.challenge().await;
+        for keys in users {
+            client.authenticate_with(keys, url, &challenge).await;
+        }
+        client
+    }
+
     /// Connects. If the upgrade is rejected, the error contains the HTTP response.
     pub async fn try_connect(url: &str) -> Result<Self, Error> {
         let connected =

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use nostr_sdk::Keys;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -40,6 +41,10 @@ pub struct GatewayBuilder {
 
 impl GatewayBuilder {
     /// A gateway with its own data directory, without topics and discovery.
+    ///
+    /// The default rule for `/` applies (`docs/spec/sharing.md`): an author's first events are shared after five
+    /// seconds, and old ones never. A test that expects an event to leave, or to be withheld for another reason,
+    /// uses a topic's URL, [`crate::RawClient::connect_as`] or [`Gateway::add_owner`].
     pub fn new(binary: &str, name: &str) -> Self {
         let builder = Self {
             name: name.to_owned(),
@@ -63,20 +68,24 @@ impl GatewayBuilder {
             .set("discovery", "mdns", "false")
             // Never use the developer's keyring.
             .set("secrets", "store", r#""file""#)
-            // Most scenarios publish old events of many authors, and messages to unknown keys.
-            .set("topics", "from", r#""all""#)
-            .set("relay", "store_protected", "true")
-            .set("inbox", "store_undeliverable", "true")
             .topics(&[])
     }
 
-    /// Applies the default rule for `/`, with this topic as the default one.
+    /// Joins only this topic, and makes it the default one for events on `/`.
     pub fn default_sharing(self, topic: &str) -> Self {
-        self.unset("topics", "from")
-            .unset("relay", "store_protected")
-            .unset("inbox", "store_undeliverable")
-            .topics(&[topic])
-            .set("topics", "default", &list(&[topic]))
+        self.topics(&[topic]).set("topics", "default", &list(&[topic]))
+    }
+
+    /// Switches the rule for `/` off, for tests that must share old events or those of many authors there.
+    pub fn share_all(self) -> Self {
+        self.set("topics", "from", r#""all""#)
+            .set("relay", "store_protected", "true")
+            .store_undeliverable()
+    }
+
+    /// Stores gift wraps for recipients that the gateway does not know.
+    pub fn store_undeliverable(self) -> Self {
+        self.set("inbox", "store_undeliverable", "true")
     }
 
     /// Lifts the budgets for peers, caches and web pages, for tests that move many or old events.
@@ -417,6 +426,10 @@ impl Gateway {
     /// Runs another command of the binary with the same data directory.
     pub async fn command(&self, arguments: &[&str]) -> CommandResult {
         self.builder.command(arguments).await
+    }
+
+    pub async fn add_owner(&self, owner: &Keys) {
+        self.command(&["owner", "add", &owner.public_key().to_hex()]).await.assert_success();
     }
 
     pub fn config_file(&self) -> PathBuf {

@@ -19,7 +19,7 @@ pub fn follows(keys: &Keys, whom: &[&Keys], version: u64) -> Event {
     let whom: Vec<_> = whom.iter().map(|keys| hex(keys)).collect();
     let tags: Vec<[&str; 2]> = whom.iter().map(|key| ["p", key.as_str()]).collect();
     let tags: Vec<&[&str]> = tags.iter().map(<[_; 2]>::as_slice).collect();
-    events::event(keys, 3, "", &tags, events::now() - 1_000 + version)
+    events::event(keys, 3, "", &tags, events::now() - 100 + version)
 }
 
 pub async fn at(gateway: &Gateway) -> RawClient {

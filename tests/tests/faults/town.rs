@@ -74,12 +74,11 @@ impl Town {
         let endpoint = gateway.endpoint.clone();
         gateway.sigkill().await;
         Self {
-            // Events published on `/` also go to the topic, so that both gateways get the same ones.
-            a: a.set("topics", "default", r#"["town"]"#).set("sync", "interval_s", "5").set(
-                "discovery",
-                "peers",
-                &peers,
-            ),
+            // Even old events on `/` go to the topic, so that both gateways get the same ones.
+            a: a.share_all()
+                .set("topics", "default", r#"["town"]"#)
+                .set("sync", "interval_s", "5")
+                .set("discovery", "peers", &peers),
             b,
             ledger: Ledger::default(),
             accepted: Default::default(),

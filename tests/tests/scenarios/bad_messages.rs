@@ -241,6 +241,7 @@ async fn confidential_events_never_enter_a_public_topic() {
     assert!(at_b.req("live", &[json!({})]).await.is_empty());
 
     let keys = Keys::generate();
+    a.add_owner(&keys).await;
     let party = keys.public_key().to_hex();
     // The tag names the topic, so these events must not get there through `/`, either.
     let tags: [&[&str]; 2] = [&["p", &party], &["t", "town"]];

@@ -237,6 +237,9 @@ async fn confidential_events_do_not_cross_a_bridge() {
     // The other direction: the gateway may store these events of a local client, but must not send them.
     let before = relay.counts().events.len();
     let carol = Keys::generate();
+    for owner in [&carol, &bob] {
+        gateway.add_owner(owner).await;
+    }
     let own: Vec<Event> = [4, 1_059, 21_059, 24_133, 27_235, 13]
         .into_iter()
         .map(|kind| events::event(&carol, kind, "secret", &[&["p", &p]], now))

@@ -62,6 +62,7 @@ async fn a_second_account_is_asked_to_authenticate() {
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (first, second) = (Keys::generate(), Keys::generate());
+    gateway.add_owner(&second).await;
     for _ in 0..2 {
         client.publish_accepted(&events::wrap_for(&second)).await;
     }

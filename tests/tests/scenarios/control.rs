@@ -149,8 +149,9 @@ async fn joined_topics_persist_until_left() {
     at_a.publish_accepted(&event).await;
     assert_eq!(at_b.live("live").await["id"], event.id.to_hex());
     // Tags route events there, too.
-    let tagged = events::event(&Keys::generate(), 1, "x", &[&["t", "cats & dogs"]], events::now());
-    RawClient::connect(&a.url()).await.publish_accepted(&tagged).await;
+    let keys = Keys::generate();
+    let tagged = events::event(&keys, 1, "x", &[&["t", "cats & dogs"]], events::now());
+    RawClient::connect_as(&a.url(), &[&keys]).await.publish_accepted(&tagged).await;
     assert_eq!(at_b.live("live").await["id"], tagged.id.to_hex());
 
     looks_at_a_topic(&a, &b).await;

@@ -227,6 +227,7 @@ async fn a_request_to_vanish_removes_earlier_events() {
     let gateway = gateway().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
+    gateway.add_owner(&alice).await;
     let now = events::now();
     let hex = alice.public_key().to_hex();
     let at = |kind, at, tags: &[&[&str]]| events::event(&alice, kind, "", tags, at);
@@ -362,6 +363,9 @@ async fn a_deletion_request_is_visible_only_to_readers_of_its_event() {
     b.wait_for_neighbors("global", 1, SOON).await;
 
     let (alice, bob) = (Keys::generate(), Keys::generate());
+    for owner in [&alice, &bob] {
+        a.add_owner(owner).await;
+    }
     let to_bob = ["p", &bob.public_key().to_hex()];
     let message = |kind, text| events::event(&alice, kind, text, &[&to_bob], events::now());
     let (first, second, wrap) = (message(4, "first"), message(4, "second"), message(1_059, "wrap"));

@@ -258,7 +258,7 @@ async fn changed_lists_change_the_relay_plan() {
     .await;
 
     // The user follows Cat as well, and publishes the list at the gateway.
-    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut client = RawClient::connect_as(&gateway.url(), &[&me.keys]).await;
     client.publish_accepted(&me.follows(&[&ann, &bob, &cat], then + 20)).await;
     timeline(&gateway, &notes.iter().collect::<Vec<_>>()).await;
 

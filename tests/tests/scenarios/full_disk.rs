@@ -88,7 +88,7 @@ async fn is_well(gateway: &Gateway) {
 
 /// Publishes until the disk is full. Returns the ids of the accepted events.
 async fn publish_until_full(gateway: &Gateway, keys: &Keys) -> Vec<String> {
-    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut client = RawClient::connect_as(&gateway.url(), &[keys]).await;
     let mut accepted = Vec::new();
     loop {
         let note = note(keys, accepted.len());
@@ -104,7 +104,7 @@ async fn publish_until_full(gateway: &Gateway, keys: &Keys) -> Vec<String> {
 
 /// Fills the disk repeatedly, because the gateway frees space from its own log, until it cannot store events.
 async fn fill_up(disk: &SmallDisk, gateway: &Gateway, keys: &Keys) {
-    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut client = RawClient::connect_as(&gateway.url(), &[keys]).await;
     for n in 0..100 {
         disk.fill();
         let (accepted, why) = client.publish(&note(keys, n)).await;
@@ -162,7 +162,7 @@ async fn deleting_events_frees_space_on_a_full_disk() {
     let (first, second) = (Keys::generate(), Keys::generate());
     let of = |keys: &Keys| json!({"authors": [keys.public_key().to_hex()]}).to_string();
     let mut gateway = builder.clone().start().await;
-    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut client = RawClient::connect_as(&gateway.url(), &[&first, &second]).await;
     let mut kept = Vec::new();
     for n in 0..60 {
         client.publish_accepted(&note(&first, n)).await;

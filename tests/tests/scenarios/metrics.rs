@@ -111,8 +111,9 @@ async fn direct_messages_and_private_topics_have_no_times_in_metrics() {
     let notes = private_topics::notes(3, "secret");
     private_topics::publish(&a, &notes).await;
     private_topics::becomes(&b, &notes).await;
-    let wrap = events::wrap_for(&Keys::generate());
-    RawClient::connect(&a.url()).await.publish_accepted(&wrap).await;
+    let keys = Keys::generate();
+    let wrap = events::wrap_for(&keys);
+    RawClient::connect_as(&a.url(), &[&keys]).await.publish_accepted(&wrap).await;
     for gateway in [&a, &b] {
         assert_eq!(gateway.metric(LAST_EVENT).await, 0);
         assert_eq!(gateway.metric("nostr_gateway_topic_delay_seconds_count").await, 0);

@@ -120,7 +120,10 @@ async fn the_page_reads_what_a_client_in_its_place_may_read() {
     let keys = Keys::generate();
     let note = events::note(&keys, "in the den");
     RawClient::connect(&gateway.topic_url("den")).await.publish_accepted(&note).await;
-    RawClient::connect(&gateway.url()).await.publish_accepted(&events::wrap_for(&keys)).await;
+    RawClient::connect_as(&gateway.url(), &[&keys])
+        .await
+        .publish_accepted(&events::wrap_for(&keys))
+        .await;
     let origin = format!("http://{}", gateway.relay);
     let (cookie, key) = sign_in(&gateway, &origin).await;
     let protocol = format!("session-key.{key}");

@@ -45,11 +45,13 @@ async fn withheld_events_are_stored_but_never_served() {
     let a = misbehaving(builder("A"), r#"["to-topics"]"#).start().await;
     let b = knowing(builder("B"), &a).await.start().await;
     b.wait_for_neighbors("town", 1, SOON).await;
-    let (stays, goes) = (note("out:reject:not outside"), note("out:"));
-    let (silent, narrowed) = (note("out:shadow"), note("out:route:village"));
-    let broken = note("out:panic");
+    let keys = Keys::generate();
+    let own = |content| events::note(&keys, content);
+    let (stays, goes) = (own("out:reject:not outside"), own("out:"));
+    let (silent, narrowed) = (own("out:shadow"), own("out:route:village"));
+    let broken = own("out:panic");
     // Published on `/`: stored, but not in the topics for which the plugin withholds it.
-    let mut client = RawClient::connect(&a.url()).await;
+    let mut client = RawClient::connect_as(&a.url(), &[&keys]).await;
     for event in [&stays, &silent, &narrowed, &broken, &goes] {
         client.publish_accepted(event).await;
     }
@@ -95,7 +97,7 @@ async fn an_event_rejected_for_a_private_topic_does_not_become_public() {
     let keys = Keys::generate();
     let secret = |content| events::event(&keys, 30_000, content, &[&["d", content]], events::now());
     let (stays, goes, silent) = (secret("out:reject:no"), secret("out:"), secret("out:shadow"));
-    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut client = RawClient::connect_as(&gateway.url(), &[&keys]).await;
     let ok = client.publish(&goes).await;
     assert!(ok.0, "{ok:?}");
     let (accepted, reason) = client.publish(&stays).await;
@@ -114,11 +116,12 @@ async fn shadow_rejected_events_are_not_stored() {
         .start()
         .await;
     a.wait_for_neighbors("town", 1, SOON).await;
-    let own = [note("shadow"), note("of a client")];
+    let keys = Keys::generate();
+    let own = ["shadow", "of a client"].map(|content| events::note(&keys, content));
     let ephemeral = events::event(&Keys::generate(), 20_001, "shadow", &[], events::now());
     let mut listener = RawClient::connect(&a.url()).await;
     listener.req("live", &[json!({"kinds": [20_001]})]).await;
-    let mut client = RawClient::connect(&a.url()).await;
+    let mut client = RawClient::connect_as(&a.url(), &[&keys]).await;
     for event in own.iter().chain([&ephemeral]) {
         assert_eq!(client.publish(event).await, (true, String::new()));
     }
@@ -206,8 +209,9 @@ async fn a_topic_policy_routes_events_and_restricts_visits() {
             .set("topics", "join_on_visit", "2")
             .start()
             .await;
-    let (routed, usual) = (note("to:village"), note("to nobody"));
-    let mut client = RawClient::connect(&gateway.url()).await;
+    let keys = Keys::generate();
+    let [routed, usual] = ["to:village", "to nobody"].map(|content| events::note(&keys, content));
+    let mut client = RawClient::connect_as(&gateway.url(), &[&keys]).await;
     client.publish_accepted(&routed).await;
     client.publish_accepted(&usual).await;
     let both = [&routed, &usual];

@@ -29,7 +29,7 @@ async fn python_and_node_policies_work() {
         let older = events::event(&Keys::generate(), 1, "about:", &[], events::now() - 100);
         let relay = ReferenceRelay::start(&[older, note("from the relay")]).await;
         let gateway = with("A", &[("policy", script, "")])
-            .topics(&["town"])
+            .default_sharing("town")
             .upstream("elsewhere", &relay.url(), "town")
             .env("NOSTR_GATEWAY_RELAY__DESCRIPTION", "a secret perhaps")
             .start()

@@ -174,6 +174,7 @@ async fn plugins_get_events_by_id_and_the_real_age_of_keys() {
         with_plugin("limits.time_ms = 1000").set("plugins", "budget_ms", "2000").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (keys, before) = (Keys::generate(), events::now());
+    client.authenticate(&keys, &gateway.url()).await;
     let backdated = events::event(&keys, 1, "old", &[&["t", "x"]], before - 999_999);
     client.publish_accepted(&backdated).await;
     let message = events::wrap_for(&keys);

@@ -57,7 +57,7 @@ async fn the_router_sends_events_to_topics_by_rules() {
         events::event(&editor, 7, "+", tag, now),
         events::event(&alice, 1, "of nothing", &[], now),
     ];
-    let mut client = RawClient::connect(&a.url()).await;
+    let mut client = RawClient::connect_as(&a.url(), &[&alice, &editor]).await;
     for event in &published {
         client.publish_accepted(event).await;
     }
@@ -85,7 +85,7 @@ async fn the_router_sends_events_to_topics_by_rules() {
         events::event(&alice, 1, "in town", tag, now),
         events::event(&alice, 1, "at the URL of news", tag, now),
     ];
-    RawClient::connect(&a.url()).await.publish_accepted(&more[0]).await;
+    RawClient::connect_as(&a.url(), &[&alice]).await.publish_accepted(&more[0]).await;
     RawClient::connect(&a.topic_url("news")).await.publish_accepted(&more[1]).await;
     for (topic, places) in [("nostr", &[0, 1][..]), ("town", &[0]), ("news", &[1])] {
         assert_eq!(held(&a, topic, &more).await, places, "{topic}");

@@ -142,8 +142,10 @@ async fn each_verdict_applies_to_publishing_upstream() {
     let a = judging(builder("A"), r#"["to-upstream"]"#).table(&up).start().await;
     let is_connected = |s: &serde_json::Value| s["relays"][0]["connected_since"].is_u64();
     a.wait_for_stream("up", "connected", SOON, is_connected).await;
-    let sent = notes(["out:reject:no", "out:shadow", "out:route:village", "out:panic", "out:"]);
-    let mut client = RawClient::connect(&a.url()).await;
+    let keys = Keys::generate();
+    let sent = ["out:reject:no", "out:shadow", "out:route:village", "out:panic", "out:"]
+        .map(|content| events::note(&keys, content));
+    let mut client = RawClient::connect_as(&a.url(), &[&keys]).await;
     for event in &sent {
         client.publish_accepted(event).await;
     }

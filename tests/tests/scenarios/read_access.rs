@@ -17,12 +17,6 @@ fn message(kind: u16, from: &Keys, to: &Keys) -> Event {
     events::event(from, kind, "secret", &tags, events::now())
 }
 
-async fn authenticated(gateway: &Gateway, keys: &Keys) -> RawClient {
-    let mut client = RawClient::connect(&gateway.url()).await;
-    client.authenticate(keys, &gateway.url()).await;
-    client
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn private_messages_are_visible_to_their_parties_only() {
     messages_are_for_their_parties("messages", async |gateway| {
@@ -154,7 +148,8 @@ async fn a_mixed_filter_returns_only_readable_events() {
 async fn only_recipients_can_delete_gift_wraps() {
     let gateway = GatewayBuilder::new(GATEWAY, "wraps").start().await;
     let (throwaway, bob, eve) = (Keys::generate(), Keys::generate(), Keys::generate());
-    let mut at_bob = authenticated(&gateway, &bob).await;
+    let mut at_bob = RawClient::connect_as(&gateway.url(), &[&bob]).await;
+    let mut at_eve = RawClient::connect_as(&gateway.url(), &[&eve]).await;
     let (wrap, other) = (message(1_059, &throwaway, &bob), message(1_059, &throwaway, &eve));
     at_bob.publish_accepted(&wrap).await;
     at_bob.publish_accepted(&other).await;
@@ -167,7 +162,6 @@ async fn only_recipients_can_delete_gift_wraps() {
     at_bob.publish_accepted(&delete(&bob, &other)).await;
     let wraps = [json!({"kinds": [1_059]})];
     assert_eq!(at_bob.stored_ids(&wraps).await, [wrap.id.to_hex()]);
-    let mut at_eve = authenticated(&gateway, &eve).await;
     assert_eq!(at_eve.stored_ids(&wraps).await, [other.id.to_hex()]);
     at_bob.publish_accepted(&delete(&bob, &wrap)).await;
     assert!(at_bob.stored_ids(&wraps).await.is_empty());
@@ -205,9 +199,13 @@ struct Home {
 
 impl Home {
     async fn start() -> Self {
+        Self::with_public_topics(&["town"]).await
+    }
+
+    async fn with_public_topics(topics: &[&str]) -> Self {
         let (reader, keys) = (Keys::generate(), Keys::generate());
         let gateway = GatewayBuilder::new(GATEWAY, "home")
-            .topics(&["town"])
+            .topics(topics)
             .set("relay", "trusted_origins", &format!("[{FRIEND:?}]"))
             .table(&format!(
                 "[[private_topic]]\nname = \"family\"\nreaders = [\"{}\"]",
@@ -541,8 +539,8 @@ impl Two {
         RawClient::connect(&self.gateway.topic_url(topic)).await
     }
 
-    async fn at_root(&self) -> RawClient {
-        RawClient::connect(&self.gateway.url()).await
+    async fn at_root(&self, author: &Keys) -> RawClient {
+        RawClient::connect_as(&self.gateway.url(), &[author]).await
     }
 
     /// Clients with a live subscription on `/`: readers of both topics, of the first, the second, and none.
@@ -585,7 +583,7 @@ async fn an_event_that_becomes_public_is_delivered_to_new_readers() {
         is_news_for(&mut clients, [false, false, true, false], &event).await;
         two.at("town").await.publish_accepted(&event).await;
         is_news_for(&mut clients, [false, false, false, true], &event).await;
-        two.at_root().await.publish_accepted(&event).await;
+        two.at_root(&keys).await.publish_accepted(&event).await;
         is_news_for(&mut clients, [false; 4], &event).await;
     }
     // A copy on `/` is no deliberate act.
@@ -593,7 +591,7 @@ async fn an_event_that_becomes_public_is_delivered_to_new_readers() {
     for event in [events::note(&keys, "for all"), passing] {
         two.at("family").await.publish_accepted(&event).await;
         is_news_for(&mut clients, [true, true, false, false], &event).await;
-        two.at_root().await.publish_accepted(&event).await;
+        two.at_root(&keys).await.publish_accepted(&event).await;
         is_news_for(&mut clients, [false; 4], &event).await;
     }
 }
@@ -602,8 +600,9 @@ async fn an_event_that_becomes_public_is_delivered_to_new_readers() {
 async fn an_event_in_two_private_topics_is_delivered_to_all_readers() {
     let two = Two::start("each").await;
     let mut clients = two.watching().await;
-    let event = events::event(&Keys::generate(), 30_000, "both", &[&["d", "x"]], events::now());
-    two.at_root().await.publish_accepted(&event).await;
+    let keys = Keys::generate();
+    let event = events::event(&keys, 30_000, "both", &[&["d", "x"]], events::now());
+    two.at_root(&keys).await.publish_accepted(&event).await;
     is_news_for(&mut clients, [true, true, true, false], &event).await;
 }
 
@@ -613,11 +612,11 @@ async fn a_public_profile_stays_public_after_entering_a_private_topic() {
     let keys = Keys::generate();
     let profile = |text: &str, ago| events::event(&keys, 0, text, &[], events::now() - ago);
     let first = profile("first", 20);
-    two.at_root().await.publish_accepted(&first).await;
+    two.at_root(&keys).await.publish_accepted(&first).await;
     two.at("family").await.publish_accepted(&first).await;
     let mut clients = two.watching().await;
     let second = profile("second", 10);
-    two.at_root().await.publish_accepted(&second).await;
+    two.at_root(&keys).await.publish_accepted(&second).await;
     is_news_for(&mut clients, [true; 4], &second).await;
     let [.., page] = &mut clients;
     assert_eq!(page.stored_ids(&[json!({"kinds": [0]})]).await, [second.id.to_hex()]);
@@ -629,7 +628,7 @@ async fn a_public_profile_stays_public_after_entering_a_private_topic() {
     let at = |text: &str, ago| events::event(&other, 0, text, &[], events::now() - ago);
     family.publish_accepted(&at("private", 20)).await;
     let newer = at("newer", 10);
-    two.at_root().await.publish_accepted(&newer).await;
+    two.at_root(&other).await.publish_accepted(&newer).await;
     let [.., page] = &mut clients;
     page.wait_for(|message| message[2]["id"] == newer.id.to_hex(), "the new profile").await;
     assert_eq!(
@@ -657,8 +656,8 @@ async fn a_private_version_of_a_public_event_stays_private() {
 async fn each_restricted_kind_is_hidden_from_queries_and_search() {
     let gateway = GatewayBuilder::new(GATEWAY, "guarded").start().await;
     let (alice, bob, eve) = (Keys::generate(), Keys::generate(), Keys::generate());
-    let mut at_bob = authenticated(&gateway, &bob).await;
-    let mut at_eve = authenticated(&gateway, &eve).await;
+    let mut at_bob = RawClient::connect_as(&gateway.url(), &[&bob]).await;
+    let mut at_eve = RawClient::connect_as(&gateway.url(), &[&eve]).await;
     let mut anonymous = RawClient::connect(&gateway.url()).await;
     // Kind 21059 is ephemeral, so it is never stored.
     for (kind, stored) in [(4, 1), (1_059, 1), (21_059, 0)] {
@@ -708,7 +707,8 @@ async fn each_restricted_kind_is_hidden_from_queries_and_search() {
 /// Publishing an event again must not reveal whether it is or was stored.
 #[tokio::test(flavor = "multi_thread")]
 async fn republishing_does_not_reveal_stored_events() {
-    let home = Home::start().await;
+    // With public topics, the text of an OK would depend on the kind of the event.
+    let home = Home::with_public_topics(&[]).await;
     let (url, keys, reader) = (home.gateway.url(), &home.keys, &home.reader);
     let delete = |keys: &Keys, event: &Event| {
         events::event(keys, 5, "", &[&["e", &event.id.to_hex()]], events::now())
@@ -720,7 +720,7 @@ async fn republishing_does_not_reveal_stored_events() {
     let (old, new) = (profile("old", 20), profile("new", 10));
     let request = delete(reader, &deleted_dm);
 
-    let mut local = RawClient::connect(&url).await;
+    let mut local = RawClient::connect_as(&url, &[reader]).await;
     let mut family = RawClient::connect(&home.topic()).await;
     for event in [&dm, &wrap, &passing, &deleted_dm, &request] {
         local.publish_accepted(event).await;

@@ -310,7 +310,7 @@ async fn no_event_is_missed_or_repeated_between_stored_and_live() {
 /// NIP-01, "From relay to client": the examples of OK.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_copy_is_a_duplicate() {
-    let gateway = gateway().await;
+    let gateway = GatewayBuilder::new(GATEWAY, "relay").default_sharing("one").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let event = events::note(&Keys::generate(), "once");
     assert_eq!(client.publish(&event).await, (true, String::new()));
@@ -339,6 +339,7 @@ async fn each_topic_url_is_a_separate_relay() {
         assert!(client.req("live", &[json!({})]).await.is_empty());
     }
     let keys = Keys::generate();
+    root.authenticate(&keys, &gateway.url()).await;
 
     // Published to one topic: delivered there and on `/`, but not in the other topic.
     let event = events::note(&keys, "for topic one");
@@ -394,6 +395,7 @@ async fn a_new_version_goes_to_the_topics_of_the_old_one() {
     let mut root = RawClient::connect(&gateway.url()).await;
     let mut topic = RawClient::connect(&gateway.topic_url("two")).await;
     let keys = Keys::generate();
+    root.authenticate(&keys, &gateway.url()).await;
     let (old, new) =
         (one(&keys, 0, "old", events::now() - 10), one(&keys, 0, "new", events::now()));
     topic.publish_accepted(&old).await;
@@ -429,6 +431,7 @@ async fn a_slow_client_misses_nothing_and_does_not_delay_others() {
     }
     // Far more than the socket buffers and the connection's queue can hold.
     let keys = Keys::generate();
+    writer.authenticate(&keys, &gateway.url()).await;
     let filler = "x".repeat(4_000);
     let events: Vec<Event> =
         (0..COUNT).map(|n| one(&keys, 1, &format!("{n} {filler}"), events::now())).collect();

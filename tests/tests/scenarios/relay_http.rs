@@ -102,7 +102,7 @@ async fn events_are_sent_in_their_canonical_form() {
     let gateway = gateway().await;
     let mut reader = RawClient::connect(&gateway.url()).await;
     assert!(reader.req("a \"sub\"", &[json!({})]).await.is_empty());
-    let mut writer = RawClient::connect(&gateway.url()).await;
+    let mut writer = RawClient::connect(&gateway.topic_url("one")).await;
     let content =
         "tab\t newline\n quote\" backslash\\ nul\u{0} del\u{7f} é 日本 👋🏽 \u{2028}\u{ffff}";
     let keys = Keys::generate();

@@ -54,6 +54,7 @@ async fn expired_events_are_removed_from_the_file() {
     let mut gateway = builder.start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
+    client.authenticate(&keys, &gateway.url()).await;
     let soon = (events::now() + 5).to_string();
     let brief = events::event(&keys, 1, "brief", &[&["expiration", &soon]], events::now());
     let lasting = events::note(&keys, "lasting");

@@ -21,8 +21,7 @@ async fn start(name: &str, command: &[&str]) -> Gateway {
         "url",
         &format!("{NAME:?}"),
     );
-    let builder = ["join", "default", "from"].iter().fold(builder, |b, key| b.unset("topics", key));
-    let gateway = builder.unset("inbox", "store_undeliverable").start().await;
+    let gateway = builder.unset("topics", "join").unset("topics", "default").start().await;
     gateway.command(command).await.assert_success();
     gateway
 }

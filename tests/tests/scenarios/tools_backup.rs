@@ -66,7 +66,7 @@ async fn a_backup_is_complete_while_events_stream_in() {
     a.command(&["import", &path, "--topic", "town"]).await.assert_success();
     a.command(&["topic", "join", "kept"]).await.assert_success();
     let count = Arc::default();
-    let publishing = tokio::spawn(publish_until_the_end(a.url(), Arc::clone(&count)));
+    let publishing = tokio::spawn(publish_until_the_end(a.topic_url("kept"), Arc::clone(&count)));
     wait_for_acks(&count, 100).await;
     let acknowledged = a.command(&["export"]).await;
     let known = ids(&acknowledged.stdout);
@@ -199,7 +199,8 @@ async fn a_running_gateway_restarts_with_the_backup() {
     let mut gateway = builder.clone().start().await;
     let pid = gateway.pid();
     let count = Arc::default();
-    let publishing = tokio::spawn(publish_until_the_end(gateway.url(), Arc::clone(&count)));
+    let publishing =
+        tokio::spawn(publish_until_the_end(gateway.topic_url("town"), Arc::clone(&count)));
     wait_for_acks(&count, 200).await;
     gateway.command(&["backup", &backup]).await.assert_success();
     let more = async || wait_for_acks(&count, count.load(Ordering::Relaxed) + 100).await;

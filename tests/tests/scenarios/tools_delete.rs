@@ -126,7 +126,7 @@ async fn deleted_events_return_only_when_published_or_imported_again() {
 
     let deleted = gateway.command(&["delete", &filter, "--yes"]).await;
     assert_eq!(deleted.stdout, "deleted 600 events\n", "{deleted:?}");
-    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut client = RawClient::connect_as(&gateway.url(), &[&bob]).await;
     assert_eq!(client.stored_ids(&[json!({})]).await, hex(&[&new, &old]));
     let aged = gateway.command(&["delete", "--older-than", "2d", "--yes", "--json"]).await.json();
     assert_eq!(aged, json!({"matches": 1, "deleted": 1}));

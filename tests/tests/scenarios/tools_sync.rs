@@ -163,7 +163,7 @@ async fn plugins_know_the_origin_of_events_that_sync_sends() {
     std::fs::write(file, manifest).unwrap();
     let gateway = builder.start().await;
     let (published, imported) = (events::note(&keys, "mine"), events::note(&keys, "mine, too"));
-    RawClient::connect(&gateway.url()).await.publish_accepted(&published).await;
+    RawClient::connect_as(&gateway.url(), &[&keys]).await.publish_accepted(&published).await;
     import(&gateway, std::slice::from_ref(&imported), &[]).await;
     let up = gateway.command(&["sync", &relay.url(), "--direction", "up", "--json"]).await.json();
     assert_eq!((&up["sent"], &up["stayed"]), (&json!(1), &json!(1)), "{up}");

@@ -12,8 +12,9 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// Events that must not pass, with descriptions. `me` is their author.
 fn confidential(me: &Keys) -> Vec<(&'static str, Event)> {
-    let you = Keys::generate().public_key().to_hex();
-    let to: &[&str] = &["p", &you];
+    // A gateway refuses gift wraps for recipients that it does not know.
+    let recipient = me.public_key().to_hex();
+    let to: &[&str] = &["p", &recipient];
     let now = events::now();
     vec![
         ("a direct message", events::event(me, 4, "secret?iv=x", &[to], now)),

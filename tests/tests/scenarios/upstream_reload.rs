@@ -115,7 +115,7 @@ async fn topics_and_routes_follow_the_configuration_file() {
     })
     .await;
     let ours = events::note(&keys, "ours");
-    RawClient::connect(&gateway.url()).await.publish_accepted(&ours).await;
+    RawClient::connect_as(&gateway.url(), &[&keys]).await.publish_accepted(&ours).await;
     wait_for_event(&gateway, "harbour", &ours).await;
     let answer = gateway.command(&["config", "reload", "--json"]).await.json();
     assert_eq!(answer["needs_restart"], json!([]), "{answer}");
@@ -159,8 +159,9 @@ async fn making_a_topic_private_needs_a_restart() {
     });
     let answer = gateway.command(&["config", "reload", "--json"]).await.json();
     assert_eq!(answer["needs_restart"], json!(["topics.join", "private_topic"]), "{answer}");
-    let note = events::note(&Keys::generate(), "for the village");
-    RawClient::connect(&gateway.url()).await.publish_accepted(&note).await;
+    let keys = Keys::generate();
+    let note = events::note(&keys, "for the village");
+    RawClient::connect_as(&gateway.url(), &[&keys]).await.publish_accepted(&note).await;
     wait_for_event(&gateway, "village", &note).await;
     let mut town = RawClient::connect(&gateway.topic_url("town")).await;
     let ids = [note.id.to_hex()];

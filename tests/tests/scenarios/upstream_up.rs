@@ -40,7 +40,7 @@ async fn wait_until_stored(relay: &ReferenceRelay, events: &[Event]) {
 }
 
 async fn publish(gateway: &Gateway, events: &[Event]) {
-    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
     for event in events {
         client.publish_accepted(event).await;
     }

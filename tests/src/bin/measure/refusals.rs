@@ -73,6 +73,7 @@ pub async fn compare(setup: &Setup) -> Vec<Row> {
 async fn run(setup: &Setup, notes: &Arc<Notes>, max: usize, records: bool) -> Run {
     let gateway = setup
         .plain("A")
+        .share_all()
         .set("storage", "max_refusals", &if records { max } else { 0 }.to_string())
         .start()
         .await;

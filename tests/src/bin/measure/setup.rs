@@ -89,7 +89,7 @@ impl Setup {
 
     /// Configures a gateway that shares all events in the topic.
     pub fn sharing(&self) -> GatewayBuilder {
-        self.builder("A").set("topics", "default", &format!("[{TOPIC:?}]"))
+        self.builder("A").share_all().set("topics", "default", &format!("[{TOPIC:?}]"))
     }
 
     /// Configures a gateway in the topic, without peers.

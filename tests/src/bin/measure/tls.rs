@@ -46,7 +46,7 @@ async fn row(name: &str, setup: &Setup, pairs: u8, notes: &Arc<Notes>, listeners
 
 /// Events per second that a new gateway acknowledges, or with listeners delivers to all of them together.
 async fn rate(setup: &Setup, notes: &Arc<Notes>, listeners: usize, uses_tls: bool) -> f64 {
-    let builder = Certificate::generate().install(setup.unlimited("A"));
+    let builder = Certificate::generate().install(setup.unlimited("A").share_all());
     let gateway = builder.set("tls", "listen", r#"["127.0.0.1:0"]"#).start().await;
     let url = if uses_tls { tls::url(&gateway).unwrap() } else { gateway.url() };
     let listeners = join_all((0..listeners).map(|_| Listener::start(&url, notes))).await;

@@ -24,7 +24,7 @@ const MAX_SLOWDOWN_PERCENT: f64 = 20.0;
 
 pub async fn rows(setup: &Setup) -> Vec<Row> {
     let count = setup.events.unwrap_or(setup.or(1_000_000, 300));
-    let builder = setup.plain("A");
+    let builder = setup.plain("A").share_all();
     fill(&builder, count).await;
     let blocked: Vec<String> =
         (0..BLOCKED_AUTHORS).map(|n| author_keys(n).public_key().to_hex()).collect();

@@ -459,7 +459,15 @@ impl Gateway {
 
     /// The sum of a metric over all its labels. `name` may end in labels to select, as in
     /// `nostr_gateway_events_total{origin="gossip"`.
+    ///
+    /// # Panics
+    /// If no series matches. The gateway creates its series before their first use, so the name is wrong.
     pub async fn metric(&self, name: &str) -> u64 {
+        self.try_metric(name).await.unwrap_or_else(|| panic!("no series matches {name}"))
+    }
+
+    /// Like [`Self::metric`], for the series of a topic, stream or plugin that may not exist now.
+    pub async fn try_metric(&self, name: &str) -> Option<u64> {
         let response = http::get(&self.admin, "/metrics").await;
         assert_eq!(response.status, 200, "{response:?}");
         let (name, labels) = name.split_once('{').unwrap_or((name, ""));
@@ -468,7 +476,8 @@ impl Gateway {
             let end = line.find(['{', ' ']).unwrap_or(line.len());
             &line[..end] == name && labels.iter().all(|label| line.contains(label))
         });
-        samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>() as u64
+        let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        values.reduce(|sum, value| sum + value).map(|sum| sum as u64)
     }
 
     /// Waits until a metric has at least this value.

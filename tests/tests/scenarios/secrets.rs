@@ -378,7 +378,7 @@ async fn a_topic_with_a_lost_secret_reports_the_failure() {
     gateway.command(&["topic", "leave", "den", "--forget-admin-key"]).await.assert_success();
     let topics = gateway.status().await["topics"].clone();
     assert_eq!(topics, json!([]));
-    assert_eq!(gateway.metric(state).await, 0);
+    assert_eq!(gateway.try_metric(state).await, None);
     gateway.interrupt().await;
     assert_eq!(gateway.restart().await.status().await["topics"], json!([]));
 }

@@ -56,6 +56,8 @@ async fn config_changes_affect_only_changed_streams() {
         wait_for_event(&gateway, "village", event).await;
     }
     gateway.log_line(SOON, |line| line.contains("new streams") && line.contains("comes")).await;
+    let metric = r#"nostr_gateway_upstream_connected{stream="comes""#;
+    gateway.wait_for_metric(metric, 1, SOON).await;
 
     // The same stream into another topic, which also gets the latest events: they are always fetched again.
     let url = comes.url();
@@ -83,7 +85,7 @@ async fn config_changes_affect_only_changed_streams() {
     }
     let connected = |stream: &Value| stream["relays"][0]["connected_since"].clone();
     assert_eq!(connected(&before), connected(&after), "the unchanged stream reconnected");
-    assert_eq!(gateway.metric("nostr_gateway_upstream_connected{stream=\"comes\"").await, 0);
+    assert_eq!(gateway.try_metric(metric).await, None);
 }
 
 /// A topic that is added to the file is joined before its stream starts; a removed one is left.

@@ -27,7 +27,7 @@ use nostr_gateway_tests::{
 use tokio::{task::JoinSet, time::Instant};
 
 /// The gateway binary, built from this tree together with this program.
-const GATEWAY: &str = nostr_gateway_tests::gateway_binary!();
+static GATEWAY: nostr_gateway_tests::GatewayBinary = nostr_gateway_tests::gateway_binary!();
 
 /// Environment variable with the folder of the Node programs, set by `tests/clients/run`.
 const NODE: &str = "CLIENTS_NODE";
@@ -339,7 +339,7 @@ impl Program {
                 let mut command = Command::new("node");
                 // Node searches packages beside the program.
                 command.arg(installed(NODE).join(file));
-                command.env("CLIENTS_GATEWAY", GATEWAY);
+                command.env("CLIENTS_GATEWAY", GATEWAY.as_str());
                 command
             }
             Self::Python(file) => {

@@ -23,7 +23,7 @@ use nostr_gateway_tests::{
 use serde_json::json;
 
 /// The gateway binary, built from this tree together with this program.
-const GATEWAY: &str = nostr_gateway_tests::gateway_binary!();
+static GATEWAY: nostr_gateway_tests::GatewayBinary = nostr_gateway_tests::gateway_binary!();
 /// Environment variable with the folder of the built plugins, which has a subfolder for each language.
 const EXAMPLES: &str = "PLUGIN_EXAMPLES";
 const LANGUAGES: [&str; 2] = ["javascript", "python"];

@@ -43,16 +43,20 @@ pub use reference_relay::{ReferenceRelay, free_port};
 pub use scripted::ScriptedRelay;
 pub use tls_proxy::TlsProxy;
 
+/// The type of [`gateway_binary!`], for a `static`. It coerces to `&str`.
+pub type GatewayBinary = &'static std::sync::LazyLock<String>;
+
 /// The path of the gateway under test: `NOSTR_GATEWAY_BINARY`, an absolute path, or else the binary that is
-/// built together with the tests. Cargo rebuilds a test target when the variable changes.
+/// built together with the tests. The variable is read at run time, so changing it rebuilds nothing.
 #[macro_export]
 macro_rules! gateway_binary {
-    () => {
-        match option_env!("NOSTR_GATEWAY_BINARY") {
-            Some(path) => path,
-            None => env!("CARGO_BIN_EXE_nostr-gateway-under-test"),
-        }
-    };
+    () => {{
+        static PATH: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+            std::env::var("NOSTR_GATEWAY_BINARY")
+                .unwrap_or_else(|_| env!("CARGO_BIN_EXE_nostr-gateway-under-test").to_owned())
+        });
+        &PATH
+    }};
 }
 
 /// Prints a line that is visible without `--nocapture`, for measurements.

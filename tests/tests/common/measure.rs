@@ -10,7 +10,14 @@ use crate::{DHT_TESTNET, GATEWAY};
 /// Runs `measure --quick`, and checks that it prints `count` rows with figures and that no event is lost.
 pub async fn measure(arguments: &str, count: usize) -> Vec<Value> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_measure"));
-    command.args(["--gateway", GATEWAY, "--dht-testnet", DHT_TESTNET, "--quick", "--json=-"]);
+    command.args([
+        "--gateway",
+        GATEWAY.as_str(),
+        "--dht-testnet",
+        DHT_TESTNET,
+        "--quick",
+        "--json=-",
+    ]);
     command.args(arguments.split(' '));
     let mut child = Child::spawn("measure", command);
     let status = child.exit(Duration::from_secs(600)).await;

@@ -25,7 +25,7 @@ use ledger::MAX_REACTIONS;
 use nostr_gateway_tests::{GatewayBuilder, report};
 use random::Random;
 
-const GATEWAY: &str = nostr_gateway_tests::gateway_binary!();
+static GATEWAY: nostr_gateway_tests::GatewayBinary = nostr_gateway_tests::gateway_binary!();
 
 /// A gateway in the topic `town` that keeps the newest [`MAX_REACTIONS`] events of kind 7.
 fn gateway(binary: &str, name: &str) -> GatewayBuilder {

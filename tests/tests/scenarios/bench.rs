@@ -10,7 +10,7 @@ use crate::{GATEWAY, common::measure::measure};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn bench(url: &str, cache: &Path, arguments: &[&str]) -> Child {
-    let mut command = Command::new(GATEWAY);
+    let mut command = Command::new(GATEWAY.as_str());
     command.args(["bench", url, "--cache"]).arg(cache).args(arguments);
     Child::spawn("bench", command)
 }

@@ -54,7 +54,7 @@ impl Machine {
         let bin = dir.path().join("bin");
         fs::create_dir(&bin).unwrap();
         let file = bin.join("nostr-gateway");
-        fs::write(&file, format!("#!/bin/sh\nexec {GATEWAY:?} \"$@\"\n")).unwrap();
+        fs::write(&file, format!("#!/bin/sh\nexec {:?} \"$@\"\n", GATEWAY.as_str())).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(dir.path().join("config.toml"), "").unwrap();
         Self { dir, relay: format!("127.0.0.1:{}", free_port()), running: None }

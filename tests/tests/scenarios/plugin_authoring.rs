@@ -45,7 +45,7 @@ impl Workshop {
         // Writes the configuration for the commands below.
         gateway.command(&["config", "path"]).await.assert_success();
         let workshop = Self { dir, gateway, _workbench: workbench };
-        workshop.tool("nostr-gateway", &format!("exec {GATEWAY:?} \"$@\""));
+        workshop.tool("nostr-gateway", &format!("exec {:?} \"$@\"", GATEWAY.as_str()));
         // Runs the cargo that is found without this folder, with lower priority than the other scenarios.
         let cargo = "PATH=$(echo \"$PATH\" | cut -d: -f2-)\nexec nice cargo \"$@\"";
         workshop.tool("cargo", cargo);

@@ -158,7 +158,7 @@ async fn written(gateway: &Gateway, data_dir: &Path, config: &Path) -> Vec<(Stri
         let answer = http::get(&gateway.admin, path).await;
         written.push((path.to_owned(), answer.body.into_bytes()));
     }
-    let mut show = Command::new(GATEWAY);
+    let mut show = Command::new(GATEWAY.as_str());
     show.env_remove("NOSTR_GATEWAY_BINARY");
     show.arg("--config").arg(config).arg("--data-dir").arg(data_dir).args(["config", "show"]);
     let show = show.output().unwrap();

@@ -151,7 +151,7 @@ async fn a_forbidden_port_is_reported() {
     command.args([
         "--bounding-set=-net_bind_service",
         "--inh-caps=-net_bind_service",
-        GATEWAY,
+        GATEWAY.as_str(),
         "run",
     ]);
     command.arg("--config").arg(builder.config_file()).arg("--data-dir").arg(builder.data_dir());

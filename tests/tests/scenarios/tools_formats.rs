@@ -220,7 +220,7 @@ async fn settings_and_plugins_from_windows_work() {
         ),
         ("config show --config config.toml", "name = \"café\""),
     ] {
-        let mut command = Command::new(GATEWAY);
+        let mut command = Command::new(GATEWAY.as_str());
         let output = command
             .args(arguments.split(' '))
             .arg("--data-dir")

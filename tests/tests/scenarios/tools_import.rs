@@ -120,7 +120,7 @@ async fn a_command_waits_for_a_gateway_that_is_starting() {
     let (socket, aside) = (gateway.control_socket(), gateway.data_dir().join("aside"));
     fs::rename(&socket, &aside).unwrap();
     let data_dir = gateway.data_dir();
-    let mut command = std::process::Command::new(GATEWAY);
+    let mut command = std::process::Command::new(GATEWAY.as_str());
     command.arg("--data-dir").arg(&data_dir).arg("status");
     let status = Child::spawn("status", command);
     status.stderr_line(SOON, |line| line.contains("waiting for the gateway")).await;

@@ -134,7 +134,11 @@ async fn a_crowded_second_does_not_hide_earlier_events() {
     })
     .await;
     // It does not request that second forever.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    gateway
+        .wait_for_stream("s", "the backfill has ended", FLOW, |stream| {
+            stream["relays"][0]["catch_up"]["completed_at"].is_u64()
+        })
+        .await;
     let counts = relay.counts();
     assert!(counts.verb("REQ") < 40, "{:?}", counts.verbs);
     assert_eq!(shown(&gateway, "s").await.1["catch_up"]["crowded_at"], now - 8_000);

@@ -1,9 +1,6 @@
 //! Tests the path relay → gateway → topic → gateway → relay, and events that must not take it.
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use nostr_gateway_tests::{
     Gateway, GatewayBuilder, RawClient, ReferenceRelay, ScriptedRelay, events, free_port,
@@ -140,7 +137,12 @@ async fn a_chain_of_relays_and_gateways_converges() {
     chain.ends_equal("the second relay was away", &held).await;
 
     chain.first.stop();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    chain
+        .a
+        .wait_for_stream("in", "the relay is away", FLOW, |stream| {
+            stream["relays"][0]["state"] == "away"
+        })
+        .await;
     chain.first.restart().await;
     // Bob's request to vanish from all relays removes all his events (NIP-62).
     let vanish = events::event(&bob, 62, "", &[&["relay", "ALL_RELAYS"]], now);
@@ -262,7 +264,7 @@ async fn confidential_events_do_not_cross_a_bridge() {
         relay.counts().events.contains_key(&crosses.id.to_hex()).then_some(())
     })
     .await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    gateway.wait_for_stream("s", "nothing is pending", FLOW, |stream| stream["waiting"] == 0).await;
     let sent = relay.counts().events;
     assert_eq!(sent.len() - before, 1, "{answers:?}: {sent:?}");
     assert!(!sent.contains_key(&private.id.to_hex()));

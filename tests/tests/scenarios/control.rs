@@ -381,8 +381,9 @@ async fn visited_topics_are_joined_and_left_again() {
     // Another topic can be visited now, also by a trusted page. A topic joined by command is not left.
     drop(RawClient::connect_from_page(&url("dogs"), "https://friend.example").await);
     gateway.command(&["topic", "join", "dogs"]).await.assert_success();
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(topics(&gateway).await, ["dogs", "town"]);
+    drop(RawClient::connect(&url("birds")).await);
+    let left = async || (topics(&gateway).await == ["dogs", "town"]).then_some(());
+    poll_until("only the topic of the later visit is left", REPLY_TIMEOUT, left).await;
 
     // A client cannot bring back a topic that the operator has left.
     let mut visitor = RawClient::connect(&url("mice")).await;

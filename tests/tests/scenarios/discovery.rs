@@ -1,9 +1,6 @@
 //! Tests peer discovery: each method alone while the others fail.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 use nostr_gateway_tests::{
     Gateway, GatewayBuilder, Namespace, Network, Testnet, poll_until, report,
@@ -192,9 +189,9 @@ async fn gateways_reconnect_to_saved_peers() {
     }
     a.sigkill().await;
     b.sigkill().await;
-    // The peer at the saved address starts last, after a delay.
+    // The peer at the saved address starts last, after the first attempt has failed.
     let b = b.restart_with(|builder| builder.unset("discovery", "peers")).await;
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    ended(&b, "remembered").await;
     let a = a.restart().await;
     let topic = meet(&b).await;
     assert_eq!(topic["neighbors"][0]["found_by"], "remembered", "{topic}");

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::{
     GATEWAY,
     common::tools_export::{file, ids, lines},
+    sync::reconcile,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -195,8 +196,11 @@ async fn deleted_events_do_not_return_from_neighbors_or_relays() {
             (held().await == expected).then_some(())
         })
         .await;
-        // Synchronization runs every two seconds.
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        reconcile(&a, "town").await;
+        a.wait_for_stream("relay", "the backfill has ended", SOON, |stream| {
+            stream["relays"][0]["catch_up"]["completed_at"].is_u64()
+        })
+        .await;
         assert_eq!(held().await, expected, "round {round}");
     }
     assert_eq!(on_b.count(&[json!({})]).await, 22, "the neighbor must keep its events");

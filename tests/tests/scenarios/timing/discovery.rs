@@ -19,7 +19,7 @@ const JOIN: Duration = Duration::from_secs(15);
 /// Measured without packet loss.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn neighbors_connect_in_1s_directly_and_5s_over_dht() {
+async fn speed_goal_neighbors_connect_in_1s_directly_and_5s_over_dht() {
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;
     let start = |name: &str| GatewayBuilder::new(GATEWAY, name).topics(&["town"]);
     let a = start("a").dht(&testnet).start().await;
@@ -55,7 +55,7 @@ async fn neighbors_connect_in_1s_directly_and_5s_over_dht() {
 /// Without a DHT, on a separate network.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn mdns_neighbors_connect_within_a_second() {
+async fn speed_goal_mdns_neighbors_connect_within_a_second() {
     let network = Network::create();
     let (here, there) = (Arc::new(network.add("a", 2, 1)), Arc::new(network.add("b", 3, 1)));
     let _a = gateway("a", &here).set("discovery", "mdns", "true").start().await;

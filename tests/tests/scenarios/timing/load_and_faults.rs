@@ -45,7 +45,7 @@ async fn publish_at_once(gateway: &Gateway, topic: &str, events: &[Event]) {
 /// some gateways.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn a_gossip_only_node_receives_all_fitting_events_under_load() {
+async fn speed_goal_a_gossip_only_node_receives_all_fitting_events_under_load() {
     let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
@@ -115,7 +115,7 @@ async fn publish_steadily(gateways: &[Gateway], all: &[Vec<Event>], pause: Durat
 /// `measure topics sustained` publishes four times as much for a minute.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn five_gateways_converge_within_seconds_after_a_steady_load() {
+async fn speed_goal_five_gateways_converge_within_seconds_after_a_steady_load() {
     /// 500 events per second for ten seconds, over all gateways.
     const EACH: usize = 1_000;
     const PAUSE: Duration = Duration::from_millis(10);
@@ -340,7 +340,7 @@ async fn flood_until(peer: &Peer, gateway: &Gateway, metric: &str) {
 /// A neighbor that freezes must not delay events between the others.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn a_frozen_neighbor_is_dropped_and_catches_up_later() {
+async fn speed_goal_a_frozen_neighbor_is_dropped_and_catches_up_later() {
     /// Time after which its connections are dropped.
     const GIVEN_UP: Duration = Duration::from_secs(6);
     const FROZEN: Duration = Duration::from_secs(15);

@@ -42,7 +42,7 @@ async fn meanwhile(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn flooding_the_kv_store_does_not_delay_others() {
+async fn speed_goal_flooding_the_kv_store_does_not_delay_others() {
     let capabilities = "capabilities = [\"log\", \"kv\", \"lookup\"]\n[applies_to]\nkinds = [7]";
     let gateway =
         fixture(builder("A"), "fixtures-store", "event-filter", capabilities).start().await;

@@ -11,7 +11,7 @@ use crate::{
 /// A large web is read at the start and in further steps, while the gateway answers requests.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn a_large_web_of_trust_loads_incrementally() {
+async fn speed_goal_a_large_web_of_trust_loads_incrementally() {
     let (root, stranger) = (Keys::generate(), Keys::generate());
     // Generous, because a call that takes too long restarts the reading.
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&[]).set("plugins", "budget_ms", "5000");

@@ -38,7 +38,7 @@ async fn know_one_another(these: &[Gateway], others: &[Gateway]) -> bool {
 /// Three gateways on each side of a partition publish separately. No gateway is alone.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn partitioned_gateways_converge() {
+async fn speed_goal_partitioned_gateways_converge() {
     const EACH: usize = 200;
     /// Measured from the time when the link is restored.
     const EQUAL: Duration = Duration::from_secs(5);
@@ -109,7 +109,7 @@ async fn stored(gateway: &Gateway) -> usize {
 /// A timing test although it counts bytes, because on a busy machine packets are sent more than once.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn a_late_joiner_transfers_little_more_than_its_events() {
+async fn speed_goal_a_late_joiner_transfers_little_more_than_its_events() {
     let mut ratios = Vec::new();
     for _ in 0..3 {
         let rows = measure("topics late", 1).await;

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use nostr_gateway_tests::{
     Gateway, RawClient, ReferenceRelay, ScriptedRelay, events, poll_until, proc, realistic_events,
     report,
-    scripted::{Document, OnConnect, OnNeg, OnReq, Script},
+    scripted::{Document, OnConnect, OnReq, Script},
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
@@ -54,57 +54,19 @@ fn document(document: Document) -> Script {
     Script { document, ..Script::default() }
 }
 
+/// The cases about sockets and memory. `gateway/upstream/src/tests/misbehaving_relays.rs` has the others.
 fn cases() -> Vec<Case> {
-    let text = |text: &str| text.to_owned();
-    let lies = json!({"name": 7, "supported_nips": "77", "limitation": {"max_limit": "many",
-        "max_subscriptions": -3, "max_message_length": {}, "min_pow_difficulty": 1e300}});
-    let zeros = json!({"max_limit": 0, "max_subscriptions": 0, "max_filters": 0,
-        "max_message_length": 0, "max_subid_length": 0, "min_pow_difficulty": 0});
     vec![
         case("never-upgrades", "", on_connect(OnConnect::Silent)),
         case("hangs-up", "", on_connect(OnConnect::HangUp)),
         case("refuses", "503", on_connect(OnConnect::Refuse(503))),
         case("closes-again", "", on_connect(OnConnect::CloseAfter(Duration::from_millis(200)))),
-        case("silent", "", Script::on_req(OnReq::Silence)),
-        case(
-            "closed",
-            "no room for you",
-            Script::on_req(OnReq::Closed(text("error: no room for you"))),
-        ),
-        case(
-            "notices",
-            "cannot be bothered",
-            Script::on_req(OnReq::Notice(text("cannot be bothered"))),
-        ),
-        case("no-eose", "", Script::on_req(OnReq::NoEose)),
         case("endless", "", Script::on_req(OnReq::Endless(Duration::from_millis(5)))),
-        case("wrong-subscription", "", Script::on_req(OnReq::WrongSubscription)),
-        case("forges", "invalid", Script::on_req(OnReq::Forged(40))),
-        case("unasked", "", Script::on_req(OnReq::Unsolicited(40))),
         case("oversize", "", Script::on_req(OnReq::Oversize(12 << 20))),
         case("skipped", "", Script::on_req(OnReq::Oversize(17 << 20))),
-        case("garbage", "", Script::on_req(OnReq::Garbage(text("{\"EVENT\"")))),
-        case("garbage-event", "", Script::on_req(OnReq::Garbage(text(r#"["EVENT","x",[]]"#)))),
-        survived("slow", Script { delay: Duration::from_millis(400), ..Script::default() }),
-        survived("same-page", Script::on_req(OnReq::SamePage)),
-        survived("binary", Script::on_req(OnReq::Binary)),
-        survived("no-document", document(Document::None)),
-        survived("no-json", document(Document::Text(text("<html>hello</html>")))),
         survived("deep-json", document(Document::Text("[".repeat(100_000)))),
-        survived("lies", document(Document::Json(lies))),
-        survived("zeros", Script::default().limits(zeros)),
         survived("endless-document", document(Document::Endless)),
         survived("silent-document", document(Document::Silent)),
-        survived("neg-silence", Script::lying_about_negentropy(OnNeg::Silence)),
-        survived(
-            "neg-notice",
-            Script::lying_about_negentropy(OnNeg::Notice(text("ERROR: bad msg"))),
-        ),
-        survived("neg-error", Script::lying_about_negentropy(OnNeg::Error(text("blocked: no")))),
-        survived("neg-closed", Script::lying_about_negentropy(OnNeg::Closed(text("error: what?")))),
-        survived("neg-garbage", Script::lying_about_negentropy(OnNeg::Garbage(text("61ff00zz")))),
-        survived("neg-nonsense", Script::lying_about_negentropy(OnNeg::Garbage(text("6102ffff")))),
-        survived("neg-echo", Script::lying_about_negentropy(OnNeg::Echo)),
     ]
 }
 
@@ -116,9 +78,7 @@ async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
     let mut relays = Vec::new();
     let mut stored: Vec<Vec<Event>> = Vec::new();
     for case in &cases {
-        // A relay that always returns the same page needs all events on it.
-        let count = if case.name == "same-page" { 50 } else { 120 };
-        let own = realistic_events(count, events::now() - 3_600);
+        let own = realistic_events(120, events::now() - 3_600);
         relays.push(ScriptedRelay::with_events(case.script.clone(), &own).await);
         stored.push(own);
     }
@@ -158,12 +118,6 @@ async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
     }
     assert!(gateway.status().await["upstreams"].is_array());
 
-    // No forged or unrequested event is stored.
-    let mut client = RawClient::connect(&gateway.url()).await;
-    assert!(client.stored_ids(&[json!({"kinds": [4242]})]).await.is_empty());
-    for name in ["forges", "unasked"] {
-        assert_eq!(topic_size(&gateway, name).await, 0, "{name}");
-    }
     let megabytes = proc::private_bytes(gateway.pid()) as f64 / 1e6;
     report(&format!("private memory with {} streams: {megabytes:.0} MB", names.len()));
     assert!(megabytes < 400.0, "{megabytes} MB");
@@ -300,13 +254,14 @@ async fn a_flooding_relay_is_throttled() {
     ));
     assert!(took[50] < Duration::from_secs(2), "{took:?}");
     assert!(megabytes < 500.0, "{megabytes} MB");
-    assert_eq!(topic_size(&gateway, "unasked").await, 0);
-    assert_eq!(topic_size(&gateway, "forged").await, 0);
     for (name, relay) in names[1..].iter().zip(&floods[1..]) {
         let what = format!("{name} is shown");
         let found =
             poll_until(&what, SHOWN, async || problem(&shown(&gateway, name).await.1)).await;
         report(&format!("{name}: {found}"));
         assert!(relay.counts().connections < 30, "{}", relay.counts().connections);
+        assert_eq!(topic_size(&gateway, name).await, 0, "{name}");
     }
+    let mut client = RawClient::connect(&gateway.url()).await;
+    assert!(client.stored_ids(&[json!({"kinds": [4242]})]).await.is_empty());
 }

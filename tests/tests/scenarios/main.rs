@@ -90,6 +90,7 @@ mod several_machines;
 mod sharing;
 mod sync;
 mod sync_differences;
+mod timing;
 mod tls;
 mod tools_backup;
 mod tools_delete;

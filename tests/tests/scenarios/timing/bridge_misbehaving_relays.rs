@@ -14,6 +14,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
+use super::size;
 use crate::common::bridge::{FLOW, builder, shown};
 
 /// Time limit until a problem is shown, well above the longest response timeout.
@@ -72,7 +73,6 @@ fn cases() -> Vec<Case> {
 
 /// Connects one gateway to all of these relays at once, and to a correct one.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
     let cases = cases();
     let mut relays = Vec::new();
@@ -110,7 +110,7 @@ async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
         cases.len(),
         latencies.last().unwrap()
     ));
-    assert!(median < Duration::from_secs(1), "{latencies:?}");
+    goal!(median < Duration::from_secs(1), "{latencies:?}");
 
     // Each relay is shown with its problem.
     for case in cases.iter().filter(|case| !case.is_survived) {
@@ -123,7 +123,7 @@ async fn misbehaving_relays_are_shown_and_do_not_delay_others() {
     assert!(megabytes < 400.0, "{megabytes} MB");
 }
 
-/// Waits for the backfill, then measures the latency of 100 live events from relay to client.
+/// Waits for the backfill, then measures the latency of live events from relay to client.
 async fn measure_correct_relay(
     gateway: &Gateway,
     good: &ReferenceRelay,
@@ -135,7 +135,7 @@ async fn measure_correct_relay(
     let mut writer = RawClient::connect(&good.url()).await;
     let keys = Keys::generate();
     let mut took = Vec::new();
-    for n in 0..100 {
+    for n in 0..size(10, 100) {
         let event = events::note(&keys, &format!("live {n}"));
         let sent = Instant::now();
         writer.publish_accepted(&event).await;
@@ -225,14 +225,13 @@ async fn is_shown(gateway: &Gateway, case: &Case) {
 
 /// Floods of events must neither exhaust the gateway's memory nor delay other streams.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn a_flooding_relay_is_throttled() {
     let floods = join_all((0..3).map(|n| {
         let req = match n {
-            // As fast as events can be signed.
-            0 => OnReq::Endless(Duration::ZERO),
-            1 => OnReq::Unsolicited(20_000),
-            _ => OnReq::Forged(20_000),
+            // In the full run, as fast as events can be signed.
+            0 => OnReq::Endless(Duration::from_millis(size(5, 0))),
+            1 => OnReq::Unsolicited(size(500, 20_000)),
+            _ => OnReq::Forged(size(500, 20_000)),
         };
         ScriptedRelay::start(Script::on_req(req))
     }))
@@ -247,12 +246,10 @@ async fn a_flooding_relay_is_throttled() {
     let gateway = gateway.upstream("good", &good.url(), "good").start().await;
     let mut took = measure_correct_relay(&gateway, &good, &good_events).await;
     took.sort();
+    let (median, max) = (took[took.len() / 2], took[took.len() - 1]);
     let megabytes = proc::private_bytes(gateway.pid()) as f64 / 1e6;
-    report(&format!(
-        "beside floods: live p50 {:?}, max {:?}, {megabytes:.0} MB",
-        took[50], took[99]
-    ));
-    assert!(took[50] < Duration::from_secs(2), "{took:?}");
+    report(&format!("beside floods: live p50 {median:?}, max {max:?}, {megabytes:.0} MB"));
+    goal!(median < Duration::from_secs(2), "{took:?}");
     assert!(megabytes < 500.0, "{megabytes} MB");
     for (name, relay) in names[1..].iter().zip(&floods[1..]) {
         let what = format!("{name} is shown");

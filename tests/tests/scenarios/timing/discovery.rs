@@ -7,10 +7,10 @@ use std::{
 
 use nostr_gateway_tests::{Gateway, GatewayBuilder, Network, Testnet, poll_until, report};
 
+use super::{medians, size};
 use crate::{
     DHT_TESTNET, GATEWAY,
     common::discovery::{MEETING, first_neighbor, gateway, meet},
-    medians,
 };
 
 /// A join that takes longer counts as failed.
@@ -72,10 +72,10 @@ async fn speed_goal_mdns_neighbors_connect_within_a_second() {
 
 /// 5 % of the packets are lost at each host. `NOSTR_GATEWAY_JOINS=100` makes the series longer.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
+#[ignore = "needs root, ip and nft"]
 async fn joins_succeed_with_packet_loss() {
     let network = Network::create();
-    let joins = number("NOSTR_GATEWAY_JOINS", 20);
+    let joins = number("NOSTR_GATEWAY_JOINS", size(2, 20));
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let (here, there) = (Arc::new(network.add("a", 2, 1)), Arc::new(network.add("b", 3, 1)));
@@ -86,7 +86,7 @@ async fn joins_succeed_with_packet_loss() {
     let (mut took, mut failed) = (Vec::new(), 0);
     for n in 0..joins {
         let mut b = gateway(&format!("b{n}"), &there).dht(&testnet).start().await;
-        match joins_within(&b, JOIN).await {
+        match joins_within(&b, size(2 * MEETING, JOIN)).await {
             Some(ms) => took.push(ms),
             None => {
                 failed += 1;
@@ -102,7 +102,8 @@ async fn joins_succeed_with_packet_loss() {
         "{joins} joins through the DHT with 5 % of packets lost: {failed} failed; first neighbor \
          p50 {p50} ms, p95 {p95} ms, max {most} ms"
     ));
-    assert!(failed <= joins / 100 && p50 <= 5_000, "{:?}", (failed, took));
+    assert!(failed <= joins / 100, "{failed} failed: {took:?}");
+    goal!(p50 <= 5_000, "{took:?}");
 }
 
 async fn joins_within(gateway: &Gateway, deadline: Duration) -> Option<u64> {
@@ -118,10 +119,10 @@ async fn joins_within(gateway: &Gateway, deadline: Duration) -> Option<u64> {
 
 /// `NOSTR_GATEWAY_PARTITION_S=60` makes the partition longer.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
+#[ignore = "needs root, ip and nft"]
 async fn partition_heals_within_seconds() {
     let network = Network::create();
-    let partition = Duration::from_secs(number("NOSTR_GATEWAY_PARTITION_S", 15));
+    let partition = Duration::from_secs(number("NOSTR_GATEWAY_PARTITION_S", size(1, 15)));
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
     let (here, there) = (Arc::new(network.add("a", 2, 1)), Arc::new(network.add("b", 3, 1)));
@@ -148,7 +149,7 @@ async fn partition_heals_within_seconds() {
         [took]
     })
     .await;
-    assert!(took <= Duration::from_secs(10), "{took:?}");
+    goal!(took <= Duration::from_secs(10), "{took:?}");
 }
 
 fn number(variable: &str, default: u64) -> u64 {

@@ -12,6 +12,7 @@ use nostr_gateway_tests::{GatewayBuilder, RawClient, events, median, report};
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
+use super::size;
 use crate::{
     GATEWAY,
     common::tools_export::{file, lines},
@@ -21,11 +22,11 @@ use crate::{
 const CONNECTIONS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn a_web_page_with_long_queries_does_not_delay_other_clients() {
     let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
     let keys = Keys::generate();
-    let notes: Vec<Event> = (0..3_000).map(|n| events::note(&keys, &n.to_string())).collect();
+    let count: usize = size(100, 3_000);
+    let notes: Vec<Event> = (0..count).map(|n| events::note(&keys, &n.to_string())).collect();
     let (_dir, path) = file(&lines(&notes));
     gateway.command(&["import", &path]).await.assert_success();
 
@@ -38,7 +39,7 @@ async fn a_web_page_with_long_queries_does_not_delay_other_clients() {
                 let mut page = RawClient::connect_from_page(&url, "https://evil.example").await;
                 for _ in 0..2 {
                     let filters = vec![json!({"kinds": [1], "limit": 5_000}); 50];
-                    assert_eq!(page.req("long", &filters).await.len(), 3_000);
+                    assert_eq!(page.req("long", &filters).await.len(), count);
                     page.clear_buffer();
                     answered.fetch_add(1, Ordering::Relaxed);
                 }
@@ -49,7 +50,7 @@ async fn a_web_page_with_long_queries_does_not_delay_other_clients() {
     let mut local = RawClient::connect(&gateway.url()).await;
     let mut other = RawClient::connect_from_page(&gateway.url(), "https://good.example").await;
     let mut times = [Vec::new(), Vec::new()];
-    while answered.load(Ordering::Relaxed) < CONNECTIONS {
+    while times[0].is_empty() || answered.load(Ordering::Relaxed) < CONNECTIONS {
         for (client, times) in [&mut local, &mut other].into_iter().zip(&mut times) {
             let asked = Instant::now();
             assert_eq!(client.req("short", &[json!({"limit": 20})]).await.len(), 20);
@@ -66,5 +67,5 @@ async fn a_web_page_with_long_queries_does_not_delay_other_clients() {
          page {other:?}"
     ));
     // With a single queue for all clients, they would wait about as long as the page.
-    assert!(local < long / 8 && other < long / 8, "{:?}", (long, local, other));
+    goal!(local < long / 8 && other < long / 8, "{:?}", (long, local, other));
 }

@@ -13,11 +13,11 @@ use nostr_gateway_tests::{RawClient, events::wrap_for, proc::cpu_seconds, report
 use nostr_sdk::Keys;
 use tokio::{task::JoinSet, time::sleep};
 
+use super::size;
 use crate::common::inbox::{connect, deliver, direct, direct_inbox, offer, send};
 
-/// A hundred endpoints offer ten gift wraps per second each, without waiting for answers.
+/// Many endpoints offer ten gift wraps per second each, without waiting for answers.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn messages_arrive_during_a_flood() {
     let (recipient, mut bob, inbox) = direct_inbox(Keys::generate()).await;
     let sender = direct("sender").start().await;
@@ -30,7 +30,7 @@ async fn messages_arrive_during_a_flood() {
     }
     let (offers, spam) = (Arc::new(AtomicU64::new(0)), offer(&spam).encode());
     let (mut connections, mut flood) = (Vec::new(), JoinSet::new());
-    for _ in 0..100 {
+    for _ in 0..size(5, 100) {
         connections.push(connect(&inbox).await);
     }
     for (endpoint, mut send, receive) in connections {
@@ -45,7 +45,7 @@ async fn messages_arrive_during_a_flood() {
         });
     }
     let (started_at, cpu) = (Instant::now(), cpu_seconds(&recipient));
-    sleep(Duration::from_secs(3)).await;
+    sleep(Duration::from_secs(size(1, 3))).await;
     let took = send(&mut client, &mut bob).await;
     let seconds = started_at.elapsed().as_secs_f64();
     let rate = offers.load(Ordering::Relaxed) as f64 / seconds;
@@ -53,5 +53,5 @@ async fn messages_arrive_during_a_flood() {
     report(&format!(
         "inbox under {rate:.0} offers/s: {share:.1} % of a core; a message took {took:?}"
     ));
-    assert!(rate > 100.0, "there was no flood");
+    assert!(rate > size(0.0, 100.0), "there was no flood");
 }

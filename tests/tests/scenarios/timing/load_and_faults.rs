@@ -18,6 +18,7 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
+use super::{checks_goals, medians, size};
 use crate::{
     DHT_TESTNET, GATEWAY,
     common::{
@@ -26,7 +27,6 @@ use crate::{
         malformed_peers::Peer,
         protocol_node::requests,
     },
-    medians,
 };
 
 /// Publishes all events without waiting for each OK.
@@ -165,7 +165,6 @@ async fn speed_goal_five_gateways_converge_within_seconds_after_a_steady_load() 
 
 /// Floods and endless streams delay no other peer, and forged events are not stored.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn a_hostile_neighbor_does_not_disrupt_others() {
     let a = GatewayBuilder::new(GATEWAY, "A").without_budgets().topics(&["town"]).start().await;
     let peers = format!("[{:?}]", a.as_peer().await);
@@ -202,7 +201,7 @@ async fn a_hostile_neighbor_does_not_disrupt_others() {
                 let forged = events::json(&events::note(&keys, "forged"));
                 let id = forged[7..71].to_owned();
                 for n in 0_u64.. {
-                    if stop.load(Ordering::Relaxed) {
+                    if stop.load(Ordering::Relaxed) && n >= size(1_000, 0) {
                         return n;
                     }
                     let frame = match n % 4 {
@@ -220,9 +219,9 @@ async fn a_hostile_neighbor_does_not_disrupt_others() {
                     if !matches!(sent, Ok(Ok(()))) {
                         return n;
                     }
-                    // One thousand per second and neighbor.
+                    // One thousand per second and neighbor in the full run.
                     if n % 10 == 9 {
-                        sleep(Duration::from_millis(10)).await;
+                        sleep(Duration::from_millis(size(40, 10))).await;
                     }
                 }
                 0
@@ -238,7 +237,8 @@ async fn a_hostile_neighbor_does_not_disrupt_others() {
         clients.push(client);
     }
     let keys = Keys::generate();
-    let all: Vec<Event> = (0..100).map(|n| events::note(&keys, &format!("honest {n}"))).collect();
+    let all: Vec<Event> =
+        (0..size(20, 100)).map(|n| events::note(&keys, &format!("honest {n}"))).collect();
     // On a slow machine, each delivery waits seconds behind the flood. One after the other, they would take
     // longer than the ban that is checked below.
     for round in all.chunks(10) {
@@ -266,7 +266,10 @@ async fn a_hostile_neighbor_does_not_disrupt_others() {
     // frames unchecked, so the last hop may be honest.
     let [abuser, flooder] = &hostile;
     let over_budget = r#"nostr_gateway_frames_dropped_total{cause="over budget""#;
-    flood_until(flooder, &b, over_budget).await;
+    // Exceeding the budget takes all of an idle machine.
+    if checks_goals() {
+        flood_until(flooder, &b, over_budget).await;
+    }
     for gateway in [&a, &b] {
         assert!(!gateway.log().iter().any(|line| says_banned(line, flooder)));
     }

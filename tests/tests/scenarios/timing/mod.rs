@@ -1,15 +1,19 @@
-//! Tests of speed goals, and scenarios that depend on speed. `just timing` runs them one at a time against an
-//! optimized gateway. They need an idle machine, root and the programs of the system tests.
-
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "test code fails loudly")]
+//! Scenarios with speed goals. Among the other scenarios they check behavior only, with small sizes. With
+//! `SPEED_GOALS=1` they use their full sizes and check the goals, which needs an optimized gateway and an idle
+//! machine. Tests named `speed_goal_…` have no small form: the ordinary run skips them.
 
 use std::time::Duration;
 
-use nostr_gateway_tests::{gateway_binary, median};
+use nostr_gateway_tests::median;
 
-#[allow(dead_code, reason = "some of it is only for the scenarios")]
-#[path = "../common/mod.rs"]
-mod common;
+/// Asserts a speed goal. The ordinary run does not evaluate the condition.
+macro_rules! goal {
+    ($($assertion:tt)+) => {
+        if $crate::timing::checks_goals() {
+            assert!($($assertion)+);
+        }
+    };
+}
 
 mod bridge_misbehaving_relays;
 mod discovery;
@@ -25,13 +29,22 @@ mod plugins;
 mod search;
 mod sync;
 mod tools_export;
+mod unread_neighbor;
 
-const GATEWAY: &str = gateway_binary!();
-const DHT_TESTNET: &str = env!("CARGO_BIN_EXE_dht-testnet-under-test");
-const STOCK_NODE: &str = env!("CARGO_BIN_EXE_stock-dtt-node");
+fn checks_goals() -> bool {
+    std::env::var_os("SPEED_GOALS").is_some_and(|value| value == "1")
+}
 
-/// Takes three samples, and returns the median of each of their times.
+/// Chooses a size, a number of rounds or a timeout for this run.
+fn size<T>(ordinary: T, full: T) -> T {
+    if checks_goals() { full } else { ordinary }
+}
+
+/// Takes three samples, or one in the ordinary run, and returns the median of each of their times.
 async fn medians<const N: usize>(mut sample: impl AsyncFnMut() -> [Duration; N]) -> [Duration; N] {
-    let samples = [sample().await, sample().await, sample().await];
-    std::array::from_fn(|index| median(&samples.map(|times| times[index])))
+    let mut samples: Vec<[Duration; N]> = Vec::new();
+    for _ in 0..size(1, 3) {
+        samples.push(sample().await);
+    }
+    std::array::from_fn(|at| median(&samples.iter().map(|times| times[at]).collect::<Vec<_>>()))
 }

@@ -8,6 +8,7 @@ use std::{
 use nostr_gateway_tests::{Gateway, RawClient, events, median, poll_until, report};
 use nostr_sdk::{Event, Keys};
 
+use super::checks_goals;
 use crate::common::plugin_host::{SOON, builder, fixture, note};
 
 /// Publishes an event, and meanwhile notes of another client until the event is answered. Returns the answer,
@@ -60,7 +61,6 @@ async fn speed_goal_flooding_the_kv_store_does_not_delay_others() {
 
 /// The rows read by a lookup and by a call are limited, and endless lookups end with the call's time limit.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn endless_lookups_do_not_delay_others() {
     let manifest = "capabilities = [\"log\", \"kv\", \"lookup\"]\n[applies_to]\nkinds = [7]";
     let gateway = fixture(builder("A"), "fixtures-store", "event-filter", manifest).start().await;
@@ -90,25 +90,27 @@ async fn endless_lookups_do_not_delay_others() {
     for _ in 0..2 {
         let (answer, beside) = meanwhile(&mut bad, &asks(""), &mut good).await;
         assert_eq!(answer, (false, "error: plugin fixtures-store failed".to_owned()));
-        assert!(beside.len() >= 10, "{beside:?}");
+        goal!(beside.len() >= 10, "{beside:?}");
         took.extend(beside);
         gateway.log_line(SOON, |line| line.contains("it ran longer than 1000 ms")).await;
         // A second failure in a row would suspend the plugin briefly.
         let again = events::event(&Keys::generate(), 7, "get x", &[], events::now());
         assert_eq!(bad.publish(&again).await.1, "blocked: None");
     }
-    report(&format!(
-        "OKs for other clients during endless lookups: {}, {:?} each",
-        took.len(),
-        median(&took)
-    ));
+    // On a busy machine, there may be no sample.
+    if checks_goals() {
+        report(&format!(
+            "OKs for other clients during endless lookups: {}, {:?} each",
+            took.len(),
+            median(&took)
+        ));
+    }
     // Waiting for the plugin would take about a second.
-    assert!(median(&took) < Duration::from_millis(500), "{took:?}");
+    goal!(median(&took) < Duration::from_millis(500), "{took:?}");
 }
 
 /// Each plugin is stopped at its limit, the reason is logged, and other clients do not wait.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn misbehaving_plugins_are_stopped_and_do_not_delay_others() {
     let manifest = "capabilities = [\"log\", \"config\", \"clock\"]\n\
                     [applies_to]\nkinds = [7]";
@@ -117,6 +119,7 @@ async fn misbehaving_plugins_are_stopped_and_do_not_delay_others() {
     others_beside_hostile_plugins(&gateway, &mut bad).await;
     // Excess log lines are dropped, and the event is accepted.
     bad.publish_accepted(&reaction("flood:very loud")).await;
+    gateway.log_line(SOON, |line| line.contains("very loud")).await;
     let lines = gateway.log().iter().filter(|line| line.contains("very loud")).count();
     assert!((1..200).contains(&lines), "{lines}");
 }
@@ -177,5 +180,5 @@ async fn others_beside_hostile_plugins(gateway: &Gateway, bad: &mut RawClient) {
     let is_undisturbed = p50.1 < p50.0 * 3 + Duration::from_millis(20)
         && p90.1 < p90.0 * 3 + Duration::from_millis(200)
         && most.1 < Duration::from_secs(1);
-    assert!(is_undisturbed, "{took:?}");
+    goal!(is_undisturbed, "{took:?}");
 }

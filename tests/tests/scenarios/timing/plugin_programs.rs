@@ -9,13 +9,14 @@ use nostr_gateway_tests::{RawClient, events, median, poll_until, report};
 use nostr_sdk::Keys;
 use serde_json::json;
 
+use super::size;
 use crate::common::{
     plugin_programs::{SOON, answer, assert_no_zombies, lives, note, pid, state, with},
     tools_export::{file, lines},
 };
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
+#[ignore = "needs python3"]
 async fn a_changed_program_is_reloaded() {
     let builder = with("A", &[("policy", "policy.py", "")]);
     let folder = builder.plugin_folder("policy");
@@ -68,7 +69,7 @@ async fn times(client: &mut RawClient, count: usize) -> Vec<Duration> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
+#[ignore = "needs node"]
 async fn a_slow_program_delays_only_its_own_events() {
     let gateway = with("A", &[("policy", "policy.mjs", "[applies_to]\nkinds = [7]")]).start().await;
     let reaction = |content: &str| events::event(&Keys::generate(), 7, content, &[], events::now());
@@ -77,8 +78,8 @@ async fn a_slow_program_delays_only_its_own_events() {
     slow.publish_accepted(&reaction("fine")).await;
     let counted = r#"nostr_gateway_plugin_calls_total{plugin="policy",verdict="busy""#;
     let before = gateway.metric(counted).await;
-    times(&mut other, 100).await;
-    let alone = times(&mut other, 400).await;
+    times(&mut other, size(1, 100)).await;
+    let alone = times(&mut other, size(3, 400)).await;
 
     // One connection sends more events than may wait for a slow program, which has a limit of ten seconds.
     let folder = tempfile::tempdir().unwrap();
@@ -86,14 +87,15 @@ async fn a_slow_program_delays_only_its_own_events() {
     let first = reaction(&format!("until:{}", end.to_str().unwrap()));
     slow.send_event(&first).await;
     // After this time the program counts as slow.
-    tokio::time::sleep(Duration::from_millis(400)).await;
+    tokio::time::sleep(Duration::from_millis(size(2_000, 400))).await;
     let waiting: Vec<_> = (0..100).map(|n| reaction(&format!("{n}"))).collect();
     for event in &waiting {
         slow.send_event(event).await;
     }
-    let beside = times(&mut other, 400).await;
+    let beside = times(&mut other, size(3, 400)).await;
     // Other events on the same connection are not delayed, either.
-    let same = median(&times(&mut slow, 9).await);
+    let same = median(&times(&mut slow, size(1, 9)).await);
+    gateway.wait_for_metric(counted, before + 100 - 63, SOON).await;
     // The program worked on one event until now.
     fs::write(&end, "").unwrap();
     assert_eq!(slow.ok(&first.id.to_hex()).await, (true, String::new()));
@@ -117,30 +119,30 @@ async fn a_slow_program_delays_only_its_own_events() {
         p50.0, p99.0, p50.1, p99.1
     ));
     // Delays of seconds would be a defect, milliseconds are noise.
-    assert!(p50.1 < p50.0 * 3 + Duration::from_millis(5), "{p50:?}");
-    assert!(p99.1 < p99.0 * 3 + Duration::from_millis(100), "{p99:?}");
-    assert!(same < Duration::from_millis(500), "{same:?}");
+    goal!(p50.1 < p50.0 * 3 + Duration::from_millis(5), "{p50:?}");
+    goal!(p99.1 < p99.0 * 3 + Duration::from_millis(100), "{p99:?}");
+    goal!(same < Duration::from_millis(500), "{same:?}");
 }
 
 /// An import may have more events in flight than otherwise may wait for a program.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
+#[ignore = "needs python3"]
 async fn an_import_through_a_program_does_not_delay_others() {
-    const EVENTS: u64 = 4_000;
+    let count: u64 = size(2_000, 4_000);
     let gateway = with("A", &[("policy", "policy.py", "[applies_to]\nkinds = [7]")]).start().await;
     let judged = r#"nostr_gateway_plugin_calls_total{plugin="policy",verdict="accept""#;
     let (keys, begin) = (Keys::generate(), events::now() - 100_000);
     // Long enough that the import reads several chunks with more than 512 events each.
     let text = |n| format!("work:{n} {}", "x".repeat(1_300));
     let imported: Vec<_> =
-        (0..EVENTS).map(|n| events::event(&keys, 7, &text(n), &[], begin + n)).collect();
+        (0..count).map(|n| events::event(&keys, 7, &text(n), &[], begin + n)).collect();
     let (_dir, path) = file(&lines(&imported));
     let before = gateway.metric(judged).await;
 
     let beside = async {
         gateway.wait_for_metric(judged, before + 100, SOON).await;
         let mut other = RawClient::connect(&gateway.url()).await;
-        let of_no_program = times(&mut other, 50).await;
+        let of_no_program = times(&mut other, size(5, 50)).await;
         let mut own = Vec::new();
         for n in 0..5 {
             let event = events::event(&keys, 7, &format!("{n}"), &[], events::now());
@@ -153,19 +155,19 @@ async fn an_import_through_a_program_does_not_delay_others() {
     let command = ["import", &path, "--json"];
     let (import, (of_no_program, own, by_then)) = tokio::join!(gateway.command(&command), beside);
     let counts = import.json();
-    assert_eq!((&counts["added"], &counts["refused"]), (&json!(EVENTS), &json!(0)), "{counts}");
+    assert_eq!((&counts["added"], &counts["refused"]), (&json!(count), &json!(0)), "{counts}");
     let (of_no_program, own) = (median(&of_no_program), median(&own));
     report(&format!(
         "an import checked by a program at {:.0} events/s: median OK of other events after \
          {of_no_program:?}, for events that it checks after {own:?}",
-        EVENTS as f64 / counts["seconds"].as_f64().unwrap()
+        count as f64 / counts["seconds"].as_f64().unwrap()
     ));
     // Other events do not wait for the end of the import. Behind all of its events in flight, those that
     // the program checks would take at least three seconds.
-    let is_undisturbed = by_then < before + EVENTS
+    let is_undisturbed = by_then < before + count
         && of_no_program < Duration::from_millis(500)
         && own < Duration::from_secs(1);
-    assert!(is_undisturbed, "{:?}", (by_then - before, of_no_program, own));
+    goal!(is_undisturbed, "{:?}", (by_then - before, of_no_program, own));
 }
 
 /// The queue of a fast program accepts a burst.

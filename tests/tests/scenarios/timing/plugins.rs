@@ -15,14 +15,16 @@ use nostr_gateway_tests::{
 };
 use nostr_sdk::Keys;
 
+use super::{checks_goals, size};
 use crate::common::plugins::{SOON, builder, compiled, fixture, manifest};
 
 /// A client publishes continuously while a plugin is replaced repeatedly, every other time with a new
 /// component. Every event is answered, and checked once by one version.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn each_event_is_checked_once_while_plugins_change() {
-    let builder = builder("A");
+    let swaps: u64 = size(2, 8);
+    // Many of the events are old, and would stay local.
+    let builder = builder("A").share_all();
     let folder = builder.plugin_folder("a");
     fixture(folder.parent().unwrap(), "a", "[config]\nsay = \"version 0\"\n");
     let gateway = builder.start().await;
@@ -54,30 +56,35 @@ async fn each_event_is_checked_once_while_plugins_change() {
                     newest.store(version, Ordering::Relaxed);
                     said.push(version);
                 }
+                if !checks_goals() {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
             }
             (accepted, said, times)
         }
     });
     // The times without swaps, for comparison.
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    let counted = r#"nostr_gateway_plugin_calls_total{plugin="a""#;
+    gateway.wait_for_metric(counted, 10, SOON).await;
+    tokio::time::sleep(Duration::from_secs(size(0, 4))).await;
     swapping.store(true, Ordering::Relaxed);
-    for version in 1..=8 {
+    for version in 1..=swaps {
         if version % 2 == 0 {
             other_component(&folder.join("fixtures.wasm"));
         }
         let more = format!("[config]\nsay = \"version {version}\"\n");
         replace(&folder.join("plugin.toml"), manifest("a", &more).as_bytes());
-        poll_until("the new version is used", SOON, async || {
+        poll_until("the new version is used", size(4 * SOON, SOON), async || {
             (newest.load(Ordering::Relaxed) == version).then_some(())
         })
         .await;
     }
-    assert_eq!(compiled(&gateway), 5, "the first component and four others");
+    assert_eq!(compiled(&gateway) as u64, 1 + swaps / 2, "the first component and the new ones");
     stop.store(true, Ordering::Relaxed);
     let (accepted, said, mut times) = publishing.await.unwrap();
     let all = (accepted.len() + said.len()) as u64;
     // Each event was checked once.
-    let calls = gateway.metric(r#"nostr_gateway_plugin_calls_total{plugin="a""#).await;
+    let calls = gateway.metric(counted).await;
     let figures = http::get(&gateway.admin, "/metrics").await.body;
     let of_a = |name: &str| format!(r#"nostr_gateway_plugin_call_seconds_{name}{{plugin="a""#);
     // Each call is in one bucket and in all higher ones, because histogram buckets are cumulative.
@@ -93,9 +100,9 @@ async fn each_event_is_checked_once_while_plugins_change() {
     assert_eq!(calls, all, "{} accepted, {} refused", accepted.len(), said.len());
     // No event was unchecked, and versions changed in order.
     assert!(said.is_sorted(), "{said:?}");
-    assert_eq!((said.first(), said.last()), (Some(&0), Some(&8)));
+    assert_eq!((said.first(), said.last()), (Some(&0), Some(&swaps)));
     RawClient::connect(&gateway.url()).await.assert_stored(&accepted).await;
-    let phases = ["refused, no swap", "refused, 8 swaps", "stored, no swap", "stored, 8 swaps"];
+    let phases = ["refused, no swap", "refused, swaps", "stored, no swap", "stored, swaps"];
     for (what, times) in phases.into_iter().zip(&mut times) {
         times.sort();
         report(&format!(

@@ -6,25 +6,25 @@ use nostr_gateway_tests::{GatewayBuilder, RawClient, events, median, report};
 use nostr_sdk::Keys;
 use tokio::sync::watch;
 
-use crate::{GATEWAY, common::search::find, medians};
+use super::{medians, size};
+use crate::{GATEWAY, common::search::find};
 
 /// Under a steady load, an event is found within a second after its commit.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn the_index_lags_at_most_a_second() {
     let gateway = GatewayBuilder::new(GATEWAY, "steady").start().await;
     let (rate, most) = longest_wait_beside_a_stream(&gateway.url()).await;
-    assert!(rate > 500.0 && most <= Duration::from_secs(1), "{:?}", (rate, most));
+    goal!(rate > 500.0 && most <= Duration::from_secs(1), "{:?}", (rate, most));
 }
 
 /// Publishes a thousand notes per second and searches for the newest one continuously. Returns the reached
 /// rate, and the longest time from OK until a note was found.
 async fn longest_wait_beside_a_stream(url: &str) -> (f64, Duration) {
     const BATCH: usize = 50;
-    const BATCHES: usize = 100;
+    let batches: usize = size(4, 100);
     let keys = Keys::generate();
     let note = |n| events::note(&keys, &format!("a steady stream of words, number{n}x"));
-    let notes: Vec<_> = (0..BATCH * BATCHES).map(note).collect();
+    let notes: Vec<_> = (0..BATCH * batches).map(note).collect();
     let mut publisher = RawClient::connect(url).await;
     let (committed, mut newest) = watch::channel((0, Instant::now()));
     let began = Instant::now();
@@ -49,7 +49,7 @@ async fn longest_wait_beside_a_stream(url: &str) -> (f64, Duration) {
         lags.push(at.elapsed());
     }
     publishing.await.unwrap();
-    let rate = (BATCH * BATCHES) as f64 / began.elapsed().as_secs_f64();
+    let rate = (BATCH * batches) as f64 / began.elapsed().as_secs_f64();
     let most = lags.iter().copied().max().unwrap();
     report(&format!(
         "search during {rate:.0} events/s: {} answers, median lag {:?}, maximum {most:?}",
@@ -61,9 +61,8 @@ async fn longest_wait_beside_a_stream(url: &str) -> (f64, Duration) {
 
 /// A burst is indexed in one batch.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
 async fn a_burst_is_searchable_within_seconds() {
-    const COUNT: usize = 3_000;
+    let count: usize = size(200, 3_000);
     let gateway = GatewayBuilder::new(GATEWAY, "burst").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
@@ -71,17 +70,17 @@ async fn a_burst_is_searchable_within_seconds() {
     let [took] = medians(async || {
         round += 1;
         let note = |n| events::note(&keys, &format!("burst of words, number{round}x{n}"));
-        let notes: Vec<_> = (0..COUNT).map(note).collect();
+        let notes: Vec<_> = (0..count).map(note).collect();
         for note in &notes {
             client.send_event(note).await;
         }
-        assert!(client.ok(&notes[COUNT - 1].id.to_hex()).await.0);
+        assert!(client.ok(&notes[count - 1].id.to_hex()).await.0);
         let committed = Instant::now();
-        find(&mut client, &format!("number{round}x{}", COUNT - 1), 1).await;
+        find(&mut client, &format!("number{round}x{}", count - 1), 1).await;
         let took = committed.elapsed();
         find(&mut client, &format!("burst number{round}x0"), 1).await;
         [took]
     })
     .await;
-    assert!(took <= Duration::from_secs(5), "{took:?}");
+    goal!(took <= Duration::from_secs(5), "{took:?}");
 }

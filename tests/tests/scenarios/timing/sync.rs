@@ -10,13 +10,13 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, Network, Testnet, events, pol
 use nostr_sdk::Keys;
 use serde_json::json;
 
+use super::medians;
 use crate::{
     DHT_TESTNET, GATEWAY,
     common::{
         measure::measure,
         sync::{SOON, held, notes, publish},
     },
-    medians,
 };
 
 async fn all_store(gateways: &[Gateway], count: usize) {

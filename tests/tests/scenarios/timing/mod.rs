@@ -21,6 +21,7 @@ mod fair_queries;
 mod inbox;
 mod internet;
 mod load_and_faults;
+mod measure;
 mod plugin_authoring;
 mod plugin_host;
 mod plugin_programs;

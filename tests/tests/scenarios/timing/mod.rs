@@ -27,6 +27,7 @@ mod plugin_host;
 mod plugin_programs;
 mod plugin_web_of_trust;
 mod plugins;
+mod retention;
 mod search;
 mod sync;
 mod tools_export;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use nostr_gateway_tests::{
-    RawClient, events, http,
+    RawClient, events, http, median,
     plugins::{other_component, replace},
     poll_until, report,
 };
@@ -113,4 +113,31 @@ async fn each_event_is_checked_once_while_plugins_change() {
             times[times.len() - 1]
         ));
     }
+}
+
+/// The first event that a new version checks does none of the work of the swap.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an optimized build and an idle machine: just timing"]
+async fn speed_goal_events_do_not_wait_for_changed_plugins() {
+    let config = |version: u32| format!("[config]\nsay = \"version {version}\"\n");
+    let builder = builder("A");
+    let folder = builder.plugin_folder("a");
+    fixture(folder.parent().unwrap(), "a", &config(0));
+    let gateway = builder.start().await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+    let mut took = Vec::new();
+    for version in 1..=10 {
+        replace(&folder.join("plugin.toml"), manifest("a", &config(version)).as_bytes());
+        let (expected, deadline) = (format!("blocked: version {version}"), Instant::now() + SOON);
+        loop {
+            let (event, sent_at) = (events::note(&Keys::generate(), "say"), Instant::now());
+            assert!(sent_at < deadline, "version {version} is not used");
+            if client.publish(&event).await.1 == expected {
+                took.push(sent_at.elapsed());
+                break;
+            }
+        }
+    }
+    report(&format!("the first answer of each new version of a plugin: {took:.1?}"));
+    assert!(median(&took) < Duration::from_millis(5), "{took:?}");
 }

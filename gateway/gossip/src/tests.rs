@@ -3,6 +3,7 @@
 
 mod leaving;
 mod library;
+mod quota;
 mod reconciling;
 mod strangers;
 
@@ -416,7 +417,7 @@ impl Gateway {
             ..EndpointConfig::default()
         };
         let gossip = Gossip::start(StartGossip {
-            queries: None,
+            queries: Some(log.clone()),
             endpoint: &endpoint,
             discovery: &discovery,
             sync: &sync,

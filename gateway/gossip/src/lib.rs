@@ -97,7 +97,7 @@ pub struct StartGossip<'a> {
     /// The topics to show in the directory.
     pub listed: &'a [TopicName],
     /// Stores which topics were joined by command or visit.
-    pub kept: Arc<dyn TopicStore>,
+    pub topic_store: Arc<dyn TopicStore>,
     /// Stores the neighbors of earlier runs.
     pub peers: Arc<dyn PeerStore>,
     pub visits: VisitRules,
@@ -270,7 +270,7 @@ impl Gossip {
             registry,
             joined: start.joined,
             private: start.private,
-            store: start.kept,
+            store: start.topic_store,
             queues,
             visits: start.visits,
             visit_policy: start.visit_policy,

@@ -37,7 +37,8 @@ impl Gossip {
         let fetch = wire::Request { topic: topic.name().clone(), ids: vec![id] };
         let fetch = wire::encode_request(&fetch, Some(launcher.max_event_bytes));
         let response = request::send_request(topic, &connection, &fetch).await.ok()?;
-        let mut items = pin!(request::pieces(response, [id].into(), launcher.max_event_bytes));
+        let mut items =
+            pin!(request::read_response(response, [id].into(), launcher.max_event_bytes));
         match items.next().await?.ok()? {
             ResponseItem::End(end) => (!end.cut).then_some(false),
             ResponseItem::Event(_) | ResponseItem::Skipped(_) => Some(true),

@@ -251,7 +251,7 @@ impl TopicStore for MemoryTopics {
 
     fn save_private(&self, topic: SavedPrivateTopic) -> BoxFuture<'_, Result<(), StoreError>> {
         let mut topics = self.1.lock();
-        topics.retain(|kept| kept.name != topic.name);
+        topics.retain(|saved| saved.name != topic.name);
         topics.push(topic);
         async { Ok(()) }.boxed()
     }
@@ -263,7 +263,7 @@ impl TopicStore for MemoryTopics {
 
     fn save(&self, topic: SavedTopic) -> BoxFuture<'_, Result<(), StoreError>> {
         let mut topics = self.0.lock();
-        topics.retain(|kept| kept.name != topic.name);
+        topics.retain(|saved| saved.name != topic.name);
         topics.push(topic);
         async { Ok(()) }.boxed()
     }
@@ -271,7 +271,7 @@ impl TopicStore for MemoryTopics {
     fn forget(&self, name: TopicName) -> BoxFuture<'_, Result<bool, StoreError>> {
         let mut topics = self.0.lock();
         let before = topics.len();
-        topics.retain(|kept| kept.name != name);
+        topics.retain(|saved| saved.name != name);
         let was_there = topics.len() < before;
         async move { Ok(was_there) }.boxed()
     }
@@ -343,7 +343,7 @@ struct Gateway {
     ingest: Ingest,
     metrics: Arc<Metrics>,
     joined: JoinedTopics,
-    kept: Arc<MemoryTopics>,
+    topic_store: Arc<MemoryTopics>,
     secrets: Arc<MemorySecrets>,
     _data: TempDir,
 }
@@ -365,29 +365,29 @@ impl Gateway {
     async fn with(
         discovery: DiscoveryConfig,
         topics: &[TopicName],
-        kept: Arc<MemoryTopics>,
+        topic_store: Arc<MemoryTopics>,
         visits: usize,
     ) -> Self {
         let rarely = SyncConfig { interval_s: 3_600, ..SyncConfig::default() };
-        Self::start_all(discovery, topics, kept, visits, rarely).await
+        Self::start_all(discovery, topics, topic_store, visits, rarely).await
     }
 
     async fn start_all(
         discovery: DiscoveryConfig,
         topics: &[TopicName],
-        kept: Arc<MemoryTopics>,
+        topic_store: Arc<MemoryTopics>,
         visits: usize,
         sync: SyncConfig,
     ) -> Self {
         let secrets = Arc::<MemorySecrets>::default();
-        Self::start_on(discovery, topics, kept, visits, sync, secrets.clone(), secrets).await
+        Self::start_on(discovery, topics, topic_store, visits, sync, secrets.clone(), secrets).await
     }
 
     /// `store` is the secret store that saves to `secrets`.
     async fn start_on(
         discovery: DiscoveryConfig,
         topics: &[TopicName],
-        kept: Arc<MemoryTopics>,
+        topic_store: Arc<MemoryTopics>,
         visits: usize,
         sync: SyncConfig,
         secrets: Arc<MemorySecrets>,
@@ -426,7 +426,7 @@ impl Gateway {
             joined: joined.clone(),
             private: PrivateTopics::new([(name("hidden"), [])]),
             listed: &[],
-            kept: kept.clone(),
+            topic_store: topic_store.clone(),
             peers: Arc::<MemoryPeers>::default(),
             visits: VisitRules { max: visits, idle: Duration::from_secs(1) },
             visit_policy: Arc::new(Open),
@@ -440,7 +440,7 @@ impl Gateway {
         })
         .await
         .unwrap();
-        Self { gossip, log, ingest, metrics, joined, kept, secrets, _data: data }
+        Self { gossip, log, ingest, metrics, joined, topic_store, secrets, _data: data }
     }
 
     /// Its entry in `discovery.peers` of other gateways.
@@ -775,7 +775,7 @@ async fn topics_are_joined_and_left_at_run_time() {
 
     // B leaves. A notices at once, in this topic only, and nothing of the topic remains at B.
     b.gossip.membership().leave(&late, false).await.unwrap();
-    assert!(!b.joined.contains("late") && b.kept.0.lock().is_empty());
+    assert!(!b.joined.contains("late") && b.topic_store.0.lock().is_empty());
     assert_eq!(b.gossip.status().len(), 1);
     let belated = Candidate {
         event: event(2, "on its way when the topic was left"),
@@ -808,7 +808,7 @@ async fn topics_are_joined_and_left_at_run_time() {
         // The next change waits for the end of this one.
         let again = b.gossip.membership().leave(&name("brief"), false).await;
         assert!(matches!(again, Err(TopicError::NotJoined(_))), "{again:?}");
-        assert!(!b.joined.contains("brief") && b.kept.0.lock().is_empty());
+        assert!(!b.joined.contains("brief") && b.topic_store.0.lock().is_empty());
         assert!(!b.metrics.render().contains(r#""brief""#));
     }
 
@@ -821,12 +821,12 @@ async fn topics_are_joined_and_left_at_run_time() {
     let path = peers[0].path.as_ref().expect("there is a connection");
     assert_eq!(path.path, "direct");
     assert!(path.address.starts_with("127.0.0.1:") && path.rtt_ms > 0.0, "{path:?}");
-    let kept = b.kept.clone();
+    let topic_store = b.topic_store.clone();
     b.stop().await;
     a.stop().await;
 
     // The topic is joined again after a restart.
-    let b = Gateway::with(alone(), std::slice::from_ref(&first), kept, 0).await;
+    let b = Gateway::with(alone(), std::slice::from_ref(&first), topic_store, 0).await;
     let names: Vec<_> =
         b.gossip.status().into_iter().map(|topic| (topic.name, topic.how)).collect();
     assert_eq!(names, [(first, JoinSource::Config), (late, JoinSource::Command)]);
@@ -873,9 +873,9 @@ async fn visited_topics_are_limited_and_left_without_visitors() {
 
     // Topics that were joined by visits are not rejoined once visits are disabled.
     visit("four").await.unwrap();
-    let kept = a.kept.clone();
+    let topic_store = a.topic_store.clone();
     a.stop().await;
-    let a = Gateway::with(alone(), &[name("first")], kept, 0).await;
+    let a = Gateway::with(alone(), &[name("first")], topic_store, 0).await;
     assert!(a.joined.contains("two") && !a.joined.contains("four"));
     let refused = a.gossip.membership().clone().visit(name("four")).await.unwrap_err();
     assert!(refused.contains("not in the topic"), "{refused}");

@@ -179,7 +179,7 @@ impl AnnouncementFetcher {
             request::send_request(&self.state, &connection, &wire::encode_request(&request, None))
                 .await?;
         let wanted = request.ids.into_iter().collect();
-        let mut pieces = pin!(request::pieces(stream, wanted, self.max_event_bytes));
+        let mut items = pin!(request::read_response(stream, wanted, self.max_event_bytes));
         let mut received = 0;
         loop {
             tokio::select! {
@@ -191,7 +191,7 @@ impl AnnouncementFetcher {
                         return Err("over the budget".to_owned());
                     }
                 }
-                piece = pieces.next(), if answer.events.len() < MAX_IN_PIPELINE => match piece {
+                item = items.next(), if answer.events.len() < MAX_IN_PIPELINE => match item {
                     Some(Ok(ResponseItem::Event(event))) => {
                         received += 1;
                         answer.bytes += event.json().len();

@@ -63,7 +63,7 @@ pub async fn send_request(
 
 /// Reads the items of a response until its end or the first error. Larger events than `max` are skipped, but
 /// count toward the size limit of the response.
-pub fn pieces(
+pub fn read_response(
     answer: impl AsyncRead + Unpin,
     wanted: HashSet<EventId>,
     max: usize,
@@ -71,20 +71,20 @@ pub fn pieces(
     let answer = BufReader::with_capacity(READ, answer);
     stream::unfold(Some((answer, wanted, 0)), move |state| async move {
         let (mut answer, mut wanted, received) = state?;
-        let piece = match timeout(STALL_TIMEOUT, next(&mut answer, &mut wanted, max)).await {
-            Ok(piece) => piece,
+        let item = match timeout(STALL_TIMEOUT, next(&mut answer, &mut wanted, max)).await {
+            Ok(item) => item,
             Err(_) => Err(WireError::Io(io::ErrorKind::TimedOut.into())),
         };
-        let size = match &piece {
+        let size = match &item {
             Ok(ResponseItem::Event(event)) => event.json().len(),
             Ok(ResponseItem::Skipped(size)) => *size,
-            Ok(ResponseItem::End(_)) | Err(_) => return Some((piece, None)),
+            Ok(ResponseItem::End(_)) | Err(_) => return Some((item, None)),
         };
         // The first event may have any size.
         if received > 0 && received + size > ANSWER_BYTES + max {
             return Some((Err(WireError::Malformed("a response over the size limit")), None));
         }
-        Some((piece, Some((answer, wanted, received + size))))
+        Some((item, Some((answer, wanted, received + size))))
     })
 }
 
@@ -169,10 +169,10 @@ mod tests {
         for _ in 0..2 {
             wire::write_event(&mut bytes, &"x".repeat(ANSWER_BYTES)).await.unwrap();
         }
-        let mut pieces = pin!(pieces(&bytes[..], HashSet::new(), 10));
-        assert!(matches!(pieces.next().await, Some(Ok(ResponseItem::Skipped(ANSWER_BYTES)))));
-        assert!(matches!(pieces.next().await, Some(Err(error)) if error.is_violation()));
-        assert!(pieces.next().await.is_none());
+        let mut items = pin!(read_response(&bytes[..], HashSet::new(), 10));
+        assert!(matches!(items.next().await, Some(Ok(ResponseItem::Skipped(ANSWER_BYTES)))));
+        assert!(matches!(items.next().await, Some(Err(error)) if error.is_violation()));
+        assert!(items.next().await.is_none());
     }
 
     #[tokio::test]

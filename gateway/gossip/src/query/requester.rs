@@ -272,7 +272,8 @@ impl Neighbor {
         let mut events = Vec::new();
         let receiving = async {
             let response = self.send(&query).await?;
-            let mut items = pin!(request::pieces(response, unsent.clone(), *max_event_bytes));
+            let mut items =
+                pin!(request::read_response(response, unsent.clone(), *max_event_bytes));
             while let Some(item) = items.next().await {
                 match item? {
                     ResponseItem::Event(event) if is_asked(&event) => {

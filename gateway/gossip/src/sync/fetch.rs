@@ -252,7 +252,8 @@ impl SyncContext {
             timeout_at(until, request::send_request(&topic_sync.state, &connection, &bytes)).await;
         let answer = asking.map_err(|_| SyncError::Slow)?.map_err(SyncError::Broken)?;
         let mut missing: HashSet<_> = request.ids.iter().copied().collect();
-        let mut pieces = pin!(request::pieces(answer, missing.clone(), start.max_event_bytes));
+        let mut items =
+            pin!(request::read_response(answer, missing.clone(), start.max_event_bytes));
         let mut submissions = FuturesUnordered::new();
         let (mut taken, mut refused, mut bytes) = (RequestResult::default(), Vec::new(), 0);
         let mut guard = ReportGuard { pulled: FetchTotals::default(), on_result };
@@ -274,7 +275,7 @@ impl SyncContext {
                         self.record_refused(topic_sync, peer, std::mem::take(&mut refused)).await;
                     }
                 }
-                piece = pieces.next(), if submissions.len() < MAX_IN_PIPELINE => match piece {
+                item = items.next(), if submissions.len() < MAX_IN_PIPELINE => match item {
                     Some(Ok(ResponseItem::Event(event))) => {
                         missing.remove(&event.id);
                         guard.pulled.fetched += 1;

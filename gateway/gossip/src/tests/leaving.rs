@@ -40,9 +40,9 @@ async fn visits_do_not_rejoin_topics_that_the_operator_left() {
     membership.join(name("cats"), JoinSource::Command).await.unwrap();
     visit("cats").await.unwrap();
     membership.leave(&name("cats"), false).await.unwrap();
-    let kept = a.kept.clone();
+    let topic_store = a.topic_store.clone();
     a.stop().await;
-    let a = Gateway::with(alone(), &[], kept, 5).await;
+    let a = Gateway::with(alone(), &[], topic_store, 5).await;
     assert!(!a.joined.contains("cats"));
     a.gossip.membership().clone().visit(name("cats")).await.unwrap();
     a.stop().await;
@@ -79,15 +79,15 @@ fn failed(gateway: &Gateway, names: &[&str]) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_public_topic_that_could_not_be_rejoined_can_be_left() {
-    let kept = Arc::<MemoryTopics>::default();
+    let topic_store = Arc::<MemoryTopics>::default();
     let topic =
         SavedTopic { name: name("hidden"), how: JoinSource::Command, joined_at: 7, private: false };
-    kept.save(topic).await.unwrap();
-    let a = Gateway::with(alone(), &[], kept.clone(), 0).await;
+    topic_store.save(topic).await.unwrap();
+    let a = Gateway::with(alone(), &[], topic_store.clone(), 0).await;
     let reason = failed(&a, &["hidden"]).remove(0);
     assert!(reason.contains("is the name of a private topic here"), "{reason}");
     a.gossip.membership().leave(&name("hidden"), false).await.unwrap();
-    assert!(kept.load().await.unwrap().is_empty() && a.gossip.status().is_empty());
+    assert!(topic_store.load().await.unwrap().is_empty() && a.gossip.status().is_empty());
     let error = a.gossip.membership().leave(&name("hidden"), false).await.unwrap_err();
     assert!(matches!(error, TopicError::Private(_)), "{error}");
     a.stop().await;
@@ -98,19 +98,19 @@ async fn a_private_topic_with_a_missing_secret_can_be_left() {
     let a = Gateway::with(alone(), &[], Arc::default(), 0).await;
     a.gossip.membership().create_private(name("den")).await.unwrap();
     a.gossip.membership().create_private(name("attic")).await.unwrap();
-    let kept = a.kept.clone();
+    let topic_store = a.topic_store.clone();
     let secrets = a.secrets.list("topic/").await.unwrap();
     assert_eq!(secrets.len(), 2);
     a.stop().await;
 
-    let b = Gateway::with(alone(), &[], kept, 0).await;
+    let b = Gateway::with(alone(), &[], topic_store, 0).await;
     let membership = b.gossip.membership();
     for reason in failed(&b, &["attic", "den"]) {
         assert!(reason.contains("its secret is no longer in the secret store"), "{reason}");
     }
     let left = |topic: &str| {
-        let kept = b.kept.1.lock();
-        kept.iter().find(|kept| kept.name == name(topic)).unwrap().is_left
+        let topics = b.topic_store.1.lock();
+        topics.iter().find(|saved| saved.name == name(topic)).unwrap().is_left
     };
     // If the secret came back, it would contain the admin's key.
     let error = membership.leave(&name("den"), false).await.unwrap_err();
@@ -148,11 +148,11 @@ async fn an_invite_does_not_overwrite_an_earlier_admin_key() {
     let invite = Box::new(Invite::parse(&invite).unwrap());
     let secret_name = a.secrets.list("topic/").await.unwrap().remove(0);
     let secret = a.secrets.get(&secret_name).await.unwrap().unwrap();
-    let kept = Arc::<MemoryTopics>::default();
-    *kept.1.lock() = a.kept.1.lock().clone();
+    let topic_store = Arc::<MemoryTopics>::default();
+    *topic_store.1.lock() = a.topic_store.1.lock().clone();
     // One topic could not be rejoined, the other is no longer in the database.
-    for kept in [kept, Arc::default()] {
-        let b = Gateway::with(alone(), &[], kept, 0).await;
+    for topic_store in [topic_store, Arc::default()] {
+        let b = Gateway::with(alone(), &[], topic_store, 0).await;
         let membership = b.gossip.membership();
         b.secrets.set(&secret_name, secret.clone()).await.unwrap();
         let error = membership.join_by_invite(invite.clone()).await.unwrap_err();
@@ -284,12 +284,14 @@ async fn a_private_topic_is_rejoined_as_soon_as_its_secret_can_be_read() {
     for topic in ["den", "attic"] {
         a.gossip.membership().create_private(name(topic)).await.unwrap();
     }
-    let (kept, secrets) = (a.kept.clone(), a.secrets.clone());
+    let (topic_store, secrets) = (a.topic_store.clone(), a.secrets.clone());
     a.stop().await;
 
     let locked = Arc::new(Locked { secrets: secrets.clone(), is_locked: AtomicBool::new(true) });
     let sync = SyncConfig::default();
-    let b = Gateway::start_on(alone(), &[], kept, 0, sync, secrets, locked.clone() as Arc<_>).await;
+    let b =
+        Gateway::start_on(alone(), &[], topic_store, 0, sync, secrets, locked.clone() as Arc<_>)
+            .await;
     for reason in failed(&b, &["attic", "den"]) {
         assert!(reason.contains("it is locked"), "{reason}");
     }

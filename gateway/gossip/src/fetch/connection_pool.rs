@@ -7,7 +7,10 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use iroh::{
     EndpointId,
-    endpoint::{Connection, WeakConnectionHandle},
+    endpoint::{
+        ConnectError, ConnectingError, Connection, ConnectionError, TransportErrorCode,
+        WeakConnectionHandle,
+    },
 };
 use nostr_gateway_protocol::frame::SYNC_ALPN;
 use parking_lot::Mutex;
@@ -31,6 +34,40 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const INBOUND_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A peer that connects this long after we did has lost our connection, and did not just dial at the same time.
 const REPLACED_AFTER: Duration = Duration::from_secs(3);
+/// The TLS alert for an unknown ALPN (RFC 7301), which QUIC carries as an error code (RFC 9001 §4.8).
+const NO_APPLICATION_PROTOCOL: u8 = 120;
+
+/// Why there is no connection to a peer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DialError {
+    #[error("the peer supports only gossip")]
+    GossipOnly,
+    #[error("timed out")]
+    TimedOut,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<ConnectError> for DialError {
+    fn from(error: ConnectError) -> Self {
+        let (ConnectError::Connection { source, .. }
+        | ConnectError::Connecting {
+            source: ConnectingError::ConnectionError { source, .. },
+            ..
+        }) = &error
+        else {
+            return Self::Other(error.to_string());
+        };
+        let alert = TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL);
+        match source {
+            ConnectionError::ConnectionClosed(remote) if remote.error_code == alert => {
+                Self::GossipOnly
+            }
+            ConnectionError::TransportError(local) if local.code == alert => Self::GossipOnly,
+            _ => Self::Other(error.to_string()),
+        }
+    }
+}
 
 /// Connections to peers, shared by all topics.
 pub struct ConnectionPool {
@@ -61,7 +98,7 @@ type Line<C> = Arc<tokio::sync::Mutex<Dialled<C>>>;
 struct Dialled<C> {
     open: Option<C>,
     /// Time and error of the last failed attempt.
-    failed: Option<(Instant, String)>,
+    failed: Option<(Instant, DialError)>,
 }
 
 impl<C> Default for Dialled<C> {
@@ -94,8 +131,8 @@ impl ConnectionPool {
     /// Returns the gossip connection if the peer serves requests there, and otherwise one for requests alone.
     ///
     /// # Errors
-    /// If the peer cannot be reached in time. The text is for debug logs.
-    pub async fn connect(&self, peer: EndpointId) -> Result<Connection, String> {
+    /// If the peer cannot be reached in time, or lacks the sync ALPN.
+    pub async fn connect(&self, peer: EndpointId) -> Result<Connection, DialError> {
         match self.stack.gossip.shared_connection(&peer) {
             Some(connection) => Ok(connection),
             None => self.connect_separately(peer).await,
@@ -106,7 +143,7 @@ impl ConnectionPool {
     ///
     /// # Errors
     /// As [`Self::connect`].
-    pub async fn connect_separately(&self, peer: EndpointId) -> Result<Connection, String> {
+    pub async fn connect_separately(&self, peer: EndpointId) -> Result<Connection, DialError> {
         let line = self.line(peer);
         let dial = async {
             let endpoint = self.stack.endpoint();
@@ -116,8 +153,8 @@ impl ConnectionPool {
                 inbound = self.wait_for_inbound(&peer) => Ok(inbound),
                 connected = connect => match connected {
                     Ok(Ok(connection)) => Ok(self.listen(connection)),
-                    Ok(Err(error)) => Err(error.to_string()),
-                    Err(_) => Err("timed out".to_owned()),
+                    Ok(Err(error)) => Err(DialError::from(error)),
+                    Err(_) => Err(DialError::TimedOut),
                 },
             }
         };
@@ -177,8 +214,8 @@ fn open(connection: &WeakConnectionHandle) -> Option<Connection> {
 async fn connect_shared<C: Clone>(
     line: &Line<C>,
     is_open: impl Fn(&C) -> bool,
-    dial: impl Future<Output = Result<C, String>>,
-) -> Result<C, String> {
+    dial: impl Future<Output = Result<C, DialError>>,
+) -> Result<C, DialError> {
     let started_at = Instant::now();
     let mut line = line.lock().await;
     if let Some(open) = line.open.as_ref().filter(|open| is_open(open)) {
@@ -212,7 +249,7 @@ mod tests {
         let dead = || async {
             dialled.fetch_add(1, Ordering::Relaxed);
             sleep(CONNECT_TIMEOUT).await;
-            Err("timed out".to_owned())
+            Err(DialError::TimedOut)
         };
         let late = async {
             sleep(CONNECT_TIMEOUT / 2).await;

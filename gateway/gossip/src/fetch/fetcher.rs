@@ -173,7 +173,7 @@ impl AnnouncementFetcher {
         answer: &mut Answer<'p>,
     ) -> Result<usize, String> {
         let peer = job.peer();
-        let connection = self.connections.connect(peer).await?;
+        let connection = self.connections.connect(peer).await.map_err(|error| error.to_string())?;
         let request = Request { topic: self.state.name().clone(), ids: wanted };
         let stream =
             request::send_request(&self.state, &connection, &wire::encode_request(&request, None))

@@ -12,6 +12,6 @@ pub mod schedule;
 mod server;
 pub mod wire;
 
-pub use connection_pool::{ConnectionPool, OutboundConnection};
+pub use connection_pool::{ConnectionPool, DialError, OutboundConnection};
 pub use fetcher::{Announcement, AnnouncementFetcher};
 pub use server::SyncServer;

@@ -308,7 +308,7 @@ async fn start_handshakes(
     connections: &ConnectionPool,
     peer: EndpointId,
 ) -> Result<(), String> {
-    let connection = connections.connect(peer).await?;
+    let connection = connections.connect(peer).await.map_err(|error| error.to_string())?;
     let (mut send, _receive) =
         handshake::initiate(private_topic, &connection).await.map_err(|error| error.to_string())?;
     let _ = send.finish();

@@ -245,7 +245,7 @@ impl SyncContext {
         } else {
             start.connections.connect(peer).await
         };
-        let connection = connection.map_err(SyncError::Broken)?;
+        let connection = connection.map_err(|error| SyncError::Broken(error.to_string()))?;
         let request = Request { topic: topic_sync.topic().clone(), ids };
         let bytes = wire::encode_request(&request, Some(start.max_event_bytes));
         let asking =

@@ -26,7 +26,7 @@ use super::{
     wire::{self, Frame, MAX_OFFERED},
 };
 use crate::fetch::{
-    request,
+    DialError, request,
     wire::{RECONCILE, WireError, encode_opening},
 };
 
@@ -97,12 +97,9 @@ impl SyncContext {
         if self.start.trust.is_banned(&peer) {
             return Err(SyncError::NotNow);
         }
-        self.start.connections.connect(peer).await.map_err(|error| {
-            if is_unsupported_alpn(&error) {
-                SyncError::GossipOnly
-            } else {
-                SyncError::Broken(error)
-            }
+        self.start.connections.connect(peer).await.map_err(|error| match error {
+            DialError::GossipOnly => SyncError::GossipOnly,
+            error => broken(error),
         })
     }
 
@@ -340,9 +337,4 @@ fn violation(what: &'static str) -> SyncError {
 
 fn broken(error: impl std::fmt::Display) -> SyncError {
     SyncError::Broken(error.to_string())
-}
-
-/// TLS alert 120, `no_application_protocol` (RFC 7301), as a QUIC error (RFC 9001 §4.8).
-fn is_unsupported_alpn(error: &str) -> bool {
-    error.contains("error 120") || error.contains("no_application_protocol")
 }

@@ -1,6 +1,6 @@
 //! Fetches the events that neighbors announced in a topic: each event once, from any neighbor that has it.
 
-use std::{collections::HashSet, pin::pin, sync::Arc, time::Duration};
+use std::{collections::HashSet, io, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use iroh::EndpointId;
@@ -18,17 +18,23 @@ use tokio_util::sync::CancellationToken;
 use super::{
     claims::Claim,
     connection_pool::ConnectionPool,
-    reputation::{PeerReputation, TransferDirection},
-    request::{self, ResponseItem},
+    reputation::PeerReputation,
+    request::send_request,
     schedule::{FetchRequest, Schedule},
-    wire::{self, MAX_IDS, Request},
+    transfer::{Progress, Transfer, TransferOptions},
+    wire::{self, MAX_IDS, Request, WireError},
 };
 use crate::{broadcast::rebroadcast::Rebroadcaster, peer_id, topics::state::TopicState};
 
 /// Timeout of one request, and then of storing its events.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Events of one request in the pipeline: all that it can ask for.
-const MAX_IN_PIPELINE: usize = MAX_IDS;
+const TRANSFER: TransferOptions = TransferOptions {
+    // Live events must not wait because a reconciliation has used up the quota.
+    waits_for_quota: false,
+    skips_oversized: true,
+    max_in_pipeline: MAX_IDS,
+    timeout: REQUEST_TIMEOUT,
+};
 /// The next request may start before the last events are stored, so that a busy store does not slow down
 /// fetching: with up to this many events in the pipeline, after responses of up to `SMALL` bytes.
 const MAX_UNSTORED: usize = 320;
@@ -153,69 +159,54 @@ impl AnnouncementFetcher {
         if wanted.is_empty() {
             return (job, answer);
         }
-        let fetched = timeout(REQUEST_TIMEOUT, self.fetch(&mut job, wanted, &mut answer)).await;
-        match fetched.unwrap_or_else(|_| Err("took too long".to_owned())) {
-            Ok(0) => self.count("not there"),
-            Ok(_) => self.count("fetched"),
+        match self.fetch(&mut job, wanted, &mut answer).await {
+            Ok(()) if answer.bytes == 0 => self.count("not there"),
+            Ok(()) => self.count("fetched"),
             Err(error) => {
+                if error.is_violation() {
+                    job.exclude_peer();
+                    self.trust.report_violation(job.peer(), "answer");
+                }
                 self.count("failed");
-                tracing::debug!(peer = %job.peer().fmt_short(), error, "fetching events failed");
+                tracing::debug!(peer = %job.peer().fmt_short(), %error, "fetching events failed");
             }
         }
         (job, answer)
     }
 
-    /// Returns the number of received events.
+    /// Reads one response. Leaves the events that are still in the pipeline in `answer`.
     async fn fetch<'p>(
         &'p self,
         job: &mut FetchRequest,
         wanted: Vec<EventId>,
         answer: &mut Answer<'p>,
-    ) -> Result<usize, String> {
+    ) -> Result<(), WireError> {
         let peer = job.peer();
-        let connection = self.connections.connect(peer).await.map_err(|error| error.to_string())?;
         let request = Request { topic: self.state.name().clone(), ids: wanted };
-        let stream =
-            request::send_request(&self.state, &connection, &wire::encode_request(&request, None))
+        let send = async {
+            let connection = self.connections.connect(peer).await.map_err(io::Error::other)?;
+            let bytes = wire::encode_request(&request, None);
+            send_request(&self.state, &connection, &bytes).await.map_err(io::Error::other)
+        };
+        let mut transfer =
+            Transfer::start(TRANSFER, &self.trust, peer, &request.ids, self.max_event_bytes, send)
                 .await?;
-        let wanted = request.ids.into_iter().collect();
-        let mut items = pin!(request::read_response(stream, wanted, self.max_event_bytes));
-        let mut received = 0;
-        loop {
-            tokio::select! {
-                // Outcomes first, so that no more is read after the budget is used up.
-                biased;
-                Some((id, outcome)) = answer.events.next(), if !answer.events.is_empty() => {
+        let end = loop {
+            match transfer.advance(|event| Ok(self.submit(event, peer).boxed())).await {
+                Ok(Progress::Decided((id, outcome))) => {
                     job.record_outcome(id, &outcome);
-                    if outcome.is_over_budget() {
-                        return Err("over the budget".to_owned());
+                    if is_over_budget(&outcome) {
+                        break Err(WireError::Io(io::Error::other("over the budget")));
                     }
                 }
-                item = items.next(), if answer.events.len() < MAX_IN_PIPELINE => match item {
-                    Some(Ok(ResponseItem::Event(event))) => {
-                        received += 1;
-                        answer.bytes += event.json().len();
-                        answer.events.push(self.submit(event, peer).boxed());
-                    }
-                    Some(Ok(ResponseItem::Skipped(size))) => {
-                        self.trust.record_bytes(peer, TransferDirection::In, size);
-                    }
-                    Some(Ok(ResponseItem::End(rest))) => {
-                        // This peer has discarded them; others may still have them.
-                        rest.gone.iter().for_each(|(_, id)| job.exclude_peer_for(*id));
-                        return Ok(received);
-                    }
-                    Some(Err(error)) => {
-                        if error.is_violation() {
-                            job.exclude_peer();
-                            self.trust.report_violation(peer, "answer");
-                        }
-                        return Err(error.to_string());
-                    }
-                    None => return Ok(received),
-                },
+                Ok(Progress::End(end)) => break Ok(end),
+                Err(error) => break Err(error),
             }
-        }
+        };
+        (answer.events, answer.bytes) = (transfer.submissions, transfer.bytes);
+        // This peer has discarded them; others may still have them.
+        end?.gone.iter().for_each(|(_, id)| job.exclude_peer_for(*id));
+        Ok(())
     }
 
     async fn submit(&self, event: Event, peer: EndpointId) -> (EventId, Outcome) {

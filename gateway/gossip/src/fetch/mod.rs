@@ -10,6 +10,7 @@ pub mod request;
 pub mod response_writer;
 pub mod schedule;
 mod server;
+pub mod transfer;
 pub mod wire;
 
 pub use connection_pool::{ConnectionPool, DialError, OutboundConnection};

@@ -97,6 +97,14 @@ impl PeerReputation {
         Duration::from_secs_f64((bucket.level - max).max(0.0) / max * MINUTE)
     }
 
+    /// Waits until more may be fetched from the peer.
+    pub async fn wait_for_quota(&self, peer: EndpointId) {
+        let delay = self.throttle_delay(peer, TransferDirection::In);
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<EndpointId, PeerRecord>> {
         self.peers.lock()
     }

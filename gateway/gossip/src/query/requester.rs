@@ -3,12 +3,11 @@
 use std::{
     collections::{HashMap, HashSet},
     io,
-    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
-use futures_util::{StreamExt, future::join_all};
+use futures_util::{FutureExt, StreamExt};
 use iroh::{
     EndpointId,
     endpoint::{Connection, RecvStream},
@@ -36,7 +35,7 @@ use crate::{
     fetch::{
         claims::Claims,
         reputation::{PeerReputation, TransferDirection},
-        request::{self, ResponseItem},
+        transfer::{Progress, Transfer, TransferOptions},
         wire::{MAX_IDS, WireError},
     },
     peer_id,
@@ -44,6 +43,13 @@ use crate::{
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+const TRANSFER: TransferOptions = TransferOptions {
+    waits_for_quota: true,
+    skips_oversized: false,
+    // More than a response has, so that a slow pipeline cannot make it time out.
+    max_in_pipeline: MAX_IDS + 1,
+    timeout: REQUEST_TIMEOUT,
+};
 /// How long events are left to another neighbor that is sending them: for follows, and for a waiting client.
 const CLAIM_WAIT: Duration = Duration::from_secs(3);
 const LOOKUP_CLAIM_WAIT: Duration = Duration::from_millis(300);
@@ -187,10 +193,6 @@ impl Neighbor {
         if !self.may_ask() {
             return Err(failure("the disk is nearly full, or the peer is banned"));
         }
-        let delay = self.requester.trust.throttle_delay(self.peer, TransferDirection::In);
-        if !delay.is_zero() {
-            sleep(delay).await;
-        }
         let bytes = query.encode(&self.topic()?);
         let (mut send, receive) = self.connection.open_bi().await.map_err(failure)?;
         send.write_all(&bytes).await.map_err(failure)?;
@@ -201,6 +203,7 @@ impl Neighbor {
     /// Sends a query that is answered with a listing.
     pub async fn list(&self, query: &Query) -> Result<(Status, Vec<Listed>), WireError> {
         let listing = async {
+            self.requester.trust.wait_for_quota(self.peer).await;
             let mut response = BufReader::new(self.send(query).await?);
             read_listing(&mut response).await
         };
@@ -268,37 +271,30 @@ impl Neighbor {
         let Requester { trust, max_event_bytes, .. } = &*self.requester;
         let max_bytes = u32::try_from(*max_event_bytes).unwrap_or(u32::MAX);
         let query = Query::Events { max_bytes, ids: ids.to_vec() };
-        let mut unsent: HashSet<_> = ids.iter().copied().collect();
-        let mut events = Vec::new();
-        let receiving = async {
-            let response = self.send(&query).await?;
-            let mut items =
-                pin!(request::read_response(response, unsent.clone(), *max_event_bytes));
-            while let Some(item) = items.next().await {
-                match item? {
-                    ResponseItem::Event(event) if is_asked(&event) => {
-                        trust.record_bytes(self.peer, TransferDirection::In, event.json().len());
-                        unsent.remove(&event.id);
-                        events.push(event);
-                    }
-                    ResponseItem::Event(_) | ResponseItem::Skipped(_) => {
-                        return Err(WireError::NotAsked);
-                    }
-                    ResponseItem::End(end) => return Ok(end),
+        let send = self.send(&query);
+        let mut transfer =
+            Transfer::start(TRANSFER, trust, self.peer, ids, *max_event_bytes, send).await?;
+        let mut submitted: Result<(), WireError> = Ok(());
+        let end = loop {
+            let advancing = transfer.advance(|event| {
+                if !is_asked(&event) {
+                    return Err(WireError::NotAsked);
                 }
+                Ok(self.submit(event, listed).boxed())
+            });
+            match advancing.await {
+                Ok(Progress::Decided(result)) => submitted = submitted.and(result),
+                Ok(Progress::End(end)) => break Ok(end),
+                Err(error) => break Err(error),
             }
-            Err(failure("an incomplete response"))
         };
-        let end = timeout(REQUEST_TIMEOUT, receiving).await;
         // What arrived before a failure is kept, so that a slow link makes progress.
-        let submissions: Vec<_> =
-            events.into_iter().map(|event| self.submit(event, listed)).collect();
-        let results = join_all(submissions).await;
-        let end = end.map_err(failure)??;
-        results.into_iter().collect::<Result<(), WireError>>()?;
-        for (_, id) in &end.gone {
-            unsent.remove(id);
+        let Transfer { mut submissions, unsent, .. } = transfer;
+        while let Some(result) = submissions.next().await {
+            submitted = submitted.and(result);
         }
+        let end = end?;
+        submitted?;
         if end.cut {
             Ok(unsent)
         } else if unsent.len() > MAX_UNSENT.max(ids.len() / 2) {

@@ -1,13 +1,16 @@
 //! Fetches the events that the other side of a reconciliation offers.
 
-use std::{collections::HashSet, pin::pin, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
-use iroh::EndpointId;
-use nostr_gateway_pipeline::{Candidate, DiscardReason, Origin, Outcome, Target, budget::Class};
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use iroh::{EndpointId, endpoint::RecvStream};
+use nostr_gateway_pipeline::{
+    Candidate, DiscardReason, Origin, Outcome, Target,
+    budget::{Class, is_over_budget},
+};
 use nostr_gateway_protocol::{Event, EventId, Prefix, VerifiedEvent, kinds::TopicPart};
 use nostr_gateway_sys::{clock::unix_now, tasks};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -17,8 +20,8 @@ use super::{
 use crate::{
     fetch::{
         claims::Claim,
-        reputation::TransferDirection,
-        request::{self, ResponseItem},
+        request::send_request,
+        transfer::{Progress, Transfer, TransferOptions},
         wire::{self, MAX_TAKEN, Request},
     },
     peer_id,
@@ -26,8 +29,6 @@ use crate::{
 
 /// Concurrent requests to one peer.
 const MAX_CONCURRENT_REQUESTS: usize = 4;
-/// Events of one request in the pipeline at the same time.
-const MAX_IN_PIPELINE: usize = 256;
 /// Refused events that are held in memory before the store records them.
 const REFUSED: usize = 64;
 /// The reconciliation ends if more events than this could not be stored, and none could. This happens when a
@@ -35,6 +36,12 @@ const REFUSED: usize = 64;
 pub const MAX_UNSTORABLE: usize = 256;
 /// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TRANSFER: TransferOptions = TransferOptions {
+    waits_for_quota: true,
+    skips_oversized: true,
+    max_in_pipeline: 256,
+    timeout: REQUEST_TIMEOUT,
+};
 /// How long a cancelled request may wait for received events in the pipeline: they are stored anyway, and
 /// count.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -177,6 +184,7 @@ impl SyncContext {
             };
             if let Some(failure) = broken {
                 if matches!(failure, SyncError::OverBudget) {
+                    // The requests in flight go on, because the budget has room for them.
                     while running.next().await.is_some() {}
                 }
                 break failure;
@@ -214,84 +222,71 @@ impl SyncContext {
         if missing.is_empty() {
             return Ok(RequestResult::default());
         }
-        let turn = async {
-            let place = self.takes.acquire(pull.peer).await;
-            sleep(self.start.trust.throttle_delay(pull.peer, TransferDirection::In)).await;
-            place
-        };
-        let Some(_place) = pull.stop.run_until_cancelled(turn).await else {
+        let FetchSession { topic_sync, peer, ref stop, .. } = *pull;
+        let Some(_permit) = stop.run_until_cancelled(self.takes.acquire(peer)).await else {
             return Ok(RequestResult::default());
         };
-        if !self.may_fetch(pull.topic_sync, pull.peer) {
-            // The requests in flight go on, because the budget has room for them.
-            return Ok(RequestResult {
-                broken: Some(SyncError::OverBudget),
-                ..RequestResult::default()
-            });
-        }
-        self.request(pull, missing).await
+        let request = Request { topic: topic_sync.topic().clone(), ids: missing };
+        let (trust, max_bytes) = (&self.start.trust, self.start.max_event_bytes);
+        // Boxed, because each future that wraps it would hold a copy.
+        let send = Box::pin(self.send_take(pull, &request));
+        let starting = Transfer::start(TRANSFER, trust, peer, &request.ids, max_bytes, send);
+        Ok(match stop.run_until_cancelled(starting).await {
+            Some(Ok(transfer)) => self.receive_take(pull, transfer).await,
+            Some(Err(error)) => RequestResult { broken: Some(error), ..RequestResult::default() },
+            None => RequestResult::default(),
+        })
     }
 
-    async fn request(
+    async fn send_take(
         &self,
         pull: &FetchSession<'_>,
-        ids: Vec<EventId>,
-    ) -> Result<RequestResult, SyncError> {
-        let FetchSession { topic_sync, peer, part, on_result, ref stop } = *pull;
+        request: &Request,
+    ) -> Result<RecvStream, SyncError> {
+        let FetchSession { topic_sync, peer, .. } = *pull;
+        if !self.may_fetch(topic_sync, peer) {
+            return Err(SyncError::OverBudget);
+        }
         let start = &self.start;
-        let until = Instant::now() + REQUEST_TIMEOUT;
-        let connection = if ids.len() > wire::MAX_IDS {
+        let connection = if request.ids.len() > wire::MAX_IDS {
             start.connections.connect_separately(peer).await
         } else {
             start.connections.connect(peer).await
         };
         let connection = connection.map_err(|error| SyncError::Broken(error.to_string()))?;
-        let request = Request { topic: topic_sync.topic().clone(), ids };
-        let bytes = wire::encode_request(&request, Some(start.max_event_bytes));
-        let asking =
-            timeout_at(until, request::send_request(&topic_sync.state, &connection, &bytes)).await;
-        let answer = asking.map_err(|_| SyncError::Slow)?.map_err(SyncError::Broken)?;
-        let mut missing: HashSet<_> = request.ids.iter().copied().collect();
-        let mut items =
-            pin!(request::read_response(answer, missing.clone(), start.max_event_bytes));
-        let mut submissions = FuturesUnordered::new();
-        let (mut taken, mut refused, mut bytes) = (RequestResult::default(), Vec::new(), 0);
+        let bytes = wire::encode_request(request, Some(start.max_event_bytes));
+        send_request(&topic_sync.state, &connection, &bytes).await.map_err(SyncError::Broken)
+    }
+
+    async fn receive_take<'a>(
+        &'a self,
+        pull: &FetchSession<'a>,
+        mut transfer: Transfer<'a, Submitted>,
+    ) -> RequestResult {
+        let FetchSession { topic_sync, peer, part, on_result, ref stop } = *pull;
+        let (requested, until) = (transfer.unsent.len(), transfer.deadline());
+        let (mut taken, mut refused) = (RequestResult::default(), Vec::new());
         let mut guard = ReportGuard { pulled: FetchTotals::default(), on_result };
-        // There is no timeout for the whole request: events in the pipeline count, however it ends.
-        let (mut late, mut stopped) = (pin!(sleep_until(until)), pin!(stop.cancelled()));
         let mut ended = loop {
-            tokio::select! {
-                // Outcomes before events, so that no more is read after the budget is used up.
-                biased;
-                () = &mut late => break Err(SyncError::Slow),
-                () = &mut stopped => break Err(std::io::Error::from(std::io::ErrorKind::Interrupted).into()),
-                Some(done) = submissions.next(), if !submissions.is_empty() => {
-                    let done: Submitted = done;
-                    if done.2.is_over_budget() {
-                        break Err(SyncError::OverBudget);
-                    }
-                    refused.extend(count_outcome(done, &mut guard.pulled));
-                    if refused.len() >= REFUSED {
-                        self.record_refused(topic_sync, peer, std::mem::take(&mut refused)).await;
-                    }
-                }
-                item = items.next(), if submissions.len() < MAX_IN_PIPELINE => match item {
-                    Some(Ok(ResponseItem::Event(event))) => {
-                        missing.remove(&event.id);
-                        guard.pulled.fetched += 1;
-                        bytes += event.json().len();
-                        start.trust.record_bytes(peer, TransferDirection::In, event.json().len());
-                        submissions.push(self.submit(topic_sync, peer, event));
-                    }
-                    Some(Ok(ResponseItem::Skipped(size))) => {
-                        start.trust.record_bytes(peer, TransferDirection::In, size);
-                    }
-                    Some(Ok(ResponseItem::End(rest))) => break Ok(rest),
-                    Some(Err(error)) => break Err(error.into()),
-                    None => break Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
-                },
+            let advancing = transfer.advance(|event| {
+                guard.pulled.fetched += 1;
+                Ok(self.submit(topic_sync, peer, event).boxed())
+            });
+            let done = match stop.run_until_cancelled(advancing).await {
+                Some(Ok(Progress::Decided(done))) => done,
+                Some(Ok(Progress::End(rest))) => break Ok(rest),
+                Some(Err(error)) => break Err(SyncError::from(error)),
+                None => break Err(io::Error::from(io::ErrorKind::Interrupted).into()),
+            };
+            if is_over_budget(&done.2) {
+                break Err(SyncError::OverBudget);
+            }
+            refused.extend(count_outcome(done, &mut guard.pulled));
+            if refused.len() >= REFUSED {
+                self.record_refused(topic_sync, peer, std::mem::take(&mut refused)).await;
             }
         };
+        let Transfer { mut submissions, unsent: missing, bytes, .. } = transfer;
         let leaving = async {
             while let Some(done) = submissions.next().await {
                 refused.extend(count_outcome(done, &mut guard.pulled));
@@ -308,26 +303,23 @@ impl SyncContext {
             Err(error) => {
                 taken.pulled = guard.pulled;
                 taken.broken = Some(error);
-                return Ok(taken);
+                return taken;
             }
         };
-        for (_, id) in &rest.gone {
-            missing.remove(id);
-        }
         topic_sync.add_peer_discards(peer, part, &rest.gone);
         guard.pulled.gone = rest.gone.len();
         if rest.cut {
             taken.again = missing.into_iter().collect();
         } else if !missing.is_empty() {
             guard.pulled.lost += missing.len();
-            if missing.len() >= FEW && missing.len() * 2 > request.ids.len() {
-                start.trust.report_violation(peer, "promise");
+            if missing.len() >= FEW && missing.len() * 2 > requested {
+                self.start.trust.report_violation(peer, "promise");
                 let failure = "the peer did not send the events it offered".to_owned();
                 taken.broken = Some(SyncError::Broken(failure));
             }
         }
         taken.pulled = guard.pulled;
-        Ok(taken)
+        taken
     }
 
     async fn submit(

@@ -190,7 +190,7 @@ fn is_trusted(client: &Client, request: &Request<Incoming>, relay: &Relay) -> bo
 }
 
 fn upgrade(
-    mut request: Request<Incoming>,
+    request: Request<Incoming>,
     client: Client,
     Accepted { connection, here, .. }: Accepted,
     (scope, is_unjoined): (Scope, bool),
@@ -222,11 +222,6 @@ fn upgrade(
         request.headers(),
         &relay.config,
     ));
-    // Registered before the check: a later block finds it in the registry, an earlier one is found here.
-    let listed = relay.connections.register(connection, client.address, viewer.clone());
-    if relay.moderation.blocks(client.address) {
-        return blocked(&relay);
-    }
     let visit = match &scope {
         Scope::Topic(name) if !is_unjoined && !relay.private.contains(name) => match relay
             .topics
@@ -247,44 +242,73 @@ fn upgrade(
     // The connection ends when its topic is left, its page is signed out, or its site is disallowed.
     let left = visit.as_ref().map(|visit| visit.left().boxed());
     let ends = Vec::from_iter([left, signed_out, disallowed].into_iter().flatten());
-    let upgrade = hyper::upgrade::on(&mut request);
-    let span = tracing::debug_span!("conn", id = connection);
     // Only these sessions need a token of their own, and they are few.
     let token = if ends.is_empty() { tasks.token().clone() } else { tasks.token().child_token() };
     let (address, app) =
         (client.address, ClientApp { is_own_page, ..client.app(request.headers()) });
-    // Boxed to keep the session's future small.
-    let visitor =
-        Box::new(ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates });
-    tasks.spawn(
-        "session",
-        async move {
-            match upgrade.await.map(|upgraded| metered(upgraded, &relay)) {
-                Ok(Ok(stream)) => {
-                    let end = token.clone();
-                    let mut session = pin!(session::run(stream, visitor, relay, end, permit));
-                    let ended = async {
-                        if ends.is_empty() { std::future::pending().await } else { drop(select_all(ends).await) }
-                    };
-                    tokio::select! {
-                        () = &mut session => {}
-                        () = ended => {
-                            tracing::debug!("the client may no longer use this URL; closing the connection");
-                            token.cancel();
-                            session.await;
-                        }
-                        () = listed.end.cancelled() => {
-                            tracing::debug!("closed the connection of a banned client");
-                        }
-                    }
-                }
-                Ok(Err(error)) => tracing::error!(%error, "cannot take over the connection"),
-                Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
+    let client = ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates };
+    answer.headers_mut().extend(subprotocol.map(|name| (SEC_WEBSOCKET_PROTOCOL, name)));
+    spawn_session(request, answer, client, relay, tasks, move |stream, client, relay| async move {
+        let mut session = pin!(session::run(stream, client, relay, token.clone(), permit));
+        let ended = async {
+            if ends.is_empty() {
+                std::future::pending().await
+            } else {
+                drop(select_all(ends).await)
+            }
+        };
+        tokio::select! {
+            () = &mut session => {}
+            () = ended => {
+                tracing::debug!("the client may no longer use this URL; closing the connection");
+                token.cancel();
+                session.await;
             }
         }
-        .instrument(span),
-    );
-    answer.headers_mut().extend(subprotocol.map(|name| (SEC_WEBSOCKET_PROTOCOL, name)));
+    })
+}
+
+/// Registers a connection, and spawns the task that runs `serve` after the upgrade, until a ban or block ends it.
+/// Returns `answer`, unless the address was blocked meanwhile.
+fn spawn_session<S, F>(
+    mut request: Request<Incoming>,
+    answer: Answer,
+    client: ClientInfo,
+    relay: Arc<Relay>,
+    tasks: &Tasks,
+    serve: S,
+) -> Answer
+where
+    S: FnOnce(Box<Metered<ClientStream>>, Box<ClientInfo>, Arc<Relay>) -> F + Send + 'static,
+    F: Future<Output = ()> + Send + 'static,
+{
+    // Registered before the check: a later block finds it in the registry, an earlier one is found here.
+    let guard =
+        relay.connections.register(client.connection, client.address, client.viewer.clone());
+    if relay.moderation.blocks(client.address) {
+        return blocked(&relay);
+    }
+    let span = tracing::debug_span!("conn", id = client.connection);
+    // Boxed to keep the session's future small.
+    let client = Box::new(client);
+    let upgrade = hyper::upgrade::on(&mut request);
+    let task = async move {
+        match upgrade.await.map(|upgraded| metered(upgraded, &relay)) {
+            Ok(Ok(stream)) => {
+                let session = pin!(serve(stream, client, relay));
+                tokio::select! {
+                    biased;
+                    () = guard.end.cancelled() => {
+                        tracing::debug!("closed the connection of a banned client");
+                    }
+                    () = session => {}
+                }
+            }
+            Ok(Err(error)) => tracing::error!(%error, "cannot take over the connection"),
+            Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
+        }
+    };
+    tasks.spawn("session", task.instrument(span));
     answer
 }
 

@@ -13,11 +13,10 @@ use nostr_gateway_protocol::{OwnUrls, TopicName};
 use nostr_gateway_sys::tasks::Tasks;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
-use tracing::Instrument;
 
 use super::{
     Accepted, Answer, accepts_nostr_json, bad_upgrade, blocked, document, greeting, is_upgrade,
-    metered, status, switching_protocols, text, too_many, topic_in, upgrade_key, with_cors,
+    spawn_session, status, switching_protocols, text, too_many, topic_in, upgrade_key, with_cors,
 };
 use crate::{
     Relay,
@@ -27,7 +26,7 @@ use crate::{
 
 /// Answers one request. `off` ends the session of an upgraded connection.
 pub(crate) fn answer(
-    mut request: Request<Incoming>,
+    request: Request<Incoming>,
     Accepted { connection, peer: address, here, .. }: Accepted,
     relay: Arc<Relay>,
     permit: Arc<OwnedSemaphorePermit>,
@@ -77,11 +76,7 @@ pub(crate) fn answer(
     let queries = local.for_queries(connection, is_app, headers);
     let viewer =
         SharedViewer::new(queries, local.identity(is_app, headers), &relay.private).with_urls(urls);
-    let listed = relay.connections.register(connection, address, viewer.clone());
-    if relay.moderation.blocks(address) {
-        return blocked(&relay);
-    }
-    let client = Box::new(ClientInfo {
+    let client = ClientInfo {
         connection,
         address,
         viewer,
@@ -90,22 +85,12 @@ pub(crate) fn answer(
         app: remote.app(headers),
         visit: None,
         rates,
-    });
-    let (upgrade, shutdown) = (hyper::upgrade::on(&mut request), tasks.token().clone());
-    let serve = async move {
-        // Both are held as a whole until the session ends.
-        let (_permit, listed) = (permit, listed);
-        match upgrade.await.map(|upgraded| metered(upgraded, &relay)) {
-            Ok(Ok(stream)) => {
-                let session = session::run_for_owner(stream, client, relay, shutdown, off);
-                listed.end.run_until_cancelled(Box::pin(session)).await;
-            }
-            Ok(Err(error)) => tracing::error!(%error, "cannot take over the connection"),
-            Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
-        }
     };
-    tasks.spawn("session", serve.instrument(tracing::debug_span!("conn", id = connection)));
-    answer
+    let shutdown = tasks.token().clone();
+    spawn_session(request, answer, client, relay, tasks, move |stream, client, relay| async move {
+        let _permit = permit;
+        Box::pin(session::run_for_owner(stream, client, relay, shutdown, off)).await;
+    })
 }
 
 /// Whether the client is an app and not a web page, or a page that counts as one. Some websocket libraries

@@ -84,10 +84,7 @@ pub(super) async fn answer(
     {
         return too_many(&relay, "requests", &reason);
     }
-    // A proxy without any websocket settings drops `Upgrade`, but not the key.
-    if request.version() < Version::HTTP_11
-        && (is_upgrade(&request) || request.headers().contains_key(SEC_WEBSOCKET_KEY))
-    {
+    if is_old_upgrade(&request) {
         return old_http(&relay, accepted.peer);
     }
     if let Some(page) = relay.page.as_ref().filter(|_| request.uri().path().starts_with(PAGE_PATH))
@@ -385,6 +382,13 @@ fn topic_in(path: &str) -> Option<Cow<'_, str>> {
 /// Whether the request asks for a websocket upgrade.
 fn is_upgrade(request: &Request<Incoming>) -> bool {
     request.method() == Method::GET && has_token(request.headers(), UPGRADE, "websocket")
+}
+
+/// Whether the request asks for a websocket with HTTP/1.0, which has no upgrades.
+fn is_old_upgrade(request: &Request<Incoming>) -> bool {
+    // A proxy without any websocket settings drops `Upgrade`, but not the key.
+    request.version() < Version::HTTP_11
+        && (is_upgrade(request) || request.headers().contains_key(SEC_WEBSOCKET_KEY))
 }
 
 /// Joins the topic whose URL a client opens. Only for local programs and pages in `relay.trusted_origins`:

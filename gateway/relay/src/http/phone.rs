@@ -15,8 +15,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Accepted, Answer, accepts_nostr_json, bad_upgrade, blocked, document, greeting, is_upgrade,
-    spawn_session, status, switching_protocols, text, too_many, topic_in, upgrade_key, with_cors,
+    Accepted, Answer, accepts_nostr_json, bad_upgrade, blocked, document, greeting, is_old_upgrade,
+    is_upgrade, old_http, spawn_session, status, switching_protocols, text, too_many, topic_in,
+    upgrade_key, with_cors,
 };
 use crate::{
     Relay,
@@ -38,6 +39,9 @@ pub(crate) fn answer(
     }
     if let Err(reason) = relay.rates.request(address) {
         return too_many(&relay, "requests", &reason);
+    }
+    if is_old_upgrade(&request) {
+        return old_http(&relay, address);
     }
     let scope = match request.uri().path() {
         "/" | "" => Some(Scope::All),

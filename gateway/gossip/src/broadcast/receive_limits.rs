@@ -1,7 +1,7 @@
 //! Limits the gossip frames and bytes that each neighbor may deliver per second, over all topics. Frames
 //! beyond that are dropped before they are parsed, and a reconciliation fetches the events that were lost.
 //!
-//! No peer is banned for this: released gateways forward messages unchecked, so the neighbor that
+//! No peer is banned for this: 0.1.0 gateways forward messages unchecked, so the neighbor that
 //! delivers a bad message may be honest.
 
 use std::collections::HashMap;

@@ -40,7 +40,7 @@ pub enum Output {
     /// All dials of this peer have failed.
     GiveUp(EndpointId),
     Send(ConnectionId, Outbound),
-    /// Asks a released gateway to join us, because it does not answer a peer that it still lists as a neighbor.
+    /// Asks a 0.1.0 gateway to join us, because it does not answer a peer that it still lists as a neighbor.
     RequestJoin(ConnectionId, TopicId),
     Close(ConnectionId),
     /// The peer keeps pushing while it is throttled: disconnect it for a while.
@@ -248,7 +248,7 @@ impl Swarms {
     }
 
     /// The library may ignore the join of a peer that it lists as a neighbor, as after that peer's restart. A
-    /// released gateway then joins us on request. Other nodes forget us when our connection closes.
+    /// 0.1.0 gateway then joins us on request. Other nodes forget us when our connection closes.
     fn check_join(&mut self, topic: TopicId, peer: EndpointId, checks: u8, now: Instant) {
         let Some(connection) = self.connections.current(&peer, now) else { return };
         let Some(swarm) = self.topics.get_mut(&topic) else { return };

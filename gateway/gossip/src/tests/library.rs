@@ -1,4 +1,4 @@
-//! Tests with neighbors that run iroh-gossip's own actor, as released gateways and stock nodes do.
+//! Tests with neighbors that run iroh-gossip's own actor, as 0.1.0 gateways and stock nodes do.
 
 use std::net::UdpSocket;
 

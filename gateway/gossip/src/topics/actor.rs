@@ -106,7 +106,7 @@ impl TopicActor {
     }
 
     /// Returns the event of a message with the verdicts that depend on it, or why it is dropped. That is no
-    /// violation, because released gateways forward messages unchecked.
+    /// violation, because 0.1.0 gateways forward messages unchecked.
     fn read(
         &self,
         Unchecked { from, content, .. }: &Unchecked,

@@ -1,9 +1,28 @@
 //! Peer-to-peer networking: the iroh endpoint, peer discovery, gossip topics, and synchronization of events.
 //!
-//! Each topic has its own group of tasks: the topic itself, discovery, saved peers, fetching of announced
-//! events, and reconciliation with neighbors. One publisher sends new events from the store's log to all
-//! topics. A private topic has a swarm and a discovery for each epoch that it reads (`private/`). Topics are
-//! joined and left at run time ([`Membership`]).
+//! [`Gossip::start`] opens the endpoint. [`Membership`] joins and leaves topics, and [`TopicLauncher`] starts the
+//! tasks of each, among them the [`discovery`] of peers. A note in a public topic reaches a neighbor like this:
+//!
+//! 1. The [`LogPublisher`] reads it from the store's log, and passes it to the topic's
+//!    [`TopicSender`](broadcast::sender::TopicSender).
+//! 2. The [`SendQueue`](broadcast::send_queue::SendQueue) decides when it is sent, and how: in full, or as an id
+//!    if it is large or the topic is busy.
+//! 3. [`Swarms`](swarm::Swarms), which drives iroh-gossip's state machines, selects the neighbors.
+//!    [`GossipIo`](net::gossip_io::GossipIo) sends the message over their connections.
+//! 4. At the neighbor, the [`TopicActor`](topics::actor::TopicActor) gets an
+//!    [`Unchecked`](net::gossip_io::Unchecked) message, and submits a full note to [`Ingest`]. The swarm forwards
+//!    the message only after its [`Verdict`](net::gossip_io::Verdict) accepts it.
+//! 5. An id goes to the [`AnnouncementFetcher`](fetch::AnnouncementFetcher) instead. Its
+//!    [`Schedule`](fetch::schedule::Schedule) selects a peer, and a [`Claim`](fetch::claims::Claim) keeps
+//!    reconciliations from fetching the same note.
+//! 6. A [`Transfer`](fetch::transfer::Transfer) requests the note from that peer's [`SyncServer`], charges the
+//!    bytes in [`PeerReputation`], and submits it. The id is forwarded once the note is stored.
+//! 7. If gossip loses the message, [`TopicSync`](sync::TopicSync) finds the note in a later reconciliation
+//!    ([`SyncContext::initiate`]), which fetches it with a `Transfer`, too.
+//!
+//! A [`private`] topic encrypts its messages, and has a swarm and a discovery for each epoch that it reads.
+//! [`query`] asks neighbors for events that no topic delivers, and [`inbox`] delivers an event to one gateway.
+//! `docs/spec/protocol.md` has the wire formats.
 
 mod broadcast;
 pub mod config;

@@ -1,4 +1,27 @@
 //! The Nostr relay that clients connect to: listener, HTTP server and websocket sessions.
+//!
+//! All connections share one [`Relay`]. A client that connects and sends a REQ is served like this:
+//!
+//! 1. The [`Listener`] takes a permit, accepts the connection and, on a [`TlsPort`], completes the handshake.
+//! 2. [`http::answer`] identifies the [`Client`](forwarded::Client), also behind a trusted proxy, and applies
+//!    blocks and [`RateLimits`]. The path gives the [`Scope`](nostr_gateway_pipeline::Scope): all events, or
+//!    one topic. Requests for the NIP-11 document, the [`Homepage`] and [`Management`] end here.
+//! 3. For a websocket, the client's address and headers give its [`Viewer`], which decides what it may read.
+//!    The connection is registered in [`ClientConnections`], so that a ban can close it.
+//! 4. [`session::run`] serves the connection in one task. It reads the REQ from a
+//!    [`Metered`](metered_stream::Metered) stream, and checks it against [`Access`] and the client's limits.
+//!    Filters, scope and viewer together are the subscription's [`Interest`](subscriptions::Interest).
+//! 5. [`EventReader::scan`] yields the stored events, and the sequence number at which they were read. The
+//!    [`FrameWriter`](frame_writer::FrameWriter) sends them, and then EOSE.
+//! 6. From that number on, the subscription is live. [`Subscriptions`] follows the event log, and puts a
+//!    [`Delivery`](subscriptions::Delivery) for each match into the connection's [`Feed`](subscriptions::Feed).
+//!    If the session is idle, it can write to the socket itself ([`DirectWriter`](subscriptions::DirectWriter)).
+//! 7. If the client reads too slowly, the subscription is [`Lagged`](subscriptions::Lagged): the session catches
+//!    up from the log, so that no stored event is lost.
+//!
+//! An EVENT goes to the [`RootPublisher`] on `/`, and straight to [`Ingest`] on a topic's URL. The session keeps
+//! reading until the outcome is there, and then sends OK. On the [`PhonePort`], a session serves nothing before
+//! an owner has authenticated.
 
 mod access;
 mod client_stream;

@@ -10,6 +10,7 @@ mod follow;
 mod gateway;
 mod habits;
 mod live;
+mod lost_connections;
 mod misbehaving_relays;
 mod paused_time;
 mod publish;
@@ -31,6 +32,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use gateway::Gateway;
+pub use lost_connections::LOST_CONNECTIONS;
 pub use paused_time::in_no_time;
 use realistic_events::realistic_events;
 use relay::Relay;

@@ -84,6 +84,27 @@ fn unanswered_events_are_sent_again_after_a_reconnect() {
 }
 
 #[test]
+fn a_stream_gives_up_an_event_that_ends_the_connection() {
+    let start = Instant::now();
+    for (len, lost) in crate::tests::LOST_CONNECTIONS {
+        let mut publish_queue = PublishQueue::new("wss://a".into(), 0);
+        let event = Arc::new(Author::new(1).sign(1, 1, &[], &"x".repeat(len)));
+        publish_queue.take(&LogEntry { event, ..entry(1, "client") }, start + seconds(1));
+        for attempt in 1..=lost {
+            let now = start + seconds(60 * attempt);
+            // Another event is due first, and is answered.
+            publish_queue.take(&entry(1 + attempt, "client"), start);
+            assert!(matches!(publish_queue.next(now), QueueAction::Send(_)));
+            answer(&mut publish_queue, 1 + attempt, "", now);
+            assert_eq!(sent(&mut publish_queue, now), [1]);
+            publish_queue.disconnected((now, 1));
+            let dropped = publish_queue.dropped().len();
+            assert_eq!(dropped, usize::from(attempt == lost), "{len}: attempt {attempt}");
+        }
+    }
+}
+
+#[test]
 fn a_rate_limiting_relay_is_sent_fewer_events() {
     let now = Instant::now();
     let mut publish_queue = publish_queue(1..=200, now);

@@ -7,6 +7,7 @@ mod egress_policy;
 pub mod follow;
 mod intake;
 mod key;
+mod losses;
 pub mod one_time_sync;
 mod publish;
 mod refused_events;

@@ -8,10 +8,8 @@ use crate::{
     client::{RelayClient, RelayClientError},
     config::SYNC_NAME,
     intake::IntakeBatch,
-    publish::{
-        ENDS_CONNECTION, LARGE_EVENT_BYTES,
-        ok_message::{self, OkAction},
-    },
+    losses::{ENDS_CONNECTION, LARGE_EVENT_BYTES, Losses},
+    publish::ok_message::{self, OkAction},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nostr_gateway_pipeline::{Role, ScanItem, Scope, StoreError, WayOut, Withheld};
@@ -29,8 +27,6 @@ const TRIES: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// If the relay refuses this many events before accepting one, the sync ends.
 const REFUSALS: u64 = 20;
-/// An event is given up when this many connections have ended while only it was in flight.
-const MAX_STRIKES: u32 = 2;
 
 /// An event to send, with its origin in the event log.
 type Offer = (Arc<Event>, Arc<str>);
@@ -99,15 +95,19 @@ impl SyncRun<'_> {
         client: &mut RelayClient,
         mut lost: Option<Offer>,
     ) -> Result<(), RelaySyncError> {
-        for _ in 0..MAX_STRIKES {
-            let Some(offer) = lost else { return Ok(()) };
+        let mut losses = Losses::default();
+        while let Some(offer) = lost {
+            let len = offer.0.json().len();
+            // A sync must end, so it cannot wait for answers that show that the relay works.
+            if losses.record(len, true) {
+                // Size does not explain it for a short event, so another run may succeed.
+                self.counts.change().undecided_there += u64::from(len <= LARGE_EVENT_BYTES);
+                return self.not_taken(ENDS_CONNECTION.to_owned());
+            }
             self.reconnect(client).await?;
             lost = self.offer(client.clone(), offer).await?;
         }
-        let Some((event, _)) = lost else { return Ok(()) };
-        // Size does not explain it for a short event, so another run may succeed.
-        self.counts.change().undecided_there += u64::from(event.json().len() <= LARGE_EVENT_BYTES);
-        self.not_taken(ENDS_CONNECTION.to_owned())
+        Ok(())
     }
 
     async fn reconnect(&self, client: &mut RelayClient) -> Result<(), RelaySyncError> {

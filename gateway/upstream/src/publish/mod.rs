@@ -34,7 +34,6 @@ use super::{
 };
 use delivery::{SendOutcome, Sending};
 use ok_message::PublishRefusal;
-pub(crate) use queue::{ENDS_CONNECTION, LARGE_EVENT_BYTES};
 use queue::{PublishPause, PublishQueue, QueueAction, QueuedEvent};
 use rewind::{CLOCK_CHECK_INTERVAL, rewound};
 pub use selection::PublishSelection;

@@ -18,9 +18,7 @@ use super::{
     low_watermark::LowWatermark,
     ok_message::{OkAction, PublishRefusal},
 };
-
-use losses::Losses;
-pub use losses::{ENDS_CONNECTION, LARGE_EVENT_BYTES};
+use crate::losses::Losses;
 
 /// Events that are read ahead of the relay's answers.
 const MAX_WAITING: usize = 2_048;

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use url::Url;
 
 use super::{RelayClientError, RelayClientOptions, RemoteLimits, nip11};
-use losses::Losses;
+use losses::LostEvents;
 pub use relay::PooledRelay;
 use relay::converted;
 use transport::Transport;
@@ -57,7 +57,7 @@ struct RelayState {
     connection: Option<Connection>,
     /// Why no new connection is opened, and until when.
     backoff: Option<(RelayClientError, Instant)>,
-    losses: Arc<Mutex<Losses>>,
+    losses: Arc<Mutex<LostEvents>>,
 }
 
 struct Connection {
@@ -194,7 +194,7 @@ impl RelayPool {
 }
 
 impl Connection {
-    fn handle(&self, slot: &Arc<Slot>, losses: Arc<Mutex<Losses>>) -> PooledRelay {
+    fn handle(&self, slot: &Arc<Slot>, losses: Arc<Mutex<LostEvents>>) -> PooledRelay {
         let (relay, limits) = (self.relay.clone(), self.limits.clone());
         PooledRelay { relay, limits, losses, _slot: slot.clone() }
     }

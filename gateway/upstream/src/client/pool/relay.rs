@@ -14,10 +14,10 @@ use nostr_sdk::{
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::{Losses, Slot, transport};
+use super::{LostEvents, Slot, transport};
 use crate::{
     client::{Ack, RelayClientError, RemoteLimits, sanitize::sanitize},
-    publish::{ENDS_CONNECTION, LARGE_EVENT_BYTES},
+    losses::{ENDS_CONNECTION, LARGE_EVENT_BYTES},
 };
 
 /// How long nostr-sdk waits for an OK. Queries get the same time.
@@ -29,7 +29,7 @@ const MAX_EVENTS: usize = 500;
 pub struct PooledRelay {
     pub(super) relay: Relay,
     pub(super) limits: RemoteLimits,
-    pub(super) losses: Arc<Mutex<Losses>>,
+    pub(super) losses: Arc<Mutex<LostEvents>>,
     pub(super) _slot: Arc<Slot>,
 }
 
@@ -68,7 +68,7 @@ impl PooledRelay {
         let ack = match result {
             Ok(_) => Ack { accepted: true, message: String::new() },
             Err(Error::RelayMessage(message)) => refused(message),
-            Err(Error::NotConnected) if losses.record_loss(event.id, len > LARGE_EVENT_BYTES) => {
+            Err(Error::NotConnected) if losses.record_loss(event.id, len) => {
                 return Ok(refused(format!("{ENDS_CONNECTION} ({len} bytes)")));
             }
             Err(error) => return Err(converted(error)),

@@ -39,14 +39,9 @@ fn day(text: &str) -> Option<u64> {
     let is_day = text.len() == 10 && text.as_bytes().get(4) == Some(&b'-');
     let parsed = is_day.then(|| toml_edit::Datetime::from_str(&midnight).ok()).flatten()?;
     let date = parsed.date?;
-    // Days since 1970 in the Gregorian calendar, also for earlier dates. Years start in March, so that a leap
-    // day is the last day of the year.
-    let (year, month) = (u64::from(date.year), u64::from(date.month));
-    let (year, month) =
-        if month > 2 { (year, month - 3) } else { (year.checked_sub(1)?, month + 9) };
-    let of_year = (153 * month + 2) / 5 + u64::from(date.day) - 1;
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + of_year;
-    days.checked_sub(719_468).map(|days| days * 86_400)
+    let month = time::Month::try_from(date.month).ok()?;
+    let date = time::Date::from_calendar_date(date.year.into(), month, date.day).ok()?;
+    date.midnight().assume_utc().unix_timestamp().try_into().ok()
 }
 
 #[cfg(test)]

@@ -4,32 +4,31 @@ pub(super) mod call_metrics;
 pub(super) mod circuit_breaker;
 pub(super) mod entry;
 pub(super) mod health;
+mod hider;
 pub(super) mod hiding;
+mod hiding_requests;
 pub(super) mod one_shot;
 pub(super) mod progress;
 pub(super) mod rotation_policy;
+mod shared;
 pub(super) mod time_budget;
 pub(super) mod verdict;
+pub(super) mod version;
 pub(super) mod visit_policy;
 mod watcher;
 pub(super) mod worker;
 
 use std::{
-    io, mem,
+    io,
     path::{Path, PathBuf},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, OnceLock},
 };
 
-use arc_swap::ArcSwap;
 use nostr_gateway_pipeline::{
     Direction, Policy, PolicyWorker, StoreError, StreamScopes,
-    metrics::{Metrics, PluginIdLabels, PluginLabels, PluginStateLabels},
+    metrics::{Metrics, PluginLabels, PluginStateLabels},
 };
 use nostr_gateway_sys::tasks;
-use parking_lot::Mutex;
 
 use super::{
     host_services::HostServices,
@@ -41,10 +40,11 @@ use super::{
         manifest::{self, Manifest, World},
     },
     summary::{ManifestSummary, PluginDetails, PluginState, PluginSummary},
-    wasm::{compile_cache::CompileCache, engine::EngineError, instance::Instance},
+    wasm::{compile_cache::CompileCache, engine::EngineError},
 };
-use entry::ChainEntry;
-use hiding::{Hider, Requests};
+pub use shared::ChainConfig;
+use shared::{Shared, SourceStamps};
+use version::ChainVersion;
 use watcher::{RescanRequest, Watcher};
 use worker::ChainWorker;
 
@@ -57,22 +57,6 @@ pub enum PluginsError {
     Engine(#[from] EngineError),
 }
 
-/// Settings of the chain.
-#[derive(Debug, Clone)]
-pub struct ChainConfig {
-    /// The directory with one folder per plugin.
-    pub dir: PathBuf,
-    /// Whether a missing directory is an error.
-    pub must_exist: bool,
-    /// Contains the grants and the cache of compiled components.
-    pub data_dir: Option<PathBuf>,
-    /// Consecutive failures that put a plugin in quarantine; 0 disables quarantine.
-    pub quarantine_after: u32,
-    /// The gateway's own executable, which starts programs so that they
-    /// end with the gateway, even after a crash.
-    pub launcher: Option<PathBuf>,
-}
-
 /// Handle to the chain of plugins. Cheap to clone; all clones share one chain.
 #[derive(Clone)]
 pub struct PluginChain {
@@ -80,71 +64,6 @@ pub struct PluginChain {
     /// Sends rescan requests to the watcher. Not part of [`Shared`], which the workers hold too: the watcher
     /// must end when the last handle is dropped.
     rescans: Arc<OnceLock<crossbeam_channel::Sender<RescanRequest>>>,
-}
-
-/// State shared by the chain, its workers and the watcher.
-pub(super) struct Shared {
-    pub setup: ChainConfig,
-    pub loader: Loader,
-    pub services: HostServices,
-    current: ArcSwap<ChainVersion>,
-    /// Number of workers.
-    workers: AtomicUsize,
-    /// Instances that are no longer used. The watcher drops them, because unmapping their
-    /// memory would delay events on the workers.
-    retired: Mutex<Vec<Instance>>,
-    /// File metadata from before loading, from which the watcher continues.
-    pub seen: Mutex<SourceStamps>,
-    /// Requests to evaluate stored events again.
-    requests: Arc<Requests>,
-    /// Set by [`PluginChain::start_hiding`].
-    hider: OnceLock<Hider>,
-}
-
-/// The files and grants from which the chain was loaded.
-#[derive(Default)]
-pub(super) struct SourceStamps {
-    pub folders: Vec<(PathBuf, Stamp)>,
-    pub grants: Stamp,
-    pub granted: Grants,
-}
-
-/// One version of the chain: its plugins in evaluation order. Immutable; a change replaces it as a whole.
-#[derive(Default)]
-pub(super) struct ChainVersion {
-    pub entries: Vec<Arc<ChainEntry>>,
-}
-
-impl ChainVersion {
-    /// Returns the enabled plugins of one world.
-    pub fn of(&self, world: World) -> impl Iterator<Item = &Arc<ChainEntry>> {
-        self.entries.iter().filter(move |entry| entry.world == world && entry.is_on())
-    }
-
-    /// Returns the enabled plugins that evaluate events.
-    pub fn evaluates(&self) -> impl Iterator<Item = &Arc<ChainEntry>> {
-        self.entries.iter().filter(|entry| entry.world.evaluates_events() && entry.is_on())
-    }
-
-    /// Returns the first of these ids for which no enabled plugin evaluates events.
-    pub fn missing_plugin<'a>(&self, plugins: &'a [String]) -> Option<&'a String> {
-        plugins.iter().find(|id| !self.evaluates().any(|entry| entry.id == **id))
-    }
-
-    /// Sorts the plugins into evaluation order. Of several with the same id, only the first one runs.
-    pub fn new(mut entries: Vec<Arc<ChainEntry>>) -> Self {
-        // Plugins with an unreadable manifest come first, because they reject all events anyway.
-        fn place(entry: &ChainEntry) -> (Option<i32>, &str, &Path) {
-            (entry.order, &entry.id, &entry.folder)
-        }
-        entries.sort_by(|a, b| place(a).cmp(&place(b)));
-        let mut ordered: Vec<Arc<ChainEntry>> = Vec::with_capacity(entries.len());
-        for entry in entries {
-            let taken = entry.is_on() && ordered.iter().any(|other| other.id == entry.id);
-            ordered.push(if taken && !entry.is_duplicate() { entry.duplicate() } else { entry });
-        }
-        Self { entries: ordered }
-    }
 }
 
 impl PluginChain {
@@ -210,17 +129,7 @@ impl PluginChain {
             |(folder, _): &(PathBuf, _)| loader.load(PluginFiles::read(folder), &granted, None, 1);
         let generation = ChainVersion::new(folders.iter().map(load).collect());
         let seen = SourceStamps { folders, grants, granted };
-        let shared = Shared {
-            setup,
-            loader,
-            services,
-            current: ArcSwap::from_pointee(generation),
-            workers: AtomicUsize::new(0),
-            retired: Mutex::default(),
-            seen: Mutex::new(seen),
-            requests: Arc::default(),
-            hider: OnceLock::new(),
-        };
+        let shared = Shared::new(setup, loader, services, generation, seen);
         Ok(Self { shared: Arc::new(shared), rescans: Arc::default() })
     }
 
@@ -252,8 +161,8 @@ impl PluginChain {
     /// # Errors
     /// When the plugin is still in the chain, or the store cannot be changed.
     pub fn forget(&self, id: &str) -> Result<(), StoreError> {
-        if self.shared.current.load().entries.iter().any(|entry| entry.id == id) {
-            return Err(StoreError::Other(format!("plugin {id} is still installed")));
+        if self.shared.generation().entries.iter().any(|entry| entry.id == id) {
+            return Err(StoreError(format!("plugin {id} is still installed")));
         }
         self.shared.services.kv.forget(id)
     }
@@ -284,12 +193,12 @@ impl PluginChain {
 
     /// Returns the status of all plugins, in evaluation order.
     pub fn summary(&self) -> Vec<PluginSummary> {
-        self.shared.current.load().entries.iter().map(|entry| entry.summary()).collect()
+        self.shared.generation().entries.iter().map(|entry| entry.summary()).collect()
     }
 
     /// Returns details of one plugin, or `None` if there is none with this id. Reads files.
     pub fn describe(&self, id: &str, data_dir: &Path) -> Option<PluginDetails> {
-        let generation = self.shared.current.load();
+        let generation = self.shared.generation();
         let entry = generation.entries.iter().find(|entry| entry.id == id)?;
         let granted = Grants::read(data_dir).unwrap_or_default();
         // The manifest of the running version, because the file may have changed.
@@ -321,7 +230,7 @@ impl PluginChain {
 
     /// Ends the quarantine of a plugin. Returns whether it was in one, or `None` if there is no such plugin.
     pub fn end_quarantine(&self, id: &str) -> Option<bool> {
-        let generation = self.shared.current.load();
+        let generation = self.shared.generation();
         let entry = generation.entries.iter().find(|entry| entry.id == id)?;
         let was = entry.health.breaker.lift();
         if was {
@@ -332,7 +241,7 @@ impl PluginChain {
 
     /// Updates the metrics that are not counted as they change.
     pub fn measure(&self) {
-        for entry in &self.shared.current.load().entries {
+        for entry in &self.shared.generation().entries {
             self.metrics().add_plugin(&entry.id);
             entry.measure();
             let now = entry.summary().state.name();
@@ -344,7 +253,7 @@ impl PluginChain {
     }
 
     pub(super) fn generation(&self) -> Arc<ChainVersion> {
-        self.shared.current.load_full()
+        self.shared.generation()
     }
 
     pub(super) fn metrics(&self) -> &Metrics {
@@ -352,68 +261,7 @@ impl PluginChain {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.shared.current.load().entries.is_empty()
-    }
-}
-
-impl Shared {
-    /// Returns the current version of the chain.
-    pub fn generation(&self) -> Arc<ChainVersion> {
-        self.current.load_full()
-    }
-
-    /// Returns whether the chain has changed since this version. Cheap enough to call for each event.
-    pub fn has_changed(&self, since: &Arc<ChainVersion>) -> bool {
-        !Arc::ptr_eq(&self.current.load(), since)
-    }
-
-    /// Replaces the current version. Each worker switches to the new one between two events.
-    pub fn swap(&self, next: ChainVersion) {
-        let before = self.current.swap(Arc::new(next));
-        let after = self.current.load();
-        for entry in &before.entries {
-            if !after.entries.iter().any(|other| other.id == entry.id) {
-                self.services.metrics.forget_plugin(&entry.id, &PluginState::NAMES);
-                tracing::info!(plugin = %entry.id, "plugin removed");
-            }
-        }
-    }
-
-    /// Returns whether events in this direction must be evaluated. Always true for a stream with its own list
-    /// of plugins, because these must all be available.
-    pub fn evaluates(&self, direction: Direction<'_>) -> bool {
-        let has_scope = matches!(direction, Direction::ToUpstream(stream)
-            if self.services.scopes.of(stream).is_some());
-        let way = direction.into();
-        let generation = self.current.load();
-        has_scope || generation.evaluates().any(|entry| entry.applies_to.directions.contains(&way))
-    }
-
-    pub fn workers(&self) -> usize {
-        self.workers.load(Ordering::Relaxed)
-    }
-
-    pub fn register_worker(&self) {
-        self.workers.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub fn unregister_worker(&self) {
-        self.workers.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    /// Collects instances that are no longer used, for [`Self::drop_retired`].
-    pub fn retire(&self, instances: impl Iterator<Item = Instance>) {
-        self.retired.lock().extend(instances);
-    }
-
-    pub fn drop_retired(&self) {
-        drop(mem::take(&mut *self.retired.lock()));
-    }
-
-    /// Returns the memory of all instances of a plugin in bytes, if known.
-    pub fn memory(&self, id: &str) -> Option<i64> {
-        let labels = PluginIdLabels { plugin: id.to_owned() };
-        self.services.metrics.plugin_memory.get(&labels).map(|bytes| bytes.get())
+        self.shared.generation().entries.is_empty()
     }
 }
 
@@ -427,6 +275,6 @@ impl Policy for PluginChain {
     }
 
     fn missing_plugin(&self, plugins: &[String]) -> Option<String> {
-        self.shared.current.load().missing_plugin(plugins).cloned()
+        self.shared.generation().missing_plugin(plugins).cloned()
     }
 }

@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 use nostr_gateway_pipeline::{Context, Decision, ExternalAnswer, ExternalQuery};
 use nostr_gateway_protocol::{EventId, Reason, TopicName, VerifiedEvent};
 
-use super::{ChainVersion, entry::ChainEntry, hiding::Arriving, verdict::Verdict};
+use super::{
+    entry::ChainEntry, hiding_requests::Arriving, verdict::Verdict, version::ChainVersion,
+};
 use crate::{
     package::manifest::OnFailure,
     program::{self, ProgramAnswer, SenderKey},

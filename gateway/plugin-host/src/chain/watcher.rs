@@ -14,7 +14,7 @@ use std::{
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use nostr_gateway_sys::tasks;
 
-use super::{ChainVersion, Shared, entry::ChainEntry};
+use super::{entry::ChainEntry, shared::Shared, version::ChainVersion};
 use crate::package::{
     folders::{ChangeDetector, SETTLE_TIME, Stamp, folders, warn_of_misplaced},
     grant_changes,
@@ -86,7 +86,7 @@ impl Watcher {
             };
             let name = request.as_ref().and_then(|request| request.folder.clone());
             self.scan(request.is_some(), name.as_deref());
-            super::hiding::update(&self.shared);
+            self.shared.update_hiding();
             if let Some(request) = request {
                 // The requester may have gone.
                 let _ = request.done.try_send(());

@@ -9,13 +9,14 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
 
 use super::{
-    ChainVersion, Shared,
     call_metrics::Calls,
     entry::ChainEntry,
-    hiding::Arriving,
+    hiding_requests::Arriving,
     progress::{self, Answered, ChainProgress, ProgramQuestion},
+    shared::Shared,
     time_budget::Budget,
     verdict::Verdict,
+    version::ChainVersion,
 };
 use crate::{
     package::manifest::OnFailure,

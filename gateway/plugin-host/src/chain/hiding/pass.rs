@@ -14,8 +14,8 @@ use nostr_gateway_protocol::{EventId, PublicKey};
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 
-use super::{Hider, evaluator::Evaluator};
-use crate::chain::Shared;
+use super::evaluator::Evaluator;
+use crate::chain::{hider::Hider, shared::Shared};
 
 /// Limits of a page, which other passes wait for.
 const PAGE_ROWS: usize = 1_000;

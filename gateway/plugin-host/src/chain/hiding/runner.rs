@@ -10,12 +10,14 @@ use std::{
 use nostr_gateway_pipeline::hiding::Selection;
 
 use super::{
-    Hider,
     evaluator::Evaluator,
     pass::{ApplyError, Pass},
-    requests::{Queue, Requests},
 };
-use crate::chain::Shared;
+use crate::chain::{
+    hider::Hider,
+    hiding_requests::{Queue, Requests},
+    shared::Shared,
+};
 
 /// A request for more events takes turns with newer ones, so that it does not delay a moderator's report.
 const MAX_SHORT_EVENTS: u64 = 5_000;

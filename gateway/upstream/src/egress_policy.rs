@@ -21,7 +21,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Access to the policy, shared by all streams. The thread starts with the first check and ends with this.
 pub struct EgressPolicy {
     policy: Arc<dyn Policy>,
-    questions: OnceLock<Sender<EgressCheck>>,
+    checks: OnceLock<Sender<EgressCheck>>,
     permits: Arc<Semaphore>,
 }
 
@@ -38,7 +38,7 @@ struct EgressCheck {
 
 impl EgressPolicy {
     pub fn new(policy: Arc<dyn Policy>) -> Self {
-        Self { policy, questions: OnceLock::new(), permits: Arc::new(Semaphore::new(MAX_ASKED)) }
+        Self { policy, checks: OnceLock::new(), permits: Arc::new(Semaphore::new(MAX_ASKED)) }
     }
 
     /// The first of these plugins that is missing or disabled.
@@ -66,54 +66,54 @@ impl EgressPolicy {
         };
         let (reply, answer) = oneshot::channel();
         let (event, stream, origin) = (event.clone(), stream.clone(), origin.clone());
-        let question = EgressCheck { event, stream, topics, origin, reply, _permit: permit };
-        let questions = match self.questions() {
-            Ok(questions) => questions,
+        let check = EgressCheck { event, stream, topics, origin, reply, _permit: permit };
+        let checks = match self.checks() {
+            Ok(checks) => checks,
             Err(error) => {
                 tracing::error!("no thread for plugin checks: {error}; nothing is sent to relays");
                 return Err(check_failed());
             }
         };
         // Never blocks: the channel has as many slots as there are permits.
-        if questions.send(question).is_err() {
+        if checks.send(check).is_err() {
             return Err(check_failed());
         }
         answer.await.unwrap_or_else(|_| Err(check_failed()))
     }
 
-    fn questions(&self) -> io::Result<&Sender<EgressCheck>> {
-        if let Some(questions) = self.questions.get() {
-            return Ok(questions);
+    fn checks(&self) -> io::Result<&Sender<EgressCheck>> {
+        if let Some(checks) = self.checks.get() {
+            return Ok(checks);
         }
         let (sender, receiver) = crossbeam_channel::bounded(MAX_ASKED);
         let policy = self.policy.clone();
         tasks::thread("upstream-policy", move || answer(&receiver, &*policy))?;
         // Another stream may have been first; the thread of the second sender then ends at once.
-        Ok(self.questions.get_or_init(|| sender))
+        Ok(self.checks.get_or_init(|| sender))
     }
 }
 
 /// Answers checks until all senders are gone.
-fn answer(questions: &Receiver<EgressCheck>, policy: &dyn Policy) {
+fn answer(checks: &Receiver<EgressCheck>, policy: &dyn Policy) {
     let mut worker = policy.worker();
     loop {
-        let question = match questions.recv_timeout(IDLE_CHECK_INTERVAL) {
-            Ok(question) => question,
+        let check = match checks.recv_timeout(IDLE_CHECK_INTERVAL) {
+            Ok(check) => check,
             Err(RecvTimeoutError::Timeout) => {
                 worker.refresh();
                 continue;
             }
             Err(RecvTimeoutError::Disconnected) => return,
         };
-        if question.reply.is_closed() {
+        if check.reply.is_closed() {
             // The caller has stopped waiting: the stream ended, or the sync was cancelled.
             continue;
         }
         // If a plugin panics, only this event gets no answer; the thread continues.
-        let evaluate = panic::AssertUnwindSafe(|| evaluate(&mut *worker, &question));
+        let evaluate = panic::AssertUnwindSafe(|| evaluate(&mut *worker, &check));
         match panic::catch_unwind(evaluate) {
             // Fails if the stream has ended, which needs no answer.
-            Ok(verdict) => drop(question.reply.send(verdict)),
+            Ok(verdict) => drop(check.reply.send(verdict)),
             Err(_) => {
                 tracing::error!("a plugin check panicked; please report this bug");
                 worker = policy.worker();
@@ -122,12 +122,12 @@ fn answer(questions: &Receiver<EgressCheck>, policy: &dyn Policy) {
     }
 }
 
-fn evaluate(worker: &mut dyn PolicyWorker, question: &EgressCheck) -> Result<(), Withheld> {
+fn evaluate(worker: &mut dyn PolicyWorker, check: &EgressCheck) -> Result<(), Withheld> {
     // Stored events were verified before.
     let broken = |_| Withheld::Because(Reason::error("the store contains an invalid event"));
-    let event = VerifiedEvent::from_store(question.event.json()).map_err(broken)?;
-    let (origin, topics) = (Origin::of_log_name(&question.origin), &question.topics[..]);
-    let direction = Direction::ToUpstream(&question.stream);
+    let event = VerifiedEvent::from_store(check.event.json()).map_err(broken)?;
+    let (origin, topics) = (Origin::of_log_name(&check.origin), &check.topics[..]);
+    let direction = Direction::ToUpstream(&check.stream);
     let context = Context { direction, origin: &origin, topics, received_at: unix_now() };
     worker.check_outbound(&event, &context).map(drop)
 }

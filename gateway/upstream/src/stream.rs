@@ -263,7 +263,7 @@ impl Stream {
             rules,
             reader: setup.reader.clone(),
             private: setup.private.clone(),
-            kept: setup.follows.clone(),
+            follow_store: setup.follows.clone(),
             open: Box::new(open),
             tasks: tasks.clone(),
         }

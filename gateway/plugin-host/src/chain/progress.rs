@@ -100,7 +100,7 @@ pub fn absent(id: &str) -> Reason {
 }
 
 /// A request to a program about a suspended event.
-pub struct ProgramQuestion {
+pub struct ProgramQuery {
     entry: Arc<ChainEntry>,
     id: EventId,
     request: Vec<u8>,
@@ -108,7 +108,7 @@ pub struct ProgramQuestion {
     progress: ChainProgress,
 }
 
-impl ProgramQuestion {
+impl ProgramQuery {
     pub fn new(
         entry: Arc<ChainEntry>,
         event: &VerifiedEvent,
@@ -127,7 +127,7 @@ pub struct Answered {
     pub progress: ChainProgress,
 }
 
-impl ExternalQuery for ProgramQuestion {
+impl ExternalQuery for ProgramQuery {
     fn put(self: Box<Self>, answered: Box<dyn FnOnce(ExternalAnswer) + Send>) {
         let Self { entry, id, request, source, progress } = *self;
         let evaluated = Arc::clone(&entry);

@@ -18,11 +18,11 @@ impl RotationPolicy for PluginChain {
 
     /// The first plugin that wants to rotate decides. A failed plugin is
     /// skipped, because its decision is unknown.
-    fn decide(&self, question: &RotationQuestion) -> RotationAnswer {
-        let topic = lowered(question);
+    fn decide(&self, query: &RotationQuestion) -> RotationAnswer {
+        let topic = lowered(query);
         for entry in self.generation().of(World::SecretRotation) {
             let topics = &entry.applies_to.topics;
-            if !topics.is_empty() && !topics.contains(&question.name) {
+            if !topics.is_empty() && !topics.contains(&query.name) {
                 continue;
             }
             let decided = self.ask_once(
@@ -39,18 +39,18 @@ impl RotationPolicy for PluginChain {
 }
 
 /// Converts a question to the WIT record that the plugin gets.
-pub fn lowered(question: &RotationQuestion) -> Topic {
-    let members = question.members.iter().map(|member| Member {
+pub fn lowered(query: &RotationQuestion) -> Topic {
+    let members = query.members.iter().map(|member| Member {
         id: member.id.clone(),
         is_self: member.is_self,
         since: member.since,
         last_seen: member.last_seen,
     });
     Topic {
-        name: question.name.to_string(),
-        epoch: question.epoch,
-        since: question.since,
-        now: question.now,
+        name: query.name.to_string(),
+        epoch: query.epoch,
+        since: query.since,
+        now: query.now,
         members: members.collect(),
     }
 }

@@ -12,7 +12,7 @@ use super::{
     call_metrics::Calls,
     entry::ChainEntry,
     hiding_requests::Arriving,
-    progress::{self, Answered, ChainProgress, ProgramQuestion},
+    progress::{self, Answered, ChainProgress, ProgramQuery},
     shared::Shared,
     time_budget::Budget,
     verdict::Verdict,
@@ -122,8 +122,8 @@ impl ChainWorker {
                     let entry = Arc::clone(&slot.entry);
                     progress.left = budget.left().unwrap_or_default();
                     progress.former.get_or_insert_with(|| Arc::clone(&self.generation));
-                    let question = ProgramQuestion::new(entry, event, context, progress);
-                    break PolicyStep::Asks(Box::new(question));
+                    let query = ProgramQuery::new(entry, event, context, progress);
+                    break PolicyStep::Asks(Box::new(query));
                 }
                 slot.calls.failed.inc();
                 None

@@ -117,11 +117,11 @@ impl TestRun {
     }
 
     /// Puts a question to the plugin. Runs guest code: never call it on an async worker.
-    pub fn ask(&mut self, question: &TestQuestion) -> Answer {
-        match question {
+    pub fn ask(&mut self, query: &TestQuestion) -> Answer {
+        match query {
             TestQuestion::Event { event, arrival } => self.ask_about(event, arrival),
             TestQuestion::Visit(topic) => self.ask_about_visit(topic),
-            TestQuestion::Rotation(question) => self.ask_about_rotation(question),
+            TestQuestion::Rotation(query) => self.ask_about_rotation(query),
         }
     }
 
@@ -191,12 +191,12 @@ impl TestRun {
         Answer { outcome, took }
     }
 
-    fn ask_about_rotation(&mut self, question: &RotationQuestion) -> Answer {
+    fn ask_about_rotation(&mut self, query: &RotationQuestion) -> Answer {
         let scope = &self.manifest().applies_to.topics;
-        if !scope.is_empty() && !scope.contains(&question.name) {
+        if !scope.is_empty() && !scope.contains(&query.name) {
             return Answer { outcome: TestAnswer::NotAsked, took: None };
         }
-        let topic = rotation_policy::lowered(question);
+        let topic = rotation_policy::lowered(query);
         let started_at = Instant::now();
         let decided = Instance::new(&self.plugin).and_then(|mut policy| policy.decide(&topic));
         let took = Some(started_at.elapsed());

@@ -109,11 +109,11 @@ fn a_suspended_event_keeps_its_plugins() {
     let (event, origin) = (event(1, "say"), client());
     let (direction, received_at) = (Direction::In, 1_700_000_001);
     let context = Context { direction, origin: &origin, topics: &[], received_at };
-    let PolicyStep::Asks(question) = living.worker.begin_evaluation(&event, &context) else {
+    let PolicyStep::Asks(query) = living.worker.begin_evaluation(&event, &context) else {
         panic!("a program is asked");
     };
     let (answered, answer) = std::sync::mpsc::sync_channel::<ExternalAnswer>(1);
-    question.put(Box::new(move |answer| answered.send(answer).unwrap()));
+    query.put(Box::new(move |answer| answered.send(answer).unwrap()));
     let answer = answer.recv().unwrap();
 
     living.rewrite("b", &say("later"));

@@ -13,7 +13,7 @@ fn manifest(id: &str, world: &str, more: &str) -> String {
     )
 }
 
-fn question(name: &str, since: u64) -> RotationQuestion {
+fn query(name: &str, since: u64) -> RotationQuestion {
     let member = |id: &str, is_self, last_seen| RotationMember {
         id: id.to_owned(),
         is_self,
@@ -43,9 +43,9 @@ fn the_shipped_policy_rotates_old_secrets_and_excludes_unseen_members() {
     );
     let mut loaded = plugins.load();
     assert!(!RotationPolicy::is_empty(&loaded.chain));
-    assert_eq!(loaded.chain.decide(&question("t", 99_500)), RotationAnswer::Keep);
+    assert_eq!(loaded.chain.decide(&query("t", 99_500)), RotationAnswer::Keep);
     let rotate = RotationAnswer::Rotate { grace: 30, exclude: vec!["cc".to_owned()] };
-    assert_eq!(loaded.chain.decide(&question("t", 99_000)), rotate);
+    assert_eq!(loaded.chain.decide(&query("t", 99_000)), rotate);
     // It does not evaluate events.
     assert!(matches!(loaded.ask("anything"), Decision::Accept));
 }
@@ -66,9 +66,9 @@ fn only_working_policies_decide_about_topics_in_their_scope() {
         })
     };
     assert!(broken("max_age") && broken("world secret-rotation"), "{summary:?}");
-    assert_eq!(loaded.chain.decide(&question("other", 1)), RotationAnswer::Keep);
+    assert_eq!(loaded.chain.decide(&query("other", 1)), RotationAnswer::Keep);
     let rotate = RotationAnswer::Rotate { grace: 600, exclude: Vec::new() };
-    assert_eq!(loaded.chain.decide(&question("listed", 1)), rotate);
+    assert_eq!(loaded.chain.decide(&query("listed", 1)), rotate);
     // Neither affects events.
     assert!(matches!(loaded.ask("anything"), Decision::Accept));
     // A rotation policy that is declared as an event filter rejects events.

@@ -187,8 +187,8 @@ impl ClientActor {
                 biased;
                 () = self.shared.token.cancelled() => return Ok(()),
                 () = self.shared.drops.notified() => {}
-                order = self.commands.recv(), if takes_commands => {
-                    self.handle_commands(order)?;
+                command = self.commands.recv(), if takes_commands => {
+                    self.handle_commands(command)?;
                 }
                 () = waited(&mut self.stalled), if !read => self.resume_reading(),
                 (written, message) = wire(&mut self.socket, write, read) => {

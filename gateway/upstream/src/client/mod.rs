@@ -201,9 +201,9 @@ impl RelayClient {
             stalls: Stalls::default(),
             room: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
         });
-        let (commands, orders) = mpsc::channel(COMMANDS);
+        let (commands, command_receiver) = mpsc::channel(COMMANDS);
         let (end, ended) = watch::channel(None);
-        let actor = ClientActor::new(url, socket, options, shared.clone(), orders);
+        let actor = ClientActor::new(url, socket, options, shared.clone(), command_receiver);
         tasks.spawn("upstream link", actor.run(end));
         Ok(Self(Arc::new(Inner {
             url: url.clone(),

@@ -157,7 +157,7 @@ impl FollowActor {
 
     /// Restores which authors were requested from which relay before the restart.
     async fn restore(&mut self) {
-        let groups = match self.start.kept.groups(self.stream().into()).await {
+        let groups = match self.start.follow_store.groups(self.stream().into()).await {
             Ok(groups) => groups,
             Err(error) => {
                 let stream = self.stream();
@@ -357,7 +357,7 @@ impl FollowActor {
         });
         let groups = groups.collect();
         let stream: Arc<str> = self.stream().into();
-        match self.start.kept.regrouped(stream.clone(), relays, groups).await {
+        match self.start.follow_store.regrouped(stream.clone(), relays, groups).await {
             Ok(()) => {
                 self.unsaved.clear();
                 true

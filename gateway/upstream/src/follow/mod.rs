@@ -70,7 +70,7 @@ pub struct StartFollow {
     pub rules: AddressRules,
     pub reader: Arc<dyn EventReader>,
     pub private: PrivateTopics,
-    pub kept: Arc<dyn FollowStore>,
+    pub follow_store: Arc<dyn FollowStore>,
     pub open: OpenRelay,
     /// Group for the tasks of the relays.
     pub tasks: Tasks,

@@ -39,17 +39,21 @@ pub enum FilterError {
     Unsupported(String),
 }
 
-/// Marks unsupported elements in the text of serde's errors.
+/// Precedes an unsupported element in the text of serde's errors.
 const UNSUPPORTED: &str = "filter contains unknown element ";
 
 impl Filter {
     /// Parses a filter in JSON.
     pub fn parse(json: &str) -> Result<Self, FilterError> {
-        serde_json::from_str(json).map_err(|error| {
+        let mut deserializer = serde_json::Deserializer::from_str(json);
+        let mut is_unsupported = false;
+        let parsed = Self::read(&mut deserializer, &mut is_unsupported);
+        parsed.and_then(|filter| deserializer.end().map(|()| filter)).map_err(|error| {
             let text = json_fault(&error);
-            match text.strip_prefix(UNSUPPORTED) {
-                Some(element) => FilterError::Unsupported(element.to_owned()),
-                None => FilterError::Invalid(text),
+            if is_unsupported {
+                FilterError::Unsupported(text.replacen(UNSUPPORTED, "", 1))
+            } else {
+                FilterError::Invalid(text)
             }
         })
     }
@@ -181,9 +185,21 @@ impl<'de> Deserialize<'de> for Hexes {
 
 impl<'de> Deserialize<'de> for Filter {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct FilterVisitor;
+        Self::read(deserializer, &mut false)
+    }
+}
 
-        impl<'de> Visitor<'de> for FilterVisitor {
+impl Filter {
+    /// Deserializes a filter. Sets `is_unsupported` on an unknown element, because serde's errors carry only text.
+    fn read<'de, D: Deserializer<'de>>(
+        deserializer: D,
+        is_unsupported: &mut bool,
+    ) -> Result<Self, D::Error> {
+        struct FilterVisitor<'a> {
+            is_unsupported: &'a mut bool,
+        }
+
+        impl<'de> Visitor<'de> for FilterVisitor<'_> {
             type Value = Filter;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -237,6 +253,7 @@ impl<'de> Deserialize<'de> for Filter {
                                 filter.tags.push((letter, sorted(values)));
                             }
                             _ => {
+                                *self.is_unsupported = true;
                                 let short: String = key.chars().take(32).collect();
                                 return Err(A::Error::custom(format_args!(
                                     "{UNSUPPORTED}{short:?}"
@@ -268,7 +285,7 @@ impl<'de> Deserialize<'de> for Filter {
             list
         }
 
-        deserializer.deserialize_map(FilterVisitor)
+        deserializer.deserialize_map(FilterVisitor { is_unsupported })
     }
 }
 
@@ -293,6 +310,7 @@ mod tests {
             r#"{"search":7}"#,
             r#"{"search":"-x"}"#,
             "[]",
+            "{} x",
         ] {
             assert!(matches!(Filter::parse(bad), Err(FilterError::Invalid(_))), "{bad}");
         }

@@ -1,16 +1,17 @@
 //! Tests of plugins that change while the gateway runs.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    mem,
+    sync::atomic::{AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
 use nostr_gateway_protocol::Reason;
-use nostr_gateway_sys::tasks;
+use parking_lot::Mutex;
 
 use super::*;
-use crate::{ChainConfig, PluginSummary, package::grants, wasm::deadline::thread_time};
+use crate::{ChainConfig, PluginSummary, package::grants};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -22,6 +23,8 @@ pub(super) struct Living {
     pub(super) worker: Box<dyn PolicyWorker>,
     metrics: Arc<Metrics>,
     swaps: Arc<AtomicU64>,
+    /// While it is locked, the watcher blocks directly after a swap.
+    gate: Arc<Mutex<()>>,
 }
 
 impl Living {
@@ -41,9 +44,14 @@ impl Living {
         let metrics = Arc::clone(&services.metrics);
         let chain = PluginChain::open(setup, services).unwrap();
         let swaps = Arc::new(AtomicU64::new(0));
-        let counted = Arc::clone(&swaps);
-        chain.watch(move || _ = counted.fetch_add(1, Ordering::Relaxed)).unwrap();
-        Self { plugins, data, worker: chain.worker(), chain, metrics, swaps }
+        let gate = Arc::new(Mutex::new(()));
+        let (counted, watcher_gate) = (Arc::clone(&swaps), Arc::clone(&gate));
+        let changed = move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+            drop(watcher_gate.lock());
+        };
+        chain.watch(changed).unwrap();
+        Self { plugins, data, worker: chain.worker(), chain, metrics, swaps, gate }
     }
 
     pub(super) fn ask(&mut self, content: &str) -> Decision {
@@ -170,66 +178,38 @@ fn a_broken_new_version_leaves_the_old_one_running_and_says_why() {
     assert!(living.metrics.render().contains(r#"plugin_swaps_total{plugin="a",result="taken"} 1"#));
 }
 
-/// Each event is evaluated by one version of the chain, and none does the work of a swap. The measured time
-/// can include delays of the machine, so one good round of three is enough.
+/// Events get the old verdict and then the new one. None waits for the watcher, or creates or frees an instance.
 #[test]
 fn events_do_not_wait_for_changed_plugins() {
-    let mut rounds = Vec::new();
-    while rounds.len() < 3 {
-        let max = most_work_beside_swaps();
-        if max.iter().all(|work| *work < Duration::from_millis(5)) {
-            return;
-        }
-        rounds.push(max);
-    }
-    panic!("the most work of one event at each swap: {rounds:?}");
-}
-
-fn most_work_beside_swaps() -> Vec<Duration> {
-    const SWAPS: usize = 10;
-    let say = |word: &str| format!("[config]\nsay = \"{word}\"");
-    let plugins = Plugins::new()
-        .fixture("a", &format!("order = 1\n{}", say("0")))
-        .fixture("b", "order = 2\non_failure = \"pass\"");
-    let living = Living::new(plugins, 0);
-    let (stop, evaluated) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    // Maximum CPU time of one event since the last reset, in nanoseconds.
-    let busiest = Arc::new(AtomicU64::new(0));
-    let deciding = {
-        let (chain, stop, evaluated) = (living.chain.clone(), stop.clone(), evaluated.clone());
-        let busiest = busiest.clone();
-        tasks::thread("judging", move || {
-            let (mut worker, origin) = (chain.worker(), client());
-            let (event, direction) = (event(1, "say"), Direction::In);
-            while !stop.load(Ordering::Relaxed) {
-                let context = Context { direction, origin: &origin, topics: &[], received_at: 1 };
-                let ran = thread_time();
-                let decision = worker.evaluate(&event, &context);
-                let ran = thread_time().zip(ran).map_or(Duration::ZERO, |(now, then)| now - then);
-                busiest.fetch_max(ran.as_nanos().try_into().unwrap(), Ordering::Relaxed);
-                assert!(matches!(decision, Decision::Reject(_)), "{decision:?}");
-                evaluated.fetch_add(1, Ordering::Relaxed);
-            }
-        })
-        .unwrap()
-    };
-    let mut max = Vec::new();
+    const SWAPS: u64 = 10;
+    let say = |n: u64| format!("order = 1\n[config]\nsay = \"{n}\"");
+    let plugins =
+        Plugins::new().fixture("a", &say(0)).fixture("b", "order = 2\non_failure = \"pass\"");
+    let mut living = Living::new(plugins, 0);
+    let (chain, gate) = (living.chain.clone(), Arc::clone(&living.gate));
+    let mut idle_worker = chain.worker();
+    let plugin = || Arc::downgrade(chain.generation().entries[0].plugin().unwrap());
     for n in 1..=SWAPS {
-        living.rewrite("a", &format!("order = 1\n{}", say(&n.to_string())));
-        // Enough events between two swaps, however slow the machine is.
-        let before = evaluated.load(Ordering::Relaxed);
-        busiest.store(0, Ordering::Relaxed);
-        living.look("a");
-        while evaluated.load(Ordering::Relaxed) < before + 100 && !deciding.is_finished() {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        max.push(Duration::from_nanos(busiest.load(Ordering::Relaxed)));
+        let (old_answer, new_answer) = (format!("blocked: {}", n - 1), format!("blocked: {n}"));
+        thread::scope(|scope| {
+            let (_guard, old) = (gate.lock(), plugin());
+            living.rewrite("a", &say(n));
+            scope.spawn(|| assert!(chain.rescan(Some("a".to_owned()))));
+            eventually("the new version answers", || {
+                let answers = Vec::from_iter((0..100).map(|_| living.answer("say")));
+                let mut later = answers.iter().skip_while(|answer| **answer == old_answer);
+                assert!(later.all(|answer| *answer == new_answer), "{answers:?}");
+                answers.contains(&new_answer)
+            });
+            // The other worker switches with this event. Each instance and entry holds its plugin.
+            mem::swap(&mut living.worker, &mut idle_worker);
+            let holders = || (old.strong_count(), plugin().strong_count());
+            let before = holders();
+            assert_eq!(living.answer("say"), new_answer);
+            assert_eq!(holders(), before, "swap {n}");
+        });
     }
-    stop.store(true, Ordering::Relaxed);
-    deciding.join().unwrap();
-    assert_eq!(living.swaps.load(Ordering::Relaxed), SWAPS as u64);
-    println!("{} events; {max:?}", evaluated.load(Ordering::Relaxed));
-    max
+    assert_eq!(living.swaps.load(Ordering::Relaxed), SWAPS);
 }
 
 #[test]

@@ -214,8 +214,8 @@ impl fmt::Debug for Event {
     }
 }
 
-/// An event with a verified id and signature. Only [`VerifiedEvent::verify`], a [`Verifier`] and the store
-/// create them; the store contains only verified events.
+/// An event with a verified id and signature. [`VerifiedEvent::verify`] and a [`Verifier`] check them;
+/// [`VerifiedEvent::from_store`] trusts its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedEvent(Arc<Event>);
 
@@ -252,7 +252,7 @@ impl VerifiedEvent {
         Ok(Self(Arc::new(event)))
     }
 
-    /// Parses an event from the store, which was verified before it was stored.
+    /// Parses an event without verifying it: one that the pipeline has verified, or an unsigned case of `plugin test`.
     pub fn from_store(json: &str) -> Result<Self, EventError> {
         Event::parse(json).map(|event| Self(Arc::new(event)))
     }

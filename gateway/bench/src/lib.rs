@@ -152,6 +152,7 @@ impl Bench {
         self.check_paths()?;
         let target =
             if self.args.needs_relay() { Some(self.find_relay(&mut report).await?) } else { None };
+        report.note_unoptimized_builds(cfg!(debug_assertions));
         let facts = self.events().await?;
         report.load = Load {
             seed: self.spec.seed,

@@ -25,6 +25,9 @@ pub struct RelayInfo {
     /// Set by a gateway that passes events on.
     #[serde(skip_serializing)]
     pub shares_events: bool,
+    /// Set by a gateway that was built with the dev profile.
+    #[serde(skip_serializing)]
+    pub unoptimized: bool,
 }
 
 impl RelayInfo {

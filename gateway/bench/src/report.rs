@@ -78,6 +78,19 @@ impl Table {
 }
 
 impl Report {
+    /// Adds a note for each of the two programs that is unoptimized. They may be different builds.
+    pub fn note_unoptimized_builds(&mut self, is_bench_unoptimized: bool) {
+        let note = |program: &str| {
+            format!("{program} is unoptimized, which lowers the rates: build it with --release")
+        };
+        if self.relay.as_ref().is_some_and(|relay| relay.unoptimized) {
+            self.notes.push(note("the measured gateway"));
+        }
+        if is_bench_unoptimized {
+            self.notes.push(note("bench itself"));
+        }
+    }
+
     pub fn table(&self) -> String {
         let mut table = Table::default();
         let info = self.relay.clone().unwrap_or_default();
@@ -225,6 +238,22 @@ mod tests {
         assert_eq!(count(999.4), "999");
         assert_eq!(count(1_234_567.0), "1,234,567");
         assert_eq!(megabytes(28_500_000), "28.5 MB");
+    }
+
+    #[test]
+    fn each_unoptimized_program_gets_a_note() {
+        for (document, is_gateway) in
+            [("null", false), ("{}", false), (r#"{"unoptimized":true}"#, true)]
+        {
+            for is_bench in [false, true] {
+                let relay = serde_json::from_str(document).unwrap();
+                let mut report = Report { relay, ..Report::default() };
+                report.note_unoptimized_builds(is_bench);
+                let table = report.table();
+                assert_eq!(table.contains("gateway is unoptimized"), is_gateway, "{table}");
+                assert_eq!(table.contains("bench itself is unoptimized"), is_bench, "{table}");
+            }
+        }
     }
 
     #[test]

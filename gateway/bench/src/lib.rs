@@ -2,6 +2,14 @@
 //!
 //! Except for `--pid` and `--data-dir`, it uses only the relay's WebSocket and HTTP interface. All connections
 //! share one thread: several would wake each other and take more CPU time from a relay on the same machine.
+//!
+//! [`run`] measures the publishing of an event like this:
+//!
+//! 1. The [`Generator`](generator::Generator) creates it from the seed of a [`Spec`]. [`signing`] writes it to a
+//!    cache file beforehand, so that signing is not measured.
+//! 2. [`Frames`] reads it back as an [`EventFrame`], and [`publish`] sends it to the [`Target`].
+//! 3. [`scan`] recognizes the OK without parsing JSON, and a [`Tally`](publish::Tally) counts it with its latency.
+//! 4. The [`Report`] shows the totals, with notes on what distorts them, such as an unoptimized build.
 
 mod args;
 pub mod connection;

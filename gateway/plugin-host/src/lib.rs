@@ -1,9 +1,26 @@
 //! Runs plugins, which accept, reject or route events: WebAssembly components, or programs.
 //!
-//! [`PluginChain::open`] loads a directory of plugins, and [`PluginChain::watch`] reloads what
-//! changes there. The chain is the pipeline's [`Policy`](nostr_gateway_pipeline::Policy). Components are
-//! untrusted: their time, memory and output are limited, they reach only what their manifest
-//! lists, and a failure ends only one call.
+//! [`PluginChain::open`] loads a directory of plugins. The chain is the pipeline's
+//! [`Policy`](nostr_gateway_pipeline::Policy), and evaluates a verified event like this:
+//!
+//! 1. A thread of the pipeline passes the event to its own [`ChainWorker`](chain::worker::ChainWorker).
+//! 2. The worker switches to the current [`ChainVersion`](chain::version::ChainVersion), an immutable list with a
+//!    [`ChainEntry`](chain::entry::ChainEntry) for each plugin, and calls those whose scope covers the event.
+//! 3. A component gets it as a [`LoweredEvent`](wasm::convert::LoweredEvent), in an
+//!    [`Instance`](wasm::instance::Instance) that this worker reuses. All components share one time
+//!    [`Budget`](chain::time_budget::Budget) for the event.
+//! 4. For a [`Program`](program::Program), the worker returns a [`ProgramQuery`](chain::progress::ProgramQuery)
+//!    and is free for other events. The answer resumes the evaluation, with the same version of the chain.
+//! 5. Each call gives a [`Verdict`](chain::verdict::Verdict), or fails. A failure rejects the event, unless the
+//!    manifest lets it pass, and counts towards a quarantine in [`PluginHealth`](chain::health::PluginHealth).
+//! 6. [`ChainProgress`](chain::progress::ChainProgress) turns the verdicts into the pipeline's
+//!    [`Decision`](nostr_gateway_pipeline::Decision). The first rejection ends the chain; the last route counts.
+//!
+//! Components are untrusted: their time, memory and output are limited, they reach only what their manifest
+//! lists, and a failure ends only one call. Programs have no sandbox.
+//!
+//! [`PluginChain::watch`] loads changed plugins in the background, and [`PluginChain::apply`] evaluates stored
+//! events again. [`package`] installs plugins, and [`test_run`] runs one for `plugin test`.
 
 mod chain;
 pub mod config;

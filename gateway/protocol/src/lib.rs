@@ -1,4 +1,23 @@
 //! Parsers, types and rules of Nostr and of the gateways' own protocol, without sockets, SQL or a clock.
+//!
+//! Other crates do the I/O, and pass the time in. A note that a client publishes meets these types:
+//!
+//! 1. [`client_message::parse`] turns the text into a [`ClientMessage`](client_message::ClientMessage) with an
+//!    [`Event`]. That is well-formed and has its canonical [JSON](Event::json), but may be forged.
+//! 2. [`Limits::refusal`](limits::Limits::refusal) makes the cheap checks. A refusal is a [`Reason`], with a
+//!    [`Prefix`] that clients can act on.
+//! 3. A [`Verifier`] recomputes the [`EventId`], checks the signature against the author's [`PublicKey`], and
+//!    returns a [`VerifiedEvent`].
+//! 4. [`Event::class`] says whether the store adds it, replaces an older version, or skips it. Other rules in
+//!    [`kinds`] say whether it may enter a topic.
+//! 5. [`client_message::ok`] writes the answer. For each subscription with a [`Filter`] that
+//!    [matches](Filter::matches), [`client_message::event`] wraps the JSON without serializing it again.
+//! 6. Other gateways get the note or its id in a [`GossipFrame`](frame::GossipFrame). Those that missed it find it
+//!    by reconciling their ids ([`id_set`]).
+//! 7. Another relay gets it by [`relay_message::publish`], and answers with a
+//!    [`RelayMessage`](relay_message::RelayMessage).
+//!
+//! [`private`] has the invites, rosters, epochs and encryption of private topics.
 
 pub mod client_message;
 pub mod event;

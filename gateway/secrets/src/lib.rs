@@ -2,6 +2,15 @@
 //!
 //! The rest of the gateway only uses the trait [`SecretStore`]. The store is chosen here, once at startup: if
 //! the keyring is locked, the gateway must not continue with an empty file and a new identity.
+//!
+//! A new secret, such as the gateway's key, is saved like this:
+//!
+//! 1. [`open`] makes a [`Plan`] from the [`StoreChoice`] and what it has [`Found`] in the data directory. If the
+//!    choice has changed, [`migrate`] moves the existing secrets first.
+//! 2. The returned store is a [`Worker`], unless it is in memory. It passes the secret to its own thread and waits
+//!    with a timeout, because a locked keyring may never answer.
+//! 3. There, a [`Keyring`] lists the name in its [`Index`] and then saves the secret, so that an emptied keyring
+//!    is not mistaken for a first start. A [`SecretFile`] encrypts all secrets, and replaces its file atomically.
 
 pub mod config;
 mod error;

@@ -1,4 +1,25 @@
 //! Exchanges events with other Nostr relays: the `[[upstream]]` streams and the one-time `sync`.
+//!
+//! [`Streams`] runs a [`Stream`](stream::Stream) for each [`UpstreamConfig`]. A note goes from one relay of a
+//! stream to another like this:
+//!
+//! 1. The [`UpstreamRelay`](relay::UpstreamRelay) of the first relay keeps a connection open, and subscribes.
+//!    Its [`RelayClient`](client::RelayClient) checks the note against the filters, but does not verify it.
+//!    If the note was published while there was no connection, [`Backfill`](backfill::Backfill) fetches it.
+//! 2. An [`IntakeBatch`](intake::IntakeBatch) records its id in [`SeenEvents`](seen::SeenEvents), so that it is
+//!    not sent back, and submits it to the pipeline. [`Intake`] limits the bytes in flight over all streams.
+//! 3. The [`IntakeResult`](intake::IntakeResult) says whether it must be fetched again.
+//!    [`Coverage`](backfill::Coverage) records the spans of time whose events are all committed.
+//! 4. The second relay's task in [`publish`] reads the note from the event log. If its
+//!    [`PublishSelection`](publish::PublishSelection) wants the note, it enters the `PublishQueue`, which decides
+//!    when to send it.
+//! 5. [`EgressPolicy`] lets the plugins withhold it. Otherwise that relay's client sends it.
+//! 6. The relay's OK becomes an [`OkAction`](ok_message::OkAction): the note is done, sent again, or dropped.
+//!    If the connection ends instead, [`Losses`](losses::Losses) decides when to give it up. The saved cursor
+//!    passes the note only when it and all earlier events are done or dropped.
+//!
+//! [`follow`] chooses the relays of a stream that follows people. [`one_time_sync`] uses the same client,
+//! intake and policy, but saves no progress. The owners' outbox sends through [`client::pool`].
 
 mod backfill;
 pub mod client;

@@ -38,7 +38,7 @@ use crate::{
     relay::{self, Access, ClientConnections, Homepage, Listener, Management, RateLimits, Relay},
     secrets,
     service_manager::{self, Handover},
-    store::{FollowTable, JoinedTable, NeighborQueries, PeerTable, UpstreamTables},
+    store::NeighborQueries,
     subscriptions::Subscriptions,
     tasks::Tasks,
     upstream::{Intake, StartStreams, StreamSetup, Streams},
@@ -137,8 +137,8 @@ impl App {
             joined: joined.clone(),
             private: private.clone(),
             listed: &config.topics.listed,
-            kept: Arc::new(JoinedTable::new(data_dir.path())),
-            peers: Arc::new(PeerTable::new(data_dir.path())),
+            kept: Arc::new(store.joined_topics()),
+            peers: Arc::new(store.saved_peers()),
             visits: VisitRules {
                 max: config.topics.join_on_visit,
                 idle: Duration::from_secs(config.topics.visit_idle_s),
@@ -159,7 +159,7 @@ impl App {
         .await?;
         let gossip = Arc::new(gossip);
 
-        let upstream_store: Arc<dyn UpstreamStore> = Arc::new(UpstreamTables::new(data_dir.path()));
+        let upstream_store: Arc<dyn UpstreamStore> = Arc::new(store.upstream_tables());
         let streams = Streams::new(StartStreams {
             setup: Arc::new(StreamSetup {
                 ingest: ingest.clone(),
@@ -167,7 +167,7 @@ impl App {
                 options: local.client_options.clone(),
                 reader: reader.clone(),
                 store: upstream_store.clone(),
-                follows: Arc::new(FollowTable::new(data_dir.path())),
+                follows: Arc::new(store.follow_groups()),
                 own_urls: own_urls.clone(),
                 egress: egress.clone(),
                 secrets: secrets.clone(),

@@ -11,7 +11,7 @@ use crate::{
     metrics::Metrics,
     pipeline::{StoreError, TopicStore},
     relay, secrets,
-    store::{JoinedTable, Store, refusals::RefusalLog},
+    store::{Store, refusals::RefusalLog},
 };
 
 /// The open data directory with the parts that a command needs. It stays locked until this is dropped, and
@@ -48,7 +48,7 @@ impl Offline {
         // No relay is listening, so no event can refer to this one by its address.
         let own_urls = relay::own_urls(&config.relay, &[]);
         let core = GatewayCore::start(config, &data_dir, own_urls, metrics).await?;
-        let rejoined = rejoin(&JoinedTable::new(&path), &core).await;
+        let rejoined = rejoin(&core).await;
         let moderator = core.moderator(config, relay::ClientConnections::default(), None);
         let gateway = Arc::new(Gateway { secrets, ..Gateway::new(path, core, moderator) });
         let offline = Self { gateway, _data_dir: data_dir };
@@ -74,7 +74,8 @@ impl Offline {
 
 /// Adds the topics that were joined by command to those of the configuration. Events imported into them
 /// reach other gateways when the gateway runs and synchronizes with its neighbors.
-async fn rejoin(saved: &JoinedTable, core: &GatewayCore) -> Result<(), StoreError> {
+async fn rejoin(core: &GatewayCore) -> Result<(), StoreError> {
+    let saved = core.store.joined_topics();
     for topic in saved.private().await? {
         // This includes private topics that were left: their events stay private.
         core.private.set_joined(&topic.name, !topic.is_left);

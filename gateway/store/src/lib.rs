@@ -109,6 +109,7 @@ pub struct Store {
     recent_log: Arc<RecentLog>,
     memory: Arc<MemoryIndex>,
     writes: Arc<WriteQueue>,
+    tables: tables::SmallTables,
     failing: Arc<Failing>,
     on_disk: DurableSeq,
     stored_at_start: u64,
@@ -196,11 +197,6 @@ impl Store {
         Ok(())
     }
 
-    /// The table of the operator's moderation rules.
-    pub fn moderation(&self) -> ModerationTable {
-        ModerationTable::new(&self.data_dir, self.memory.clone())
-    }
-
     /// The number of stored events when the store was opened.
     pub fn stored_at_start(&self) -> u64 {
         self.stored_at_start
@@ -277,6 +273,7 @@ impl Store {
         let background = self.background.lock().stop();
         // They stop before the writer, because they may wait for it, and it may wait for their locks.
         let _ = tasks::blocking(move || background.into_iter().for_each(|t| drop(t.join()))).await;
+        self.tables.close().await;
         let writer = self.writes.close();
         let readers = self.readers.close();
         let _ = tasks::blocking(move || {

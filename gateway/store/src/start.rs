@@ -20,6 +20,7 @@ use crate::{
     read::{long_query_throttle::LongQueryThrottle, pool::Readers},
     search::{self, IndexerConfig},
     sqlite,
+    tables::SmallTables,
     write::{
         self,
         disk_space::DiskSpace,
@@ -133,6 +134,7 @@ impl Store {
             readers,
             recent_log,
             memory,
+            tables: SmallTables::new(&path, writes.clone()),
             writes,
             failing,
             on_disk,

@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 
-async fn open(dir: &tempfile::TempDir) -> Arc<Store> {
+pub(crate) async fn open(dir: &tempfile::TempDir) -> Arc<Store> {
     let metrics = Arc::new(Metrics::default());
     Arc::new(Store::open(dir.path(), &StorageConfig::default(), metrics).await.unwrap())
 }

@@ -16,7 +16,6 @@ use crate::{
         private::epochs::Epochs,
         references::{self, Reference},
     },
-    store::JoinedTable,
 };
 
 pub(super) struct Marks {
@@ -29,7 +28,7 @@ pub(super) struct Marks {
 
 impl Marks {
     pub async fn load(gateway: &Gateway) -> Result<Self, StoreError> {
-        let saved = match JoinedTable::new(&gateway.data_dir).private().await {
+        let saved = match gateway.store.joined_topics().private().await {
             // Without their admins, private events enter no topic.
             Err(error) if error.is_damage() => {
                 gateway.store.note_failure(&error);

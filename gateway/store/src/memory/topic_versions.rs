@@ -27,6 +27,8 @@ pub(crate) struct ChangeTracker {
     pub totals: TotalChanges,
     /// Authors without events were deleted, so their cached ids are invalid.
     pub authors_removed: Cell<bool>,
+    /// The commit must survive a power failure, whatever `storage.durability` says.
+    pub must_sync: Cell<bool>,
 }
 
 impl ChangeTracker {
@@ -71,6 +73,7 @@ impl ChangeTracker {
         self.authors_of_removed.take();
         self.totals.forget();
         self.authors_removed.take();
+        self.must_sync.take();
     }
 }
 
@@ -111,11 +114,6 @@ impl Versions {
         counts.all += u64::from(news.all);
     }
 
-    /// Increases the counters of all topics.
-    pub fn raise_all(&self) {
-        self.counts().all += 1;
-    }
-
     fn counts(&self) -> MutexGuard<'_, Counts> {
         self.0.lock()
     }
@@ -134,7 +132,7 @@ mod tests {
         };
         (0..5).for_each(|_| raise("a"));
         assert_eq!((versions.of(&topic("a")), versions.of(&topic("b"))), (5, 0));
-        versions.raise_all();
+        versions.raise(ChangedTopics { names: Vec::new(), all: true });
         assert_eq!((versions.of(&topic("a")), versions.of(&topic("b"))), (6, 1));
         (0..=MAX_TOPICS_TRACKED).for_each(|n| raise(&n.to_string()));
         assert!(versions.of(&topic("a")) > 6);

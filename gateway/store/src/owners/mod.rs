@@ -10,10 +10,9 @@ use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{Owners, StoreError};
 use nostr_gateway_protocol::PublicKey;
-use nostr_gateway_sys::tasks;
 use rusqlite::Connection;
 
-use super::{Store, write::queue::WriteCommand};
+use super::Store;
 
 impl Store {
     /// The owners; none before [`Self::load_owners`].
@@ -55,16 +54,7 @@ impl Store {
         &self,
         change: impl Fn(&Connection) -> rusqlite::Result<usize> + Send + 'static,
     ) -> Result<u64, StoreError> {
-        let writes = self.writes.clone();
-        let committed = tasks::blocking(move || {
-            writes.send_and_wait(|answer| {
-                WriteCommand::Run(
-                    Box::new(move |connection, _| Ok(change(connection)? as u64)),
-                    answer,
-                )
-            })
-        });
-        committed.await.map_err(|error| StoreError::Other(error.to_string()))?
+        self.writes.change(move |connection, _| change(connection)).await
     }
 
     pub(super) async fn select<T: Send + 'static>(

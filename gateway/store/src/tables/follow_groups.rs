@@ -1,6 +1,6 @@
 //! The table of streams that follow public keys: which authors are read at which relay.
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
@@ -10,25 +10,20 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::clock::unix_now;
 
-use super::SmallTables;
+use super::{SmallTables, number, read_failed};
 
 /// The table `upstream_groups` of `gateway.db`.
-pub struct FollowTable(SmallTables);
+pub struct FollowTable(pub(super) SmallTables);
 
 impl FollowTable {
-    /// Opens the table in the data directory of an open store, which has created it.
-    pub fn new(data_dir: &Path) -> Self {
-        Self(SmallTables::new(data_dir))
-    }
-
     async fn read(&self, stream: Arc<str>) -> Result<Vec<SavedGroup>, StoreError> {
-        let question = sqlx::query_as(
+        let query = sqlx::query_as(
             "SELECT url, lists, open, id, authors FROM upstream_groups WHERE stream = ?1 \
              ORDER BY url, lists, id",
         )
         .bind(stream.to_string());
         let rows: Vec<(String, bool, bool, i64, Vec<u8>)> =
-            self.0.read(|c| Box::pin(question.fetch_all(c))).await?;
+            query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
         let group = |(url, lists, open, id, authors): (String, bool, bool, i64, Vec<u8>)| {
             let (keys, _) = authors.as_chunks::<32>();
             let authors = keys.iter().map(|key| PublicKey(*key)).collect();
@@ -43,44 +38,29 @@ impl FollowTable {
         relays: Vec<Arc<str>>,
         groups: Vec<SavedGroup>,
     ) -> Result<(), StoreError> {
-        let now = i64::try_from(unix_now()).unwrap_or(i64::MAX);
-        let change = self.0.change(|c| {
-            Box::pin(async move {
-                for url in &relays {
-                    sqlx::query("DELETE FROM upstream_groups WHERE stream = ?1 AND url = ?2")
-                        .bind(&*stream)
-                        .bind(&**url)
-                        .execute(&mut *c)
-                        .await?;
-                }
-                for group in &groups {
-                    sqlx::query(
-                        "INSERT INTO upstream_groups (stream, url, lists, open, id, authors, \
-                         written_at) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
-                    )
-                    .bind(&*stream)
-                    .bind(&*group.url)
-                    .bind(group.lists)
-                    .bind(group.open)
-                    .bind(group.id.cast_signed())
-                    .bind(blob(&group.authors))
-                    .bind(now)
-                    .execute(&mut *c)
-                    .await?;
-                }
-                sqlx::query(
-                    "DELETE FROM upstream_groups WHERE (stream, url, lists, id) IN (SELECT stream, \
-                     url, lists, id FROM upstream_groups \
-                     ORDER BY written_at > unixepoch(), written_at DESC, stream, url, lists, id \
-                     LIMIT -1 OFFSET ?1)",
-                )
-                .bind(i64::try_from(MAX_GROUPS).unwrap_or(i64::MAX))
-                .execute(c)
-                .await
-                .map(drop)
-            })
+        let now = number(unix_now());
+        let saved = self.0.change(move |connection, _| {
+            for url in &relays {
+                let sql = "DELETE FROM upstream_groups WHERE stream = ?1 AND url = ?2";
+                connection.execute(sql, (&*stream, &**url))?;
+            }
+            let mut insert = connection.prepare(
+                "REPLACE INTO upstream_groups (stream, url, lists, open, id, authors, written_at) \
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
+            )?;
+            for SavedGroup { url, lists, open, id, authors } in &groups {
+                let (id, authors) = (id.cast_signed(), blob(authors));
+                insert.execute((&*stream, &**url, lists, open, id, authors, now))?;
+            }
+            connection.execute(
+                "DELETE FROM upstream_groups WHERE (stream, url, lists, id) IN (SELECT stream, \
+                 url, lists, id FROM upstream_groups \
+                 ORDER BY written_at > unixepoch(), written_at DESC, stream, url, lists, id \
+                 LIMIT -1 OFFSET ?1)",
+                [number(MAX_GROUPS)],
+            )
         });
-        change.await
+        saved.await.map(drop)
     }
 }
 
@@ -106,7 +86,7 @@ fn blob(authors: &BTreeSet<PublicKey>) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::open::migrate;
+    use crate::tests::open;
 
     fn group(url: &str, lists: bool, id: u64, authors: &[u8]) -> SavedGroup {
         let authors = authors.iter().map(|number| PublicKey([*number; 32])).collect();
@@ -116,8 +96,8 @@ mod tests {
     #[tokio::test]
     async fn groups_are_saved_per_relay_and_stream() {
         let dir = tempfile::tempdir().unwrap();
-        migrate(&dir.path().join("gateway.db")).await.unwrap();
-        let table = FollowTable::new(dir.path());
+        let store = open(&dir).await;
+        let table = store.follow_groups();
         let (a, b): (Arc<str>, Arc<str>) = ("wss://a".into(), "wss://b".into());
         let all = vec![
             group("wss://a", false, 1, &[1, 2]),

@@ -1,12 +1,10 @@
 //! The tables of joined topics.
 
-use std::path::Path;
-
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{JoinSource, SavedPrivateTopic, SavedTopic, StoreError, TopicStore};
 use nostr_gateway_protocol::TopicName;
 
-use super::SmallTables;
+use super::{SmallTables, number, read_failed};
 
 /// Name, how and when it was joined, whether it is private.
 type Row = (String, String, i64, bool);
@@ -14,19 +12,14 @@ type Row = (String, String, i64, bool);
 type PrivateRow = (String, i64, Vec<u8>, String, Vec<u8>, bool);
 
 /// The tables `joined_topics` and `private_topics` of `gateway.db`.
-pub struct JoinedTable(SmallTables);
+pub struct JoinedTable(pub(super) SmallTables);
 
 impl JoinedTable {
-    /// Opens the tables in the data directory of an open store, which has created them.
-    pub fn new(data_dir: &Path) -> Self {
-        Self(SmallTables::new(data_dir))
-    }
-
     async fn read(&self) -> Result<Vec<SavedTopic>, StoreError> {
-        let question = "SELECT name, how, joined_at, private FROM joined_topics \
+        let query = "SELECT name, how, joined_at, private FROM joined_topics \
                         ORDER BY joined_at, name";
         let rows: Vec<Row> =
-            self.0.read(|c| Box::pin(sqlx::query_as(question).fetch_all(c))).await?;
+            sqlx::query_as(query).fetch_all(&self.0.readers).await.map_err(read_failed)?;
         // Skips rows of a newer version that this one cannot read.
         let topics = rows.into_iter().filter_map(|(name, how, joined_at, private)| {
             let (name, how) = (TopicName::new(&name).ok()?, JoinSource::named(&how)?);
@@ -36,22 +29,21 @@ impl JoinedTable {
     }
 
     async fn insert(&self, topic: SavedTopic) -> Result<(), StoreError> {
-        let insert = sqlx::query(
-            "INSERT OR REPLACE INTO joined_topics (name, how, joined_at, private) \
-             VALUES (?1, ?2, ?3, ?4)",
-        )
-        .bind(topic.name.to_string())
-        .bind(topic.how.name())
-        .bind(i64::try_from(topic.joined_at).unwrap_or(i64::MAX))
-        .bind(topic.private);
-        self.0.change(|c| Box::pin(insert.execute(c))).await.map(drop)
+        let saved = self.0.change(move |connection, _| {
+            connection.execute(
+                "INSERT OR REPLACE INTO joined_topics (name, how, joined_at, private) \
+                 VALUES (?1, ?2, ?3, ?4)",
+                (topic.name.as_str(), topic.how.name(), number(topic.joined_at), topic.private),
+            )
+        });
+        saved.await.map(drop)
     }
 
     async fn read_private(&self) -> Result<Vec<SavedPrivateTopic>, StoreError> {
-        let question =
+        let query =
             "SELECT name, joined_at, state, peers, seen, is_left FROM private_topics ORDER BY name";
         let rows: Vec<PrivateRow> =
-            self.0.read(|c| Box::pin(sqlx::query_as(question).fetch_all(c))).await?;
+            sqlx::query_as(query).fetch_all(&self.0.readers).await.map_err(read_failed)?;
         let topics =
             rows.into_iter().filter_map(|(name, joined_at, state, peers, seen, is_left)| {
                 let name = TopicName::new(&name).ok()?;
@@ -63,24 +55,20 @@ impl JoinedTable {
     }
 
     async fn insert_private(&self, topic: SavedPrivateTopic) -> Result<(), StoreError> {
-        let insert = sqlx::query(
-            "INSERT OR REPLACE INTO private_topics (name, joined_at, state, peers, seen, is_left) \
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
-        )
-        .bind(topic.name.to_string())
-        .bind(i64::try_from(topic.joined_at).unwrap_or(i64::MAX))
-        .bind(topic.state)
-        .bind(topic.peers.join("\n"))
-        .bind(topic.seen)
-        .bind(topic.is_left);
-        self.0.change(|c| Box::pin(insert.execute(c))).await.map(drop)
+        let saved = self.0.change(move |connection, _| {
+            let SavedPrivateTopic { name, joined_at, state, peers, seen, is_left } = &topic;
+            connection.execute(
+                "INSERT OR REPLACE INTO private_topics \
+                 (name, joined_at, state, peers, seen, is_left) VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
+                (name.as_str(), number(*joined_at), state, peers.join("\n"), seen, is_left),
+            )
+        });
+        saved.await.map(drop)
     }
 
     async fn delete(&self, name: TopicName) -> Result<bool, StoreError> {
-        let delete =
-            sqlx::query("DELETE FROM joined_topics WHERE name = ?1").bind(name.to_string());
-        let deleted = self.0.change(|c| Box::pin(delete.execute(c))).await?;
-        Ok(deleted.rows_affected() > 0)
+        let sql = "DELETE FROM joined_topics WHERE name = ?1";
+        Ok(self.0.change(move |connection, _| connection.execute(sql, [name.as_str()])).await? > 0)
     }
 }
 
@@ -109,13 +97,13 @@ impl TopicStore for JoinedTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::open::migrate;
+    use crate::tests::open;
 
     #[tokio::test]
     async fn topics_are_saved_in_order_and_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        migrate(&dir.path().join("gateway.db")).await.unwrap();
-        let table = JoinedTable::new(dir.path());
+        let store = open(&dir).await;
+        let table = store.joined_topics();
         let name = |text: &str| TopicName::new(text).unwrap();
         let topic = |text: &str, how, joined_at| SavedTopic {
             name: name(text),

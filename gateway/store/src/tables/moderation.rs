@@ -1,85 +1,58 @@
 //! The table of the operator's rules (NIP-86).
 
-use std::{path::Path, sync::Arc};
-
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     StoreError,
     moderation::{Change, ModerationStore, RuleList, Stored},
 };
 use nostr_gateway_protocol::EventId;
-use sqlx::SqliteConnection;
+use rusqlite::Connection;
 
-use super::SmallTables;
-use crate::{discarded::BANNED, memory::MemoryIndex};
+use super::{SmallTables, read_failed};
+use crate::{discarded::BANNED, memory::topic_versions::ChangeTracker};
 
 /// The table `moderation` of `gateway.db`.
-pub struct ModerationTable {
-    tables: SmallTables,
-    memory: Arc<MemoryIndex>,
-}
+pub struct ModerationTable(pub(super) SmallTables);
 
 impl ModerationTable {
-    /// Opens the table in the data directory of an open store, which has created it.
-    pub(crate) fn new(data_dir: &Path, memory: Arc<MemoryIndex>) -> Self {
-        Self { tables: SmallTables::new(data_dir), memory }
-    }
-
     async fn read(&self) -> Result<Vec<Stored>, StoreError> {
-        let question = "SELECT list, item, text FROM moderation";
-        self.tables.read(|c| Box::pin(sqlx::query_as(question).fetch_all(c))).await
+        let query = "SELECT list, item, text FROM moderation";
+        sqlx::query_as(query).fetch_all(&self.0.readers).await.map_err(read_failed)
     }
 
     async fn write(&self, change: Change) -> Result<(), StoreError> {
-        let is_again = !newly_allowed(&change).is_empty();
-        let _raised = is_again.then(|| RaisesAll(&self.memory));
-        self.tables.change(|c| Box::pin(write(c, change))).await
+        let saved = self.0.change(move |connection, changed| apply(connection, changed, &change));
+        saved.await.map(drop)
     }
 }
 
-/// Increases the version of every topic when dropped, even if the caller stops waiting for the change.
-struct RaisesAll<'m>(&'m MemoryIndex);
-
-impl Drop for RaisesAll<'_> {
-    fn drop(&mut self) {
-        self.0.versions.raise_all();
-    }
-}
-
-async fn write(connection: &mut SqliteConnection, change: Change) -> sqlx::Result<()> {
-    for statement in newly_allowed(&change) {
-        match statement {
+fn apply(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    change: &Change,
+) -> rusqlite::Result<usize> {
+    let mut rows = 0;
+    for unblocked in newly_allowed(change) {
+        changed.all();
+        rows += match unblocked {
             Unblocked::Banned => {
-                sqlx::query("DELETE FROM gone WHERE cause & 15 = ?1")
-                    .bind(BANNED)
-                    .execute(&mut *connection)
-                    .await?;
+                connection.execute("DELETE FROM gone WHERE cause & 15 = ?1", [BANNED])?
             }
-            Unblocked::Event(id) => {
-                sqlx::query("DELETE FROM gone WHERE substr(id, 1, 8) = ?1 AND id = ?2")
-                    .bind(&id.0[..8])
-                    .bind(&id.0[..])
-                    .execute(&mut *connection)
-                    .await?;
-            }
-        }
+            Unblocked::Event(id) => connection.execute(
+                "DELETE FROM gone WHERE substr(id, 1, 8) = ?1 AND id = ?2",
+                (&id.0[..8], id.0),
+            )?,
+        };
     }
-    for (list, item) in change.take {
-        sqlx::query("DELETE FROM moderation WHERE list = ?1 AND item = ?2")
-            .bind(list.name())
-            .bind(item)
-            .execute(&mut *connection)
-            .await?;
+    for (list, item) in &change.take {
+        let sql = "DELETE FROM moderation WHERE list = ?1 AND item = ?2";
+        rows += connection.execute(sql, (list.name(), item))?;
     }
-    for (list, item, text) in change.put {
-        sqlx::query("INSERT OR REPLACE INTO moderation (list, item, text) VALUES (?1, ?2, ?3)")
-            .bind(list.name())
-            .bind(item)
-            .bind(text)
-            .execute(&mut *connection)
-            .await?;
+    for (list, item, text) in &change.put {
+        let sql = "INSERT OR REPLACE INTO moderation (list, item, text) VALUES (?1, ?2, ?3)";
+        rows += connection.execute(sql, (list.name(), item, text))?;
     }
-    Ok(())
+    Ok(rows)
 }
 
 /// Records in the table `gone` that a change of rules deletes.

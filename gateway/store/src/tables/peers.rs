@@ -1,7 +1,5 @@
 //! The table of peers that were reached before.
 
-use std::path::Path;
-
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     PeerId, PeerStore, SavedPeer, StoreError,
@@ -9,27 +7,22 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::TopicName;
 
-use super::SmallTables;
+use super::{SmallTables, number, read_failed};
 
 /// The table `peers` of `gateway.db`.
-pub struct PeerTable(SmallTables);
+pub struct PeerTable(pub(super) SmallTables);
 
 type Row = (Vec<u8>, String, String, bool, i64, i64);
 
 impl PeerTable {
-    /// Opens the table in the data directory of an open store, which has created it.
-    pub fn new(data_dir: &Path) -> Self {
-        Self(SmallTables::new(data_dir))
-    }
-
     async fn read(&self, topic: TopicName) -> Result<Vec<SavedPeer>, StoreError> {
-        let question = sqlx::query_as(
+        let query = sqlx::query_as(
             "SELECT peer, addresses, found_by, over_relay, reached_at, failures FROM peers \
              WHERE topic = ?1 ORDER BY reached_at > unixepoch(), reached_at DESC, peer LIMIT ?2",
         )
         .bind(topic.to_string())
-        .bind(bound(MAX_PEERS_PER_TOPIC));
-        let rows: Vec<Row> = self.0.read(|c| Box::pin(question.fetch_all(c))).await?;
+        .bind(number(MAX_PEERS_PER_TOPIC));
+        let rows: Vec<Row> = query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
         let peers = rows.into_iter().filter_map(|row| {
             let (peer, addresses, found_by, over_relay, reached_at, failures) = row;
             Some(SavedPeer {
@@ -46,57 +39,42 @@ impl PeerTable {
     }
 
     async fn insert(&self, peer: SavedPeer) -> Result<(), StoreError> {
-        let insert = sqlx::query(
-            "INSERT OR REPLACE INTO peers \
-             (topic, peer, addresses, found_by, over_relay, reached_at, failures) \
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
-        )
-        .bind(peer.topic.to_string())
-        .bind(peer.peer.0.to_vec())
-        .bind(peer.addresses.join("\n"))
-        .bind(peer.found_by)
-        .bind(peer.over_relay)
-        .bind(i64::try_from(peer.reached_at).unwrap_or(i64::MAX))
-        .bind(i64::from(peer.failures));
-        let forget_of_topic = sqlx::query(
-            "DELETE FROM peers WHERE topic = ?1 AND peer IN (SELECT peer FROM peers \
-             WHERE topic = ?1 \
-             ORDER BY reached_at > unixepoch(), reached_at DESC, peer LIMIT -1 OFFSET ?2)",
-        )
-        .bind(peer.topic.to_string())
-        .bind(bound(MAX_PEERS_PER_TOPIC));
-        let forget = sqlx::query(
-            "DELETE FROM peers WHERE (topic, peer) IN (SELECT topic, peer FROM peers \
-             ORDER BY reached_at > unixepoch(), reached_at DESC LIMIT -1 OFFSET ?1)",
-        )
-        .bind(bound(MAX_SAVED_PEERS));
-        let change = self.0.change(|c| {
-            Box::pin(async move {
-                for statement in [insert, forget_of_topic, forget] {
-                    statement.execute(&mut *c).await?;
-                }
-                Ok(())
-            })
+        let saved = self.0.change(move |connection, _| {
+            connection.execute(
+                "INSERT OR REPLACE INTO peers \
+                 (topic, peer, addresses, found_by, over_relay, reached_at, failures) \
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
+                (
+                    peer.topic.as_str(),
+                    peer.peer.0,
+                    peer.addresses.join("\n"),
+                    &peer.found_by,
+                    peer.over_relay,
+                    number(peer.reached_at),
+                    peer.failures,
+                ),
+            )?;
+            connection.execute(
+                "DELETE FROM peers WHERE topic = ?1 AND peer IN (SELECT peer FROM peers \
+                 WHERE topic = ?1 \
+                 ORDER BY reached_at > unixepoch(), reached_at DESC, peer LIMIT -1 OFFSET ?2)",
+                (peer.topic.as_str(), number(MAX_PEERS_PER_TOPIC)),
+            )?;
+            connection.execute(
+                "DELETE FROM peers WHERE (topic, peer) IN (SELECT topic, peer FROM peers \
+                 ORDER BY reached_at > unixepoch(), reached_at DESC LIMIT -1 OFFSET ?1)",
+                [number(MAX_SAVED_PEERS)],
+            )
         });
-        change.await
+        saved.await.map(drop)
     }
 
     async fn count(&self, topic: TopicName, peers: Vec<PeerId>) -> Result<(), StoreError> {
-        let change = self.0.change(|c| {
-            Box::pin(async move {
-                for peer in peers {
-                    sqlx::query(
-                        "UPDATE peers SET failures = failures + 1 WHERE topic = ?1 AND peer = ?2",
-                    )
-                    .bind(topic.as_str())
-                    .bind(&peer.0[..])
-                    .execute(&mut *c)
-                    .await?;
-                }
-                Ok(())
-            })
+        let sql = "UPDATE peers SET failures = failures + 1 WHERE topic = ?1 AND peer = ?2";
+        let saved = self.0.change(move |connection, _| {
+            peers.iter().map(|peer| connection.execute(sql, (topic.as_str(), peer.0))).sum()
         });
-        change.await
+        saved.await.map(drop)
     }
 }
 
@@ -118,16 +96,12 @@ impl PeerStore for PeerTable {
     }
 }
 
-fn bound(max: usize) -> i64 {
-    i64::try_from(max).unwrap_or(i64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use sqlx::{ConnectOptions, sqlite::SqliteConnectOptions};
 
     use super::*;
-    use crate::open::migrate;
+    use crate::tests::open;
 
     fn peer(topic: &str, number: u32, reached_at: u64) -> SavedPeer {
         let mut id = [0; 32];
@@ -146,8 +120,8 @@ mod tests {
     #[tokio::test]
     async fn peers_saved_by_a_clock_that_was_ahead_come_last() {
         let dir = tempfile::tempdir().unwrap();
-        migrate(&dir.path().join("gateway.db")).await.unwrap();
-        let table = PeerTable::new(dir.path());
+        let store = open(&dir).await;
+        let table = store.saved_peers();
         let now = nostr_gateway_sys::clock::unix_now();
         let saved = [peer("town", 1, now - 60), peer("town", 2, now + 86_400)];
         for peer in saved.clone() {
@@ -159,8 +133,8 @@ mod tests {
     #[tokio::test]
     async fn peers_are_saved_per_topic_up_to_a_limit() {
         let dir = tempfile::tempdir().unwrap();
-        migrate(&dir.path().join("gateway.db")).await.unwrap();
-        let table = PeerTable::new(dir.path());
+        let store = open(&dir).await;
+        let table = store.saved_peers();
         let town = TopicName::new("town").unwrap();
         assert_eq!(table.load(town.clone()).await.unwrap(), []);
         for number in 0..70 {
@@ -191,7 +165,7 @@ mod tests {
     async fn beyond_the_total_limit_the_oldest_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("gateway.db");
-        migrate(&path).await.unwrap();
+        let store = open(&dir).await;
         let mut connection = SqliteConnectOptions::new().filename(&path).connect().await.unwrap();
         sqlx::query(
             "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 4999) \
@@ -200,7 +174,7 @@ mod tests {
         .execute(&mut connection)
         .await
         .unwrap();
-        PeerTable::new(dir.path()).save_peer(peer("new", 1, 9_000)).await.unwrap();
+        store.saved_peers().save_peer(peer("new", 1, 9_000)).await.unwrap();
         let (count, oldest): (i64, i64) =
             sqlx::query_as("SELECT count(*), min(reached_at) FROM peers")
                 .fetch_one(&mut connection)

@@ -1,6 +1,6 @@
 //! The tables of upstream streams: cursors, dropped events and pauses.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
@@ -13,26 +13,21 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::EventId;
 use nostr_gateway_sys::clock::unix_now;
 
-use super::SmallTables;
+use super::{SmallTables, number, read_failed};
 
 /// The tables `upstream_*` of `gateway.db`.
-pub struct UpstreamTables(SmallTables);
+pub struct UpstreamTables(pub(super) SmallTables);
 
 impl UpstreamTables {
-    /// Opens the tables in the data directory of an open store, which has created them.
-    pub fn new(data_dir: &Path) -> Self {
-        Self(SmallTables::new(data_dir))
-    }
-
     async fn read_down(&self, of: StreamRelay, part: QueryPartId) -> Result<Vec<Span>, StoreError> {
-        let question = sqlx::query_scalar(
+        let query = sqlx::query_scalar(
             "SELECT complete FROM upstream_down WHERE stream = ?1 AND url = ?2 AND part = ?3",
         )
         .bind(of.stream.to_string())
         .bind(of.url.to_string())
         .bind(part.cast_signed());
         let complete: Option<Vec<u8>> =
-            self.0.read(|c| Box::pin(question.fetch_optional(c))).await?;
+            query.fetch_optional(&self.0.readers).await.map_err(read_failed)?;
         Ok(spans(&complete.unwrap_or_default()))
     }
 
@@ -42,38 +37,31 @@ impl UpstreamTables {
         part: QueryPartId,
         complete: Vec<Span>,
     ) -> Result<(), StoreError> {
-        let insert = sqlx::query(
-            "INSERT OR REPLACE INTO upstream_down (stream, url, part, complete, written_at) \
-             VALUES (?1, ?2, ?3, ?4, ?5)",
-        )
-        .bind(of.stream.to_string())
-        .bind(of.url.to_string())
-        .bind(part.cast_signed())
-        .bind(blob(&complete))
-        .bind(number(unix_now()));
-        let forget = sqlx::query(
-            "DELETE FROM upstream_down WHERE (stream, url, part) IN (SELECT stream, url, part \
-             FROM upstream_down \
-             ORDER BY written_at > unixepoch(), written_at DESC, stream, url, part LIMIT -1 OFFSET ?1)",
-        )
-        .bind(number(MAX_CURSORS as u64));
-        let change = self.0.change(|c| {
-            Box::pin(async move {
-                insert.execute(&mut *c).await?;
-                forget.execute(&mut *c).await.map(drop)
-            })
+        let now = number(unix_now());
+        let saved = self.0.change(move |connection, _| {
+            connection.execute(
+                "INSERT OR REPLACE INTO upstream_down (stream, url, part, complete, written_at) \
+                 VALUES (?1, ?2, ?3, ?4, ?5)",
+                (&*of.stream, &*of.url, part.cast_signed(), blob(&complete), now),
+            )?;
+            connection.execute(
+                "DELETE FROM upstream_down WHERE (stream, url, part) IN (SELECT stream, url, part \
+                 FROM upstream_down ORDER BY written_at > unixepoch(), written_at DESC, \
+                 stream, url, part LIMIT -1 OFFSET ?1)",
+                [number(MAX_CURSORS)],
+            )
         });
-        change.await
+        saved.await.map(drop)
     }
 
     async fn read_up(&self, of: StreamRelay) -> Result<Option<PublishCursor>, StoreError> {
-        let question = sqlx::query_as(
+        let query = sqlx::query_as(
             "SELECT seq, began, since, written_at FROM upstream_up WHERE stream = ?1 AND url = ?2",
         )
         .bind(of.stream.to_string())
         .bind(of.url.to_string());
         let row: Option<(i64, i64, i64, i64)> =
-            self.0.read(|c| Box::pin(question.fetch_optional(c))).await?;
+            query.fetch_optional(&self.0.readers).await.map_err(read_failed)?;
         Ok(row.map(|(seq, started_at, since, saved_at)| PublishCursor {
             seq: seq.cast_unsigned(),
             started_at: started_at.cast_unsigned(),
@@ -88,66 +76,51 @@ impl UpstreamTables {
         cursor: PublishCursor,
         dropped: Vec<DroppedEvent>,
     ) -> Result<(), StoreError> {
-        let insert = sqlx::query(
-            "INSERT OR REPLACE INTO upstream_up (stream, url, seq, began, since, written_at) \
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
-        )
-        .bind(of.stream.to_string())
-        .bind(of.url.to_string())
-        .bind(number(cursor.seq))
-        .bind(number(cursor.started_at))
-        .bind(number(cursor.since))
-        .bind(number(cursor.saved_at));
-        let forget = sqlx::query(
-            "DELETE FROM upstream_up WHERE (stream, url) IN (SELECT stream, url FROM upstream_up \
-             ORDER BY written_at > unixepoch(), written_at DESC, stream, url LIMIT -1 OFFSET ?1)",
-        )
-        .bind(number(MAX_CURSORS as u64));
-        let change = self.0.change(|c| {
-            Box::pin(async move {
-                insert.execute(&mut *c).await?;
-                forget.execute(&mut *c).await?;
-                // More than this would be deleted again below.
-                let skipped = dropped.len().saturating_sub(MAX_DROPPED);
-                for event in dropped.iter().skip(skipped) {
-                    sqlx::query(
-                        "INSERT INTO upstream_dropped (stream, url, id, at, reason) \
-                         VALUES (?1, ?2, ?3, ?4, ?5)",
-                    )
-                    .bind(&*of.stream)
-                    .bind(&*event.url)
-                    .bind(&event.id.0[..])
-                    .bind(number(event.at))
-                    .bind(event.reason.chars().take(MAX_REASON).collect::<String>())
-                    .execute(&mut *c)
-                    .await?;
-                }
-                if dropped.is_empty() {
-                    return Ok(());
-                }
-                sqlx::query(
-                    "DELETE FROM upstream_dropped WHERE stream = ?1 AND number IN (SELECT number \
-                     FROM upstream_dropped WHERE stream = ?1 ORDER BY number DESC LIMIT -1 OFFSET ?2)",
-                )
-                .bind(&*of.stream)
-                .bind(number(MAX_DROPPED as u64))
-                .execute(&mut *c)
-                .await
-                .map(drop)
-            })
+        let [seq, started_at, since, saved_at] =
+            [cursor.seq, cursor.started_at, cursor.since, cursor.saved_at].map(number);
+        let saved = self.0.change(move |connection, _| {
+            connection.execute(
+                "INSERT OR REPLACE INTO upstream_up (stream, url, seq, began, since, written_at) \
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
+                (&*of.stream, &*of.url, seq, started_at, since, saved_at),
+            )?;
+            connection.execute(
+                "DELETE FROM upstream_up WHERE (stream, url) IN (SELECT stream, url \
+                 FROM upstream_up ORDER BY written_at > unixepoch(), written_at DESC, \
+                 stream, url LIMIT -1 OFFSET ?1)",
+                [number(MAX_CURSORS)],
+            )?;
+            if dropped.is_empty() {
+                return Ok(0);
+            }
+            // More than this would be deleted again below.
+            let skipped = dropped.len().saturating_sub(MAX_DROPPED);
+            for event in dropped.iter().skip(skipped) {
+                let reason: String = event.reason.chars().take(MAX_REASON).collect();
+                connection.execute(
+                    "INSERT INTO upstream_dropped (stream, url, id, at, reason) \
+                     VALUES (?1, ?2, ?3, ?4, ?5)",
+                    (&*of.stream, &*event.url, event.id.0, number(event.at), reason),
+                )?;
+            }
+            connection.execute(
+                "DELETE FROM upstream_dropped WHERE stream = ?1 AND number IN (SELECT number \
+                 FROM upstream_dropped WHERE stream = ?1 ORDER BY number DESC LIMIT -1 OFFSET ?2)",
+                (&*of.stream, number(MAX_DROPPED)),
+            )
         });
-        change.await
+        saved.await.map(drop)
     }
 
     async fn read_dropped(&self, stream: Arc<str>) -> Result<Vec<DroppedEvent>, StoreError> {
-        let question = sqlx::query_as(
+        let query = sqlx::query_as(
             "SELECT url, id, at, reason FROM upstream_dropped WHERE stream = ?1 \
              ORDER BY number DESC LIMIT ?2",
         )
         .bind(stream.to_string())
-        .bind(number(MAX_DROPPED as u64));
+        .bind(number(MAX_DROPPED));
         let rows: Vec<(String, Vec<u8>, i64, String)> =
-            self.0.read(|c| Box::pin(question.fetch_all(c))).await?;
+            query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
         let events = rows.into_iter().filter_map(|(url, id, at, reason)| {
             let id = EventId(id.try_into().ok()?);
             Some(DroppedEvent { url: url.into(), id, at: at.cast_unsigned(), reason })
@@ -156,22 +129,22 @@ impl UpstreamTables {
     }
 
     async fn read_paused(&self) -> Result<Vec<(String, u64)>, StoreError> {
-        let question = sqlx::query_as("SELECT stream, since FROM upstream_paused ORDER BY stream");
-        let rows: Vec<(String, i64)> = self.0.read(|c| Box::pin(question.fetch_all(c))).await?;
+        let query = sqlx::query_as("SELECT stream, since FROM upstream_paused ORDER BY stream");
+        let rows: Vec<(String, i64)> =
+            query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
         Ok(rows.into_iter().map(|(stream, since)| (stream, since.cast_unsigned())).collect())
     }
 
     async fn write_paused(&self, stream: Arc<str>, since: Option<u64>) -> Result<(), StoreError> {
-        let change = match since {
-            Some(since) => sqlx::query(
-                "INSERT INTO upstream_paused (stream, since) VALUES (?1, ?2) ON CONFLICT DO NOTHING",
-            )
-            .bind(stream.to_string())
-            .bind(number(since)),
-            None => sqlx::query("DELETE FROM upstream_paused WHERE stream = ?1")
-                .bind(stream.to_string()),
-        };
-        self.0.change(|c| Box::pin(async move { change.execute(c).await.map(drop) })).await
+        let saved = self.0.change(move |connection, _| match since {
+            Some(since) => connection.execute(
+                "INSERT INTO upstream_paused (stream, since) VALUES (?1, ?2) \
+                 ON CONFLICT DO NOTHING",
+                (&*stream, number(since)),
+            ),
+            None => connection.execute("DELETE FROM upstream_paused WHERE stream = ?1", [&*stream]),
+        });
+        saved.await.map(drop)
     }
 }
 
@@ -216,15 +189,14 @@ impl UpstreamStore for UpstreamTables {
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         let sql = "REPLACE INTO deliveries (id, channel, target, state, detail) \
                    VALUES (?1, 'stream', ?2, iif(?3 IS NULL, 'delivered', 'failed'), coalesce(?3, ''))";
-        Box::pin(self.0.change(move |connection| {
-            Box::pin(async move {
-                for Receipt { id, refusal } in receipts {
-                    let query = sqlx::query(sql).bind(&id.0[..]).bind(&*url).bind(refusal);
-                    query.execute(&mut *connection).await?;
-                }
-                Ok(())
-            })
-        }))
+        let saved = self.0.change(move |connection, _| {
+            let mut insert = connection.prepare_cached(sql)?;
+            receipts
+                .iter()
+                .map(|Receipt { id, refusal }| insert.execute((id.0, &*url, refusal)))
+                .sum()
+        });
+        Box::pin(async move { saved.await.map(drop) })
     }
 
     fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>> {
@@ -238,11 +210,6 @@ impl UpstreamStore for UpstreamTables {
     fn pause(&self, stream: Arc<str>, since: Option<u64>) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(self.write_paused(stream, since))
     }
-}
-
-/// Converts to SQLite's signed integers. Real times and sequence numbers never exceed them.
-fn number(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 fn blob(complete: &[Span]) -> Vec<u8> {
@@ -264,14 +231,7 @@ fn spans(blob: &[u8]) -> Vec<Span> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::open::migrate;
-
-    async fn tables() -> (tempfile::TempDir, UpstreamTables) {
-        let dir = tempfile::tempdir().unwrap();
-        migrate(&dir.path().join("gateway.db")).await.unwrap();
-        let tables = UpstreamTables::new(dir.path());
-        (dir, tables)
-    }
+    use crate::tests::open;
 
     fn relay(stream: &str, url: &str) -> StreamRelay {
         StreamRelay { stream: stream.into(), url: url.into() }
@@ -279,7 +239,9 @@ mod tests {
 
     #[tokio::test]
     async fn cursors_are_saved_per_stream_and_relay() {
-        let (_dir, tables) = tables().await;
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&dir).await;
+        let tables = store.upstream_tables();
         let (a, b) = (relay("s", "wss://a"), relay("s", "wss://b"));
         assert_eq!(tables.covered_spans(a.clone(), u64::MAX).await.unwrap(), []);
         let complete = vec![Span { from: 0, until: 7 }, Span { from: 9, until: u64::MAX }];
@@ -299,7 +261,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_spans_and_dropped_events_are_deleted() {
-        let (_dir, tables) = tables().await;
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&dir).await;
+        let tables = store.upstream_tables();
         let of = relay("s", "wss://a");
         let span = |n: u64| Span { from: 10 * n, until: 10 * n + 1 };
         let complete: Vec<Span> = (0..20).map(span).collect();
@@ -328,7 +292,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_pause_lasts_until_it_is_lifted() {
-        let (_dir, tables) = tables().await;
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&dir).await;
+        let tables = store.upstream_tables();
         tables.pause("s".into(), Some(7)).await.unwrap();
         tables.pause("s".into(), Some(9)).await.unwrap();
         assert_eq!(tables.paused().await.unwrap(), [("s".to_owned(), 7)]);

@@ -81,14 +81,21 @@ fn peer() -> Origin {
 }
 
 /// Opens a store that counts its flushes.
-async fn open_counting(dir: &tempfile::TempDir) -> (Arc<Store>, impl Fn() -> u64) {
+async fn open_counting(
+    dir: &tempfile::TempDir,
+    durability: Durability,
+) -> (Arc<Store>, impl Fn() -> u64) {
     let flushes = Arc::new(AtomicU64::new(0));
     let counted = flushes.clone();
     let flush = move || {
         counted.fetch_add(1, Ordering::SeqCst);
         io::Result::Ok(())
     };
-    let disk = |_: &Path, _, on_disk| Ok(WalSync::with(flush, on_disk));
+    let disk = |_: &Path, _, on_disk| {
+        let mut disk = WalSync::with(flush, on_disk);
+        disk.durability = durability;
+        Ok(disk)
+    };
     let (config, metrics) = (StorageConfig::default(), Arc::new(Metrics::default()));
     let store = Store::open_on(dir.path(), &config, metrics, disk).await.unwrap();
     (Arc::new(store), move || flushes.load(Ordering::SeqCst))
@@ -97,7 +104,7 @@ async fn open_counting(dir: &tempfile::TempDir) -> (Arc<Store>, impl Fn() -> u64
 #[tokio::test(flavor = "multi_thread")]
 async fn events_of_peers_are_flushed_for_a_duplicate_after_a_delay_and_at_the_stop() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, flushes) = open_counting(&dir).await;
+    let (store, flushes) = open_counting(&dir, Durability::Full).await;
     let notes = [1, 2, 3, 4].map(|at| Author::new(1).verified(at, 1, &[], "note"));
     for note in &notes[..2] {
         write_from(&store, note, &["t"], false, peer()).await;
@@ -123,7 +130,7 @@ async fn events_of_peers_are_flushed_for_a_duplicate_after_a_delay_and_at_the_st
 #[tokio::test(flavor = "multi_thread")]
 async fn only_new_public_events_of_peers_are_answered_before_the_flush() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, _) = open_counting(&dir).await;
+    let (store, _) = open_counting(&dir, Durability::Full).await;
     let author = Author::new(1);
     let inbox = Origin::Upstream { stream: "s".into(), url: "s".into() };
     for (what, at, kind, name, is_private, origin, is_flushed) in [
@@ -147,7 +154,7 @@ async fn only_new_public_events_of_peers_are_answered_before_the_flush() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_search_flushes_and_indexes_delayed_events() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, flushes) = open_counting(&dir).await;
+    let (store, flushes) = open_counting(&dir, Durability::Full).await;
     let author = Author::new(1);
     // The first run of the indexing thread is not delayed.
     write(&store, &author.verified(1, 1, &[], "first"), &["t"]).await;
@@ -195,4 +202,15 @@ async fn after_a_failed_flush_duplicates_are_not_acknowledged() {
     let written = try_to_write(&slow.store, &profile, &[], false, client()).await;
     assert!(matches!(written, Ok(WriteOutcome::New(3))), "{written:?}");
     assert_eq!(slow.store.problem(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn normal_durability_flushes_small_tables_but_no_events() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, flushes) = open_counting(&dir, Durability::Normal).await;
+    store.tables.change(|connection, _| connection.execute("DELETE FROM peers", [])).await.unwrap();
+    assert_eq!(flushes(), 1);
+    write(&store, &Author::new(1).verified(1, 1, &[], ""), &["t"]).await;
+    assert_eq!(flushes(), 1);
+    store.close().await;
 }

@@ -65,13 +65,13 @@ async fn a_ban_and_the_state_of_a_private_topic_are_saved_on_a_full_disk() {
         seen: Vec::new(),
         is_left: false,
     };
-    JoinedTable::new(dir.path()).save_private(den.clone()).await.unwrap();
+    store.joined_topics().save_private(den.clone()).await.unwrap();
     assert_eq!(flushes.load(Ordering::SeqCst), 2);
     assert!(store.problem().unwrap().contains("the disk is full"));
     store.close().await;
 
     let store = open(&dir).await;
     assert_eq!(store.moderation().load().await.unwrap().len(), 1);
-    assert_eq!(JoinedTable::new(dir.path()).private().await.unwrap(), [den]);
+    assert_eq!(store.joined_topics().private().await.unwrap(), [den]);
     store.close().await;
 }

@@ -4,13 +4,15 @@ use std::thread::JoinHandle;
 
 use crossbeam_channel::Sender;
 use nostr_gateway_pipeline::{Removal, StoreError, Write};
+use nostr_gateway_sys::tasks;
 use parking_lot::{Mutex, RwLock};
 use rusqlite::Connection;
+use tokio::sync::oneshot;
 
 use super::backpressure::Backpressure;
 use crate::memory::topic_versions::ChangeTracker;
 
-/// A command for the writer. All changes of the database go through its queue.
+/// A command for the writer. While the store is open, all changes of `gateway.db` go through its queue.
 pub(crate) enum WriteCommand {
     /// Boxed, because the queue allocates space for all events in flight at the start.
     Write(Box<Write>),
@@ -28,10 +30,11 @@ impl WriteCommand {
     }
 }
 
-/// Returns the number of removed rows, and marks the topics whose discarded events it changed.
+/// Returns the number of changed rows, and marks the topics whose discarded events it changed. It may run
+/// again on a full disk. An error fails all commands of its group.
 pub(crate) type Change = Box<dyn Fn(&Connection, &ChangeTracker) -> rusqlite::Result<u64> + Send>;
 
-/// Called once, after the commit or on failure, with the number of removed events.
+/// Called once, after the commit or on failure, with the number of removed events or changed rows.
 pub(crate) type Answer = Box<dyn FnOnce(Result<u64, StoreError>) + Send>;
 
 pub(crate) struct WriteQueue {
@@ -52,7 +55,6 @@ impl WriteQueue {
     /// Queues a command; blocks while the queue is full.
     pub fn send(&self, order: WriteCommand) -> Result<(), StoreError> {
         let queue = self.queue.read().clone();
-        let closed = || StoreError::Closed;
         queue.ok_or_else(closed)?.send(order).map_err(|_| closed())
     }
 
@@ -69,7 +71,31 @@ impl WriteQueue {
     ) -> Result<u64, StoreError> {
         let (answer, result) = crossbeam_channel::bounded(1);
         self.send(order(Box::new(move |reply| drop(answer.send(reply)))))?;
-        result.recv().map_err(|_| StoreError::Closed)?
+        result.recv().map_err(|_| closed())?
+    }
+
+    /// Commits a change, and returns its number of rows. A queued change is committed even if the caller
+    /// stops waiting.
+    pub async fn change(
+        &self,
+        change: impl Fn(&Connection, &ChangeTracker) -> rusqlite::Result<usize> + Send + 'static,
+    ) -> Result<u64, StoreError> {
+        let (answer, result) = oneshot::channel();
+        let command = WriteCommand::Run(
+            Box::new(move |connection, changed| Ok(change(connection, changed)? as u64)),
+            Box::new(move |reply| drop(answer.send(reply))),
+        );
+        let queue = self.queue.read().clone().ok_or_else(closed)?;
+        // Only a full queue takes a thread, because hundreds of relays may save their cursors together.
+        match queue.try_send(command) {
+            // The writer stops only when all senders are dropped.
+            Ok(()) => drop(queue),
+            Err(unsent) => {
+                // A failure drops the command, and with it `answer`.
+                let _ = tasks::blocking(move || drop(queue.send(unsent.into_inner()))).await;
+            }
+        }
+        result.await.map_err(|_| closed())?
     }
 
     /// Whether the writer thread is running.
@@ -82,4 +108,8 @@ impl WriteQueue {
         self.queue.write().take();
         self.thread.lock().take()
     }
+}
+
+fn closed() -> StoreError {
+    StoreError("the store is closed".to_owned())
 }

@@ -56,8 +56,8 @@ const MAX_UNFLUSHED: Seq = 16;
 
 /// Syncs the writer's commits to disk.
 pub(crate) struct WalSync {
-    /// `None` with [`Durability::Normal`], which does not sync commits.
-    flush: Option<Flush>,
+    flush: Flush,
+    pub durability: Durability,
     log: Option<Arc<Log>>,
     on_disk: DurableSeq,
     /// When the next flush is due; `None` while all commits are flushed.
@@ -139,9 +139,6 @@ impl WalSync {
         #[allow(clippy::disallowed_methods, reason = "not a database")]
         let file = File::options().read(true).write(true).open(log)?;
         let log = Arc::new(Log { counts_names: names(&file)? > 0, file });
-        if durability == Durability::Normal {
-            return Ok(Self { flush: None, log: Some(log), on_disk, deadline: Cell::default() });
-        }
         let flushed = log.clone();
         let flush = move || {
             sqlite::flush(&flushed.file)?;
@@ -151,19 +148,25 @@ impl WalSync {
             Ok(())
         };
         Ok(Self {
-            flush: Some(Box::new(flush)),
+            flush: Box::new(flush),
+            durability,
             log: Some(log),
             on_disk,
             deadline: Cell::default(),
         })
     }
 
-    /// Syncs all commits to disk; `newest` is the last sequence number.
+    /// Syncs all commits to disk, except with [`Durability::Normal`]; `newest` is the last sequence number.
     ///
     /// # Errors
     /// When that fails. Then call [`Self::recover_after_failure`] before the next commit.
     pub fn flush(&self, newest: Seq) -> io::Result<()> {
-        let flushed = self.flush.as_ref().map_or(Ok(()), |flush| flush());
+        self.flush_with(self.durability, newest)
+    }
+
+    /// Like [`Self::flush`], with this durability instead of the configured one.
+    pub fn flush_with(&self, durability: Durability, newest: Seq) -> io::Result<()> {
+        let flushed = if durability == Durability::Full { (self.flush)() } else { Ok(()) };
         if flushed.is_err() {
             self.on_disk.doubt();
         }
@@ -208,7 +211,13 @@ impl WalSync {
 
     #[cfg(test)]
     pub fn with(flush: impl Fn() -> io::Result<()> + Send + 'static, on_disk: DurableSeq) -> Self {
-        Self { flush: Some(Box::new(flush)), log: None, on_disk, deadline: Cell::default() }
+        Self {
+            flush: Box::new(flush),
+            durability: Durability::Full,
+            log: None,
+            on_disk,
+            deadline: Cell::default(),
+        }
     }
 }
 

@@ -14,7 +14,10 @@ use super::{
     wal_batch::WalBatcher,
     wal_sync::{Unsettled, WalSync},
 };
-use crate::memory::{MemoryIndex, recent_log::RecentLog, topic_versions::ChangeTracker};
+use crate::{
+    config::Durability,
+    memory::{MemoryIndex, recent_log::RecentLog, topic_versions::ChangeTracker},
+};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use nostr_gateway_pipeline::{Audience, StoreError, WriteOutcome, metrics::Metrics};
 use nostr_gateway_protocol::kinds;
@@ -263,8 +266,10 @@ impl Writer<'_> {
             && group.iter().zip(&commit.outcomes).all(may_delay_flush)
             && disk.delay_flush(newest);
         if !is_delayed {
+            let durability =
+                if self.changed.must_sync.take() { Durability::Full } else { disk.durability };
             // After a failure, `recover_after_failure` must succeed before the next commit.
-            disk.flush(newest).map_err(Unsettled::Disk)?;
+            disk.flush_with(durability, newest).map_err(Unsettled::Disk)?;
             shared.recent_log.notifier.notify();
         }
         Ok(commit.outcomes)

@@ -24,7 +24,7 @@ use crate::{
     plugins::{self, ChainConfig, HostServices, Kv, PluginChain},
     protocol::{OwnUrls, limits::Limits},
     relay::{Access, ClientConnections, Moderator},
-    store::{Store, refusals::RefusalLog},
+    store::{Store, StoreSetup, refusals::RefusalLog},
     tasks::{self, Tasks},
     upstream::{EgressPolicy, RelayClientOptions, client::ProxyRules, one_time_sync::SyncServices},
 };
@@ -65,9 +65,16 @@ impl GatewayCore {
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
         let client_options = client_options(config).await?;
-        let store = Store::open(data_dir.path(), &config.storage, metrics.clone()).await?;
-        store.load_owners(&config.relay.owners).await.context("cannot load the owners")?;
-        store.set_budgets(&config.budget, &config.topic_budget);
+        let private = PrivateTopics::new(
+            config.private_topic.iter().map(|topic| (topic.name.clone(), topic.readers.clone())),
+        )
+        .with_replicas(config.private_topic.iter().filter(|t| t.replicas).map(|t| t.name.clone()));
+        let setup = StoreSetup {
+            owners: Some(config.relay.owners.as_slice()),
+            budgets: Some((&config.budget, config.topic_budget.as_slice())),
+            private: private.clone(),
+        };
+        let store = Store::open(data_dir.path(), &config.storage, setup, metrics.clone()).await?;
         let store = Arc::new(store);
         let rules = Box::new(store.moderation());
         let moderation =
@@ -91,11 +98,6 @@ impl GatewayCore {
         let saved = tasks::blocking(move || fingerprint.save()).await;
         saved.context("cannot save the fingerprint of the rules")??;
         let joined = JoinedTopics::new(config.topics.join.iter().cloned());
-        let private = PrivateTopics::new(
-            config.private_topic.iter().map(|topic| (topic.name.clone(), topic.readers.clone())),
-        )
-        .with_replicas(config.private_topic.iter().filter(|t| t.replicas).map(|t| t.name.clone()));
-        store.set_private_topics(private.clone());
         let (chain, hidden) = (plugins.clone(), store.clone());
         let started = tasks::blocking(move || chain.start_hiding(hidden)).await;
         started.flatten().context("cannot start the plugins")?;

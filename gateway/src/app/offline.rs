@@ -11,7 +11,7 @@ use crate::{
     metrics::Metrics,
     pipeline::{StoreError, TopicStore},
     relay, secrets,
-    store::{Store, refusals::RefusalLog},
+    store::{Store, StoreSetup, refusals::RefusalLog},
 };
 
 /// The open data directory with the parts that a command needs. It stays locked until this is dropped, and
@@ -30,8 +30,9 @@ impl Offline {
         let metrics = Arc::new(Metrics::default());
         let path = data_dir.path().to_owned();
         if needs == Needs::Store {
+            let store = Store::open(&path, &config.storage, StoreSetup::default(), metrics).await?;
             let gateway = Gateway {
-                store: Arc::new(Store::open(&path, &config.storage, metrics).await?),
+                store: Arc::new(store),
                 refusals: RefusalLog::new(&path, config.storage.max_refusals),
                 audit: Audit::new(&path),
                 data_dir: path,

@@ -130,8 +130,7 @@ impl OwnerService {
         if owners.len() >= MAX_OWNERS {
             return Err(OwnerError::Refused(format!("a gateway has at most {MAX_OWNERS} owners")));
         }
-        store.save_owner(key, true).await?;
-        store.load_owners(configured).await?;
+        store.save_owner(key, true, configured).await?;
         Ok(false)
     }
 
@@ -144,8 +143,7 @@ impl OwnerService {
         }
         self.close_inbox(key).await?;
         let _lock = self.inboxes.lock().await;
-        store.save_owner(key, false).await?;
-        Ok(store.load_owners(configured).await?)
+        Ok(store.save_owner(key, false, configured).await?)
     }
 
     /// Checks that the key is an owner's. Without one, returns the only owner.

@@ -43,19 +43,14 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::HashMap,
-    path::PathBuf,
-    sync::{Arc, OnceLock},
-    thread::JoinHandle,
-};
+use std::{collections::HashMap, path::PathBuf, sync::Arc, thread::JoinHandle};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Budgets, Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, Origin, Placement,
     Presence, PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds,
     Viewer, Write,
-    budget::{BudgetConfig, BudgetLimits, Pool, TopicBudgetConfig},
+    budget::Pool,
     metrics::Metrics,
     review::{PendingReview, Queued},
 };
@@ -74,6 +69,7 @@ pub use maintenance::dry_run::{
 pub use open::OpenError;
 pub use read::neighbor_queries::NeighborQueries;
 pub use readable_log::{ReadableLog, SeqSet};
+pub use start::StoreSetup;
 pub use tables::{
     follow_groups::FollowTable,
     joined_topics::JoinedTable,
@@ -115,8 +111,7 @@ pub struct Store {
     stored_at_start: u64,
     retention_filter: RetentionFilter,
     refusals: discarded::DiscardQueue,
-    /// The private topics; none until they are set.
-    private: OnceLock<PrivateTopics>,
+    private: PrivateTopics,
     background: Mutex<Background>,
     data_dir: PathBuf,
     config: StorageConfig,
@@ -144,22 +139,12 @@ impl Background {
 }
 
 impl Store {
-    /// Sets which topics are private. If one becomes public, its earlier events stay hidden there.
-    pub fn set_private_topics(&self, private: PrivateTopics) {
-        let _ = self.private.set(private);
-    }
-
     fn is_private(&self, topic: &TopicName) -> bool {
-        self.private.get().is_some_and(|private| private.contains(topic))
+        self.private.contains(topic)
     }
 
-    /// Sets the budgets, once, before [`Self::start_maintenance`]. Until then there are none.
-    pub fn set_budgets(&self, config: &BudgetConfig, topics: &[TopicBudgetConfig]) {
-        let disk = write::disk_space::disk_size(&self.data_dir);
-        self.memory.budgets.configure(BudgetLimits::new(config, topics, disk));
-    }
-
-    /// Starts the maintenance thread, which removes expired events and enforces retention.
+    /// Starts the maintenance thread, which removes expired events and enforces retention. Call it when the
+    /// plugins are loaded: they need an open store, and name known authors, on which eviction depends.
     ///
     /// # Errors
     /// When the database cannot be opened again, or the thread cannot be started.

@@ -20,20 +20,20 @@ use super::{
     write::wal_sync::{self, Unsettled},
 };
 
-/// Why the store cannot be opened. The message names the file.
+/// Why the store cannot be opened.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot open the database {}: {why}", path.display())]
-pub struct OpenError {
-    path: PathBuf,
-    why: String,
+pub enum OpenError {
+    #[error("cannot open the database {}: {why}", path.display())]
+    Database { path: PathBuf, why: String },
+    #[error("cannot load the owners: {0}")]
+    Owners(StoreError),
 }
 
 impl OpenError {
     fn new(path: &Path, why: impl ToString) -> Self {
         let why = why.to_string();
-        let why =
-            if damage::is_reported_in(&why) { StoreError::damaged(why).to_string() } else { why };
-        Self { path: path.to_owned(), why }
+        let why = if damage::is_reported_in(&why) { StoreError::damaged(why).0 } else { why };
+        Self::Database { path: path.to_owned(), why }
     }
 
     pub(super) fn sqlite(path: &Path, error: &rusqlite::Error) -> Self {

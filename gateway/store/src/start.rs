@@ -1,12 +1,13 @@
 //! Starts the store: opens the database, and starts the writer, the readers and the background threads.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Arc, OnceLock},
-};
+use std::{io, path::Path, sync::Arc};
 
-use nostr_gateway_pipeline::{Audience, MAX_IN_FLIGHT, metrics::Metrics};
+use nostr_gateway_pipeline::{
+    Audience, MAX_IN_FLIGHT, PrivateTopics,
+    budget::{BudgetConfig, BudgetLimits, TopicBudgetConfig},
+    metrics::Metrics,
+};
+use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
 
@@ -23,7 +24,7 @@ use crate::{
     tables::SmallTables,
     write::{
         self,
-        disk_space::DiskSpace,
+        disk_space::{DiskSpace, disk_size},
         last_event::LastEvents,
         outage::Failing,
         queue::WriteQueue,
@@ -34,6 +35,17 @@ use crate::{
 /// Length of the writer's queue. All events in flight fit into it, so that no pipeline worker blocks.
 const WRITE_QUEUE: usize = MAX_IN_FLIGHT;
 
+/// The owners, budgets and private topics of a store. The default has none, for a store without a pipeline.
+#[derive(Default)]
+pub struct StoreSetup<'a> {
+    /// `relay.owners`; those added by command are in the database. With `None`, the saved owners are neither
+    /// read nor changed, so that a damaged database can still be exported.
+    pub owners: Option<&'a [PublicKey]>,
+    pub budgets: Option<(&'a BudgetConfig, &'a [TopicBudgetConfig])>,
+    /// If one becomes public, its earlier events stay private.
+    pub private: PrivateTopics,
+}
+
 impl Store {
     /// Opens `gateway.db` in the data directory, creating or migrating it.
     ///
@@ -43,9 +55,18 @@ impl Store {
     pub async fn open(
         data_dir: &Path,
         config: &StorageConfig,
+        setup: StoreSetup<'_>,
         metrics: Arc<Metrics>,
     ) -> Result<Self, OpenError> {
-        Self::open_on(data_dir, config, metrics, WalSync::open).await
+        let mut store = Self::open_on(data_dir, config, metrics, WalSync::open).await?;
+        store.private = setup.private;
+        if let Some((budget, topics)) = setup.budgets {
+            store.memory.budgets.configure(BudgetLimits::new(budget, topics, disk_size(data_dir)));
+        }
+        if let Some(configured) = setup.owners {
+            store.load_owners(configured).await.map_err(OpenError::Owners)?;
+        }
+        Ok(store)
     }
 
     pub(super) async fn open_on(
@@ -141,7 +162,7 @@ impl Store {
             stored_at_start,
             retention_filter: RetentionFilter::default(),
             refusals: discarded::DiscardQueue::default(),
-            private: OnceLock::new(),
+            private: PrivateTopics::default(),
             background: Mutex::new(background),
             data_dir: data_dir.to_owned(),
             config: config.clone(),

@@ -26,8 +26,12 @@ use tokio::sync::oneshot;
 use super::*;
 
 pub(crate) async fn open(dir: &tempfile::TempDir) -> Arc<Store> {
-    let metrics = Arc::new(Metrics::default());
-    Arc::new(Store::open(dir.path(), &StorageConfig::default(), metrics).await.unwrap())
+    open_with_private(dir, PrivateTopics::default()).await
+}
+
+async fn open_with_private(dir: &tempfile::TempDir, private: PrivateTopics) -> Arc<Store> {
+    let (config, setup) = (StorageConfig::default(), StoreSetup { private, ..Default::default() });
+    Arc::new(Store::open(dir.path(), &config, setup, Arc::default()).await.unwrap())
 }
 
 fn topic(name: &str) -> TopicName {

@@ -35,7 +35,7 @@ use crate::{
     },
     plural::pluralize,
     protocol::VerifiedEvent,
-    store::{Store, config::StorageConfig},
+    store::{Store, StoreSetup, config::StorageConfig},
     text_encoding,
 };
 
@@ -258,7 +258,8 @@ impl TestEnvironment {
         let metrics = Arc::new(Metrics::default());
         let config = StorageConfig { search: false, ..StorageConfig::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let store = runtime.block_on(Store::open(dir.path(), &config, metrics))?;
+        let store =
+            runtime.block_on(Store::open(dir.path(), &config, StoreSetup::default(), metrics))?;
         let store = Arc::new(store);
         services.lookup = store.clone();
         Ok(Self { services, store: Some(store), _dir: Some(dir) })

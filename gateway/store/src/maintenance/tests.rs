@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::{
-    Store,
+    Store, StoreSetup,
     tests::{query, write_all},
 };
 
@@ -27,9 +27,17 @@ struct Bench {
 
 impl Bench {
     async fn new(storage: StorageConfig, rules: &[RetentionConfig]) -> Self {
+        Self::open(storage, rules, StoreSetup::default()).await
+    }
+
+    async fn open(
+        storage: StorageConfig,
+        rules: &[RetentionConfig],
+        setup: StoreSetup<'_>,
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let metrics = Arc::new(Metrics::default());
-        let store = Store::open(dir.path(), &storage, metrics.clone()).await.unwrap();
+        let store = Store::open(dir.path(), &storage, setup, metrics.clone()).await.unwrap();
         let (writes, memory) = (store.writes.clone(), store.memory.clone());
         let (maintenance, stop) = Maintenance::new(
             dir.path(),

@@ -15,13 +15,12 @@ use rusqlite::Connection;
 use super::Store;
 
 impl Store {
-    /// The owners; none before [`Self::load_owners`].
     pub fn owners(&self) -> &Owners {
         self.memory.owners()
     }
 
     /// Makes the configured keys and those added by command the owners.
-    pub async fn load_owners(&self, configured: &[PublicKey]) -> Result<(), StoreError> {
+    pub(crate) async fn load_owners(&self, configured: &[PublicKey]) -> Result<(), StoreError> {
         let saved: Vec<(PublicKey, bool)> = self
             .select("SELECT pubkey, added FROM owners", (), |row| {
                 Ok((PublicKey(row.get(0)?), row.get(1)?))
@@ -43,10 +42,16 @@ impl Store {
         Ok(())
     }
 
-    /// Adds or removes an owner. Takes effect with [`Self::load_owners`].
-    pub async fn save_owner(&self, key: PublicKey, added: bool) -> Result<(), StoreError> {
+    /// Adds or removes an owner. The `configured` keys stay owners.
+    pub async fn save_owner(
+        &self,
+        key: PublicKey,
+        added: bool,
+        configured: &[PublicKey],
+    ) -> Result<(), StoreError> {
         let sql = "INSERT OR REPLACE INTO owners VALUES (?1, ?2)";
-        self.change(move |connection| connection.execute(sql, (key.0, added))).await.map(drop)
+        self.change(move |connection| connection.execute(sql, (key.0, added))).await?;
+        self.load_owners(configured).await
     }
 
     /// Commits a change, and returns its number of rows.

@@ -62,8 +62,7 @@ impl Lookup for Store {
         max: usize,
         cost: &mut LookupBudget,
     ) -> Result<Vec<(Event, Placement)>, LookupError> {
-        let private = self.private.get().cloned().unwrap_or_default();
-        let viewer = Viewer::new(role, BTreeSet::new(), &private).with_hidden(true);
+        let viewer = Viewer::new(role, BTreeSet::new(), &self.private).with_hidden(true);
         let bytes_per_row = if max == 1 { SINGLE_EVENT_BYTES_PER_ROW } else { TEXT_OF_A_ROW };
         self.run_lookup(|connection| {
             let (snapshot, mut found) = (connection.unchecked_transaction()?, Vec::new());
@@ -229,8 +228,7 @@ impl Store {
         if audience::of_row(&snapshot, row)? == Audience::Public {
             return Ok(event);
         }
-        let private = self.private.get().cloned().unwrap_or_default();
-        let viewer = Viewer::new(Role::Page, BTreeSet::new(), &private);
+        let viewer = Viewer::new(Role::Page, BTreeSet::new(), &self.private);
         let placement = audience::placement_of(&snapshot, row)?;
         Ok(event.filter(|event| viewer.may_read_placed(event, &placement)))
     }

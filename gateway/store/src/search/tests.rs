@@ -14,12 +14,16 @@ use nostr_gateway_sys::tasks;
 
 use super::*;
 use crate::{
-    StorageConfig, Store,
+    StorageConfig, Store, StoreSetup,
     tests::{client, try_to_query, write_all},
 };
 
 async fn open_with(dir: &Path, config: StorageConfig) -> Arc<Store> {
-    Arc::new(Store::open(dir, &config, Arc::new(Metrics::default())).await.unwrap())
+    Arc::new(
+        Store::open(dir, &config, StoreSetup::default(), Arc::new(Metrics::default()))
+            .await
+            .unwrap(),
+    )
 }
 
 async fn open(dir: &tempfile::TempDir) -> Arc<Store> {

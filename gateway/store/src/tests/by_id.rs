@@ -39,8 +39,9 @@ impl World {
         let dir = tempfile::tempdir().unwrap();
         let config =
             StorageConfig { search: false, durability: Durability::Normal, ..Default::default() };
-        let store = Store::open(dir.path(), &config, Arc::default()).await.unwrap();
-        store.set_private_topics(PrivateTopics::new([(topic(TOPICS[2]), [])]));
+        let private = PrivateTopics::new([(topic(TOPICS[2]), [])]);
+        let setup = StoreSetup { private, ..Default::default() };
+        let store = Store::open(dir.path(), &config, setup, Arc::default()).await.unwrap();
         let file = crate::open::reader(&dir.path().join("gateway.db")).unwrap();
         let random = StdRng::seed_from_u64(seed);
         let mut world = Self { store, file, random, made: Vec::new(), _dir: dir };

@@ -310,7 +310,10 @@ async fn an_emptied_or_cut_off_database_is_not_opened() {
     for length in [sample.bytes.len() / 2, 0] {
         sqlite::remove(sqlite::files(&dir.join("gateway.db"))).unwrap();
         fs::write(dir.join("gateway.db"), &sample.bytes[..length]).unwrap();
-        let refused = Store::open(dir, &config, Arc::default()).await.map(drop).unwrap_err();
+        let refused = Store::open(dir, &config, StoreSetup::default(), Arc::default())
+            .await
+            .map(drop)
+            .unwrap_err();
         assert!(refused.to_string().contains("nostr-gateway repair"), "{length}: {refused}");
     }
     assert_eq!(try_to_repair(&sample.dir).await.unwrap().lost_events, None);

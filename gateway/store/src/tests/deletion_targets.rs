@@ -29,9 +29,8 @@ fn private_topics() -> PrivateTopics {
 impl World {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let store = open(&dir).await;
         let private = private_topics();
-        store.set_private_topics(private.clone());
+        let store = open_with_private(&dir, private.clone()).await;
         let alice = Author::new(ALICE);
         let to_bob = Author::new(BOB).pubkey().to_string();
         let note = |text| alice.verified(10, 1, &[], text);
@@ -312,8 +311,7 @@ async fn stored_requests_are_restricted_once() {
     drop(file);
 
     for _ in 0..2 {
-        world.store = open(&world.dir).await;
-        world.store.set_private_topics(private_topics());
+        world.store = open_with_private(&world.dir, private_topics()).await;
         for (request, everybody, local, topics) in [
             (&of_message, false, false, &[][..]),
             (&of_family, false, true, &["family"]),

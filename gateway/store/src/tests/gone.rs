@@ -76,10 +76,9 @@ async fn removed_events_are_recorded_as_discarded() {
 #[tokio::test]
 async fn events_of_a_formerly_private_topic_stay_hidden() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(&dir).await;
     let author = Author::new(1);
     let private = PrivateTopics::new([(topic("x"), [])]);
-    store.set_private_topics(private.clone());
+    let store = open_with_private(&dir, private.clone()).await;
     let then = author.verified(10, 1, &[], "then");
     let (profile, newer) = (author.verified(11, 0, &[], ""), author.verified(12, 0, &[], ""));
     let refused = author.verified(13, 1, &[], "refused");

@@ -81,9 +81,12 @@ fn size_limit(max_bytes: u64) -> StorageConfig {
 
 impl Bench {
     async fn with_budgets(config: BudgetConfig) -> Self {
-        let bench = Self::with(&[]).await;
-        bench.store.set_budgets(&config, &[]);
-        bench
+        Self::with_topic_budgets(config, &[]).await
+    }
+
+    async fn with_topic_budgets(config: BudgetConfig, topics: &[TopicBudgetConfig]) -> Self {
+        let setup = StoreSetup { budgets: Some((&config, topics)), ..Default::default() };
+        Self::open(StorageConfig::default(), &[], setup).await
     }
 
     async fn reopened(self, storage: StorageConfig, rules: &[RetentionConfig]) -> Self {
@@ -92,7 +95,9 @@ impl Bench {
         store.close().await;
         drop(store);
         let metrics = Arc::new(Metrics::default());
-        let store = Store::open(dir.path(), &storage, metrics.clone()).await.unwrap();
+        let store = Store::open(dir.path(), &storage, StoreSetup::default(), metrics.clone())
+            .await
+            .unwrap();
         let (writes, memory) = (store.writes.clone(), store.memory.clone());
         let filter = &store.retention_filter;
         let (maintenance, stop) =
@@ -222,10 +227,9 @@ async fn eviction_begins_with_the_largest_topic_and_neighbor_by_arrival() {
 
 #[tokio::test]
 async fn a_topic_with_its_own_budget_is_outside_the_shared_one() {
-    let mut bench = Bench::with(&[]).await;
     let own = [("lifted", 0), ("roomy", 100 * note_cost())]
         .map(|(name, max_bytes)| TopicBudgetConfig { name: topic(name), max_bytes });
-    bench.store.set_budgets(&tiny_budgets(), &own);
+    let mut bench = Bench::with_topic_budgets(tiny_budgets(), &own).await;
     let [lifted, roomy, shared] = [1, 2, 3].map(|author| notes(author, 20, unix_now() - HOUR));
     bench.deliver(&lifted, neighbor("lifted", 1)).await;
     bench.deliver(&roomy, neighbor("roomy", 1)).await;

@@ -16,7 +16,7 @@ use nostr_gateway_protocol::{
 };
 use rusqlite::Connection;
 
-use crate::{Durability, StorageConfig, Store, open, tests::client};
+use crate::{Durability, StorageConfig, Store, StoreSetup, open, tests::client};
 
 /// A small random generator, so that a failure can be reproduced from its seed.
 pub(super) struct Dice(pub u64);
@@ -129,7 +129,7 @@ pub(super) fn empty_store() -> (tempfile::TempDir, Store) {
     let metrics = Arc::new(Metrics::default());
     // Events are written one by one, and each would wait for the disk.
     let config = StorageConfig { durability: Durability::Normal, ..StorageConfig::default() };
-    let opened = runtime.block_on(Store::open(dir.path(), &config, metrics));
+    let opened = runtime.block_on(Store::open(dir.path(), &config, StoreSetup::default(), metrics));
     (dir, opened.unwrap())
 }
 

@@ -14,7 +14,7 @@ use nostr_gateway::{
     metrics::Metrics,
     pipeline::{Audience, EventReader, EventWriter, Origin, Placement, ScanItem, Scope, Write},
     protocol::{Filter, TopicName, VerifiedEvent},
-    store::{StorageConfig, Store},
+    store::{StorageConfig, Store, StoreSetup},
 };
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
@@ -257,7 +257,7 @@ fn main() {
     let dir = tempfile::tempdir().expect("there is a temporary directory");
     let metrics = Arc::new(Metrics::default());
     let config = StorageConfig::default();
-    let store = runtime.block_on(Store::open(dir.path(), &config, metrics));
+    let store = runtime.block_on(Store::open(dir.path(), &config, StoreSetup::default(), metrics));
     let store = store.expect("an empty store opens");
     fill(&store, events);
     // The index of words follows the log; its work must not be measured.

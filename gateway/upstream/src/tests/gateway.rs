@@ -8,7 +8,7 @@ use nostr_gateway_pipeline::{
     Withheld, config::LimitsConfig, metrics::Metrics,
 };
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName, VerifiedEvent, limits::Limits};
-use nostr_gateway_store::{FollowTable, StorageConfig, Store, UpstreamTables};
+use nostr_gateway_store::{StorageConfig, Store, StoreSetup};
 use nostr_gateway_sys::{clock, tasks::Tasks};
 use nostr_sdk::Event;
 use serde_json::{Value, json};
@@ -43,13 +43,14 @@ impl Gateway {
         let data_dir = tempfile::tempdir().unwrap();
         let metrics = Arc::<Metrics>::default();
         let config = StorageConfig::default();
-        let store = Arc::new(Store::open(data_dir.path(), &config, metrics.clone()).await.unwrap());
         let (private, public): (Vec<TopicName>, Vec<TopicName>) =
             names.iter().copied().map(topic).partition(|name| name.as_str() == PRIVATE_TOPIC);
         let joined = JoinedTopics::new(public);
         let private =
             PrivateTopics::new(private.into_iter().map(|name| (name, Vec::<PublicKey>::new())));
-        store.set_private_topics(private.clone());
+        let setup = StoreSetup { private: private.clone(), ..Default::default() };
+        let store = Store::open(data_dir.path(), &config, setup, metrics.clone()).await.unwrap();
+        let store = Arc::new(store);
         let mut options = RelayClientOptions::new(limits.max_event_bytes);
         options.connector = Some(relay::connect);
         let ingest = Ingest::start(StartIngest {
@@ -67,9 +68,9 @@ impl Gateway {
             intake: Intake::new(ingest.clone(), metrics.clone()),
             ingest,
             options,
-            reader: Arc::new(Instantaneous(store)),
-            store: Arc::new(Instantaneous(Arc::new(UpstreamTables::new(data_dir.path())))),
-            follows: Arc::new(Instantaneous(Arc::new(FollowTable::new(data_dir.path())))),
+            reader: Arc::new(Instantaneous(store.clone())),
+            store: Arc::new(Instantaneous(Arc::new(store.upstream_tables()))),
+            follows: Arc::new(Instantaneous(Arc::new(store.follow_groups()))),
             own_urls: Default::default(),
             egress: Arc::new(EgressPolicy::new(Arc::new(NoPlugins))),
             secrets: Arc::new(MemorySecrets::default()),

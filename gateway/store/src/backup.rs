@@ -121,8 +121,8 @@ pub fn write<N>(
         None => BackupError::GivenUp,
     })?;
     drop(source);
-    let (kept, extra) = others()?;
-    put_files(&mut copy, &kept).map_err(uncopied)?;
+    let (entries, extra) = others()?;
+    put_files(&mut copy, &entries).map_err(uncopied)?;
     // Pages are copied as they are, damaged or not.
     if let Some(finding) = damage::first_finding(&copy, "integrity_check").map_err(uncopied)? {
         return Err(BackupError::DamagedSource(StoreError::damaged(finding)));
@@ -286,13 +286,13 @@ fn copy_all(
     Ok(events.unsigned_abs())
 }
 
-fn put_files(copy: &mut Connection, kept: &[BackupFile]) -> rusqlite::Result<()> {
+fn put_files(copy: &mut Connection, entries: &[BackupFile]) -> rusqlite::Result<()> {
     let transaction = copy.transaction()?;
     transaction.execute_batch(&format!(
         "CREATE TABLE {TABLE} (name TEXT PRIMARY KEY, mode INTEGER NOT NULL, content BLOB NOT NULL, \
          sha256 BLOB NOT NULL) STRICT"
     ))?;
-    for BackupFile { name, mode, content } in kept {
+    for BackupFile { name, mode, content } in entries {
         let insert =
             format!("INSERT INTO {TABLE} (name, mode, content, sha256) VALUES (?1, ?2, ?3, ?4)");
         // SQLite's integrity check does not cover the content of blobs.

@@ -46,20 +46,21 @@ pub fn unpack(
     if let Some(finding) = finding.map_err(|error| damaged(error.to_string()))? {
         return Err(damaged(finding));
     }
-    let kept = take_files(&copy).map_err(|error| damaged(error.to_string()))?;
-    let kept = kept.ok_or_else(|| damaged("the checksum of a file does not match".to_owned()))?;
+    let entries = take_files(&copy).map_err(|error| damaged(error.to_string()))?;
+    let entries =
+        entries.ok_or_else(|| damaged("the checksum of a file does not match".to_owned()))?;
     copy.close().map_err(|(_, error)| uncopied(error))?;
     let (mut names, mut folders) = (Vec::new(), BTreeSet::new());
-    for kept in kept {
-        if !is_ours(&kept.name) {
-            let why = format!("unexpected file {:?}", kept.name);
+    for entry in entries {
+        if !is_ours(&entry.name) {
+            let why = format!("unexpected file {:?}", entry.name);
             return Err(BackupError::NotOne { path: file.to_owned(), why });
         }
-        let path = directory.join(&kept.name);
+        let path = directory.join(&entry.name);
         let within = |folder: &&Path| folder.starts_with(directory);
         folders.extend(path.ancestors().skip(1).take_while(within).map(Path::to_owned));
-        place(&path, &kept).map_err(|error| BackupError::Write { path, error })?;
-        names.push(kept.name);
+        place(&path, &entry).map_err(|error| BackupError::Write { path, error })?;
+        names.push(entry.name);
     }
     // A new file is durable only after its folder is synced.
     for path in folders {
@@ -144,18 +145,18 @@ fn take_files(copy: &Connection) -> rusqlite::Result<Option<Vec<BackupFile>>> {
     if table_exists.is_none() {
         return Ok(Some(Vec::new()));
     }
-    let kept = {
+    let entries = {
         let select = format!("SELECT name, mode, content, sha256 FROM {TABLE}");
         let mut statement = copy.prepare(&select)?;
         let rows = statement.query_map([], |row| {
-            let kept = BackupFile { name: row.get(0)?, mode: row.get(1)?, content: row.get(2)? };
-            let is_whole = row.get_ref(3)?.as_blob()? == Sha256::digest(&kept.content).as_slice();
-            Ok(is_whole.then_some(kept))
+            let entry = BackupFile { name: row.get(0)?, mode: row.get(1)?, content: row.get(2)? };
+            let is_whole = row.get_ref(3)?.as_blob()? == Sha256::digest(&entry.content).as_slice();
+            Ok(is_whole.then_some(entry))
         })?;
         rows.collect::<rusqlite::Result<_>>()?
     };
     copy.execute_batch(&format!("DROP TABLE {TABLE}"))?;
-    Ok(kept)
+    Ok(entries)
 }
 
 /// Whether a backup may contain this file. Backups are untrusted, so only files that belong in a data
@@ -173,7 +174,7 @@ fn is_ours(name: &str) -> bool {
     }
 }
 
-fn place(path: &Path, kept: &BackupFile) -> io::Result<()> {
+fn place(path: &Path, entry: &BackupFile) -> io::Result<()> {
     use io::Write as _;
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
@@ -182,9 +183,9 @@ fn place(path: &Path, kept: &BackupFile) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, kept.mode & 0o700);
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, entry.mode & 0o700);
     let mut file = options.open(path)?;
-    file.write_all(&kept.content)?;
+    file.write_all(&entry.content)?;
     sqlite::flush(&file)
 }
 

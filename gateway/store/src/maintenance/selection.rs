@@ -143,7 +143,7 @@ pub(super) fn remove_oldest(
     {
         return Ok(removed);
     }
-    let (mut owners, mut kept) = (evictor.owners(), spared(evictor, rule)?);
+    let (mut owners, mut spared_events) = (evictor.owners(), spared(evictor, rule)?);
     let by_time = before != u64::MAX;
     let before = i64::try_from(before).unwrap_or(i64::MAX);
     let latest_cutoff = evictor.now().saturating_sub(if is_lower { CUTOFF_MARGIN_S } else { 0 });
@@ -151,15 +151,16 @@ pub(super) fn remove_oldest(
     let mut from = if is_lower { cutoff.load(Ordering::Acquire).cast_signed() } else { i64::MIN };
     while removed.events < max.events && removed.bytes < max.bytes && !evictor.is_stopped() {
         if owners != evictor.owners() {
-            (owners, kept) = (evictor.owners(), spared(evictor, rule)?);
+            (owners, spared_events) = (evictor.owners(), spared(evictor, rule)?);
         }
         let left = usize::try_from(max.events - removed.events).unwrap_or(usize::MAX);
         let is_higher = |row| {
             let account = accounts::of_row(database, row).ok().flatten();
             account.is_none_or(|account| account.pool.class() > class)
         };
-        let skips =
-            |row| kept.contains(row) || evictor.is_evicted(row) || is_lower && is_higher(row);
+        let skips = |row| {
+            spared_events.contains(row) || evictor.is_evicted(row) || is_lower && is_higher(row)
+        };
         let (chunk, mut rows, mut newest) = (left.min(evictor.chunk()), Vec::new(), 0);
         for (created_at, row) in rule.oldest(database, from..before, chunk, skips)? {
             if removed.bytes >= max.bytes {

@@ -190,9 +190,9 @@ impl Lookup for Store {
 impl Store {
     fn run_lookup<T>(
         &self,
-        question: impl FnOnce(&Connection) -> Result<T, LookupError>,
+        query: impl FnOnce(&Connection) -> Result<T, LookupError>,
     ) -> Result<T, LookupError> {
-        self.readers.with_own_connection(|connection| Ok(question(connection)))?
+        self.readers.with_own_connection(|connection| Ok(query(connection)))?
     }
 
     /// The newest event of this author and kind.

@@ -61,7 +61,7 @@ pub(crate) struct ReaderPool {
     limits: PoolLimits,
     /// Threads that are kept when idle: twice as many as at the start. Otherwise nearly every pause of a query
     /// would start a thread, which must open the database and map its pages again.
-    kept: usize,
+    max_idle: usize,
     /// Pauses before each query on request; only for pools of long queries.
     throttle: Option<LongQueryThrottle>,
     state: Mutex<State>,
@@ -110,12 +110,12 @@ impl ReaderPool {
     ) -> io::Result<Arc<Self>> {
         // Sending never blocks, because each message is for an idle thread.
         let (start, starts) = crossbeam_channel::bounded(limits.threads);
-        let kept = 2 * connections.len();
+        let max_idle = 2 * connections.len();
         let pool = Arc::new(Self {
             name,
             database: database.to_owned(),
             limits,
-            kept,
+            max_idle,
             throttle,
             state: Mutex::default(),
             pending: AtomicUsize::new(0),
@@ -308,7 +308,7 @@ impl ReaderPool {
             Some(Next::Resume(paused)) => paused.resume(),
             None => state.running -= 1,
         }
-        let ends = state.idle >= self.kept || state.is_closed;
+        let ends = state.idle >= self.max_idle || state.is_closed;
         if ends {
             state.alive -= 1;
         } else {

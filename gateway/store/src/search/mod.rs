@@ -59,7 +59,7 @@ struct Shared {
     /// Log entries up to this position are indexed without delay.
     requested: AtomicU64,
     lag: Lag,
-    kept: Mutex<Vec<(u64, Connection)>>,
+    idle: Mutex<Vec<(u64, Connection)>>,
 }
 
 impl Shared {
@@ -83,7 +83,7 @@ impl Search {
             damaged: AtomicU64::new(0),
             requested: AtomicU64::new(0),
             lag: Lag::default(),
-            kept: Mutex::default(),
+            idle: Mutex::default(),
         }))
     }
 
@@ -131,9 +131,9 @@ impl Search {
             std::thread::sleep(Duration::from_millis(2));
         }
         let generation = self.0.generation.load(Ordering::Acquire);
-        let mut kept = self.0.kept.lock();
-        kept.retain(|(of, _)| *of == generation);
-        let connection = match kept.pop() {
+        let mut idle = self.0.idle.lock();
+        idle.retain(|(of, _)| *of == generation);
+        let connection = match idle.pop() {
             Some((_, connection)) => connection,
             None => index::reader(&self.0.path)?,
         };
@@ -165,11 +165,11 @@ impl Deref for PooledConnection {
 
 impl Drop for PooledConnection {
     fn drop(&mut self) {
-        let mut kept = self.shared.kept.lock();
+        let mut idle = self.shared.idle.lock();
         if let Some(connection) = self.connection.take()
-            && kept.len() < MAX_IDLE_CONNECTIONS
+            && idle.len() < MAX_IDLE_CONNECTIONS
         {
-            kept.push((self.generation, connection));
+            idle.push((self.generation, connection));
         }
     }
 }

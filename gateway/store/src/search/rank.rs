@@ -27,7 +27,7 @@ pub(crate) fn matches_sql(part: i64, ranked: bool) -> String {
 pub(crate) struct Candidates {
     connection: PooledConnection,
     /// The FTS5 query; `None` if nothing can match.
-    question: Option<String>,
+    query: Option<String>,
     /// The parts that have not been read completely, newest last.
     parts: Vec<i64>,
     /// Rows of the last part from here on have been returned.
@@ -50,7 +50,7 @@ impl Candidates {
             .query_map([], |row| row.get(0))?
             .collect::<rusqlite::Result<_>>()?;
         Ok(Self {
-            question: question(search),
+            query: query(search),
             connection,
             parts,
             below: i64::MAX,
@@ -77,7 +77,7 @@ impl Candidates {
         check: impl Fn() -> Result<(), E>,
     ) -> Result<(), E> {
         let mut found: Vec<(f64, i64)> = Vec::new();
-        let Some(question) = &self.question else { return Ok(()) };
+        let Some(query) = &self.query else { return Ok(()) };
         while let Some(part) = self.parts.last()
             && found.len() < self.chunk
         {
@@ -92,7 +92,7 @@ impl Candidates {
                     false
                 }
             };
-            let part_query = PartQuery { connection, part: *part, question, ranked: self.ranked };
+            let part_query = PartQuery { connection, part: *part, query, ranked: self.ranked };
             match part_query.read(self.below, wanted, goes_on, &mut found) {
                 Ok(()) => {}
                 // The part was dropped meanwhile, because all its events were removed.
@@ -124,7 +124,7 @@ impl Candidates {
 struct PartQuery<'q> {
     connection: &'q Connection,
     part: i64,
-    question: &'q str,
+    query: &'q str,
     ranked: bool,
 }
 
@@ -137,9 +137,9 @@ impl PartQuery<'_> {
         mut goes_on: impl FnMut() -> bool,
         found: &mut Vec<(f64, i64)>,
     ) -> rusqlite::Result<()> {
-        let Self { connection, part, question, ranked } = *self;
+        let Self { connection, part, query, ranked } = *self;
         let mut statement = connection.prepare_cached(&matches_sql(part, ranked))?;
-        let mut rows = statement.query(params![question, below])?;
+        let mut rows = statement.query(params![query, below])?;
         for _ in 0..wanted {
             if !goes_on() {
                 break;
@@ -152,7 +152,7 @@ impl PartQuery<'_> {
 }
 
 /// Translates a search to FTS5 syntax. Every word is quoted, so that a client cannot inject syntax.
-fn question(search: &Search) -> Option<String> {
+fn query(search: &Search) -> Option<String> {
     let quoted = |term: &Term| {
         let star = if term.prefix { " *" } else { "" };
         format!("\"{}\"{star}", term.words.replace('"', "\"\""))
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn client_input_is_quoted() {
-        let ask = |text: &str| question(&Search::parse(text).unwrap());
+        let ask = |text: &str| query(&Search::parse(text).unwrap());
         assert_eq!(ask("a OR b*").as_deref(), Some(r#""a" AND "or" AND "b""#));
         assert_eq!(
             ask(r#"nost* "b c" -d -"e f" (x):NEAR"#).as_deref(),

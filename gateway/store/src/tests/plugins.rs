@@ -61,12 +61,12 @@ async fn plugin_data_survives_a_restart() {
 async fn look<T: Send + 'static>(
     store: &Arc<Store>,
     rows: u64,
-    question: impl FnOnce(&Store, &mut LookupBudget) -> Result<T, LookupError> + Send + 'static,
+    query: impl FnOnce(&Store, &mut LookupBudget) -> Result<T, LookupError> + Send + 'static,
 ) -> (Result<T, LookupError>, u64) {
     let store = store.clone();
     let ask = move || {
         let mut cost = LookupBudget::new(rows, Instant::now() + Duration::from_secs(60));
-        let answer = question(&store, &mut cost);
+        let answer = query(&store, &mut cost);
         (answer, cost.read())
     };
     tasks::blocking(ask).await.unwrap()
@@ -106,10 +106,10 @@ async fn author_queries_respect_their_budget() {
     assert_eq!(held(c, 1_000).await, of(0, false, false));
 
     let count = async |authors: Vec<PublicKey>, kinds: Vec<u16>, since, max| {
-        let question = move |s: &Store, cost: &mut LookupBudget| {
+        let query = move |s: &Store, cost: &mut LookupBudget| {
             s.count_matching(&authors, &kinds, since, max, cost)
         };
-        look(&store, 200, question).await.0.unwrap()
+        look(&store, 200, query).await.0.unwrap()
     };
     assert_eq!(count(vec![], vec![], 0, 100).await, 42);
     assert_eq!(count(vec![], vec![], 20, 100).await, 2);

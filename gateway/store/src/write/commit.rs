@@ -32,7 +32,7 @@ use crate::{
 /// The result of a command.
 pub(super) enum WriteResult {
     Written(WriteOutcome),
-    Removed(u64),
+    RowsChanged(u64),
 }
 
 /// State of the writer that spans transactions.
@@ -71,11 +71,11 @@ impl Writer<'_> {
         let before = self.head;
         let mut commit = Commit::default();
         let mut at = 0;
-        while let Some(order) = group.get(at) {
-            if !matches!(order, WriteCommand::Write(_)) {
+        while let Some(command) = group.get(at) {
+            if !matches!(command, WriteCommand::Write(_)) {
                 self.new_tags.write(&transaction)?;
             }
-            commit.outcomes.push(match order {
+            commit.outcomes.push(match command {
                 WriteCommand::Write(write) => {
                     let confined = deletion_requests::confine(&transaction, write)?;
                     let write = confined.as_ref().unwrap_or(write);
@@ -90,7 +90,7 @@ impl Writer<'_> {
                 }
                 WriteCommand::Remove(removal, _) => {
                     let changed = &self.changed;
-                    WriteResult::Removed(remove::remove_requested(
+                    WriteResult::RowsChanged(remove::remove_requested(
                         &transaction,
                         self.memory,
                         changed,
@@ -108,10 +108,10 @@ impl Writer<'_> {
                         )?;
                         removed += u64::from(is_removed);
                     }
-                    WriteResult::Removed(removed)
+                    WriteResult::RowsChanged(removed)
                 }
                 WriteCommand::Run(change, _) => {
-                    WriteResult::Removed(change(&transaction, &self.changed)?)
+                    WriteResult::RowsChanged(change(&transaction, &self.changed)?)
                 }
             });
             at += 1;

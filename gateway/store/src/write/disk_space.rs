@@ -348,9 +348,9 @@ fn free_pages(connection: &Connection) -> rusqlite::Result<FreePages> {
 
 /// Splits a removal into parts that need little space each, and returns the callback for the total. Other
 /// commands stay whole and keep their callback.
-pub(crate) fn divide(order: WriteCommand) -> (Vec<WriteCommand>, Answer) {
+pub(crate) fn divide(command: WriteCommand) -> (Vec<WriteCommand>, Answer) {
     let ignored = || Box::new(|_: Result<u64, StoreError>| {});
-    match order {
+    match command {
         WriteCommand::Remove(Removal::Events(ids), answer) => {
             let part = |ids: &[_]| WriteCommand::Remove(Removal::Events(ids.to_vec()), ignored());
             (ids.chunks(CHUNK).map(part).collect(), answer)

@@ -42,7 +42,7 @@ pub(crate) struct GroupCommit {
     not_before: Instant,
     /// Commands since this time, and how many of them came from peers and relays.
     since: Instant,
-    orders: usize,
+    commands: usize,
     from_elsewhere: usize,
     /// Whether the last measurement showed many events, mostly from peers and relays.
     gathers: bool,
@@ -56,7 +56,7 @@ impl Default for GroupCommit {
         Self {
             not_before: now,
             since: now,
-            orders: 0,
+            commands: 0,
             from_elsewhere: 0,
             gathers: false,
             grows: None,
@@ -126,7 +126,7 @@ impl GroupCommit {
 
     /// How long the next small group waits after this one.
     fn pause_after(&mut self, group: &[WriteCommand], now: Instant) -> Duration {
-        let from_elsewhere = group.iter().filter(|order| order.is_from_elsewhere()).count();
+        let from_elsewhere = group.iter().filter(|command| command.is_from_elsewhere()).count();
         self.count(group.len(), from_elsewhere, now);
         if self.gathers {
             MIN_COMMIT_INTERVAL
@@ -137,15 +137,15 @@ impl GroupCommit {
         }
     }
 
-    fn count(&mut self, orders: usize, from_elsewhere: usize, now: Instant) {
-        self.orders += orders;
+    fn count(&mut self, commands: usize, from_elsewhere: usize, now: Instant) {
+        self.commands += commands;
         self.from_elsewhere += from_elsewhere;
         let counted = now.duration_since(self.since);
         if counted >= RATE_WINDOW {
             let much = counted.as_secs_f64() * BUSY_EVENTS_PER_S as f64;
             self.gathers =
-                self.from_elsewhere * 2 > self.orders && self.from_elsewhere as f64 >= much;
-            (self.since, self.orders, self.from_elsewhere) = (now, 0, 0);
+                self.from_elsewhere * 2 > self.commands && self.from_elsewhere as f64 >= much;
+            (self.since, self.commands, self.from_elsewhere) = (now, 0, 0);
         }
     }
 }
@@ -270,8 +270,8 @@ mod tests {
             groups.next_group(queue.recv().unwrap(), &queue, &mut group);
             // Independent of the speed of the machine. The end of the time is tested below.
             groups.grows = groups.grows.map(|end| end + Duration::from_secs(60));
-            while let Some(order) = groups.extend(&queue, &group) {
-                group.push(order);
+            while let Some(command) = groups.extend(&queue, &group) {
+                group.push(command);
             }
             group
         };
@@ -339,7 +339,7 @@ mod tests {
         // A full group does not wait.
         groups.not_before += Duration::from_secs(60);
         group.clear();
-        of(FULL_GROUP).into_iter().for_each(|order| send.send(order).unwrap());
+        of(FULL_GROUP).into_iter().for_each(|command| send.send(command).unwrap());
         let started_at = Instant::now();
         groups.next_group(fetched(), &queue, &mut group);
         assert_eq!(group.len(), FULL_GROUP + 1);

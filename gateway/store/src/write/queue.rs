@@ -53,24 +53,24 @@ impl WriteQueue {
     }
 
     /// Queues a command; blocks while the queue is full.
-    pub fn send(&self, order: WriteCommand) -> Result<(), StoreError> {
+    pub fn send(&self, command: WriteCommand) -> Result<(), StoreError> {
         let queue = self.queue.read().clone();
-        queue.ok_or_else(closed)?.send(order).map_err(|_| closed())
+        queue.ok_or_else(closed)?.send(command).map_err(|_| closed())
     }
 
     /// Queues a command unless the queue is full.
-    pub fn try_send(&self, order: WriteCommand) -> bool {
+    pub fn try_send(&self, command: WriteCommand) -> bool {
         let queue = self.queue.read();
-        queue.as_ref().is_some_and(|queue| queue.try_send(order).is_ok())
+        queue.as_ref().is_some_and(|queue| queue.try_send(command).is_ok())
     }
 
     /// Queues a command and waits for its result. Must not run on an async worker thread.
     pub fn send_and_wait(
         &self,
-        order: impl FnOnce(Answer) -> WriteCommand,
+        command: impl FnOnce(Answer) -> WriteCommand,
     ) -> Result<u64, StoreError> {
         let (answer, result) = crossbeam_channel::bounded(1);
-        self.send(order(Box::new(move |reply| drop(answer.send(reply)))))?;
+        self.send(command(Box::new(move |reply| drop(answer.send(reply)))))?;
         result.recv().map_err(|_| closed())?
     }
 

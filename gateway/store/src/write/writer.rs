@@ -81,7 +81,7 @@ pub(crate) fn run(
             }
         }
         let first = match received {
-            Ok(order) => order,
+            Ok(command) => command,
             Err(RecvTimeoutError::Timeout)
                 if outage.next_attempt().is_none() && disk.flush_deadline().is_some() =>
             {
@@ -107,8 +107,8 @@ pub(crate) fn run(
                     outage.end();
                     // An import may have added events.
                     let bytes = group.iter().map(event_bytes).sum();
-                    for (order, outcome) in group.drain(..).zip(outcomes) {
-                        order.answer(Ok(outcome));
+                    for (command, outcome) in group.drain(..).zip(outcomes) {
+                        command.answer(Ok(outcome));
                     }
                     space.stored(bytes, &connection, &shared.memory.budgets);
                 }
@@ -119,19 +119,19 @@ pub(crate) fn run(
                     outage.failed(cause, &why);
                     outage.refused(group.len());
                     shared.metrics.store_failures.inc_by(group.len() as u64);
-                    for order in group.drain(..) {
-                        order.answer(Err(StoreError::Other(why.clone())));
+                    for command in group.drain(..) {
+                        command.answer(Err(StoreError(why.clone())));
                     }
                 }
             }
         }
         // On a full disk, events are refused; other commands may use the reserve.
         let mut refused = 0;
-        for order in group.drain(..) {
-            if matches!(order, WriteCommand::Write(_)) {
-                order.answer(Err(StoreError::DiskFull));
+        for command in group.drain(..) {
+            if matches!(command, WriteCommand::Write(_)) {
+                command.answer(Err(StoreError(StoreError::DISK_FULL.to_owned())));
                 refused += 1;
-            } else if writer.store_in_reserve(&mut connection, disk, shared, &space, order) {
+            } else if writer.store_in_reserve(&mut connection, disk, shared, &space, command) {
                 outage.retry_now();
             }
         }
@@ -213,8 +213,8 @@ fn trial() -> WriteCommand {
     WriteCommand::Run(Box::new(change), Box::new(drop))
 }
 
-fn event_bytes(order: &WriteCommand) -> u64 {
-    match order {
+fn event_bytes(command: &WriteCommand) -> u64 {
+    match command {
         WriteCommand::Write(write) => write.event.json().len() as u64,
         WriteCommand::Remove(..) | WriteCommand::Evict(..) | WriteCommand::Run(..) => 0,
     }
@@ -222,8 +222,8 @@ fn event_bytes(order: &WriteCommand) -> u64 {
 
 /// Whether a command may be answered before it is on disk. True for public events of peers, because peers get
 /// no acknowledgement, and reconciliation restores what a power failure takes.
-fn may_delay_flush((order, result): (&WriteCommand, &WriteResult)) -> bool {
-    let WriteCommand::Write(write) = order else { return false };
+fn may_delay_flush((command, result): (&WriteCommand, &WriteResult)) -> bool {
+    let WriteCommand::Write(write) = command else { return false };
     write.origin.topic().is_some()
         && write.placement.audience == Audience::Public
         && !matches!(write.event.kind, kinds::DELETION | kinds::VANISH)
@@ -283,10 +283,10 @@ impl Writer<'_> {
         disk: &WalSync,
         shared: &Shared,
         space: &DiskSpace,
-        order: WriteCommand,
+        command: WriteCommand,
     ) -> bool {
-        let (parts, answer) = disk_space::divide(order);
-        let (mut removed, mut is_released) = (0, false);
+        let (parts, answer) = disk_space::divide(command);
+        let (mut rows, mut is_released) = (0, false);
         let mut result = Ok(());
         for part in parts {
             let mut part = vec![part];
@@ -298,16 +298,16 @@ impl Writer<'_> {
             }
             match stored {
                 Ok(outcomes) => {
-                    for (order, outcome) in part.into_iter().zip(outcomes) {
-                        if let WriteResult::Removed(count) = &outcome {
-                            removed += count;
+                    for (command, outcome) in part.into_iter().zip(outcomes) {
+                        if let WriteResult::RowsChanged(count) = &outcome {
+                            rows += count;
                         }
-                        order.answer(Ok(outcome));
+                        command.answer(Ok(outcome));
                     }
                 }
                 Err(failure) => {
-                    let error = StoreError::Other(failure.why);
-                    part.into_iter().for_each(|order| order.answer(Err(error.clone())));
+                    let error = StoreError(failure.why);
+                    part.into_iter().for_each(|command| command.answer(Err(error.clone())));
                     result = Err(error);
                     break;
                 }
@@ -315,26 +315,26 @@ impl Writer<'_> {
             // Frees the space that the log took, for the next part.
             space.copy_log(connection);
         }
-        answer(result.map(|()| removed));
-        is_released || removed > 0
+        answer(result.map(|()| rows));
+        is_released || rows > 0
     }
 }
 
 impl WriteCommand {
     fn answer(self, result: Result<WriteResult, StoreError>) {
-        let removed = |answer: Answer, result: Result<WriteResult, StoreError>| {
+        let report_rows = |answer: Answer, result: Result<WriteResult, StoreError>| {
             answer(result.map(|done| match done {
-                WriteResult::Removed(count) => count,
+                WriteResult::RowsChanged(count) => count,
                 WriteResult::Written(_) => 0,
             }));
         };
         match self {
             Self::Write(write) => (write.done)(result.map(|done| match done {
                 WriteResult::Written(outcome) => outcome,
-                WriteResult::Removed(_) => WriteOutcome::Duplicate,
+                WriteResult::RowsChanged(_) => WriteOutcome::Duplicate,
             })),
             Self::Remove(_, answer) | Self::Evict(_, answer) | Self::Run(_, answer) => {
-                removed(answer, result);
+                report_rows(answer, result);
             }
         }
     }

@@ -11,8 +11,8 @@ use crate::{
     pipeline::StoreError,
     protocol::{EventId, Reason, inbox::MAX_WRAPS_PER_CONNECTION},
     store::owners::{
+        deferred_sharing::LocatedEvent,
         deliveries::{Channel, Destination},
-        held_events::LocatedEvent,
     },
     tasks,
 };

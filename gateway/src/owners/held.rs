@@ -1,4 +1,4 @@
-//! Shares held events when their time is over, and saves what was learned about clients.
+//! Shares deferred events when their time is over, and saves what was learned about clients.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     clock::unix_now,
     pipeline::{Audience, DeferredSharing, LocalReason, Origin, Placement, StoreError, Target},
     protocol::EventId,
-    store::owners::{client_facts::ClientFact, held_events::HeldEvent},
+    store::owners::{client_facts::ClientFact, deferred_sharing::DeferredEvent},
 };
 
 /// A cache shows itself within this time, because it also writes old events.
@@ -22,9 +22,9 @@ pub(super) const EPHEMERAL_WAIT: Duration = Duration::from_millis(500);
 /// Changes in this time are handled together.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
-fn time_left(held: &HeldEvent) -> Duration {
-    let is_new_author = held.hold.then == Audience::Local(LocalReason::Held);
-    if is_new_author { NEW_AUTHOR_WAIT } else { PRIVATE_COPY_WAIT }.saturating_sub(held.age)
+fn time_left(deferred: &DeferredEvent) -> Duration {
+    let is_new_author = deferred.sharing.then == Audience::Local(LocalReason::Held);
+    if is_new_author { NEW_AUTHOR_WAIT } else { PRIVATE_COPY_WAIT }.saturating_sub(deferred.age)
 }
 
 impl OwnerService {
@@ -69,20 +69,20 @@ impl OwnerService {
 
     /// Returns the time until the next event is due.
     async fn release_due(&self) -> Result<Option<Duration>, StoreError> {
-        let held = self.setup.store.held_events().await?;
+        let deferred = self.setup.store.deferred_events().await?;
         let (due, pending): (Vec<_>, Vec<_>) =
-            held.into_iter().partition(|held| time_left(held).is_zero());
+            deferred.into_iter().partition(|deferred| time_left(deferred).is_zero());
         if due.is_empty() {
             return Ok(pending.iter().map(time_left).min());
         }
-        let released = join_all(due.into_iter().map(|held| self.release(held))).await;
-        self.setup.store.end_hold(released.into_iter().collect::<Result<_, _>>()?).await?;
+        let released = join_all(due.into_iter().map(|deferred| self.release(deferred))).await;
+        self.setup.store.end_deferral(released.into_iter().collect::<Result<_, _>>()?).await?;
         Ok(Some(Duration::ZERO))
     }
 
     /// Returns the id, and the reason for which the event stays local if it was not shared.
-    async fn release(&self, held: HeldEvent) -> Result<(EventId, LocalReason), StoreError> {
-        let HeldEvent { id, hold: DeferredSharing { client, then, topics }, .. } = held;
+    async fn release(&self, deferred: DeferredEvent) -> Result<(EventId, LocalReason), StoreError> {
+        let DeferredEvent { id, sharing: Hold { client, then, topics }, .. } = deferred;
         let ended = Ok((id, LocalReason::CachingClient));
         let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
         let local = match then {

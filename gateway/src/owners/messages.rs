@@ -17,8 +17,8 @@ use crate::{
     },
     store::owners::{
         client_facts::ClientFact,
+        deferred_sharing::LocatedEvent,
         deliveries::{Channel, Destination},
-        held_events::LocatedEvent,
     },
     upstream::follow::AddressRules,
 };

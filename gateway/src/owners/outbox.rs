@@ -16,8 +16,8 @@ use crate::{
     pipeline::{Audience, LocalReason, Origin, StoreError, WayOut, Withheld},
     protocol::{Event, EventId, Prefix, PublicKey, Reason, VerifiedEvent, kinds},
     store::owners::{
+        deferred_sharing::LocatedEvent,
         deliveries::{Channel, Destination},
-        held_events::LocatedEvent,
     },
     upstream::{
         client::RelayClientError,

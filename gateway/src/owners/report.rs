@@ -170,16 +170,16 @@ impl OwnerService {
             })
             .collect();
         let remark = Remark::of(&stored.event, placement, &self.setup.routing.private, unix_now());
-        // The end of its hold would not share it.
+        // The end of its deferral would not share it.
         let has_no_way_out = audience == Audience::Local(LocalReason::Held)
             && !self.setup.streams.sends_events()
             && self
                 .setup
                 .store
-                .held_events()
+                .deferred_events()
                 .await?
                 .iter()
-                .any(|held| held.id == id && held.hold.topics.is_empty());
+                .any(|deferred| deferred.id == id && deferred.sharing.topics.is_empty());
         let local = match (remark, audience) {
             _ if !deliveries.is_empty() => None,
             (Some(Remark::Local(reason)), _) if !has_no_way_out => {

@@ -1,8 +1,8 @@
 //! Tables about the owners and their events. Changes go through the writer, so they share its group commits.
 
 pub mod client_facts;
+pub mod deferred_sharing;
 pub mod deliveries;
-pub mod held_events;
 pub mod list_versions;
 pub(super) mod unfetched;
 

@@ -25,7 +25,7 @@ use crate::{
         self, MemoryIndex, bloom::prefix, recent_log::RecentLog, topic_versions::ChangeTracker,
     },
     open,
-    owners::{held_events, list_versions, unfetched},
+    owners::{deferred_sharing, list_versions, unfetched},
     totals::WHOLE_STORE,
 };
 
@@ -244,7 +244,7 @@ impl Writer<'_> {
 
         let first = placement.topics.first();
         self.insert(connection, row, author, write, account.as_ref())?;
-        held_events::hold(connection, write)?;
+        deferred_sharing::defer(connection, write)?;
         unfetched::add(connection, event, self.memory.owners())?;
         entries.push(LogEntry {
             seq: row.cast_unsigned(),

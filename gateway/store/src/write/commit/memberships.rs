@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{Event, TopicName, kinds::TopicPart};
 use rusqlite::{Connection, params};
 
 use super::Writer;
-use crate::{audience, event_rows, owners::held_events, query::RELEASED};
+use crate::{audience, event_rows, owners::deferred_sharing, query::RELEASED};
 
 /// The topic id in log entries without a topic. Real ids start at 1.
 const NO_TOPIC: i64 = 0;
@@ -30,10 +30,10 @@ impl Writer<'_> {
             && (present.audience != Audience::Public
                 || event_rows::origin_of(connection, row)? == "client")
         {
-            held_events::hold(connection, write)?;
+            deferred_sharing::defer(connection, write)?;
         }
         if wanted.audience.is_private() && write.origin.is_explicit() {
-            held_events::cancel(connection, &write.event.id)?;
+            deferred_sharing::cancel(connection, &write.event.id)?;
         }
         let before = entries.len();
         match (present.audience, wanted.audience) {

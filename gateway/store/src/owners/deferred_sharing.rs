@@ -18,16 +18,17 @@ pub struct LocatedEvent {
     pub placement: Placement,
 }
 
-pub struct HeldEvent {
+/// A local event whose sharing is deferred.
+pub struct DeferredEvent {
     pub id: EventId,
-    pub hold: DeferredSharing,
+    pub sharing: Hold,
     pub age: Duration,
 }
 
-/// Records the event if it is held, in the transaction that stores it. A copy that will be shared replaces
-/// one that will not.
-pub(crate) fn hold(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
-    if let Some(DeferredSharing { client, then, topics }) = &write.deferred {
+/// Records the event if its sharing is deferred, in the transaction that stores it. A copy that will be shared
+/// replaces one that will not.
+pub(crate) fn defer(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
+    if let Some(Hold { client, then, topics }) = &write.hold {
         let topics = serde_json::json!(topics).to_string();
         connection
             .prepare_cached(
@@ -58,14 +59,14 @@ impl Store {
         .await
     }
 
-    /// The events that have been held longest. If the clock was set back, this counts as time that passed.
-    pub async fn held_events(&self) -> Result<Vec<HeldEvent>, StoreError> {
+    /// The events that were deferred first. If the clock was set back, this counts as time that passed.
+    pub async fn deferred_events(&self) -> Result<Vec<DeferredEvent>, StoreError> {
         let sql = "SELECT id, client, topics, CAST(unixepoch('subsec') * 1000 AS INTEGER) - since_ms, \
                    audience FROM held_events ORDER BY rowid LIMIT 500";
         self.select(sql, (), |row| {
-            Ok(HeldEvent {
+            Ok(DeferredEvent {
                 id: EventId(row.get(0)?),
-                hold: DeferredSharing {
+                sharing: Hold {
                     client: row.get(1)?,
                     then: audience::decode(row.get(4)?, 1),
                     topics: serde_json::from_str(&row.get::<_, String>(2)?).unwrap_or_default(),
@@ -76,8 +77,8 @@ impl Store {
         .await
     }
 
-    /// Ends the hold of these events. Each one that is still held stays local, for the reason beside it.
-    pub async fn end_hold(&self, ended: Vec<(EventId, LocalReason)>) -> Result<(), StoreError> {
+    /// Ends the deferral of these events. Each one that still waits stays local, for the reason beside it.
+    pub async fn end_deferral(&self, ended: Vec<(EventId, LocalReason)>) -> Result<(), StoreError> {
         let changed = self.change(move |connection| {
             for (id, reason) in &ended {
                 if let Some(row) = event_rows::row_of(connection, id)?

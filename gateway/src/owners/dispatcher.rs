@@ -47,7 +47,7 @@ impl<E: std::fmt::Display> From<E> for Retry {
 impl OwnerService {
     /// Queues a stored event for at least one destination. Returns when this is on disk.
     pub(super) async fn enqueue(&self, id: EventId, to: Vec<Destination>) -> Result<(), Reason> {
-        let queued = self.setup.store.enqueue(id, to).await;
+        let queued = self.setup.store.deliveries().enqueue(id, to).await;
         self.queue_changed.notify_one();
         match queued {
             Ok(1..) => Ok(()),
@@ -68,14 +68,14 @@ impl OwnerService {
         if let Some(reason) = failure {
             tracing::warn!(%id, to = to.channel.name(), reason, "an event was not delivered");
         }
-        self.setup.store.finish_delivery(id, to.clone(), failure.map(str::to_owned)).await
+        self.setup.store.deliveries().finish(id, to.clone(), failure.map(str::to_owned)).await
     }
 
     pub(super) async fn dispatch_loop(self: Arc<Self>) {
         let (mut attempts, mut in_flight) =
             (FuturesUnordered::new(), HashSet::<Destination>::new());
         loop {
-            let pending = self.setup.store.pending_destinations(MAX_DELAY_S).await;
+            let pending = self.setup.store.deliveries().pending_destinations(MAX_DELAY_S).await;
             let mut wait = if pending.is_ok() { Duration::MAX } else { STORE_RETRY_DELAY };
             for (to, due_at) in pending.unwrap_or_default() {
                 let left = Duration::from_secs(due_at.saturating_sub(unix_now()));
@@ -106,7 +106,7 @@ impl OwnerService {
     async fn attempt(self: Arc<Self>, to: Destination) -> Result<(), StoreError> {
         let store = &self.setup.store;
         let (mut events, mut min_age): (Vec<LocatedEvent>, _) = (Vec::new(), u64::MAX);
-        let pending = store.pending_deliveries(&to).await?;
+        let pending = store.deliveries().pending(&to).await?;
         for delivery in pending.iter().take(MAX_WRAPS_PER_CONNECTION) {
             let age = unix_now().saturating_sub(delivery.queued_at);
             min_age = min_age.min(age);
@@ -141,6 +141,6 @@ impl OwnerService {
         let due_at = |n| unix_now() + delay + u64::from(n < MAX_WRAPS_PER_CONNECTION);
         let times =
             pending.iter().enumerate().map(|(n, delivery)| (delivery.id, due_at(n))).collect();
-        store.schedule_deliveries(to, times, why).await
+        store.deliveries().schedule(to, times, why).await
     }
 }

@@ -148,7 +148,7 @@ impl OwnerService {
         let card = cards.iter().find(|card| destination(card) == *to);
         // The recipient may have moved to another gateway while the messages waited.
         for wrap in wraps {
-            let tried = self.setup.store.deliveries_of(wrap.event.id).await?;
+            let tried = self.setup.store.deliveries().of_event(wrap.event.id).await?;
             let mut new: Vec<_> = cards.iter().map(destination).collect();
             new.retain(|new| tried.iter().all(|delivery| delivery.to != *new));
             if !new.is_empty() && tried.len() < MAX_RECIPIENTS * MAX_INBOXES {

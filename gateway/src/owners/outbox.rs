@@ -17,7 +17,7 @@ use crate::{
     protocol::{Event, EventId, Prefix, PublicKey, Reason, VerifiedEvent, kinds},
     store::owners::{
         deferred_sharing::LocatedEvent,
-        deliveries::{Channel, Destination},
+        deliveries::{Channel, DeliveryState, Destination},
     },
     upstream::{
         client::RelayClientError,
@@ -101,7 +101,7 @@ impl OwnerService {
         if !applies {
             return Ok(BTreeSet::new());
         }
-        let mut urls = BTreeSet::from_iter(store.relays_with_events_of(author).await?);
+        let mut urls = BTreeSet::from_iter(store.deliveries().relays_with_events_of(author).await?);
         urls.extend(self.relays_of(author, "write").await?);
         urls.extend(self.relays_of(author, "read").await?);
         if !urls.is_empty() {
@@ -196,8 +196,10 @@ impl OwnerService {
             let deleted = event.tag_values("e").filter(|_| event.kind == kinds::DELETION);
             let deleted: Vec<_> = deleted.filter_map(EventId::parse).take(MAX_DELETED).collect();
             for id in deleted {
-                let mut sent = store.deliveries_of(id).await?;
-                sent.retain(|sent| sent.to.channel == Channel::Relay && sent.state == "delivered");
+                let mut sent = store.deliveries().of_event(id).await?;
+                sent.retain(|sent| {
+                    sent.to.channel == Channel::Relay && sent.state == DeliveryState::Delivered
+                });
                 urls.extend(sent.into_iter().map(|sent| sent.to.target));
             }
             deliveries.extend(urls.into_iter().map(|url| (event.id, url)));
@@ -229,7 +231,7 @@ impl OwnerService {
             }
             deliveries.extend(urls.into_iter().map(|url| (list.event.id, url)));
         }
-        self.setup.store.enqueue_once(deliveries).await?;
+        self.setup.store.deliveries().enqueue_once(deliveries).await?;
         self.queue_changed.notify_one();
         Ok(())
     }

@@ -15,7 +15,7 @@ use crate::{
     protocol::{EventId, PublicKey, TopicName},
     store::owners::{
         client_facts::ClientFact,
-        deliveries::{Channel, Delivery},
+        deliveries::{Channel, Delivery, DeliveryState},
     },
 };
 
@@ -131,7 +131,7 @@ pub struct SharingStatus {
 fn describe(Delivery { id, to, state, detail, queued_at }: Delivery) -> DeliveryStatus {
     let by = to.channel.name().to_owned();
     let to = user_of(&to).map_or_else(|| to.target.clone(), |user| user.npub());
-    DeliveryStatus { id, by, to, state, detail, queued_at }
+    DeliveryStatus { id, by, to, state: state.name().to_owned(), detail, queued_at }
 }
 
 impl OwnerService {
@@ -144,8 +144,10 @@ impl OwnerService {
             )));
         };
         let peer = self.setup.store.deliverer_of(id).await?.map(|peer| peer.to_string());
-        let mut deliveries = self.setup.store.deliveries_of(id).await?;
-        deliveries.retain(|sent| sent.to.channel != Channel::Outbox || sent.state != "delivered");
+        let mut deliveries = self.setup.store.deliveries().of_event(id).await?;
+        deliveries.retain(|sent| {
+            sent.to.channel != Channel::Outbox || sent.state != DeliveryState::Delivered
+        });
         let is_private = |name| self.setup.routing.private.contains(name);
         // A topic may have become public since, and its members must not learn this id.
         let (placement, audience) = (&stored.placement, stored.placement.audience);
@@ -242,8 +244,10 @@ impl OwnerService {
             Some(id) => self.locate(id).await.ok(),
             None => None,
         };
-        let (owners, undelivered) = (self.owners().await?, self.setup.store.undelivered().await?);
-        let pending = undelivered.iter().filter(|delivery| delivery.state == "pending").count();
+        let (owners, undelivered) =
+            (self.owners().await?, self.setup.store.deliveries().undelivered().await?);
+        let pending =
+            undelivered.iter().filter(|delivery| delivery.state == DeliveryState::Pending).count();
         Ok(SharingStatus {
             owners,
             possible_owner: possible_owner.map(|(key, _)| key.npub()),

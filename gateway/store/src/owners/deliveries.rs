@@ -41,13 +41,30 @@ pub struct Destination {
     pub target: String,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeliveryState {
+    Pending,
+    Delivered,
+    Failed,
+}
+
+impl DeliveryState {
+    /// The text in the table and in reports.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Delivered => "delivered",
+            Self::Failed => "failed",
+        }
+    }
+}
+
 /// One event for one destination.
 #[derive(Debug, Clone)]
 pub struct Delivery {
     pub id: EventId,
     pub to: Destination,
-    /// `pending`, `delivered` or `failed`.
-    pub state: String,
+    pub state: DeliveryState,
     /// Why the last attempt failed.
     pub detail: String,
     /// Unix seconds.
@@ -62,50 +79,67 @@ fn destination(row: &Row<'_>) -> rusqlite::Result<Destination> {
 }
 
 fn delivery(row: &Row<'_>) -> rusqlite::Result<Delivery> {
+    let name: String = row.get("state")?;
+    let mut states = [DeliveryState::Pending, DeliveryState::Delivered].into_iter();
     Ok(Delivery {
         id: EventId(row.get("id")?),
         to: destination(row)?,
-        state: row.get("state")?,
+        state: states.find(|state| state.name() == name).unwrap_or(DeliveryState::Failed),
         detail: row.get("detail")?,
         queued_at: row.get::<_, i64>("queued_at")?.cast_unsigned(),
     })
 }
 
 impl Store {
+    pub fn deliveries(&self) -> DeliveryTable<'_> {
+        DeliveryTable(self)
+    }
+}
+
+/// The table `deliveries` of a store.
+#[derive(Clone, Copy)]
+pub struct DeliveryTable<'s>(&'s Store);
+
+impl DeliveryTable<'_> {
     /// Queues an event, also where it has failed before. A full inbox queue is recorded as a failure. Returns
     /// the number of destinations that have the event or will get it.
-    pub async fn enqueue(&self, id: EventId, to: Vec<Destination>) -> Result<u64, StoreError> {
-        self.change(move |connection| {
-            let mut has_room = connection.prepare_cached(
-                "SELECT count(*) < ?3 AND count(*) FILTER (WHERE target = ?2) < ?4 \
+    pub async fn enqueue(self, id: EventId, to: Vec<Destination>) -> Result<u64, StoreError> {
+        self.0
+            .change(move |connection| {
+                let mut has_room = connection.prepare_cached(
+                    "SELECT count(*) < ?3 AND count(*) FILTER (WHERE target = ?2) < ?4 \
                  FROM deliveries WHERE state = 'pending' AND channel = ?1",
-            )?;
-            let mut insert = connection.prepare_cached(
-                "INSERT INTO deliveries (id, channel, target, state, detail) \
+                )?;
+                let mut insert = connection.prepare_cached(
+                    "INSERT INTO deliveries (id, channel, target, state, detail) \
                  VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE \
                  SET state = ?4, detail = ?5, queued_at = unixepoch(), due_at = 0 \
                  WHERE state = 'failed'",
-            )?;
-            let mut queued = 0;
-            for Destination { channel, target } in &to {
-                let limits = (channel.name(), target, MAX_PENDING, MAX_PENDING_PER_TARGET);
-                let fits = *channel != Channel::Inbox
-                    || has_room.query_row(limits, |row| row.get::<_, bool>(0))?;
-                let (state, detail) =
-                    if fits { ("pending", "") } else { ("failed", "too many events are waiting") };
-                let changed = insert.execute((id.0, channel.name(), target, state, detail))?;
-                queued += usize::from(fits || changed == 0);
-            }
-            Ok(queued)
-        })
-        .await
+                )?;
+                let mut queued = 0;
+                for Destination { channel, target } in &to {
+                    let limits = (channel.name(), target, MAX_PENDING, MAX_PENDING_PER_TARGET);
+                    let fits = *channel != Channel::Inbox
+                        || has_room.query_row(limits, |row| row.get::<_, bool>(0))?;
+                    let (state, detail) = if fits {
+                        (DeliveryState::Pending, "")
+                    } else {
+                        (DeliveryState::Failed, "too many events are waiting")
+                    };
+                    let changed =
+                        insert.execute((id.0, channel.name(), target, state.name(), detail))?;
+                    queued += usize::from(fits || changed == 0);
+                }
+                Ok(queued)
+            })
+            .await
     }
 
     /// Queues events for relays, except where they were queued before or a stream has sent them.
-    pub async fn enqueue_once(&self, to: Vec<(EventId, String)>) -> Result<(), StoreError> {
+    pub async fn enqueue_once(self, to: Vec<(EventId, String)>) -> Result<(), StoreError> {
         let sql = "INSERT INTO deliveries (id, channel, target) SELECT ?1, 'relay', ?2 \
                    WHERE NOT EXISTS (SELECT 1 FROM deliveries WHERE id = ?1 AND target = ?2)";
-        let saved = self.change(move |connection| {
+        let saved = self.0.change(move |connection| {
             let mut insert = connection.prepare_cached(sql)?;
             to.iter().map(|(id, url)| insert.execute((id.0, url))).sum()
         });
@@ -113,83 +147,83 @@ impl Store {
     }
 
     /// The relays to which the outbox has delivered stored events of an author, as far as that is recorded.
-    pub async fn relays_with_events_of(
-        &self,
-        author: PublicKey,
-    ) -> Result<Vec<String>, StoreError> {
+    pub async fn relays_with_events_of(self, author: PublicKey) -> Result<Vec<String>, StoreError> {
         let sql = "SELECT DISTINCT target FROM deliveries CROSS JOIN events INDEXED BY events_by_id \
                    ON substr(events.id, 1, 8) = substr(deliveries.id, 1, 8) \
                    WHERE channel = 'relay' AND state = 'delivered' \
                    AND author = (SELECT author FROM authors WHERE pubkey = ?1)";
-        self.select(sql, [author.0], |row| row.get::<_, String>(0)).await
+        self.0.select(sql, [author.0], |row| row.get::<_, String>(0)).await
     }
 
     /// The destinations with pending events, and when each is due; the earliest first. Deliveries become due if
     /// the clock was ahead: if they were queued in the future, or are due in more than `max_delay_s`.
     pub async fn pending_destinations(
-        &self,
+        self,
         max_delay_s: u64,
     ) -> Result<Vec<(Destination, u64)>, StoreError> {
         let max_delay = [max_delay_s.cast_signed()];
         let sql = "SELECT 1 FROM deliveries WHERE state = 'pending' \
                    AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch()) LIMIT 1";
-        if !self.select(sql, max_delay, |_| Ok(())).await?.is_empty() {
+        if !self.0.select(sql, max_delay, |_| Ok(())).await?.is_empty() {
             let sql = "UPDATE deliveries SET due_at = 0, queued_at = min(queued_at, unixepoch()) \
                        WHERE state = 'pending' AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch())";
-            self.change(move |connection| connection.execute(sql, max_delay)).await?;
+            self.0.change(move |connection| connection.execute(sql, max_delay)).await?;
         }
         let sql = "SELECT min(due_at), channel, target FROM deliveries WHERE state = 'pending' \
                    GROUP BY channel, target ORDER BY 1";
-        self.select(sql, (), |row| Ok((destination(row)?, row.get::<_, i64>(0)?.cast_unsigned())))
+        self.0
+            .select(sql, (), |row| Ok((destination(row)?, row.get::<_, i64>(0)?.cast_unsigned())))
             .await
     }
 
     /// The first pending deliveries to one destination, in the order in which they are due.
-    pub async fn pending_deliveries(&self, to: &Destination) -> Result<Vec<Delivery>, StoreError> {
+    pub async fn pending(self, to: &Destination) -> Result<Vec<Delivery>, StoreError> {
         let sql = "SELECT * FROM deliveries \
                    WHERE state = 'pending' AND channel = ?1 AND target = ?2 \
                    ORDER BY due_at, number LIMIT ?3";
-        self.select(sql, (to.channel.name(), to.target.clone(), MAX_PENDING_PER_TARGET), delivery)
+        self.0
+            .select(sql, (to.channel.name(), to.target.clone(), MAX_PENDING_PER_TARGET), delivery)
             .await
     }
 
-    pub async fn deliveries_of(&self, id: EventId) -> Result<Vec<Delivery>, StoreError> {
-        self.select("SELECT * FROM deliveries WHERE id = ?1 ORDER BY number", [id.0], delivery)
+    pub async fn of_event(self, id: EventId) -> Result<Vec<Delivery>, StoreError> {
+        self.0
+            .select("SELECT * FROM deliveries WHERE id = ?1 ORDER BY number", [id.0], delivery)
             .await
     }
 
     /// The queued deliveries of the last two weeks that have not succeeded, newest first.
-    pub async fn undelivered(&self) -> Result<Vec<Delivery>, StoreError> {
+    pub async fn undelivered(self) -> Result<Vec<Delivery>, StoreError> {
         let sql = "SELECT * FROM deliveries WHERE state <> 'delivered' AND channel <> 'stream' \
                    AND queued_at > unixepoch('now', '-14 days') ORDER BY number DESC";
-        self.select(sql, (), delivery).await
+        self.0.select(sql, (), delivery).await
     }
 
     /// Records the final result of a delivery.
-    pub async fn finish_delivery(
-        &self,
+    pub async fn finish(
+        self,
         id: EventId,
         to: Destination,
         failure: Option<String>,
     ) -> Result<(), StoreError> {
         let sql = "UPDATE deliveries SET state = iif(?4 IS NULL, 'delivered', 'failed'), \
                    detail = coalesce(?4, '') WHERE id = ?1 AND channel = ?2 AND target = ?3";
-        let saved = self.change(move |connection| {
+        let saved = self.0.change(move |connection| {
             connection.execute(sql, (id.0, to.channel.name(), &to.target, &failure))
         });
         saved.await.map(drop)
     }
 
     /// Sets the times of the next attempts, for those of the events that are still pending.
-    pub async fn schedule_deliveries(
-        &self,
+    pub async fn schedule(
+        self,
         to: Destination,
         times: Vec<(EventId, u64)>,
         detail: String,
     ) -> Result<(), StoreError> {
         let sql = "UPDATE deliveries SET due_at = ?4, detail = ?5 \
                    WHERE id = ?1 AND channel = ?2 AND target = ?3 AND state = 'pending'";
-        let saved = self.change(move |connection| {
+        let saved = self.0.change(move |connection| {
             let (mut update, channel) = (connection.prepare_cached(sql)?, to.channel.name());
             times
                 .iter()

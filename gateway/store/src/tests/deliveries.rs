@@ -4,7 +4,7 @@ use nostr_gateway_protocol::EventId;
 use nostr_gateway_sys::clock::unix_now;
 
 use super::open;
-use crate::owners::deliveries::{Channel, Destination};
+use crate::owners::deliveries::{Channel, DeliveryState, Destination};
 
 fn to(channel: Channel, target: &str) -> Destination {
     Destination { channel, target: target.to_owned() }
@@ -20,13 +20,13 @@ async fn a_burst_for_a_relay_is_queued_whole_and_once() {
         id[..2].copy_from_slice(&n.to_be_bytes());
         burst.push((EventId(id), "wss://a".to_owned()));
     }
-    store.enqueue_once(burst.clone()).await.unwrap();
-    store.enqueue_once(burst).await.unwrap();
+    store.deliveries().enqueue_once(burst.clone()).await.unwrap();
+    store.deliveries().enqueue_once(burst).await.unwrap();
     let relay = to(Channel::Relay, "wss://a");
-    assert_eq!(store.enqueue(EventId([255; 32]), vec![relay]).await.unwrap(), 1);
-    let undelivered = store.undelivered().await.unwrap();
+    assert_eq!(store.deliveries().enqueue(EventId([255; 32]), vec![relay]).await.unwrap(), 1);
+    let undelivered = store.deliveries().undelivered().await.unwrap();
     assert_eq!(undelivered.len(), 6_001);
-    assert!(undelivered.iter().all(|delivery| delivery.state == "pending"));
+    assert!(undelivered.iter().all(|delivery| delivery.state == DeliveryState::Pending));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,14 +35,14 @@ async fn times_of_a_clock_that_was_ahead_are_due() {
     let (store, id, now) = (open(&dir).await, EventId([1; 32]), unix_now());
     for (target, delay) in [("due tomorrow", 86_400), ("queued later", 1_800), ("right", 1_800)] {
         let inbox = to(Channel::Inbox, target);
-        store.enqueue(id, vec![inbox.clone()]).await.unwrap();
-        store.schedule_deliveries(inbox, vec![(id, now + delay)], String::new()).await.unwrap();
+        store.deliveries().enqueue(id, vec![inbox.clone()]).await.unwrap();
+        store.deliveries().schedule(inbox, vec![(id, now + delay)], String::new()).await.unwrap();
     }
     let sql = "UPDATE deliveries SET queued_at = queued_at + 1800 WHERE target = 'queued later'";
     store.change(move |connection| connection.execute(sql, [])).await.unwrap();
-    let pending = store.pending_destinations(3_600).await.unwrap();
+    let pending = store.deliveries().pending_destinations(3_600).await.unwrap();
     assert_eq!(Vec::from_iter(pending.iter().map(|(_, at)| *at)), [0, 0, now + 1_800]);
     assert_eq!(pending[2].0.target, "right");
-    let deliveries = store.deliveries_of(id).await.unwrap();
+    let deliveries = store.deliveries().of_event(id).await.unwrap();
     assert!(deliveries.iter().all(|delivery| delivery.queued_at <= unix_now()));
 }

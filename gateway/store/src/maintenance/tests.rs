@@ -8,14 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{EventReader, EventWriter, Presence, Scope, WriteOutcome};
+use nostr_gateway_pipeline::{
+    Audience, EventReader, EventWriter, Placement, Presence, Scope, Write, WriteOutcome,
+};
 use nostr_gateway_protocol::{Event, Filter, TopicName, VerifiedEvent, kinds, test_events::Author};
 use tokio::sync::oneshot;
 
 use super::*;
 use crate::{
     Store, StoreSetup,
-    tests::{query, write_all},
+    tests::{client, query, write_all},
 };
 
 struct Bench {
@@ -92,9 +94,13 @@ impl Bench {
     }
 
     fn rows(&self, table: &str) -> i64 {
-        let database = open::reader(&self.dir.path().join("gateway.db")).unwrap();
-        database.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
+        count_rows(self.dir.path(), table)
     }
+}
+
+fn count_rows(data_dir: &Path, table: &str) -> i64 {
+    let database = open::reader(&data_dir.join("gateway.db")).unwrap();
+    database.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
 }
 
 fn hours_old(author: u8, kind: u16, hours: u64) -> VerifiedEvent {
@@ -182,26 +188,11 @@ async fn the_oldest_are_removed_beyond_the_limits() {
     bench.store.close().await;
 }
 
-/// Publishing an event must wait for a few hundred removals at most, not for all of them. The machine may be
-/// busy with something else, so one of three rounds must succeed.
+/// A queued event waits for two steps of a removal at most: the one in flight, and one in its own commit.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_can_be_published_during_a_large_removal() {
-    let mut rounds = Vec::new();
-    while rounds.len() < 3 {
-        let (published, steps, slowest, took) = publish_beside_a_removal().await;
-        // If the removal were one step, it would be the slowest publication, and only that one would see it.
-        let is_in_between = published >= 50 && steps >= 5;
-        if is_in_between && slowest < took / 3 && slowest < Duration::from_secs(2) {
-            return;
-        }
-        rounds.push((published, steps, slowest, took));
-    }
-    panic!("published events, removal steps, slowest publication, removal time: {rounds:?}");
-}
-
-/// Returns the number of events published meanwhile, how many of them followed a further step of the removal,
-/// and how long the slowest of them and the removal took.
-async fn publish_beside_a_removal() -> (u64, u64, Duration, Duration) {
+    /// More would count as a flood, for which the steps are larger.
+    const MAX_PUBLISHED: u64 = 2_000;
     const MANY: u64 = 12_000;
     let rule = RetentionConfig { max_events: 100, ..Default::default() };
     let mut bench = Bench::with(&[rule]).await;
@@ -219,30 +210,30 @@ async fn publish_beside_a_removal() -> (u64, u64, Duration, Duration) {
     bench.write((0..MANY).map(|n| note(now - 2 * MANY + n)).collect()).await;
 
     let mut maintenance = bench.maintenance.take().unwrap();
-    let (done, ended) = oneshot::channel();
-    let round = tasks::thread("upkeep", move || {
-        let begun = Instant::now();
-        maintenance.round().unwrap();
-        let _ = done.send((maintenance, begun.elapsed()));
-    })
-    .unwrap();
-    let (mut published, mut steps, mut slowest) = (0, 0, Duration::ZERO);
-    let mut before = bench.rows("events");
-    while !round.is_finished() {
-        let begun = Instant::now();
-        bench.write(vec![note(now + published)]).await;
-        slowest = slowest.max(begun.elapsed());
+    let round = tasks::thread("upkeep", move || maintenance.round().unwrap()).unwrap();
+    let (mut published, mut steps, mut before) = (0, 0, bench.rows("events"));
+    while !round.is_finished() && published < MAX_PUBLISHED {
+        let (dir, (report, counted)) = (bench.dir.path().to_owned(), oneshot::channel());
+        // Runs on the writer thread, so no other commit comes before the count.
+        let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
+            let _ = report.send((result, count_rows(&dir, "events")));
+        });
+        let placement = Placement::new(Audience::Public, Vec::new());
+        bench.store.write(Write::direct(note(now + published), placement, client(), done)).unwrap();
+        let when_queued = bench.rows("events");
+        let (result, left) = counted.await.unwrap();
+        assert!(matches!(result, Ok(WriteOutcome::New(_))));
+        let removed = when_queued - left;
+        assert!(removed <= 2 * CHUNK as i64, "an event waited for {removed} removals");
         published += 1;
-        let left = bench.rows("events");
         steps += u64::from(left < before);
         before = left;
     }
-    let (maintenance, took) = ended.await.unwrap();
-    bench.maintenance = Some(maintenance);
+    round.join().unwrap();
+    assert!(steps >= 5, "only {steps} of {published} events came between two steps");
     let held = bench.rows("events").unsigned_abs();
     assert!(held <= 100 + published, "{held} are left of {MANY} and {published}");
     bench.store.close().await;
-    (published, steps, slowest, took)
 }
 
 #[tokio::test]

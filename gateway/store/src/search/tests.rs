@@ -344,30 +344,9 @@ async fn disabling_search_deletes_the_index_and_enabling_rebuilds_it() {
 }
 
 /// The writer is always busy, and each event replaces another, so there is always something to remove from
-/// the index. The index must keep up nevertheless. The machine may be busy with something else, so one of
-/// three rounds must succeed.
+/// the index. The index must keep up nevertheless.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_index_keeps_up_while_a_busy_writer_replaces_events() {
-    const ENOUGH: Duration = Duration::from_secs(2);
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(&dir).await;
-    let mut lags = Vec::new();
-    for round in 0..3 {
-        let lag = longest_lag_beside_replacing(&store, round).await;
-        indexed(&store).await;
-        lags.push(lag);
-        if lag < ENOUGH {
-            break;
-        }
-    }
-    println!("the index was behind by {lags:?} at most");
-    assert!(lags.iter().all(|lag| !lag.is_zero()), "nothing was measured");
-    assert!(lags.iter().min() < Some(&ENOUGH), "the index was behind by {lags:?}");
-    store.close().await;
-}
-
-/// The maximum age of the oldest unindexed event.
-async fn longest_lag_beside_replacing(store: &Arc<Store>, round: u64) -> Duration {
     const ADDRESSES: u64 = 15_000;
     const EVENTS: u64 = 3 * ADDRESSES;
     // The signature is not checked here.
@@ -380,27 +359,21 @@ async fn longest_lag_beside_replacing(store: &Arc<Store>, round: u64) -> Duratio
         });
         VerifiedEvent::from_store(&json.to_string()).unwrap()
     };
-    let publishing = {
-        let store = store.clone();
-        tasks::thread("publishing", move || {
-            for n in round * EVENTS..(round + 1) * EVENTS {
-                let placement = Placement::new(Audience::Public, Vec::new());
-                let write = Write::direct(event(n), placement, client(), Box::new(|_| ()));
-                let write = Write { in_flight: 4_096, ..write };
-                // Blocks while the writer's queue is full, which is the usual state here.
-                store.write(write).unwrap();
-            }
-        })
-        .unwrap()
-    };
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
     let search = store.memory.search.get().unwrap();
-    let mut longest = Duration::ZERO;
-    while !publishing.is_finished() {
-        longest = longest.max(search.lag().now().1);
-        tokio::time::sleep(Duration::from_millis(5)).await;
+    // The writer gets no pause in which the index could catch up.
+    for n in (0_u64..).take_while(|_| search.cursor() < EVENTS) {
+        let behind = store.recent_log.newest().saturating_sub(search.cursor());
+        assert!(behind < EVENTS, "the index is {behind} entries behind");
+        assert_eq!(store.problem(), None);
+        let placement = Placement::new(Audience::Public, Vec::new());
+        let write = Write::direct(event(n), placement, client(), Box::new(|_| ()));
+        // Blocks while the writer's queue is full, which is the usual state here.
+        store.write(Write { in_flight: 4_096, ..write }).unwrap();
     }
-    publishing.join().unwrap();
-    longest
+    indexed(&store).await;
+    store.close().await;
 }
 
 /// A client may search before the indexing thread has created the file.

@@ -20,7 +20,7 @@ use crate::{
     write::{queue::WriteCommand, remove},
 };
 
-/// An author is known if this many of the directly followed ones follow them.
+/// An author is known if at least this many directly followed authors follow them.
 const MIN_FOLLOWERS: u8 = 2;
 /// Limits of the directly followed authors, of all known ones, and of those whose followers are counted.
 const MAX_DIRECT: usize = 20_000;
@@ -59,7 +59,9 @@ fn sorted(keys: impl IntoIterator<Item = PublicKey>) -> Vec<PublicKey> {
     keys
 }
 
-/// Reads the follow graph. The second step reads a list for each direct follow, so the start leaves it out.
+/// Computes the known authors from the follow lists of the owners, or without owners from those of the local
+/// users. `has_second_step` adds the follows of follows, which is slow: it reads a list for each direct
+/// follow.
 fn compute(
     connection: &Connection,
     owners: Vec<PublicKey>,
@@ -76,7 +78,8 @@ fn compute(
     }
     let direct = sorted(direct);
     let followed_directly = sorted(direct.iter().chain(&private).copied());
-    // By a keyed hash, which takes a quarter of the memory: all followers, and those that are no secret.
+    // Counts the followers of each author: all of them, and those found through public lists only. The map is
+    // keyed by a hash of the author, which takes a quarter of the memory.
     let (hasher, mut followers) = (RandomState::new(), HashMap::<u64, (u8, u8)>::new());
     let mut indirect = Vec::new();
     for author in followed_directly.iter().filter(|_| has_second_step) {
@@ -109,7 +112,8 @@ fn compute(
 }
 
 impl Maintenance {
-    /// Loads the users of local programs and the direct follows, which peers may deliver from the first moment.
+    /// Loads the users of local programs and the direct follows, so that their events do not count as those
+    /// of strangers right after the start.
     pub(super) fn load_classes(&self) -> rusqlite::Result<()> {
         let authors = self.memory.budgets.authors();
         let mut users = self
@@ -137,15 +141,17 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Computes the known authors again, and promotes what is stored of new ones. Events of authors who are no
-    /// longer known stay in their pool, so that a follow list that was emptied by mistake loses nothing at once.
+    /// Recomputes the known authors, and promotes the stored events of new ones: moves them to the accounts
+    /// of their class. No event is demoted, so a follow list that was emptied by mistake causes no eviction
+    /// by itself.
     pub(super) fn update_classes(&mut self) -> Result<(), StoreError> {
         let authors = self.memory.budgets.authors();
         let (owners, users) = (sorted(self.owners().iter().copied()), authors.users());
         let (keys, named) = (sorted(users.keys().copied()), authors.named());
         let follows = Arc::new(compute(&self.database, owners.clone(), keys, named, true)?);
         let previous = authors.set_follows(follows.clone());
-        // A list that was stored during the computation may not have counted as a source yet.
+        // The writer reports new follow lists only for the sources that it knows. It may have missed one of a
+        // new source during the computation, so compute again.
         if previous.sources != follows.sources {
             authors.mark_outdated();
         }
@@ -154,7 +160,7 @@ impl Maintenance {
         let hash = hasher.finish().cast_signed();
         let before = self.promoted.take();
         if self.state(PROMOTED)? != Some(hash) {
-            // Afterwards the writer applies the new classes itself.
+            // Waits for events that were charged by the old classes, so that `promote` finds them.
             self.writes.send_and_wait(WriteCommand::flush)?;
             let is_new = |key: &&PublicKey| {
                 before.as_ref().is_none_or(|(known, was_owner)| {
@@ -183,7 +189,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Promotes what was stored after the start, before the second step of the follow graph was known.
+    /// Promotes the events that arrived between the start and the first computation of follows of follows.
     fn promote_since_start(&self) -> Result<(), StoreError> {
         self.writes.send_and_wait(WriteCommand::flush)?;
         let mut select = self.database.prepare(
@@ -219,8 +225,10 @@ impl Maintenance {
         self.recharge(&moves)
     }
 
-    /// Charges what peers delivered in public topics before there were budgets: to the budgets if the operator
-    /// says so, and otherwise so that the operator's limits do not take it for kept.
+    /// Gives an account to the events that peers delivered in public topics before there were budgets. With
+    /// `budget.include_existing`, the budgets cover them. Otherwise those of strangers go to
+    /// [`Pool::Existing`], which has no budget, but which limits of number and size evict before the class
+    /// "kept".
     pub(super) fn charge_existing(&self) -> Result<(), StoreError> {
         const UNCHARGED: &str = "uncharged_until";
         let budgets = &self.memory.budgets;

@@ -1,5 +1,5 @@
-//! Enforces the budgets. Whoever has brought most loses first: the topic and then the neighbor or web page, or
-//! among known authors the author.
+//! Enforces the budgets. Evicts from the largest topic first, and within it from the largest account: a
+//! neighbor or a web page. The pool of known authors evicts from the largest authors.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -20,7 +20,8 @@ use crate::{
 
 /// The metric label.
 const CAUSE: &str = "budget";
-/// In twentieths of a limit: eviction begins, eviction ends, and evicted events may come back.
+/// Thresholds in twentieths of a limit. Eviction begins above `START` and goes down to `END`. Below `ROOM`,
+/// evicted events are accepted again.
 const START: u64 = 19;
 const END: u64 = 18;
 const ROOM: u64 = 15;
@@ -41,10 +42,10 @@ impl Maintenance {
         let groups = limits.topics().map(Some).chain([None]);
         let all = groups.flat_map(|group| Pool::ALL.map(|pool| limits.max_bytes(pool, group)));
         let size_step = self.size_limit.as_ref().map(|limit| limit.max_bytes() / STEP_SHARE);
-        // Bytes that any budget can take before the next round.
+        // The next round begins when this many bytes were charged, before any budget can overflow.
         let mut room = all.flatten().map(|max| max / 2).chain(size_step).min().unwrap_or(u64::MAX);
         let mut budgets: BTreeMap<_, Vec<AccountUse>> = BTreeMap::new();
-        // Also those that have lost all their events since.
+        // Includes budgets that eviction has emptied, so that their events are readmitted below.
         budgets.extend(self.over_budget.borrow().iter().map(|budget| (budget.clone(), Vec::new())));
         for used in accounts::all(&self.database)? {
             let (pool, topic) = (used.account.pool, used.account.topic.as_ref());
@@ -69,7 +70,7 @@ impl Maintenance {
                     _ => evict_by_arrival(self, accounts, over, CAUSE)?,
                 };
                 tracing::debug!(events, pool = pool.name(), "evicted events to keep a budget");
-                // Only these can come back from peers.
+                // Only these pools need readmission, because peers can deliver their events again.
                 if matches!(pool, Pool::Strangers | Pool::Known) {
                     self.over_budget.borrow_mut().insert((pool, group, max));
                 }
@@ -118,8 +119,8 @@ impl Maintenance {
         *horizon = created_at.min(self.now().saturating_sub(CUTOFF_MARGIN_S)).max(*horizon);
     }
 
-    /// Frees about so many bytes: all of authors who are no longer known, and then the oldest events of the
-    /// largest authors, who are cut to one size.
+    /// Frees about `over` bytes. Evicts the events of authors who are no longer known first. Then cuts the
+    /// largest authors down to a common size, oldest events first.
     fn evict_largest_authors(&self, accounts: &[AccountUse], over: u64) -> Result<u64, StoreError> {
         let mut sizes: HashMap<i64, u64> = HashMap::new();
         let mut of_account = self.database.prepare_cached(
@@ -146,7 +147,7 @@ impl Maintenance {
         let level = level(known.iter().map(|(_, size)| *size).collect(), left);
         known.retain(|(_, size)| *size > level);
         cuts.extend(known.into_iter().map(|(author, size)| (author, size - level)));
-        // The newest version of a profile or a list is often the author's oldest event.
+        // Profiles and lists come last, because their current version is often the author's oldest event.
         let mut oldest = self.database.prepare_cached(
             "SELECT row, account, cost FROM events INDEXED BY events_by_author \
              WHERE author = ?1 AND account IS NOT NULL \
@@ -182,8 +183,9 @@ fn level(mut sizes: Vec<u64>, over: u64) -> u64 {
     0
 }
 
-/// Frees about so many bytes of these accounts: in the largest topic, of its largest account, what arrived first.
-/// Of messages it takes what arrived last, because they cannot be fetched again. Returns the number of events.
+/// Frees about `over` bytes of these accounts, and returns the number of evicted events. Each step evicts the
+/// earliest arrivals of the largest account in the largest topic. Among messages it evicts the latest, so
+/// that a flood cannot displace earlier ones, which cannot be fetched again.
 pub(super) fn evict_by_arrival(
     maintenance: &Maintenance,
     mut accounts: Vec<AccountUse>,

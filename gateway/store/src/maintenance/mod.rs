@@ -73,9 +73,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 const CHUNK: usize = 500;
 /// The same during a flood of events: larger commits write fewer pages for each event.
 const FLOOD_CHUNK: usize = 4_000;
-/// Whether the search index has more than two steps of removed events left.
+/// Finds a row if the search index needs more than two of its steps to drop the removed events.
 const SEARCH_BACKLOG: &str = "SELECT 1 FROM removed_rows LIMIT 1 OFFSET 32768";
-/// Limit on the wait for that after each step, because the index may be failing or rebuilding.
+/// How long an eviction step waits for the search index, which may be failing or rebuilding.
 const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
 /// Interval between updates of the event counts in the metrics.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
@@ -233,7 +233,8 @@ impl Maintenance {
         Ok(())
     }
 
-    /// During a flood, the index would otherwise keep more and more of the removed events.
+    /// Waits during a flood until the search index has dropped most removed events, so that its backlog stays
+    /// bounded.
     fn wait_for_search_index(&self) -> rusqlite::Result<()> {
         let started = Instant::now();
         while self.writes.backpressure.is_flood()

@@ -24,7 +24,7 @@ impl Maintenance {
         self.keep_size()
     }
 
-    /// Keeps the cutoffs of a clock that was ahead from refusing every new event.
+    /// Lowers cutoffs that were set while the clock was ahead, because they would refuse every new event.
     fn limit_cutoffs(&mut self) {
         let now = self.now();
         for rule in &self.rules {

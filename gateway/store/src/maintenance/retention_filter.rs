@@ -95,10 +95,10 @@ impl RetentionFilter {
         cutoffs.chain(self.horizons.read().get(topic).copied()).max().unwrap_or(0)
     }
 
-    /// Whether newer events of this pool were removed in these topics.
+    /// Whether an event is older than those that were evicted from its pool in these topics.
     pub fn is_past_cutoff(&self, event: &Event, topics: &[TopicName], pool: Pool) -> bool {
         let is_past_horizon = |topic| self.horizons.read().get(topic) > Some(&event.created_at);
-        // Requests to delete concern what is still stored.
+        // The horizon spares lasting kinds: an old deletion request may name an event that is still stored.
         pool == Pool::Strangers && !is_lasting(event.kind) && topics.iter().any(is_past_horizon)
             || pool.class() < Class::Kept
                 && self.closed.load(Ordering::Acquire)

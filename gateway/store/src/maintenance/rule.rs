@@ -54,7 +54,7 @@ impl Rule {
         connection.query_row(sql, [&self.config.topic], |row| row.get(0)).optional()
     }
 
-    /// The oldest covered events of a time, oldest first.
+    /// Finds the oldest events that the rule covers in a range of `created_at`, oldest first.
     pub fn oldest(
         &self,
         connection: &Connection,

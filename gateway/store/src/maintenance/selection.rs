@@ -111,7 +111,8 @@ pub(super) fn apply(evictor: &impl Evictor, rule: &Rule) -> Result<AppliedRule, 
     Ok(AppliedRule { removed, has_room })
 }
 
-/// Removes so many events, or about so many bytes, that a rule covers: the oldest of the lowest class first.
+/// Removes events that a rule covers until their number or size reaches `left`: lowest class first, and
+/// oldest first within a class.
 fn remove_by_class(
     evictor: &impl Evictor,
     rule: &Rule,
@@ -125,7 +126,8 @@ fn remove_by_class(
     Ok(events)
 }
 
-/// Removes the oldest events up to a class that a rule covers: those before a time, and no more than `max`.
+/// Removes the oldest events that a rule covers, of `class` or a lower one. Stops at the Unix time `before`,
+/// or when `max` is reached.
 pub(super) fn remove_oldest(
     evictor: &impl Evictor,
     rule: &Rule,
@@ -147,7 +149,7 @@ pub(super) fn remove_oldest(
     let by_time = before != u64::MAX;
     let before = i64::try_from(before).unwrap_or(i64::MAX);
     let latest_cutoff = evictor.now().saturating_sub(if is_lower { CUTOFF_MARGIN_S } else { 0 });
-    // Older events of a lower class are refused, so the higher ones among them need not be read again.
+    // Starts at the cutoff of this class, because only events of higher classes are left before it.
     let mut from = if is_lower { cutoff.load(Ordering::Acquire).cast_signed() } else { i64::MIN };
     while removed.events < max.events && removed.bytes < max.bytes && !evictor.is_stopped() {
         if owners != evictor.owners() {

@@ -171,7 +171,8 @@ impl Maintenance {
         let chunk = Total { events: CHUNK as u64, ..Total::ALL };
         let max_bytes = limit.max_bytes;
         let remove = |rule: &Rule, class| {
-            // A step of large events would take far more than needed. With indexes, JSON takes about twice its size.
+            // Also limits the bytes, because a whole chunk of large events would free far too much. With its
+            // indexes, an event takes about twice the size of its JSON.
             let bytes =
                 if class < Class::Kept { (over / 2).max(max_bytes / 100) } else { chunk.bytes };
             remove_oldest(self, rule, class, u64::MAX, Total { bytes, ..chunk })
@@ -189,7 +190,7 @@ impl Maintenance {
             let excess = accounts.iter().map(|used| used.bytes).sum::<u64>().saturating_sub(above);
             evict_by_arrival(self, accounts, over.max(max_bytes / 100).min(excess), "size")
         };
-        // Anyone can send messages, so they rank as kept only up to a share.
+        // Anyone can send messages, so those beyond a quarter of the limit are evicted early.
         let pools = [(Pool::Existing, 0), (Pool::Strangers, 0), (Pool::Messages, max_bytes / 4)];
         for (pool, above) in pools {
             let events = evict(pool, above)?;
@@ -198,7 +199,7 @@ impl Maintenance {
                 return Ok(events);
             }
         }
-        // Otherwise the ids of a flood would displace the events of others.
+        // Limits the ids of discarded events, so that those of a flood do not displace stored events.
         let discarded = self.trim_discarded(max_bytes / 20)?;
         if discarded > 0 {
             return Ok(discarded);

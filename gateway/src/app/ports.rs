@@ -1,0 +1,45 @@
+//! Binds the TCP ports of a gateway.
+
+use std::{net::SocketAddr, path::Path};
+
+use tokio::{net::TcpListener, sync::mpsc};
+
+use super::Phone;
+use crate::{
+    config::Config,
+    relay::{self, PhoneSocket, RelaySockets, TlsHealth, TlsPort},
+    service_manager::Handover,
+};
+
+pub(super) struct Ports {
+    pub relay: RelaySockets,
+    pub admin: anyhow::Result<TcpListener>,
+    pub tls: Option<TlsPort>,
+    pub tls_addresses: Vec<SocketAddr>,
+    pub tls_health: TlsHealth,
+    pub phone: Phone,
+    pub phone_sockets: mpsc::Receiver<PhoneSocket>,
+}
+
+impl Ports {
+    /// Binds all ports that were not handed over. The gateway can run without any but those of `relay.listen`.
+    pub async fn bind(
+        config: &Config,
+        data_dir: &Path,
+        port: Option<u16>,
+        handover: &mut Handover,
+    ) -> anyhow::Result<Self> {
+        let mut listeners = RelaySockets::plan(&config.relay.listen);
+        listeners.push((config.admin.listen, false));
+        listeners.extend(TlsPort::plan(&config.tls));
+        handover.retain(&listeners)?;
+        let sockets = RelaySockets::bind("relay.listen", &config.relay.listen, port, handover)?;
+        let admin =
+            relay::bind("admin.listen", config.admin.listen, handover).map_err(anyhow::Error::from);
+        let tls_health = TlsHealth::default();
+        let tls = TlsPort::open(&config.tls, &config.relay, data_dir, handover, &tls_health).await;
+        let tls_addresses = tls.as_ref().map(|tls| tls.addresses().to_vec()).unwrap_or_default();
+        let (phone, phone_sockets) = Phone::load(data_dir, config.relay.phone_listen);
+        Ok(Self { relay: sockets, admin, tls, tls_addresses, tls_health, phone, phone_sockets })
+    }
+}

@@ -1,0 +1,429 @@
+//! Starts all parts of the gateway, and connects them with each other.
+
+use std::{
+    path::Path,
+    sync::{Arc, atomic::AtomicBool},
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use tokio::net::TcpListener;
+
+use super::{
+    App, GatewayCore, Reload, Sites, banner::Banner, ports::Ports, reload::Reloading,
+    restore::RestoreService,
+};
+use crate::{
+    admin::Admin,
+    commands::{Gateway, Running},
+    config::{Config, Sources},
+    data_dir::DataDir,
+    gossip::{self, Gossip, StartGossip, VisitRules},
+    metrics::Metrics,
+    owners::{OwnerService, OwnerSetup},
+    page::{Page, RateHistory, Sessions},
+    pipeline::{RotationPolicy, SecretStore, SiteRequests, UpstreamStore, VisitHandler},
+    protocol::{OwnUrls, limits::Limits},
+    relay::{
+        self, Access, ClientConnections, Homepage, Listener, Management, Moderator, RateLimits,
+        Relay,
+    },
+    secrets,
+    service_manager::{self, Handover},
+    store::NeighborQueries,
+    subscriptions::Subscriptions,
+    tasks::Tasks,
+    upstream::{Intake, StartStreams, StreamSetup, Streams},
+};
+
+impl App {
+    /// Starts all parts. Only those that the gateway cannot run without cause an error; other failures are
+    /// logged. `sources` is used to reload the configuration when it changes. `port` is the relay's port
+    /// before the gateway restarted itself.
+    ///
+    /// # Errors
+    /// With one line that names the setting or file, and what to do.
+    pub async fn start(
+        config: Config,
+        sources: Sources,
+        data_dir: DataDir,
+        port: Option<u16>,
+        handover: &mut Handover,
+    ) -> anyhow::Result<Self> {
+        let started = Instant::now();
+        let metrics = Arc::new(Metrics::default());
+        // Starts with what fails most often, to leave nothing half done.
+        let ports = Ports::bind(&config, data_dir.path(), port, handover).await?;
+        let startup = Startup::open(&config, &data_dir, &ports, metrics).await?;
+        let subscriptions = startup.start_subscriptions();
+        let gossip = startup.start_gossip().await?;
+        let streams = startup.start_streams().await?;
+        let owners = startup.start_owners(&gossip, &streams).await?;
+        let reload = startup.watch_config(sources, &gossip, &streams);
+        let banner = startup.banner(&ports, &gossip)?;
+
+        let (restores, restore_requests) = RestoreService::new();
+        let sessions = Arc::new(Sessions::default());
+        let sites = startup.load_sites().await?;
+        let site_requests = sites.requests.clone();
+        let gateway = startup.gateway(Running {
+            started,
+            relay: format!("ws://{}", banner.relay),
+            relay_url: config.relay.urls().next().unwrap_or_default().to_owned(),
+            tls_urls: banner.tls.iter().map(|address| format!("wss://{address}")).collect(),
+            admin: banner.admin.map(|address| format!("http://{address}")),
+            page: banner.page.clone().map(|url| (url, sessions.clone())),
+            endpoint: config.endpoint.clone(),
+            discovery: config.discovery.clone(),
+            owners: owners.clone(),
+            sites,
+            phone: ports.phone,
+            tls: (!config.tls.listen.is_empty()).then_some(ports.tls_health),
+            restores,
+            gossip: gossip.clone(),
+            streams: streams.clone(),
+            reload: reload.clone(),
+            health_problem: startup.health_check(&gossip),
+            counted: Default::default(),
+        });
+        let page = config.relay.page.then(|| startup.start_page(gateway.clone(), sessions));
+        startup.start_admin(ports.admin.ok(), gateway, &gossip, &streams);
+
+        let relay = Arc::new(startup.relay(&gossip, owners, subscriptions, page, site_requests));
+        let listener =
+            Listener { sockets: ports.relay, tls: ports.tls, phone: ports.phone_sockets, relay };
+        let health_problem = startup.health_check(&gossip);
+        let Startup { local, clients, upstreams, background, .. } = startup;
+        clients.spawn("listener", listener.run(clients.clone()));
+        let serving = format!("listening on ws://{}", banner.relay);
+        clients.spawn(
+            "service",
+            service_manager::report(serving, health_problem, clients.token().clone()),
+        );
+
+        Ok(Self {
+            local,
+            gossip,
+            clients,
+            upstreams,
+            streams,
+            background,
+            banner,
+            restore_requests,
+            reload,
+            data_dir,
+        })
+    }
+}
+
+/// What the steps of the start share.
+struct Startup<'a> {
+    config: &'a Config,
+    data_dir: &'a Path,
+    metrics: Arc<Metrics>,
+    secrets: Arc<dyn SecretStore>,
+    own_urls: OwnUrls,
+    local: GatewayCore,
+    connections: ClientConnections,
+    moderator: Arc<Moderator>,
+    clients: Tasks,
+    upstreams: Tasks,
+    background: Tasks,
+}
+
+impl<'a> Startup<'a> {
+    /// Opens the secrets, and starts the store, the plugins and the pipeline.
+    async fn open(
+        config: &'a Config,
+        data_dir: &'a DataDir,
+        ports: &Ports,
+        metrics: Arc<Metrics>,
+    ) -> anyhow::Result<Self> {
+        let secrets = secrets::open(&config.secrets, data_dir.path()).await?;
+        let listening = [ports.relay.addresses.as_slice(), ports.tls_addresses.as_slice()].concat();
+        let own_urls = relay::own_urls(&config.relay, &listening);
+        let local = GatewayCore::start(config, data_dir, own_urls.clone(), metrics.clone()).await?;
+        let (clients, upstreams, background) = (Tasks::new(), Tasks::new(), Tasks::new());
+        let connections = ClientConnections::default();
+        let moderator = local.moderator(config, connections.clone(), Some(clients.clone()));
+        Ok(Self {
+            config,
+            data_dir: data_dir.path(),
+            metrics,
+            secrets,
+            own_urls,
+            local,
+            connections,
+            moderator,
+            clients,
+            upstreams,
+            background,
+        })
+    }
+
+    fn start_subscriptions(&self) -> Arc<Subscriptions> {
+        let Self { local: GatewayCore { store, ingest, .. }, background, .. } = self;
+        let subscriptions = Subscriptions::new(store.clone());
+        background.spawn(
+            "subscriptions",
+            subscriptions.clone().run(ingest.subscribe_ephemeral(), background.token().clone()),
+        );
+        subscriptions
+    }
+
+    async fn start_gossip(&self) -> anyhow::Result<Arc<Gossip>> {
+        let Self { config, metrics, secrets, .. } = self;
+        let GatewayCore { store, plugins, ingest, joined, private, .. } = &self.local;
+        let limits = Limits::from(&config.limits);
+        let gossip = Gossip::start(StartGossip {
+            endpoint: &config.endpoint,
+            discovery: &config.discovery,
+            sync: &config.sync,
+            secrets: secrets.clone(),
+            data_dir: self.data_dir,
+            joined: joined.clone(),
+            private: private.clone(),
+            listed: &config.topics.listed,
+            kept: Arc::new(store.joined_topics()),
+            peers: Arc::new(store.saved_peers()),
+            visits: VisitRules {
+                max: config.topics.join_on_visit,
+                idle: Duration::from_secs(config.topics.visit_idle_s),
+            },
+            visit_policy: plugins.clone(),
+            limits: &limits,
+            ingest: ingest.clone(),
+            reader: store.clone(),
+            writer: store.clone(),
+            queries: Some(Arc::new(NeighborQueries::new(store.clone()))),
+            rotation: Some((
+                plugins.clone() as Arc<dyn RotationPolicy>,
+                Duration::from_secs(config.plugins.rotation_check_s),
+            )),
+            metrics: metrics.clone(),
+            tasks: &self.background,
+        })
+        .await?;
+        Ok(Arc::new(gossip))
+    }
+
+    async fn start_streams(&self) -> anyhow::Result<Arc<Streams>> {
+        let Self { config, metrics, secrets, own_urls, local, upstreams, .. } = self;
+        let GatewayCore { store, ingest, egress, joined, private, .. } = local;
+        let upstream_store: Arc<dyn UpstreamStore> = Arc::new(store.upstream_tables());
+        let streams = Streams::new(StartStreams {
+            setup: Arc::new(StreamSetup {
+                ingest: ingest.clone(),
+                intake: Intake::new(ingest.clone(), metrics.clone()),
+                options: local.client_options.clone(),
+                reader: store.clone(),
+                store: upstream_store.clone(),
+                follows: Arc::new(store.follow_groups()),
+                own_urls: own_urls.clone(),
+                egress: egress.clone(),
+                secrets: secrets.clone(),
+                key_turn: tokio::sync::Mutex::default(),
+                private: private.clone(),
+                metrics: metrics.clone(),
+            }),
+            store: upstream_store,
+            egress: egress.clone(),
+            scopes: local.scopes.clone(),
+            joined: joined.clone(),
+            private: private.clone(),
+            metrics: metrics.clone(),
+            tasks: upstreams.clone(),
+        });
+        streams.apply(&config.upstream).await.context("cannot start the streams")?;
+        upstreams.spawn("streams", streams.clone().run(upstreams.token().clone()));
+        Ok(streams)
+    }
+
+    async fn start_owners(
+        &self,
+        gossip: &Arc<Gossip>,
+        streams: &Arc<Streams>,
+    ) -> anyhow::Result<Arc<OwnerService>> {
+        let Self { config, secrets, own_urls, local, upstreams, .. } = self;
+        let discovery = &config.discovery;
+        OwnerService::start(OwnerSetup {
+            configured: config.relay.owners.clone(),
+            from: config.topics.from,
+            store_protected: config.relay.store_protected,
+            inbox: config.inbox.clone(),
+            outbox: config.outbox.clone(),
+            endpoint: config.endpoint.clone(),
+            discovers: discovery.dht || discovery.mdns || !discovery.peers.is_empty(),
+            own_urls: own_urls.clone(),
+            store: local.store.clone(),
+            routing: local.routing.clone(),
+            gossip: gossip.clone(),
+            streams: streams.clone(),
+            secrets: secrets.clone(),
+            relays: local.sync_services(),
+            tasks: upstreams.clone(),
+        })
+        .await
+        .context("cannot load the state of the owners")
+    }
+
+    fn watch_config(
+        &self,
+        sources: Sources,
+        gossip: &Gossip,
+        streams: &Arc<Streams>,
+    ) -> Arc<Reload> {
+        let Self { local, upstreams, .. } = self;
+        let parts = Reloading {
+            topics: gossip.membership().clone(),
+            routing: local.routing.clone(),
+            streams: streams.clone(),
+        };
+        let reload = Reload::new(sources, self.config.clone(), parts);
+        upstreams.spawn("configuration", reload.clone().watch(upstreams.token().clone()));
+        reload
+    }
+
+    fn banner(&self, ports: &Ports, gossip: &Gossip) -> anyhow::Result<Banner> {
+        let Self { config, local: GatewayCore { store, plugins, joined, .. }, .. } = self;
+        let first_address = *ports.relay.addresses.first().context("relay.listen is empty")?;
+        Ok(Banner {
+            relay: first_address,
+            page: config.relay.page.then(|| crate::page::url(first_address)),
+            further: ports.relay.addresses.iter().skip(1).copied().collect(),
+            tls: ports.tls_addresses.clone(),
+            admin: match &ports.admin {
+                Ok(socket) => Some(socket.local_addr()?),
+                Err(error) => {
+                    tracing::error!("{error}; running without metrics and status");
+                    None
+                }
+            },
+            endpoint: gossip.endpoint_id().to_string(),
+            addresses: gossip.addresses(),
+            topics: joined.all().iter().map(ToString::to_string).collect(),
+            private_topics: gossip
+                .status()
+                .iter()
+                .filter(|topic| topic.private)
+                .map(|topic| topic.name.to_string())
+                .collect(),
+            announced: gossip::announced(&config.endpoint, &config.discovery),
+            plugins: plugins.summary().iter().map(ToString::to_string).collect(),
+            upstreams: config.upstream.iter().map(|stream| stream.name.clone()).collect(),
+            events: store.stored_at_start(),
+            data_dir: self.data_dir.display().to_string(),
+        })
+    }
+
+    async fn load_sites(&self) -> anyhow::Result<Sites> {
+        let GatewayCore { store, private, joined, .. } = &self.local;
+        let sites = Sites::load(store.clone(), private.clone(), joined.clone()).await;
+        sites.context("cannot load the web sites that may use private topics")
+    }
+
+    /// Returns a function that names the problem that keeps the gateway from working, if there is one.
+    fn health_check(
+        &self,
+        gossip: &Arc<Gossip>,
+    ) -> Box<dyn Fn() -> Option<&'static str> + Send + Sync> {
+        let (store, gossip) = (self.local.store.clone(), gossip.clone());
+        Box::new(move || store.problem().or_else(|| gossip.problem()))
+    }
+
+    /// Collects the parts that commands use.
+    fn gateway(&self, running: Running) -> Arc<Gateway> {
+        let gateway =
+            Gateway::new(self.data_dir.to_owned(), self.local.clone(), self.moderator.clone());
+        Arc::new(Gateway { secrets: Some(self.secrets.clone()), running: Some(running), ..gateway })
+    }
+
+    fn start_page(&self, gateway: Arc<Gateway>, sessions: Arc<Sessions>) -> Box<dyn Homepage> {
+        let Self { config, metrics, background, .. } = self;
+        let rates = RateHistory::new(metrics.clone(), gateway.refusals.clone());
+        background.spawn("rates", rates.clone().run(background.token().clone()));
+        let pictures = config.relay.page_pictures;
+        Box::new(Page { gateway, sessions, rates, pictures })
+    }
+
+    /// Serves the control socket, and the admin listener if its port is bound.
+    fn start_admin(
+        &self,
+        admin_socket: Option<TcpListener>,
+        gateway: Arc<Gateway>,
+        gossip: &Arc<Gossip>,
+        streams: &Arc<Streams>,
+    ) {
+        let Self { config, metrics, background, .. } = self;
+        let GatewayCore { store, plugins, .. } = &self.local;
+        let admin = Arc::new(Admin {
+            hosts: config.admin.hosts.clone(),
+            metrics: metrics.clone(),
+            measure: Box::new({
+                let (gossip, plugins, streams) = (gossip.clone(), plugins.clone(), streams.clone());
+                let store = store.clone();
+                move || {
+                    store.measure();
+                    gossip.measure();
+                    plugins.measure();
+                    streams.measure();
+                }
+            }),
+            gateway,
+            health_problem: self.health_check(gossip),
+        });
+        match crate::admin::socket::ControlSocket::bind(self.data_dir) {
+            Ok(socket) => {
+                background.spawn("control", admin.clone().run_control(socket, background.clone()));
+            }
+            Err(error) => tracing::error!(
+                "cannot create the control socket: {error}; commands like `nostr-gateway status` \
+                 will not work"
+            ),
+        }
+        if let Some(socket) = admin_socket {
+            background.spawn("admin", admin.run(socket, background.clone()));
+        }
+    }
+
+    fn relay(
+        &self,
+        gossip: &Arc<Gossip>,
+        owners: Arc<OwnerService>,
+        subscriptions: Arc<Subscriptions>,
+        page: Option<Box<dyn Homepage>>,
+        site_requests: SiteRequests,
+    ) -> Relay {
+        let config = self.config;
+        let GatewayCore { store, moderation, ingest, joined, private, .. } = self.local.clone();
+        Relay {
+            root: owners,
+            lookup: gossip.lookup(),
+            owners: store.owners().clone(),
+            access: Access::new(&config.access, moderation.clone()),
+            rates: RateLimits::new(config.rates.clone()),
+            connections: self.connections.clone(),
+            management: Management::new(self.moderator.clone()),
+            page,
+            moderation,
+            search: config.storage.search,
+            syncs: relay::ReconciliationLimits::new(config.relay.max_negentropy_events),
+            silent_proxy: AtomicBool::default(),
+            tls_warning: Default::default(),
+            old_http_warning: Default::default(),
+            config: config.relay.clone(),
+            limits: Limits::from(&config.limits),
+            ingest,
+            reader: store,
+            subscriptions,
+            topics: joined,
+            visit_handler: (config.topics.join_on_visit > 0)
+                .then(|| gossip.membership().clone() as Arc<dyn VisitHandler>),
+            private,
+            site_requests,
+            own_urls: self.own_urls.clone(),
+            metrics: self.metrics.clone(),
+            health_problem: self.health_check(gossip),
+        }
+    }
+}

@@ -1,7 +1,27 @@
 //! Stores events in SQLite. One writer thread commits them in groups; reader threads never block it.
 //!
+//! [`Store::open`] migrates the database and starts the threads. A note of a client then takes this way:
+//!
+//! 1. A pipeline worker asks [`EventWriter::presence`] whether the note is a duplicate, deleted or too old. For
+//!    most new events, the [`MemoryIndex`] answers without a query.
+//! 2. After verification and policy, [`EventWriter::write`] puts a [`Write`] into the [`WriteQueue`], as a
+//!    [`WriteCommand`]. Removals and changes of other tables use the same queue.
+//! 3. The writer thread ([`write::writer::run`]) collects commands with
+//!    [`GroupCommit`](write::group_commit::GroupCommit), and applies them in one transaction. The note gets its
+//!    sequence number, a [`Seq`]. On a full disk it is refused, while other commands may use a reserve
+//!    ([`DiskSpace`](write::disk_space::DiskSpace)).
+//! 4. After the commit, its [`LogEntry`] enters the [`RecentLog`], and [`EventReader::head`] wakes the consumers,
+//!    such as live subscriptions and topics. One that lags catches up with [`EventReader::log_after`].
+//! 5. [`WalSync`](write::wal_sync::WalSync) syncs the commit to disk, unless `storage.durability` is lowered.
+//!    Then the writer calls [`Write::done`], which leads to the client's OK. The [`search`] index follows the log
+//!    on a thread of its own.
+//! 6. A later REQ calls [`EventReader::scan`]. One of the [`Readers`] runs the [`query`], and sends the events
+//!    that the [`Viewer`] may read through a [`Scan`].
+//! 7. If the note expires, or exceeds a budget or a retention rule, [`Maintenance`] selects it, and removes it
+//!    with [`WriteCommand::Evict`].
+//!
 //! The writer and the readers use rusqlite, because a query through sqlx costs ten times as much. sqlx runs
-//! the migrations and the rare queries on small tables. Both link the same SQLite (libsqlite3-sys), so they
+//! the migrations and the rare reads of small [`tables`]. Both link the same SQLite (libsqlite3-sys), so they
 //! must be updated together.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests read and damage files"))]

@@ -17,7 +17,7 @@ pub struct JoinedTable(pub(super) SmallTables);
 impl JoinedTable {
     async fn read(&self) -> Result<Vec<SavedTopic>, StoreError> {
         let query = "SELECT name, how, joined_at, private FROM joined_topics \
-                        ORDER BY joined_at, name";
+                     ORDER BY joined_at, name";
         let rows: Vec<Row> =
             sqlx::query_as(query).fetch_all(&self.0.readers).await.map_err(read_failed)?;
         // Skips rows of a newer version that this one cannot read.

@@ -54,7 +54,9 @@ impl App {
         let metrics = Arc::new(Metrics::default());
         // Starts with what fails most often, to leave nothing half done.
         let ports = Ports::bind(&config, data_dir.path(), port, handover).await?;
-        let startup = Startup::open(&config, &data_dir, &ports, metrics).await?;
+        let listening = [ports.relay.addresses.as_slice(), ports.tls_addresses.as_slice()].concat();
+        let own_urls = relay::own_urls(&config.relay, &listening);
+        let startup = Startup::open(&config, &data_dir, own_urls, metrics).await?;
         let subscriptions = startup.start_subscriptions();
         let gossip = startup.start_gossip().await?;
         let streams = startup.start_streams().await?;
@@ -136,12 +138,10 @@ impl<'a> Startup<'a> {
     async fn open(
         config: &'a Config,
         data_dir: &'a DataDir,
-        ports: &Ports,
+        own_urls: OwnUrls,
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
         let secrets = secrets::open(&config.secrets, data_dir.path()).await?;
-        let listening = [ports.relay.addresses.as_slice(), ports.tls_addresses.as_slice()].concat();
-        let own_urls = relay::own_urls(&config.relay, &listening);
         let local = GatewayCore::start(config, data_dir, own_urls.clone(), metrics.clone()).await?;
         let (clients, upstreams, background) = (Tasks::new(), Tasks::new(), Tasks::new());
         let connections = ClientConnections::default();

@@ -99,7 +99,7 @@ pub use peer_store::{PeerStore, SavedPeer};
 pub use placement::{DeferredSharing, Related};
 pub use policy::{
     Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep, PolicyWorker,
-    RotationAnswer, RotationMember, RotationPolicy, RotationQuestion, VisitPolicy, Withheld,
+    RotationAnswer, RotationMember, RotationPolicy, RotationQuery, VisitPolicy, Withheld,
     wait_for_decision,
 };
 pub use private_topics::PrivateTopics;

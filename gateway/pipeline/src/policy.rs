@@ -155,7 +155,7 @@ pub trait VisitPolicy: Send + Sync + 'static {
 
 /// A private topic whose admin key is on this gateway, as a rotation policy sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RotationQuestion {
+pub struct RotationQuery {
     pub name: TopicName,
     pub epoch: u64,
     /// When the epoch began; Unix seconds.
@@ -195,5 +195,5 @@ pub trait RotationPolicy: Send + Sync + 'static {
     fn is_empty(&self) -> bool;
 
     /// May block as long as a plugin may run, so do not call it on an async worker thread.
-    fn decide(&self, question: &RotationQuestion) -> RotationAnswer;
+    fn decide(&self, query: &RotationQuery) -> RotationAnswer;
 }

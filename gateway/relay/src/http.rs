@@ -266,7 +266,7 @@ fn upgrade(
 }
 
 /// Registers a connection, and spawns the task that runs `serve` after the upgrade, until a ban or block ends it.
-/// Returns `answer`, unless the address was blocked meanwhile.
+/// Returns `answer`, unless the address has been blocked since the request.
 fn spawn_session<S, F>(
     mut request: Request<Incoming>,
     answer: Answer,

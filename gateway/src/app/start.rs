@@ -184,7 +184,7 @@ impl<'a> Startup<'a> {
             joined: joined.clone(),
             private: private.clone(),
             listed: &config.topics.listed,
-            kept: Arc::new(store.joined_topics()),
+            topic_store: Arc::new(store.joined_topics()),
             peers: Arc::new(store.saved_peers()),
             visits: VisitRules {
                 max: config.topics.join_on_visit,

@@ -82,7 +82,7 @@ impl OwnerService {
 
     /// Returns the id, and the reason for which the event stays local if it was not shared.
     async fn release(&self, deferred: DeferredEvent) -> Result<(EventId, LocalReason), StoreError> {
-        let DeferredEvent { id, sharing: Hold { client, then, topics }, .. } = deferred;
+        let DeferredEvent { id, sharing: DeferredSharing { client, then, topics }, .. } = deferred;
         let ended = Ok((id, LocalReason::CachingClient));
         let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
         let local = match then {

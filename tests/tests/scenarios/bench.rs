@@ -204,12 +204,6 @@ async fn measure_reports_topics_in_namespaces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, libtorrent and faketime"]
-async fn measure_reports_topics_on_difficult_networks() {
-    measure("topics meetings blocked restarts outages quiet idle", 10).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn measure_reports_streams() {
     // The bytes of a backfill with NIP-77 do not depend on time.
     for row in &measure("streams", 8).await[..2] {

@@ -108,7 +108,7 @@ mod upstream_plugins;
 mod upstream_reload;
 mod upstream_up;
 
-const GATEWAY: &str = nostr_gateway_tests::gateway_binary!();
+static GATEWAY: nostr_gateway_tests::GatewayBinary = nostr_gateway_tests::gateway_binary!();
 const DHT_TESTNET: &str = env!("CARGO_BIN_EXE_dht-testnet-under-test");
 const STOCK_NODE: &str = env!("CARGO_BIN_EXE_stock-dtt-node");
 const PKARR_RELAY: &str = env!("CARGO_BIN_EXE_pkarr-relay");

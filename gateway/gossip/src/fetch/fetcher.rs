@@ -195,7 +195,7 @@ impl AnnouncementFetcher {
             match transfer.advance(|event| Ok(self.submit(event, peer).boxed())).await {
                 Ok(Progress::Decided((id, outcome))) => {
                     job.record_outcome(id, &outcome);
-                    if is_over_budget(&outcome) {
+                    if outcome.is_over_budget() {
                         break Err(WireError::Io(io::Error::other("over the budget")));
                     }
                 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use arc_swap::ArcSwap;
-use nostr_gateway_pipeline::{RotationMember, RotationQuestion};
+use nostr_gateway_pipeline::{RotationMember, RotationQuery};
 use nostr_gateway_protocol::{
     TopicName, hex,
     private::{
@@ -354,7 +354,7 @@ impl PrivateTopic {
     }
 
     /// Returns the input for a rotation policy, or `None` without the admin's key.
-    pub fn question(&self, now: u64) -> Option<RotationQuestion> {
+    pub fn question(&self, now: u64) -> Option<RotationQuery> {
         let epochs = self.epochs.load();
         let roster = epochs.roster().filter(|_| epochs.is_admin())?;
         let seen = self.keep.seen();
@@ -364,7 +364,7 @@ impl PrivateTopic {
             since: roster.body().members.get(&id).copied(),
             last_seen: seen.get(&id).copied(),
         });
-        Some(RotationQuestion {
+        Some(RotationQuery {
             name: self.topic.name.clone(),
             epoch: roster.place().epoch,
             since: epochs.epoch_since()?,

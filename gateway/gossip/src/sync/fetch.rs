@@ -4,10 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use iroh::{EndpointId, endpoint::RecvStream};
-use nostr_gateway_pipeline::{
-    Candidate, DiscardReason, Origin, Outcome, Target,
-    budget::{Class, is_over_budget},
-};
+use nostr_gateway_pipeline::{Candidate, DiscardReason, Origin, Outcome, Target, budget::Class};
 use nostr_gateway_protocol::{Event, EventId, Prefix, VerifiedEvent, kinds::TopicPart};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -278,7 +275,7 @@ impl SyncContext {
                 Some(Err(error)) => break Err(SyncError::from(error)),
                 None => break Err(io::Error::from(io::ErrorKind::Interrupted).into()),
             };
-            if is_over_budget(&done.2) {
+            if done.2.is_over_budget() {
                 break Err(SyncError::OverBudget);
             }
             refused.extend(count_outcome(done, &mut guard.pulled));

@@ -162,7 +162,7 @@ impl PluginChain {
     /// When the plugin is still in the chain, or the store cannot be changed.
     pub fn forget(&self, id: &str) -> Result<(), StoreError> {
         if self.shared.generation().entries.iter().any(|entry| entry.id == id) {
-            return Err(StoreError(format!("plugin {id} is still installed")));
+            return Err(StoreError::Other(format!("plugin {id} is still installed")));
         }
         self.shared.services.kv.forget(id)
     }

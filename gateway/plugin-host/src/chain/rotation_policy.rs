@@ -1,6 +1,6 @@
 //! Calls plugins of the world `secret-rotation`, which decide when a private topic gets a new secret.
 
-use nostr_gateway_pipeline::{RotationAnswer, RotationPolicy, RotationQuestion};
+use nostr_gateway_pipeline::{RotationAnswer, RotationPolicy, RotationQuery};
 
 use super::PluginChain;
 use crate::{
@@ -18,7 +18,7 @@ impl RotationPolicy for PluginChain {
 
     /// The first plugin that wants to rotate decides. A failed plugin is
     /// skipped, because its decision is unknown.
-    fn decide(&self, query: &RotationQuestion) -> RotationAnswer {
+    fn decide(&self, query: &RotationQuery) -> RotationAnswer {
         let topic = lowered(query);
         for entry in self.generation().of(World::SecretRotation) {
             let topics = &entry.applies_to.topics;
@@ -39,7 +39,7 @@ impl RotationPolicy for PluginChain {
 }
 
 /// Converts a question to the WIT record that the plugin gets.
-pub fn lowered(query: &RotationQuestion) -> Topic {
+pub fn lowered(query: &RotationQuery) -> Topic {
     let members = query.members.iter().map(|member| Member {
         id: member.id.clone(),
         is_self: member.is_self,

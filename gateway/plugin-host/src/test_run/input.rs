@@ -6,7 +6,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Direction, Origin, PeerId, PrivateTopics, Role, RotationMember, RotationQuestion, Viewer,
+    Direction, Origin, PeerId, PrivateTopics, Role, RotationMember, RotationQuery, Viewer,
 };
 use nostr_gateway_protocol::{Event, PublicKey, TopicName, VerifiedEvent, compute_id};
 use serde::Deserialize;
@@ -35,10 +35,10 @@ pub struct TestCase {
     pub name: String,
     /// Time of the question, in Unix seconds.
     pub now: u64,
-    pub question: TestQuestion,
+    pub question: TestQuery,
 }
 
-pub enum TestQuestion {
+pub enum TestQuery {
     Event {
         event: VerifiedEvent,
         arrival: Box<Arrival>,
@@ -46,7 +46,7 @@ pub enum TestQuestion {
     /// For topic policies: may a client visit this topic?
     Visit(TopicName),
     /// For rotation policies.
-    Rotation(RotationQuestion),
+    Rotation(RotationQuery),
 }
 
 /// How an event arrives.
@@ -91,12 +91,7 @@ fn one(text: &str, world: World) -> Result<TestCase, String> {
     if world == World::TopicPolicy && value.get("visit").is_some() {
         let Visit { visit } = read(value)?;
         let name = format!("visit:{visit}");
-        return Ok(TestCase {
-            line: 0,
-            name,
-            now: CREATED_AT,
-            question: TestQuestion::Visit(visit),
-        });
+        return Ok(TestCase { line: 0, name, now: CREATED_AT, question: TestQuery::Visit(visit) });
     }
     let line = match value.get("event") {
         // Other programs wrap events with details of their own.
@@ -169,7 +164,7 @@ impl Line {
             line: 0,
             name: event.id.to_string()[..8].to_owned(),
             now: received_at,
-            question: TestQuestion::Event { event, arrival: Box::new(arrival) },
+            question: TestQuery::Event { event, arrival: Box::new(arrival) },
         })
     }
 }
@@ -240,7 +235,7 @@ fn rotation(value: Value) -> Result<TestCase, String> {
         line: 0,
         name: name.to_string(),
         now,
-        question: TestQuestion::Rotation(RotationQuestion { name, epoch, since, now, members }),
+        question: TestQuery::Rotation(RotationQuery { name, epoch, since, now, members }),
     })
 }
 
@@ -258,7 +253,7 @@ mod tests {
                     \"origin\":\"gossip\",\"from\":\"cats\",\"topics\":[\"cats\"]}";
         let cases = parse(text, World::EventFilter).unwrap();
         assert_eq!(cases.iter().map(|case| case.line).collect::<Vec<_>>(), [1, 3]);
-        let TestQuestion::Event { event, arrival } = &cases[1].question else { panic!() };
+        let TestQuery::Event { event, arrival } = &cases[1].question else { panic!() };
         assert_eq!((event.kind, event.created_at, arrival.received_at), (7, 5, 9));
         assert_eq!(arrival.origin.kind(), "gossip");
         assert_eq!(cases[1].now, 9);

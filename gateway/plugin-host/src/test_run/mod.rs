@@ -9,10 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{Context, Direction, RotationQuestion};
+use nostr_gateway_pipeline::{Context, Direction, RotationQuery};
 use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
 
-pub use input::{Arrival, LineError, TestCase, TestQuestion, parse};
+pub use input::{Arrival, LineError, TestCase, TestQuery, parse};
 
 use super::{
     chain::{rotation_policy, time_budget::Budget, verdict::Verdict, worker},
@@ -117,11 +117,11 @@ impl TestRun {
     }
 
     /// Puts a question to the plugin. Runs guest code: never call it on an async worker.
-    pub fn ask(&mut self, query: &TestQuestion) -> Answer {
+    pub fn ask(&mut self, query: &TestQuery) -> Answer {
         match query {
-            TestQuestion::Event { event, arrival } => self.ask_about(event, arrival),
-            TestQuestion::Visit(topic) => self.ask_about_visit(topic),
-            TestQuestion::Rotation(query) => self.ask_about_rotation(query),
+            TestQuery::Event { event, arrival } => self.ask_about(event, arrival),
+            TestQuery::Visit(topic) => self.ask_about_visit(topic),
+            TestQuery::Rotation(query) => self.ask_about_rotation(query),
         }
     }
 
@@ -191,7 +191,7 @@ impl TestRun {
         Answer { outcome, took }
     }
 
-    fn ask_about_rotation(&mut self, query: &RotationQuestion) -> Answer {
+    fn ask_about_rotation(&mut self, query: &RotationQuery) -> Answer {
         let scope = &self.manifest().applies_to.topics;
         if !scope.is_empty() && !scope.contains(&query.name) {
             return Answer { outcome: TestAnswer::NotAsked, took: None };

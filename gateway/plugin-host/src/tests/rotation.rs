@@ -1,6 +1,6 @@
 //! Tests of plugins of the world `secret-rotation`, with the shipped component.
 
-use nostr_gateway_pipeline::{RotationAnswer, RotationMember, RotationPolicy, RotationQuestion};
+use nostr_gateway_pipeline::{RotationAnswer, RotationMember, RotationPolicy, RotationQuery};
 
 use super::*;
 
@@ -13,14 +13,14 @@ fn manifest(id: &str, world: &str, more: &str) -> String {
     )
 }
 
-fn query(name: &str, since: u64) -> RotationQuestion {
+fn query(name: &str, since: u64) -> RotationQuery {
     let member = |id: &str, is_self, last_seen| RotationMember {
         id: id.to_owned(),
         is_self,
         since: Some(10),
         last_seen,
     };
-    RotationQuestion {
+    RotationQuery {
         name: TopicName::new(name).unwrap(),
         epoch: 4,
         since,

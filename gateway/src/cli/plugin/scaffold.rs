@@ -210,7 +210,7 @@ fn write_all(dir: &Path, files: Files) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plugins::test_run::{TestQuestion, parse};
+    use crate::plugins::test_run::{TestQuery, parse};
 
     #[test]
     fn the_next_steps_grant_what_the_template_uses() {
@@ -239,7 +239,7 @@ mod tests {
             assert!(dir.join("sdk/wit/types.wit").is_file());
             // The events have real signatures, so they can also be published.
             assert!(asked.iter().all(|asked| match &asked.question {
-                TestQuestion::Event { event, .. } => event.sig != [0; 64],
+                TestQuery::Event { event, .. } => event.sig != [0; 64],
                 _ => true,
             }));
             assert!(write_all(&dir, Vec::new()).is_err(), "existing folders are not overwritten");

@@ -31,7 +31,7 @@ use crate::{
     plugins::{
         HostServices,
         package::{install::Package, manifest::World},
-        test_run::{Answer, TestAnswer, TestCase, TestQuestion, TestRun},
+        test_run::{Answer, TestAnswer, TestCase, TestQuery, TestRun},
     },
     plural::pluralize,
     protocol::VerifiedEvent,
@@ -265,8 +265,8 @@ impl TestEnvironment {
         Ok(Self { services, store: Some(store), _dir: Some(dir) })
     }
 
-    fn hold(&self, question: &TestQuestion) -> Result<(), CommandFailure> {
-        let (Some(store), TestQuestion::Event { event, arrival }) = (&self.store, question) else {
+    fn hold(&self, question: &TestQuery) -> Result<(), CommandFailure> {
+        let (Some(store), TestQuery::Event { event, arrival }) = (&self.store, question) else {
             return Ok(());
         };
         let (done, wait) = mpsc::sync_channel(1);
@@ -367,7 +367,7 @@ fn differences(golden: &str, lines: &[String], asked: &[TestCase], events: &Path
 fn table_of(asked: &[TestCase], answers: &[Answer]) -> String {
     let row = |(asked, answer): (&TestCase, &Answer)| {
         let kind = match &asked.question {
-            TestQuestion::Event { event, .. } => event.kind.to_string(),
+            TestQuery::Event { event, .. } => event.kind.to_string(),
             _ => "-".to_owned(),
         };
         let took = answer.took.map_or("-".to_owned(), |took| format!("{:.1}", micros(took)));
@@ -386,7 +386,7 @@ fn as_json((asked, answer): (&TestCase, &Answer)) -> Value {
         "detail": answer.outcome.detail(),
         "us": answer.took.map(micros),
     });
-    if let TestQuestion::Event { event, .. } = &asked.question {
+    if let TestQuery::Event { event, .. } = &asked.question {
         value["id"] = json!(event.id.to_string());
         value["kind"] = json!(event.kind);
     }

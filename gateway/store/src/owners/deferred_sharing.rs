@@ -21,14 +21,14 @@ pub struct LocatedEvent {
 /// A local event whose sharing is deferred.
 pub struct DeferredEvent {
     pub id: EventId,
-    pub sharing: Hold,
+    pub sharing: DeferredSharing,
     pub age: Duration,
 }
 
 /// Records the event if its sharing is deferred, in the transaction that stores it. A copy that will be shared
 /// replaces one that will not.
 pub(crate) fn defer(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
-    if let Some(Hold { client, then, topics }) = &write.hold {
+    if let Some(DeferredSharing { client, then, topics }) = &write.deferred {
         let topics = serde_json::json!(topics).to_string();
         connection
             .prepare_cached(
@@ -66,7 +66,7 @@ impl Store {
         self.select(sql, (), |row| {
             Ok(DeferredEvent {
                 id: EventId(row.get(0)?),
-                sharing: Hold {
+                sharing: DeferredSharing {
                     client: row.get(1)?,
                     then: audience::decode(row.get(4)?, 1),
                     topics: serde_json::from_str(&row.get::<_, String>(2)?).unwrap_or_default(),

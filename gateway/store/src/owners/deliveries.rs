@@ -104,35 +104,34 @@ impl DeliveryTable<'_> {
     /// Queues an event, also where it has failed before. A full inbox queue is recorded as a failure. Returns
     /// the number of destinations that have the event or will get it.
     pub async fn enqueue(self, id: EventId, to: Vec<Destination>) -> Result<u64, StoreError> {
-        self.0
-            .change(move |connection| {
-                let mut has_room = connection.prepare_cached(
-                    "SELECT count(*) < ?3 AND count(*) FILTER (WHERE target = ?2) < ?4 \
+        let queued = self.0.change(move |connection| {
+            let mut has_room = connection.prepare_cached(
+                "SELECT count(*) < ?3 AND count(*) FILTER (WHERE target = ?2) < ?4 \
                  FROM deliveries WHERE state = 'pending' AND channel = ?1",
-                )?;
-                let mut insert = connection.prepare_cached(
-                    "INSERT INTO deliveries (id, channel, target, state, detail) \
+            )?;
+            let mut insert = connection.prepare_cached(
+                "INSERT INTO deliveries (id, channel, target, state, detail) \
                  VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE \
                  SET state = ?4, detail = ?5, queued_at = unixepoch(), due_at = 0 \
                  WHERE state = 'failed'",
-                )?;
-                let mut queued = 0;
-                for Destination { channel, target } in &to {
-                    let limits = (channel.name(), target, MAX_PENDING, MAX_PENDING_PER_TARGET);
-                    let fits = *channel != Channel::Inbox
-                        || has_room.query_row(limits, |row| row.get::<_, bool>(0))?;
-                    let (state, detail) = if fits {
-                        (DeliveryState::Pending, "")
-                    } else {
-                        (DeliveryState::Failed, "too many events are waiting")
-                    };
-                    let changed =
-                        insert.execute((id.0, channel.name(), target, state.name(), detail))?;
-                    queued += usize::from(fits || changed == 0);
-                }
-                Ok(queued)
-            })
-            .await
+            )?;
+            let mut queued = 0;
+            for Destination { channel, target } in &to {
+                let limits = (channel.name(), target, MAX_PENDING, MAX_PENDING_PER_TARGET);
+                let fits = *channel != Channel::Inbox
+                    || has_room.query_row(limits, |row| row.get::<_, bool>(0))?;
+                let (state, detail) = if fits {
+                    (DeliveryState::Pending, "")
+                } else {
+                    (DeliveryState::Failed, "too many events are waiting")
+                };
+                let changed =
+                    insert.execute((id.0, channel.name(), target, state.name(), detail))?;
+                queued += usize::from(fits || changed == 0);
+            }
+            Ok(queued)
+        });
+        queued.await
     }
 
     /// Queues events for relays, except where they were queued before or a stream has sent them.

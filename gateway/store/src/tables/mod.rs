@@ -110,7 +110,7 @@ fn read_failed(error: sqlx::Error) -> StoreError {
     let is_busy =
         code.and_then(|code| code.parse::<i32>().ok()).is_some_and(|code| code & 0xff == BUSY);
     if is_busy {
-        return StoreError(format!(
+        return StoreError::Busy(format!(
             "the database was locked for {BUSY_TIMEOUT:?} by another program or a long deletion; \
              try again"
         ));
@@ -118,7 +118,7 @@ fn read_failed(error: sqlx::Error) -> StoreError {
     if crate::damage::is_reported_in(&error.to_string()) {
         return StoreError::damaged(&error);
     }
-    StoreError(error.to_string())
+    StoreError::Other(error.to_string())
 }
 
 /// Converts to SQLite's signed integers. Real times, sequence numbers and limits never exceed them.

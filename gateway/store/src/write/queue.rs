@@ -55,7 +55,7 @@ impl WriteQueue {
     /// Queues a command; blocks while the queue is full.
     pub fn send(&self, command: WriteCommand) -> Result<(), StoreError> {
         let queue = self.queue.read().clone();
-        queue.ok_or_else(closed)?.send(command).map_err(|_| closed())
+        queue.ok_or(StoreError::Closed)?.send(command).map_err(|_| StoreError::Closed)
     }
 
     /// Queues a command unless the queue is full.
@@ -71,7 +71,7 @@ impl WriteQueue {
     ) -> Result<u64, StoreError> {
         let (answer, result) = crossbeam_channel::bounded(1);
         self.send(command(Box::new(move |reply| drop(answer.send(reply)))))?;
-        result.recv().map_err(|_| closed())?
+        result.recv().map_err(|_| StoreError::Closed)?
     }
 
     /// Commits a change, and returns its number of rows. A queued change is committed even if the caller
@@ -85,7 +85,7 @@ impl WriteQueue {
             Box::new(move |connection, changed| Ok(change(connection, changed)? as u64)),
             Box::new(move |reply| drop(answer.send(reply))),
         );
-        let queue = self.queue.read().clone().ok_or_else(closed)?;
+        let queue = self.queue.read().clone().ok_or(StoreError::Closed)?;
         // Only a full queue takes a thread, because hundreds of relays may save their cursors together.
         match queue.try_send(command) {
             // The writer stops only when all senders are dropped.
@@ -95,7 +95,7 @@ impl WriteQueue {
                 let _ = tasks::blocking(move || drop(queue.send(unsent.into_inner()))).await;
             }
         }
-        result.await.map_err(|_| closed())?
+        result.await.map_err(|_| StoreError::Closed)?
     }
 
     /// Whether the writer thread is running.
@@ -108,8 +108,4 @@ impl WriteQueue {
         self.queue.write().take();
         self.thread.lock().take()
     }
-}
-
-fn closed() -> StoreError {
-    StoreError("the store is closed".to_owned())
 }

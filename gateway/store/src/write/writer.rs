@@ -120,7 +120,7 @@ pub(crate) fn run(
                     outage.refused(group.len());
                     shared.metrics.store_failures.inc_by(group.len() as u64);
                     for command in group.drain(..) {
-                        command.answer(Err(StoreError(why.clone())));
+                        command.answer(Err(StoreError::Other(why.clone())));
                     }
                 }
             }
@@ -129,7 +129,7 @@ pub(crate) fn run(
         let mut refused = 0;
         for command in group.drain(..) {
             if matches!(command, WriteCommand::Write(_)) {
-                command.answer(Err(StoreError(StoreError::DISK_FULL.to_owned())));
+                command.answer(Err(StoreError::DiskFull));
                 refused += 1;
             } else if writer.store_in_reserve(&mut connection, disk, shared, &space, command) {
                 outage.retry_now();
@@ -306,7 +306,7 @@ impl Writer<'_> {
                     }
                 }
                 Err(failure) => {
-                    let error = StoreError(failure.why);
+                    let error = StoreError::Other(failure.why);
                     part.into_iter().for_each(|command| command.answer(Err(error.clone())));
                     result = Err(error);
                     break;

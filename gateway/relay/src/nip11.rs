@@ -90,6 +90,10 @@ pub(super) fn document(about: &About<'_>, scope: &Scope) -> String {
     if !icon.is_empty() {
         document["icon"] = icon.into();
     }
+    // `bench` warns of such a build.
+    if cfg!(debug_assertions) {
+        document["unoptimized"] = true.into();
+    }
     document.to_string()
 }
 

@@ -63,6 +63,9 @@ async fn bench_reports_all_measurements() {
     let report = measured(&gateway.url(), cache.path(), &arguments).await;
 
     assert_eq!(report["url"], gateway.url());
+    // Both are the same program here.
+    let is_unoptimized = has_note(&report, "bench itself is unoptimized");
+    assert_eq!(has_note(&report, "gateway is unoptimized"), is_unoptimized, "{report}");
     assert!(report["verify"]["per_second"].as_f64().unwrap() > 0.0, "{report}");
     assert!(report["verify"]["all_cores"].as_f64().unwrap() > 0.0, "{report}");
     assert!(report["verify"]["per_cpu_second"].as_f64().unwrap() > 0.0, "{report}");

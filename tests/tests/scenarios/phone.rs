@@ -3,7 +3,8 @@
 use std::{net::TcpListener, path::Path, sync::Arc};
 
 use nostr_gateway_tests::{
-    Child, Gateway, GatewayBuilder, Namespace, Network, REPLY_TIMEOUT, RawClient, events, free_port,
+    Child, Gateway, GatewayBuilder, Namespace, Network, REPLY_TIMEOUT, RawClient, events,
+    free_port, http,
 };
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
@@ -173,4 +174,14 @@ async fn a_phone_connects_after_one_command_and_after_a_change_of_address() {
         json!([moved])
     );
     publish_from(&phone, &moved, &owner).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_with_http_1_0_is_refused() {
+    let gateway = start(0).await;
+    let url = phone_on(&gateway, &Keys::generate()).await;
+    let address = url.strip_prefix("ws://").unwrap();
+    for header in [("Upgrade", "websocket"), ("Sec-WebSocket-Key", "x")] {
+        assert_eq!(http::request(address, "GET", "/", &[header]).await.status, 426);
+    }
 }

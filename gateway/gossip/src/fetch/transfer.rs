@@ -21,7 +21,7 @@ use super::{
 
 /// What differs between the ways of fetching.
 pub struct TransferOptions {
-    /// Whether the request waits while the peer is over its byte quota. The response is charged either way.
+    /// Whether the request waits while the peer is over its byte quota.
     pub waits_for_quota: bool,
     /// Whether an event that is too large is skipped. Otherwise it is a violation.
     pub skips_oversized: bool,
@@ -88,6 +88,16 @@ impl<'a, T> Transfer<'a, T> {
         self.timer.deadline()
     }
 
+    /// Requests that do not wait use the quota up, but run up no debt: that could stop reconciliation for hours.
+    fn charge(&self, bytes: usize) {
+        let Self { trust, peer, .. } = *self;
+        if self.options.waits_for_quota
+            || trust.throttle_delay(peer, TransferDirection::In).is_zero()
+        {
+            trust.record_bytes(peer, TransferDirection::In, bytes);
+        }
+    }
+
     /// Charges the arriving events and passes them to `submit`, until one is decided or the response ends. Do
     /// not call it again after the end or an error. Cancelling it loses no event.
     pub async fn advance(
@@ -109,13 +119,13 @@ impl<'a, T> Transfer<'a, T> {
             match item? {
                 ResponseItem::Event(event) => {
                     let size = event.json().len();
-                    self.trust.record_bytes(self.peer, TransferDirection::In, size);
+                    self.charge(size);
                     self.unsent.remove(&event.id);
                     self.submissions.push(submit(event)?);
                     self.bytes += size;
                 }
                 ResponseItem::Skipped(size) => {
-                    self.trust.record_bytes(self.peer, TransferDirection::In, size);
+                    self.charge(size);
                     if !self.options.skips_oversized {
                         return Err(WireError::NotAsked);
                     }

@@ -130,11 +130,14 @@ async fn announced_events_are_charged_to_the_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn announced_events_do_not_wait_for_the_quota() {
+async fn announced_events_over_the_quota_neither_wait_nor_add_debt() {
     let pair = Pair::start().await;
     let peer = pair.remote.gossip.id;
     assert!(pair.launcher().trust.record_bytes(peer, TransferDirection::In, CONTENT_BYTES));
+    let delay = || pair.launcher().trust.throttle_delay(peer, TransferDirection::In);
+    let before = delay();
     pair.announce().await;
+    assert!(delay() <= before);
     pair.stop().await;
 }
 

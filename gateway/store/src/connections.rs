@@ -13,6 +13,9 @@ use super::{
     write::{deletion_requests, page_cache::PageCache},
 };
 
+/// How long the writer and the small tables wait for the lock of another program.
+pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Connections for reader threads: one for long queries of clients, one for reconciliation with peers, three
 /// for everything else. Pipeline workers open their own.
 const READERS: usize = 5;
@@ -25,7 +28,7 @@ pub(super) fn open(path: &Path) -> Result<(Connection, Vec<Connection>), OpenErr
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
     )
     .map_err(failed)?;
-    write.busy_timeout(Duration::from_secs(5)).map_err(failed)?;
+    write.busy_timeout(BUSY_TIMEOUT).map_err(failed)?;
     write.pragma_update(None, "journal_mode", "WAL").map_err(failed)?;
     // The writer syncs the log itself (`wal_sync::WalSync`).
     write.pragma_update(None, "synchronous", "NORMAL").map_err(failed)?;

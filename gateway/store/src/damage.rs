@@ -41,14 +41,17 @@ impl Damage {
 }
 
 pub(crate) fn is_corruption(error: &rusqlite::Error) -> bool {
-    matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
+    is_corruption_code(error.sqlite_error_code())
 }
 
-/// The same by SQLite's message, because sqlx wraps its errors in several ways.
-pub(crate) fn is_reported_in(message: &str) -> bool {
-    ["disk image is malformed", "malformed database schema", "file is not a database"]
-        .iter()
-        .any(|words| message.contains(words))
+/// SQLite's result code in an error of sqlx.
+pub(crate) fn result_code(error: &sqlx::Error) -> Option<ErrorCode> {
+    let code = error.as_database_error()?.code()?.parse().ok()?;
+    Some(rusqlite::ffi::Error::new(code).code)
+}
+
+pub(crate) fn is_corruption_code(code: Option<ErrorCode>) -> bool {
+    matches!(code, Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
 }
 
 /// Whether the database is an empty file although the store has been in use. SQLite would take it for a new

@@ -8,7 +8,7 @@ use std::{
 
 use nostr_gateway_pipeline::{Seq, StoreError};
 use nostr_gateway_sys::tasks;
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::{Connection, ErrorCode, OpenFlags};
 use sqlx::{
     ConnectOptions, Connection as _, SqlStr, SqliteConnection,
     migrate::{Migration, MigrationType, Migrator},
@@ -31,13 +31,31 @@ pub enum OpenError {
 
 impl OpenError {
     fn new(path: &Path, why: impl ToString) -> Self {
-        let why = why.to_string();
-        let why = if damage::is_reported_in(&why) { StoreError::damaged(why).0 } else { why };
-        Self::Database { path: path.to_owned(), why }
+        Self::Database { path: path.to_owned(), why: why.to_string() }
+    }
+
+    fn with_code(path: &Path, code: Option<ErrorCode>, why: impl ToString) -> Self {
+        if damage::is_corruption_code(code) {
+            Self::new(path, StoreError::damaged(why))
+        } else {
+            Self::new(path, why)
+        }
     }
 
     pub(super) fn sqlite(path: &Path, error: &rusqlite::Error) -> Self {
-        Self::new(path, error)
+        Self::with_code(path, error.sqlite_error_code(), error)
+    }
+
+    fn sqlx(path: &Path, error: &sqlx::Error) -> Self {
+        let Some(why) = error.as_database_error().map(|error| error.message()) else {
+            return Self::new(path, error);
+        };
+        match damage::result_code(error) {
+            Some(ErrorCode::CannotOpen) => {
+                Self::new(path, format!("{why}; is the data directory writable?"))
+            }
+            code => Self::with_code(path, code, why),
+        }
     }
 
     pub(super) fn system(path: &Path, error: &io::Error) -> Self {
@@ -76,7 +94,7 @@ pub(super) async fn migrate(path: &Path) -> Result<u64, OpenError> {
             tracing::warn!(%error, "cannot rewrite the write-ahead log of the previous run");
         }
     }
-    let failed = |error: sqlx::Error| OpenError::new(path, describe(&error));
+    let failed = |error: sqlx::Error| OpenError::sqlx(path, &error);
     let mut connection = connect_migrated(path, i64::MAX).await?;
     let stored = "SELECT coalesce(sum(events), 0) FROM totals WHERE topic = 0 AND kind >= 0";
     let count: i64 = sqlx::query_scalar(stored).fetch_one(&mut connection).await.map_err(failed)?;
@@ -87,7 +105,7 @@ pub(super) async fn migrate(path: &Path) -> Result<u64, OpenError> {
 /// Applies the migrations up to a version, to a database that is not in use.
 pub(super) async fn migrate_to(path: &Path, version: i64) -> Result<(), OpenError> {
     let connection = connect_migrated(path, version).await?;
-    connection.close().await.map_err(|error| OpenError::new(path, describe(&error)))
+    connection.close().await.map_err(|error| OpenError::sqlx(path, &error))
 }
 
 async fn connect_migrated(path: &Path, version: i64) -> Result<SqliteConnection, OpenError> {
@@ -101,28 +119,23 @@ async fn connect_migrated(path: &Path, version: i64) -> Result<SqliteConnection,
         .disable_statement_logging()
         .connect()
         .await
-        .map_err(|error| OpenError::new(path, describe(&error)))?;
+        .map_err(|error| OpenError::sqlx(path, &error))?;
     migrations().run_to(version, &mut connection).await.map_err(|error| {
-        use sqlx::migrate::MigrateError::{VersionMismatch, VersionMissing};
+        use sqlx::migrate::MigrateError::{
+            Execute, ExecuteMigration, VersionMismatch, VersionMissing,
+        };
         match error {
             VersionMissing(_) | VersionMismatch(_) => OpenError::new(
                 path,
                 format!("{error}; it was created by a different version of nostr-gateway"),
             ),
+            Execute(ref cause) | ExecuteMigration(ref cause, _) => {
+                OpenError::with_code(path, damage::result_code(cause), &error)
+            }
             error => OpenError::new(path, error),
         }
     })?;
     Ok(connection)
-}
-
-fn describe(error: &sqlx::Error) -> String {
-    match error {
-        sqlx::Error::Database(error) if error.message().contains("unable to open") => {
-            format!("{}; is the data directory writable?", error.message())
-        }
-        sqlx::Error::Database(error) => error.message().to_owned(),
-        error => error.to_string(),
-    }
 }
 
 /// Opens a read-only connection.

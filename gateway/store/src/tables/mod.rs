@@ -14,15 +14,19 @@ pub(super) mod upstream;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::StoreError;
-use rusqlite::Connection;
+use rusqlite::{Connection, ErrorCode};
 use sqlx::{
     ConnectOptions,
     sqlite::{SqliteConnectOptions, SqlitePool, SqlitePoolOptions},
 };
 
+use self::{
+    follow_groups::FollowTable, joined_topics::JoinedTable, moderation::ModerationTable,
+    peers::PeerTable, upstream::UpstreamTables,
+};
 use crate::{
-    FollowTable, JoinedTable, ModerationTable, PeerTable, Store, UpstreamTables,
-    memory::topic_versions::ChangeTracker, write::queue::WriteQueue,
+    Store, connections::BUSY_TIMEOUT, damage, memory::topic_versions::ChangeTracker,
+    write::queue::WriteQueue,
 };
 
 /// Limit on simultaneous reads. Each connection has its own thread and memory, and hundreds of upstream
@@ -30,11 +34,6 @@ use crate::{
 const MAX_READ_CONNECTIONS: u32 = 4;
 /// sqlx requires a limit, but a read must not fail because others are ahead of it.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(86_400);
-/// How long a read may wait for a lock.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// SQLite's result code for a lock timeout. Extended codes contain it in their lowest byte.
-const BUSY: i32 = 5;
 
 impl Store {
     pub fn moderation(&self) -> ModerationTable {
@@ -96,7 +95,9 @@ impl SmallTables {
             changed.must_sync.set(true);
             change(connection, changed)
         });
-        committed.await
+        committed
+            .await
+            .map_err(|error| if let StoreError::Busy(_) = error { locked() } else { error })
     }
 
     /// Waits for the reads in flight, and closes their connections.
@@ -106,19 +107,17 @@ impl SmallTables {
 }
 
 fn read_failed(error: sqlx::Error) -> StoreError {
-    let code = error.as_database_error().and_then(|error| error.code());
-    let is_busy =
-        code.and_then(|code| code.parse::<i32>().ok()).is_some_and(|code| code & 0xff == BUSY);
-    if is_busy {
-        return StoreError::Busy(format!(
-            "the database was locked for {BUSY_TIMEOUT:?} by another program or a long deletion; \
-             try again"
-        ));
+    match damage::result_code(&error) {
+        Some(ErrorCode::DatabaseBusy) => locked(),
+        code if damage::is_corruption_code(code) => StoreError::damaged(error),
+        _ => StoreError::Other(error.to_string()),
     }
-    if crate::damage::is_reported_in(&error.to_string()) {
-        return StoreError::damaged(&error);
-    }
-    StoreError::Other(error.to_string())
+}
+
+fn locked() -> StoreError {
+    StoreError::Busy(format!(
+        "the database was locked for {BUSY_TIMEOUT:?} by another program or a long deletion; try again"
+    ))
 }
 
 /// Converts to SQLite's signed integers. Real times, sequence numbers and limits never exceed them.
@@ -163,14 +162,17 @@ mod tests {
 
         let holder = lock();
         let error = put(&store, "late").await.unwrap_err();
-        assert!(error.to_string().contains("database is locked"), "{error}");
+        assert!(
+            matches!(&error, StoreError::Busy(text) if text.contains("locked for 5s")),
+            "{error}"
+        );
         assert_eq!(names(&store).await, ["waited"], "reads do not wait for the lock");
         holder.execute_batch("COMMIT").unwrap();
         put(&store, "late").await.unwrap();
         assert_eq!(names(&store).await, ["late", "waited"]);
 
         store.close().await;
-        put(&store, "closed").await.unwrap_err();
+        assert_eq!(put(&store, "closed").await, Err(StoreError::Closed));
     }
 
     #[tokio::test]

@@ -319,3 +319,28 @@ async fn an_emptied_or_cut_off_database_is_not_opened() {
     assert_eq!(try_to_repair(&sample.dir).await.unwrap().lost_events, None);
     open(&sample.dir).await.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_in_a_small_table_does_not_fail_the_events_of_its_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    // Blocks the writer, so that the next two commands form one group.
+    let (gate, blocked) = crossbeam_channel::bounded::<()>(0);
+    let block = move |_| while blocked.recv().is_ok() {};
+    store.writes.send(WriteCommand::flush(Box::new(block))).unwrap();
+    gate.send(()).unwrap();
+
+    let (done, written) = tokio::sync::oneshot::channel();
+    let note = Author::new(1).verified(1, 1, &[], "");
+    let placement = Placement::new(Audience::Public, Vec::new());
+    let done = Box::new(move |result| drop(done.send(result)));
+    store.write(Write::direct(note, placement, client(), done)).unwrap();
+    let corrupt = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT);
+    let change =
+        store.tables.change(move |_, _| Err(rusqlite::Error::SqliteFailure(corrupt, None)));
+    let (changed, ()) = tokio::join!(biased; change, async { drop(gate) });
+
+    assert!(changed.unwrap_err().is_damage());
+    assert_eq!(written.await.unwrap(), Ok(WriteOutcome::New(1)));
+    store.close().await;
+}

@@ -37,7 +37,6 @@ const GROWTH: u64 = 3;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the writer waits for locks: for a checkpoint here, and otherwise (as in `connections::open`).
 const COPY_TIMEOUT: Duration = Duration::from_millis(100);
-const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of vacuum steps before the writer continues with other work.
 const SHRINK_STEPS: usize = 64;
 /// Events deleted per commit on a full disk.
@@ -231,7 +230,7 @@ impl DiskSpace {
             connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))
         };
         let copied = copy().inspect_err(|error| self.on_disk.doubt_after(error));
-        if let Err(error) = connection.busy_timeout(BUSY_TIMEOUT) {
+        if let Err(error) = connection.busy_timeout(crate::connections::BUSY_TIMEOUT) {
             tracing::warn!(%error, "cannot reset the lock timeout of the writer");
         }
         copied.is_ok_and(|busy| busy == 0)

@@ -31,7 +31,7 @@ impl WriteCommand {
 }
 
 /// Returns the number of changed rows, and marks the topics whose discarded events it changed. It may run
-/// again on a full disk. An error fails all commands of its group.
+/// again on a full disk or after damage. Any other error fails all commands of its group.
 pub(crate) type Change = Box<dyn Fn(&Connection, &ChangeTracker) -> rusqlite::Result<u64> + Send>;
 
 /// Called once, after the commit or on failure, with the number of removed events or changed rows.

@@ -73,7 +73,10 @@ pub(crate) fn run(
             let attempt = if has_space {
                 writer.store(&mut connection, disk, shared, &mut vec![trial()], |_| None)
             } else {
-                Err(Failure { cause: Cause::DiskFull, why: LITTLE_SPACE.to_owned() })
+                Err(Failure {
+                    cause: Cause::DiskFull,
+                    why: StoreError::Other(LITTLE_SPACE.to_owned()),
+                })
             };
             match attempt {
                 Ok(_) => outage.end(),
@@ -100,7 +103,17 @@ pub(crate) fn run(
         }
         if !outage.is_disk_full() {
             let more = |group: &[WriteCommand]| groups.extend(queue, group);
-            let stored = writer.store(&mut connection, disk, shared, &mut group, more);
+            let mut stored = writer.store(&mut connection, disk, shared, &mut group, more);
+            // Damage in another table must not fail the events. So they are committed without the changes.
+            let mut changes = Vec::new();
+            if group.len() > 1 && stored.as_ref().is_err_and(|failure| failure.why.is_damage()) {
+                changes.extend(
+                    group.extract_if(.., |command| matches!(command, WriteCommand::Run(..))),
+                );
+            }
+            if !changes.is_empty() {
+                stored = writer.store(&mut connection, disk, shared, &mut group, |_| None);
+            }
             cache.committed(&connection, group.len());
             match stored {
                 Ok(outcomes) => {
@@ -120,18 +133,19 @@ pub(crate) fn run(
                     outage.refused(group.len());
                     shared.metrics.store_failures.inc_by(group.len() as u64);
                     for command in group.drain(..) {
-                        command.answer(Err(StoreError::Other(why.clone())));
+                        command.answer(Err(why.clone()));
                     }
                 }
             }
+            group.append(&mut changes);
         }
-        // On a full disk, events are refused; other commands may use the reserve.
+        // Events are left only on a full disk, and are refused. Other commands run alone, and may use the reserve.
         let mut refused = 0;
         for command in group.drain(..) {
             if matches!(command, WriteCommand::Write(_)) {
                 command.answer(Err(StoreError::DiskFull));
                 refused += 1;
-            } else if writer.store_in_reserve(&mut connection, disk, shared, &space, command) {
+            } else if writer.store_alone(&mut connection, disk, shared, &space, command) {
                 outage.retry_now();
             }
         }
@@ -185,7 +199,7 @@ const LITTLE_SPACE: &str = "the remaining space is reserved for deletions and th
 /// Why a group was not stored.
 struct Failure {
     cause: Cause,
-    why: String,
+    why: StoreError,
 }
 
 impl From<Unsettled> for Failure {
@@ -195,7 +209,11 @@ impl From<Unsettled> for Failure {
             Unsettled::Disk(error) => disk_space::is_full(error),
         };
         let cause = if is_full { Cause::DiskFull } else { Cause::Failure };
-        Self { cause, why: error.to_string() }
+        let why = match error {
+            Unsettled::Database(error) => error.into(),
+            Unsettled::Disk(_) => StoreError::Other(error.to_string()),
+        };
+        Self { cause, why }
     }
 }
 
@@ -275,9 +293,9 @@ impl Writer<'_> {
         Ok(commit.outcomes)
     }
 
-    /// Runs a command other than a new event on a full disk: in small parts, and using the reserve if
-    /// necessary. Returns whether it may have freed space.
-    fn store_in_reserve(
+    /// Runs a command other than a new event without its group: in small parts, and using the reserve if the
+    /// disk is full. Returns whether it may have freed space.
+    fn store_alone(
         &mut self,
         connection: &mut Connection,
         disk: &WalSync,
@@ -306,7 +324,7 @@ impl Writer<'_> {
                     }
                 }
                 Err(failure) => {
-                    let error = StoreError::Other(failure.why);
+                    let error = failure.why;
                     part.into_iter().for_each(|command| command.answer(Err(error.clone())));
                     result = Err(error);
                     break;

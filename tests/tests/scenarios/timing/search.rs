@@ -7,7 +7,13 @@ use nostr_sdk::Keys;
 use tokio::sync::watch;
 
 use super::{medians, size};
-use crate::{GATEWAY, common::search::find};
+use crate::{
+    GATEWAY,
+    common::{
+        search::find,
+        tools_export::{file, lines},
+    },
+};
 
 /// Under a steady load, an event is found within a second after its commit.
 #[tokio::test(flavor = "multi_thread")]
@@ -83,4 +89,35 @@ async fn a_burst_is_searchable_within_seconds() {
     })
     .await;
     goal!(took <= Duration::from_secs(5), "{took:?}");
+}
+
+/// The writer is always busy, and most events replace another, which the index must remove.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an optimized build and an idle machine: just timing"]
+async fn speed_goal_the_index_keeps_up_with_an_import_that_replaces_events() {
+    const ADDRESSES: u64 = 15_000;
+    let (keys, oldest) = (Keys::generate(), events::now() - 3 * ADDRESSES);
+    let article = |n: u64| {
+        let address = (n % ADDRESSES).to_string();
+        events::event(
+            &keys,
+            30_023,
+            &format!("version {n} of an article"),
+            &[&["d", &address]],
+            oldest + n,
+        )
+    };
+    let (_dir, path) = file(&lines(&Vec::from_iter((0..3 * ADDRESSES).map(article))));
+    let gateway = GatewayBuilder::new(GATEWAY, "replacing").start().await;
+    let (command, mut max_lag_s) = (["import", &path], 0);
+    let watch = async {
+        loop {
+            max_lag_s = max_lag_s.max(gateway.metric("nostr_gateway_search_lag_seconds").await);
+        }
+    };
+    tokio::select! {
+        import = gateway.command(&command) => { import.assert_success(); }
+        () = watch => {}
+    }
+    assert!(max_lag_s < 2, "the index was {max_lag_s} s behind");
 }

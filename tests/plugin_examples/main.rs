@@ -36,21 +36,22 @@ const COMPILED: Duration = Duration::from_secs(300);
 #[tokio::main]
 async fn main() -> ExitCode {
     let began = Instant::now();
-    let mut passed = 0;
-    if let Some(examples) = env::var_os(EXAMPLES).map(PathBuf::from) {
-        // Run in parallel, because their tools use one core each.
-        join_all(LANGUAGES.map(|language| {
-            let example = examples.join(language);
-            async move {
-                works(language, &example).await;
-                begins(language, &example).await;
-            }
-        }))
-        .await;
-        passed += 2 * LANGUAGES.len();
-    } else {
-        println!("plugins/examples/run builds the examples and runs them here");
-    }
+    let Some(examples) = env::var_os(EXAMPLES).map(PathBuf::from) else {
+        eprintln!(
+            "{EXAMPLES} is not set: plugins/examples/run builds the examples and runs this test"
+        );
+        return ExitCode::FAILURE;
+    };
+    // Run in parallel, because their tools use one core each.
+    join_all(LANGUAGES.map(|language| {
+        let example = examples.join(language);
+        async move {
+            works(language, &example).await;
+            begins(language, &example).await;
+        }
+    }))
+    .await;
+    let passed = 2 * LANGUAGES.len();
     println!(
         "test result: ok. {passed} passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; \
          finished in {:.2}s",

@@ -3,7 +3,6 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "test code fails loudly")]
 
-#[path = "../common/mod.rs"]
 mod common;
 
 mod access;

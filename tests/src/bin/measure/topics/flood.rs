@@ -1,7 +1,7 @@
 //! Measures what a flood costs a gateway with default budgets, and what a large web of trust costs.
 
 #[allow(dead_code, reason = "the scenarios use the rest")]
-#[path = "../../../../tests/common/malformed_peers.rs"]
+#[path = "../../../../tests/scenarios/common/malformed_peers.rs"]
 mod plain;
 
 use std::{fs, sync::Arc, time::Duration};

@@ -52,7 +52,6 @@ impl Peer {
     }
 
     /// Opens a separate connection, in addition to those of gossip.
-    #[allow(dead_code, reason = "only the timing tests use it")]
     pub async fn connect(&self, gateway: &Gateway, alpn: &[u8]) -> Connection {
         let status = gateway.status().await;
         let address = status["addresses"][0].as_str().unwrap().parse::<SocketAddr>().unwrap();

@@ -1,4 +1,4 @@
-//! Helpers that `scenarios` and `timing` share. They take the paths of programs from the including target.
+//! Helpers that several files of scenarios share.
 
 pub mod bridge;
 pub mod discovery;

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, future::LocalBoxFuture};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
@@ -153,6 +153,11 @@ impl Session {
 
     /// Waits for the work, or for Ctrl-C.
     pub fn wait<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+        self.wait_boxed(Box::pin(work))
+    }
+
+    /// Compiled once for each type of result, instead of once for each command.
+    fn wait_boxed<T>(&self, work: LocalBoxFuture<'_, Outcome<T>>) -> Outcome<T> {
         self.runtime().block_on(async {
             // Without a handler, the signal ends the program directly.
             let Some(Ok(mut signal)) = self.is_interruptible.then(StopSignal::new) else {

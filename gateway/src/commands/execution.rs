@@ -9,13 +9,14 @@ use std::{
 
 use futures_util::{
     FutureExt, StreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::{self, error::TrySendError};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Audited, Command, CommandError, CommandErrorKind, Gateway, LongCommand};
 use crate::audit::{Actor, AuditEntry, Ending};
@@ -99,7 +100,7 @@ impl<S: Serialize> Steps<S> {
 }
 
 pub(super) async fn execute<C: Command>(command: C, gateway: Arc<Gateway>, actor: Actor) -> Reply {
-    let (lines, mut receiver) = mpsc::channel(1);
+    let (lines, receiver) = mpsc::channel(1);
     let replied = CancellationToken::new();
     let reply_guard = replied.clone().drop_guard();
     let entry =
@@ -128,12 +129,21 @@ pub(super) async fn execute<C: Command>(command: C, gateway: Arc<Gateway>, actor
         let last = result.map_or_else(Line::Refused, |reply| Line::Done(json!(reply)));
         let _ = context.lines.send(Some(last)).await;
     };
+    reply(work.boxed(), receiver, reply_guard).await
+}
+
+/// Drives the work until its first line. Not generic, so that it is compiled once for all commands.
+async fn reply(
+    work: BoxFuture<'static, ()>,
+    mut receiver: mpsc::Receiver<Option<Line>>,
+    reply_guard: DropGuard,
+) -> Reply {
     let received = stream::poll_fn(move |task| {
         // Keeps the guard as long as the reply.
         let _ = &reply_guard;
         receiver.poll_recv(task)
     });
-    let work = work.boxed().into_stream().filter_map(|()| ready(None));
+    let work = work.into_stream().filter_map(|()| ready(None));
     let mut lines = stream::select(received, work).boxed();
     match lines.next().await.flatten() {
         Some(Line::Done(reply)) => Reply::Done(reply),

@@ -3,10 +3,15 @@
 //! A task belongs to the [`Tasks`] group that started it. It has a name, a token that tells it to stop, and
 //! is waited for at shutdown. An [`OwnedTask`] belongs to its holder instead, and is aborted when
 //! dropped.
+//!
+//! Futures, closures and their results are boxed here. Otherwise tokio's code for a task would be compiled
+//! again for each caller.
 
 use std::{
+    any::Any,
     future::Future,
     io,
+    marker::PhantomData,
     panic::AssertUnwindSafe,
     pin::Pin,
     sync::Arc,
@@ -15,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{sync::Semaphore, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
@@ -53,13 +58,11 @@ impl Tasks {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        // An async block would store the future twice, and there can be thousands of sessions.
-        let watched = AssertUnwindSafe(future).catch_unwind().map(move |ended| {
-            if ended.is_err() {
-                tracing::error!(task = name, "a task panicked; please report this bug");
-            }
-        });
-        let tracked = self.tracker.track_future(watched.instrument(tracing::Span::current()));
+        self.spawn_boxed(name, Box::pin(future));
+    }
+
+    fn spawn_boxed(&self, name: &'static str, future: BoxFuture<'static, ()>) {
+        let tracked = self.tracker.track_future(watched(name, future));
         #[allow(clippy::disallowed_methods, reason = "the one place that spawns")]
         tokio::spawn(tracked);
     }
@@ -77,32 +80,55 @@ impl Tasks {
     }
 }
 
+/// Runs a future in the current span, and logs its panic.
+fn watched<T>(
+    name: &'static str,
+    future: BoxFuture<'static, T>,
+) -> impl Future<Output = Option<T>> {
+    let caught = AssertUnwindSafe(future).catch_unwind().map(move |ended| {
+        if ended.is_err() {
+            tracing::error!(task = name, "a task panicked; please report this bug");
+        }
+        ended.ok()
+    });
+    caught.instrument(tracing::Span::current())
+}
+
+type AnyOutput = Box<dyn Any + Send>;
+
+fn unbox<T: 'static>(output: AnyOutput) -> T {
+    *output.downcast().expect("the function that spawned the task has boxed a T")
+}
+
 /// A task that makes progress even if its holder does not poll it. Needed for futures that hold a permit or
 /// lock, because the holder may be busy while others wait for these. Aborted when dropped.
 #[derive(Debug)]
-pub struct OwnedTask<T>(JoinHandle<Option<T>>);
+pub struct OwnedTask<T>(JoinHandle<Option<AnyOutput>>, PhantomData<fn() -> T>);
 
 /// Spawns a future that belongs to the holder of the result. A panic is logged, and leaves no result.
 pub fn spawn_owned<T: Send + 'static>(
     name: &'static str,
     future: impl Future<Output = T> + Send + 'static,
 ) -> OwnedTask<T> {
-    let watched = AssertUnwindSafe(future).catch_unwind().map(move |ended| {
-        if ended.is_err() {
-            tracing::error!(task = name, "a task panicked; please report this bug");
-        }
-        ended.ok()
-    });
-    #[allow(clippy::disallowed_methods, reason = "the one place that spawns")]
-    OwnedTask(tokio::spawn(watched.instrument(tracing::Span::current())))
+    fn spawn(
+        name: &'static str,
+        future: BoxFuture<'static, AnyOutput>,
+    ) -> JoinHandle<Option<AnyOutput>> {
+        #[allow(clippy::disallowed_methods, reason = "the one place that spawns")]
+        tokio::spawn(watched(name, future))
+    }
+    OwnedTask(
+        spawn(name, Box::pin(future.map(|output| Box::new(output) as AnyOutput))),
+        PhantomData,
+    )
 }
 
-impl<T> Future for OwnedTask<T> {
+impl<T: 'static> Future for OwnedTask<T> {
     /// `None` if it panicked, or if the runtime is shutting down.
     type Output = Option<T>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut task::Context<'_>) -> Poll<Option<T>> {
-        Pin::new(&mut self.0).poll(context).map(|ended| ended.ok().flatten())
+        Pin::new(&mut self.0).poll(context).map(|ended| ended.ok().flatten().map(unbox))
     }
 }
 
@@ -119,8 +145,11 @@ impl<T> Drop for OwnedTask<T> {
 pub async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    #[allow(clippy::disallowed_methods, reason = "the one place that spawns")]
-    tokio::task::spawn_blocking(call).await.map_err(io::Error::other)
+    fn spawn(call: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<AnyOutput> {
+        #[allow(clippy::disallowed_methods, reason = "the one place that spawns")]
+        tokio::task::spawn_blocking(call)
+    }
+    spawn(Box::new(|| Box::new(call()))).await.map(unbox).map_err(io::Error::other)
 }
 
 /// Runs a blocking call off the async workers, once a permit is free. The call keeps the permit until it is
@@ -165,8 +194,11 @@ pub fn thread(
     name: impl Into<String>,
     body: impl FnOnce() + Send + 'static,
 ) -> io::Result<thread::JoinHandle<()>> {
-    #[allow(clippy::disallowed_methods, reason = "the one place that spawns")]
-    thread::Builder::new().name(name.into()).spawn(body)
+    fn spawn(name: String, body: Box<dyn FnOnce() + Send>) -> io::Result<thread::JoinHandle<()>> {
+        #[allow(clippy::disallowed_methods, reason = "the one place that spawns")]
+        thread::Builder::new().name(name).spawn(body)
+    }
+    spawn(name.into(), Box::new(body))
 }
 
 /// Runs the body of `main` with the 8 MiB of stack that Unix gives to the main thread. Windows gives 1 MiB.

@@ -83,6 +83,8 @@ fn a_flood_of_log_lines_is_cut() {
 
 #[test]
 fn a_flood_of_stored_data_stays_within_its_limits() {
+    // Its entries expire with the next second, which would leave few if that began at the end of the call.
+    nostr_gateway_sys::clock::freeze_at(1_700_000_000);
     let more = "limits.time_ms = 200\nlimits.kv_bytes = 20000\n";
     let services = services();
     let mut plugins = Plugins::new().store_fixture("bad", more).load_with(services.clone());

@@ -1,6 +1,6 @@
 //! Tests synchronization between gateways that differ in rules, clocks or capabilities, or missed gossip.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{fs, path::PathBuf};
 
 use nostr_gateway_tests::{Child, Gateway, GatewayBuilder, RawClient, events, poll_until, report};
 use nostr_sdk::{Event, Keys};
@@ -12,10 +12,15 @@ use crate::{
         sync::{SOON, publish},
     },
     management::call,
-    sync::{EVENTS_IN, becomes, builder, knowing, synced},
+    sync::{self, EVENTS_IN, becomes, knowing, synced},
 };
 
 const LED: &str = r#"nostr_gateway_syncs_total{cause="#;
+
+/// Without queries for known authors, which would race with the reconciliation for the same events.
+async fn builder(name: &str, known: &[&Gateway]) -> GatewayBuilder {
+    sync::builder(name, known).await.set("sync", "ask_neighbors", "false")
+}
 
 /// Gateways with different rules must not send each other the same events forever.
 #[tokio::test(flavor = "multi_thread")]
@@ -213,14 +218,14 @@ async fn a_gossip_only_neighbor_does_not_fail_a_sync() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs python3"]
 async fn events_missed_by_a_blocked_store_are_synced() {
-    /// More than gossip buffers for a slow reader, and more than the gateway queues for its store.
-    const EVENTS: usize = 4_000;
+    /// Several times what gossip and the pipeline buffer.
+    const MAX_EVENTS: u64 = 9_000;
+    const BATCH: u64 = 250;
     const LOCKED: &str = "import sqlite3, sys, time\n\
         store = sqlite3.connect(sys.argv[1], timeout=5, isolation_level=None)\n\
         store.execute('BEGIN IMMEDIATE')\n\
         print('locked', flush=True)\n\
-        time.sleep(3)\n\
-        store.execute('ROLLBACK')\n";
+        time.sleep(600)\n";
     let with = async |name, known: &[&Gateway]| {
         builder(name, known).await.set("sync", "interval_s", "3600")
     };
@@ -240,39 +245,30 @@ async fn events_missed_by_a_blocked_store_are_synced() {
         becomes(gateway, &[heard.id.to_hex()]).await;
     }
 
-    let count = async |gateway: &Gateway| {
-        RawClient::connect(&gateway.topic_url("town")).await.count(&[json!({})]).await
-    };
-    // Repeat if the machine was too slow to send everything in time.
-    for round in 1..=3 {
-        let say = |n| events::note(&keys, &format!("said {round} {n}"));
-        let all: Vec<Event> = (0..EVENTS).map(say).collect();
-        let mut command = std::process::Command::new("python3");
-        command.arg("-c").arg(LOCKED).arg(&file);
-        let lock = Child::spawn("the lock", command);
-        lock.stdout_line(SOON, |line| line == "locked").await;
-        for some in all.chunks(40) {
-            for event in some {
-                peer.sender.broadcast(events::json(event).into()).await.unwrap();
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+    let mut command = std::process::Command::new("python3");
+    command.arg("-c").arg(LOCKED).arg(&file);
+    let mut lock = Child::spawn("the lock", command);
+    lock.stdout_line(SOON, |line| line == "locked").await;
+    let mut sent = 0;
+    while b.metric(r#"nostr_gateway_frames_dropped_total{cause="lagged""#).await == 0 {
+        assert!(sent < MAX_EVENTS, "B did not miss any gossip");
+        for n in sent..sent + BATCH {
+            let event = events::note(&keys, &format!("said {n}"));
+            peer.sender.broadcast(events::json(&event).into()).await.unwrap();
         }
-        for gateway in [&a, &b] {
-            poll_until("all of it is there", SOON, async || {
-                (count(gateway).await == (round * EVENTS) as u64 + 1).then_some(())
-            })
-            .await;
-        }
-        let lagged = b.metric(r#"nostr_gateway_frames_dropped_total{cause="lagged""#).await;
-        let fetched = b.metric(r#"nostr_gateway_sync_events_total{cause="fetched""#).await;
-        report(&format!("of {EVENTS} events sent meanwhile, {fetched} were fetched by a sync"));
-        let middle = [json!({"ids": [all[EVENTS / 2].id.to_hex()]})];
-        let mut client = RawClient::connect(&b.topic_url("town")).await;
-        assert_eq!(client.stored_ids(&middle).await.len(), 1);
-        if lagged > 0 {
-            assert!(fetched > 0, "no event was fetched");
-            return;
-        }
+        // A must keep up, because it cannot fetch from a gossip-only peer what it has missed.
+        a.wait_for_metric(r#"nostr_gateway_events_total{outcome="stored""#, sent, SOON).await;
+        sent += BATCH;
     }
-    panic!("B did not miss any gossip");
+    lock.kill().await;
+    for gateway in [&a, &b] {
+        poll_until("all of it is there", SOON, async || {
+            let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+            (client.count(&[json!({})]).await == sent + 1).then_some(())
+        })
+        .await;
+    }
+    let fetched = r#"nostr_gateway_sync_events_total{cause="fetched""#;
+    b.wait_for_metric(fetched, 1, SOON).await;
+    report(&format!("of {sent} events, {} were fetched by a sync", b.metric(fetched).await));
 }

@@ -182,6 +182,8 @@ async fn deleted_events_do_not_return_from_neighbors_or_relays() {
         if round == 0 {
             relay.restart().await;
         } else {
+            // A comes back at another port, so it must know where B is.
+            a.log_line(SOON, |line| line.contains("saved a neighbor")).await;
             a.sigkill().await;
             a = a.restart().await;
         }

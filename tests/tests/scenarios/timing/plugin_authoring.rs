@@ -20,8 +20,8 @@ async fn plugin_test_provides_kv() {
 
 /// Lookups are limited to 20 ms, which a busy machine exceeds.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn speed_goal_plugin_test_provides_lookup() {
+#[ignore = "needs an idle machine"]
+async fn when_idle_plugin_test_provides_lookup() {
     let (a, b) = ("01".repeat(32), "02".repeat(32));
     let events = format!(
         "{{\"content\":\"follows {a} {b}\"}}\n{{\"content\":\"author {b}\"}}\n\

@@ -172,8 +172,8 @@ async fn an_import_through_a_program_does_not_delay_others() {
 
 /// The queue of a fast program accepts a burst.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn speed_goal_a_program_checks_a_whole_burst() {
+#[ignore = "needs an idle machine"]
+async fn when_idle_a_program_checks_a_whole_burst() {
     let gateway = with("A", &[("policy", "policy.mjs", "")]).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let notes: Vec<_> = (0..800).map(|n| note(&format!("{n}"))).collect();

@@ -10,8 +10,8 @@ use crate::{
 
 /// A large web is read at the start and in further steps, while the gateway answers requests.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an optimized build and an idle machine: just timing"]
-async fn speed_goal_a_large_web_of_trust_loads_incrementally() {
+#[ignore = "needs an idle machine"]
+async fn when_idle_a_large_web_of_trust_loads_incrementally() {
     let (root, stranger) = (Keys::generate(), Keys::generate());
     // Generous, because a call that takes too long restarts the reading.
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&[]).set("plugins", "budget_ms", "5000");

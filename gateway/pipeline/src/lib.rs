@@ -22,8 +22,8 @@
 //!    and goes to [`Ingest::subscribe_ephemeral`].
 //! 7. Whichever step ends the way builds the [`Answer`](answer::Answer). Its [`Outcome`] returns from `submit`
 //!    and becomes the client's OK. The [`Grounds`](refusals::Grounds) of a refusal go to the operator's log of
-//!    refusals. The two may differ: a client that may not read an event is not told that it is stored, deleted
-//!    or banned (`conceal_presence`), and gets the OK of a new one.
+//!    refusals. The two may differ: a client that may not read an event is not told that this very event
+//!    is stored, deleted or banned (`conceal_presence`), and gets the OK of a new one.
 //!
 //! The pipeline does not deliver stored events. Subscriptions, topics and streams each read the next
 //! [`LogEntry`] from an [`EventReader`], and check it against their [`Viewer`] or [`WayOut`].
@@ -35,6 +35,8 @@
 //! | held | it waits outside the store for the operator's review | [`Decision::Hold`] |
 //! | deferred | it is stored, and may be shared in some seconds | [`DeferredSharing`] |
 //! | hidden | it is stored and in its topics, but not shown to clients | [`hiding::Hide`] |
+//!
+//! Two released names say "held" for deferred: [`LocalReason::Held`] and the table `held_events`.
 //!
 //! The crates above this one do not use each other. So it also has the traits in which they meet, such as
 //! [`PeerStore`] and [`SecretStore`], and what all of them need: [`metrics`], [`settings`] and [`audit`].

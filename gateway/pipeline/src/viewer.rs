@@ -209,7 +209,7 @@ impl Viewer {
         audience: Audience,
         mut is: impl FnMut(Relation) -> Result<bool, E>,
     ) -> Result<bool, E> {
-        let is_hidden = match (self.identity.role, audience) {
+        let is_restricted = match (self.identity.role, audience) {
             (Role::Operator, _)
             | (_, Audience::Public)
             | (Role::Relay { .. }, Audience::Local(LocalReason::Mirrored)) => return Ok(true),
@@ -230,7 +230,7 @@ impl Viewer {
         };
         let has_parties = audience == Audience::Parties || kind == kinds::DELETION;
         let reads = is_in_audience || has_parties && !self.keys.is_empty() && is(Relation::Party)?;
-        Ok(reads && (!is_hidden || is(Relation::Writer)? || is(Relation::Author)?))
+        Ok(reads && (!is_restricted || is(Relation::Writer)? || is(Relation::Author)?))
     }
 
     /// [`Self::may_read`] for an event in memory. It knows only the author of a deletion request.

@@ -49,12 +49,12 @@ pub async fn run(
 }
 
 async fn ask(private_topic: &Arc<PrivateTopic>, policy: &Arc<dyn RotationPolicy>) {
-    let Some(question) = private_topic.question(unix_now()) else { return };
+    let Some(query) = private_topic.rotation_query(unix_now()) else { return };
     let members: BTreeMap<String, MemberId> =
         private_topic.others().into_iter().map(|member| (member.to_string(), member)).collect();
     let policy = policy.clone();
-    let name = question.name.clone();
-    let Ok(answer) = tasks::blocking(move || policy.decide(&question)).await else { return };
+    let name = query.name.clone();
+    let Ok(answer) = tasks::blocking(move || policy.decide(&query)).await else { return };
     let RotationAnswer::Rotate { grace, exclude } = answer else { return };
     let exclude: BTreeSet<_> = exclude.iter().filter_map(|id| members.get(id).copied()).collect();
     let left_out = exclude.len();

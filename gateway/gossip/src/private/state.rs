@@ -354,7 +354,7 @@ impl PrivateTopic {
     }
 
     /// Returns the input for a rotation policy, or `None` without the admin's key.
-    pub fn question(&self, now: u64) -> Option<RotationQuery> {
+    pub fn rotation_query(&self, now: u64) -> Option<RotationQuery> {
         let epochs = self.epochs.load();
         let roster = epochs.roster().filter(|_| epochs.is_admin())?;
         let seen = self.keep.seen();

@@ -31,11 +31,11 @@ pub struct LineError {
 /// A parsed line.
 pub struct TestCase {
     pub line: usize,
-    /// Short name of the question: the beginning of the event's id, or a topic.
+    /// Short name of the query: the beginning of the event's id, or a topic.
     pub name: String,
-    /// Time of the question, in Unix seconds.
+    /// Time of the query, in Unix seconds.
     pub now: u64,
-    pub question: TestQuery,
+    pub query: TestQuery,
 }
 
 pub enum TestQuery {
@@ -70,13 +70,13 @@ impl Arrival {
 }
 
 impl TestCase {
-    /// Parses the question in a line, for a plugin of this world.
+    /// Parses the query in a line, for a plugin of this world.
     pub fn parse(line: usize, json: &str, world: World) -> Result<Self, LineError> {
         Ok(Self { line, ..one(json, world).map_err(|why| LineError { line, why })? })
     }
 }
 
-/// Parses one question per line.
+/// Parses one query per line.
 pub fn parse(text: &str, world: World) -> Result<Vec<TestCase>, LineError> {
     let lines = (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty());
     lines.map(|(line, text)| TestCase::parse(line, text, world)).collect()
@@ -91,7 +91,7 @@ fn one(text: &str, world: World) -> Result<TestCase, String> {
     if world == World::TopicPolicy && value.get("visit").is_some() {
         let Visit { visit } = read(value)?;
         let name = format!("visit:{visit}");
-        return Ok(TestCase { line: 0, name, now: CREATED_AT, question: TestQuery::Visit(visit) });
+        return Ok(TestCase { line: 0, name, now: CREATED_AT, query: TestQuery::Visit(visit) });
     }
     let line = match value.get("event") {
         // Other programs wrap events with details of their own.
@@ -164,7 +164,7 @@ impl Line {
             line: 0,
             name: event.id.to_string()[..8].to_owned(),
             now: received_at,
-            question: TestQuery::Event { event, arrival: Box::new(arrival) },
+            query: TestQuery::Event { event, arrival: Box::new(arrival) },
         })
     }
 }
@@ -235,7 +235,7 @@ fn rotation(value: Value) -> Result<TestCase, String> {
         line: 0,
         name: name.to_string(),
         now,
-        question: TestQuery::Rotation(RotationQuery { name, epoch, since, now, members }),
+        query: TestQuery::Rotation(RotationQuery { name, epoch, since, now, members }),
     })
 }
 
@@ -253,7 +253,7 @@ mod tests {
                     \"origin\":\"gossip\",\"from\":\"cats\",\"topics\":[\"cats\"]}";
         let cases = parse(text, World::EventFilter).unwrap();
         assert_eq!(cases.iter().map(|case| case.line).collect::<Vec<_>>(), [1, 3]);
-        let TestQuery::Event { event, arrival } = &cases[1].question else { panic!() };
+        let TestQuery::Event { event, arrival } = &cases[1].query else { panic!() };
         assert_eq!((event.kind, event.created_at, arrival.received_at), (7, 5, 9));
         assert_eq!(arrival.origin.kind(), "gossip");
         assert_eq!(cases[1].now, 9);

@@ -242,7 +242,7 @@ mod tests {
 
     fn outcomes(trial: &mut TestRun, text: &str) -> Vec<String> {
         let cases = parse(text, trial.manifest().world).unwrap();
-        cases.iter().map(|case| trial.ask(&case.question).outcome.to_string()).collect()
+        cases.iter().map(|case| trial.ask(&case.query).outcome.to_string()).collect()
     }
 
     #[test]

@@ -238,7 +238,7 @@ mod tests {
             assert_eq!(asked.len(), read("golden.txt").lines().count());
             assert!(dir.join("sdk/wit/types.wit").is_file());
             // The events have real signatures, so they can also be published.
-            assert!(asked.iter().all(|asked| match &asked.question {
+            assert!(asked.iter().all(|asked| match &asked.query {
                 TestQuery::Event { event, .. } => event.sig != [0; 64],
                 _ => true,
             }));

@@ -95,7 +95,7 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
     let place = TestEnvironment::open(&package)?;
     for asked in &held {
         clock::freeze_at(asked.now);
-        place.hold(&asked.question)?;
+        place.hold(&asked.query)?;
     }
     clock::freeze_at(asked[0].now);
     let mut trial = package.trial(place.services.clone())?;
@@ -229,12 +229,12 @@ fn ask(
     let mut answers = Vec::with_capacity(asked.len());
     for asked in asked {
         clock::freeze_at(asked.now);
-        let answer = trial.ask(&asked.question);
+        let answer = trial.ask(&asked.query);
         if matches!(
             answer.outcome,
             TestAnswer::Accept | TestAnswer::Route(_) | TestAnswer::Hide(_) | TestAnswer::NotAsked
         ) {
-            place.hold(&asked.question)?;
+            place.hold(&asked.query)?;
         }
         answers.push(answer);
     }
@@ -265,8 +265,8 @@ impl TestEnvironment {
         Ok(Self { services, store: Some(store), _dir: Some(dir) })
     }
 
-    fn hold(&self, question: &TestQuery) -> Result<(), CommandFailure> {
-        let (Some(store), TestQuery::Event { event, arrival }) = (&self.store, question) else {
+    fn hold(&self, query: &TestQuery) -> Result<(), CommandFailure> {
+        let (Some(store), TestQuery::Event { event, arrival }) = (&self.store, query) else {
             return Ok(());
         };
         let (done, wait) = mpsc::sync_channel(1);
@@ -366,7 +366,7 @@ fn differences(golden: &str, lines: &[String], asked: &[TestCase], events: &Path
 
 fn table_of(asked: &[TestCase], answers: &[Answer]) -> String {
     let row = |(asked, answer): (&TestCase, &Answer)| {
-        let kind = match &asked.question {
+        let kind = match &asked.query {
             TestQuery::Event { event, .. } => event.kind.to_string(),
             _ => "-".to_owned(),
         };
@@ -386,7 +386,7 @@ fn as_json((asked, answer): (&TestCase, &Answer)) -> Value {
         "detail": answer.outcome.detail(),
         "us": answer.took.map(micros),
     });
-    if let TestQuery::Event { event, .. } = &asked.question {
+    if let TestQuery::Event { event, .. } = &asked.query {
         value["id"] = json!(event.id.to_string());
         value["kind"] = json!(event.kind);
     }

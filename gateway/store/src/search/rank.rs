@@ -95,7 +95,7 @@ impl Candidates {
             let part_query = PartQuery { connection, part: *part, query, ranked: self.ranked };
             match part_query.read(self.below, wanted, goes_on, &mut found) {
                 Ok(()) => {}
-                // The part was dropped meanwhile, because all its events were removed.
+                // The part was dropped, because all its events were removed. SQLite has no code for this.
                 Err(error) if error.to_string().contains("no such table") => {}
                 Err(error) => return Err(self.connection.failed(error).into()),
             }

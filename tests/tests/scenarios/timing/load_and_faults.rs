@@ -262,7 +262,7 @@ async fn a_hostile_neighbor_does_not_disrupt_others() {
         report(&format!("a hostile neighbor sent {said} frames"));
         assert!(said > 500, "too few frames for a flood: {said}");
     }
-    // Frames over the budget are dropped unread. Their sender is not banned: released gateways forward
+    // Frames over the budget are dropped unread. Their sender is not banned: 0.1.0 gateways forward
     // frames unchecked, so the last hop may be honest.
     let [abuser, flooder] = &hostile;
     let over_budget = r#"nostr_gateway_frames_dropped_total{cause="over budget""#;

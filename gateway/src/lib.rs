@@ -23,7 +23,9 @@
 
 pub mod admin;
 pub mod app;
+#[allow(rustdoc::all, reason = "its comments are help texts")]
 pub mod cli;
+#[allow(rustdoc::all, reason = "its comments are help texts")]
 pub mod commands;
 pub mod config;
 pub mod owners;

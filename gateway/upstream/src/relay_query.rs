@@ -26,7 +26,7 @@ pub struct QueryPart {
     /// Without `limit`.
     pub filter: Filter,
     /// If set, `filter` selects deletion and vanish requests, and only those are accepted that affect events
-    /// matching this one: see [`stream_filter::requests`].
+    /// matching this one: see [`stream_filter::belongs_to`].
     pub concerning: Option<Filter>,
     pub history: History,
     /// Key of the cursor; a new key starts a new backfill.

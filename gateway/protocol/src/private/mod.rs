@@ -3,7 +3,7 @@
 //! All of this is pure code: secrets, time and messages come in, decisions and bytes go out.
 //! `docs/spec/private-topics.md` specifies the bytes for other implementations.
 //!
-//! - [`derive`] has all key derivations of the protocol.
+//! - [`mod@derive`] has all key derivations of the protocol.
 //! - [`seal`] encrypts gossip frames, deterministically.
 //! - [`proof`] lets two members recognize each other on a direct stream.
 //! - [`roster`] lists the members of an epoch. [`invite`] and [`admission`] bring in new ones.

@@ -2,7 +2,7 @@
 //!
 //! A filter is answered in three steps. [`plan`] chooses the driving index, [`merge`] or [`time_scan`] scans
 //! it newest first and only as far as needed, and [`row_filter`] tests the remaining conditions on the row of
-//! the event. [`matches`] combines these steps for [`scan`], [`count`] and [`ids`].
+//! the event. [`mod@matches`] combines these steps for [`mod@scan`], [`mod@count`] and [`mod@ids`].
 
 mod conditions;
 mod count;

@@ -48,7 +48,7 @@ impl Store {
     }
 }
 
-/// See [`nostr_gateway_pipeline::EventWriter::hides`].
+/// See [`nostr_gateway_pipeline::EventWriter::conceals`].
 pub(crate) fn conceals(
     connection: &Connection,
     event: &Event,

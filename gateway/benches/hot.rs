@@ -1,6 +1,6 @@
-//! What every event and every question goes through, each part alone.
+//! What every event and every query goes through, each part alone.
 //!
-//! `cargo bench --workspace --bench hot` runs all, with a part of a name behind `--` only those.
+//! `just bench hot` runs all, and `just bench hot NAME` those with that name.
 //! `nostr-gateway bench` measures what comes of it.
 
 #![allow(clippy::unwrap_used, reason = "a benchmark fails loudly")]

@@ -1,7 +1,7 @@
 //! Queries on a generated store, each shape that clients ask.
 //!
-//! `cargo bench --workspace --bench queries`; `QUERIES_EVENTS=1000000` for more than 100,000 events.
-//! What is measured is the processor time of all threads, from the question to its last event, so
+//! `just bench queries`; `QUERIES_EVENTS=1000000` for more than 100,000 events.
+//! What is measured is the processor time of all threads, from the query to its last event, so
 //! that the figures do not depend on what else the machine does.
 
 use std::{hint::black_box, sync::Arc, time::Duration};
@@ -159,18 +159,18 @@ fn fill(store: &Store, events: u64) {
     committed.recv().expect("the last event is committed");
 }
 
-/// A question that differs from one call to the next.
-type Question = Box<dyn Fn(u64) -> Value>;
+/// A query that differs from one call to the next.
+type Query = Box<dyn Fn(u64) -> Value>;
 
-fn shapes(events: u64) -> Vec<(&'static str, Scope, Question)> {
+fn shapes(events: u64) -> Vec<(&'static str, Scope, Query)> {
     let feed = |n: u64| {
         let authors: Vec<_> = (0..500).map(|i| author((scatter(n) + i * 6) % AUTHORS)).collect();
         json!({ "authors": authors, "kinds": [1, 6, 7, 16, 30_023], "limit": 100 })
     };
     let newest = START + events * STEP;
     let some = move |n: u64| scatter(n) % events;
-    let all = |question: Question| (Scope::All, question);
-    let topic = |question: Question| (Scope::Topic(topic()), question);
+    let all = |query: Query| (Scope::All, query);
+    let topic = |query: Query| (Scope::Topic(topic()), query);
     let shapes = [
         ("id", all(Box::new(move |n| json!({ "ids": [id(some(n))] })))),
         (
@@ -232,7 +232,7 @@ fn shapes(events: u64) -> Vec<(&'static str, Scope, Question)> {
             all(Box::new(|n| json!({ "#t": [hashtag(n % 10)], "kinds": [30_023], "limit": 20 }))),
         ),
     ];
-    shapes.into_iter().map(|(name, (scope, question))| (name, scope, question)).collect()
+    shapes.into_iter().map(|(name, (scope, query))| (name, scope, query)).collect()
 }
 
 /// How many events the answer has.
@@ -275,9 +275,9 @@ fn main() {
         .sample_size(20)
         .configure_from_args();
     let mut group = criterion.benchmark_group(format!("{events} events"));
-    for (name, scope, question) in shapes(events) {
+    for (name, scope, query) in shapes(events) {
         let filters: Vec<_> = (0..256)
-            .map(|n| Filter::parse(&question(n).to_string()).expect("it is a filter"))
+            .map(|n| Filter::parse(&query(n).to_string()).expect("it is a filter"))
             .collect();
         let answers = filters.iter().map(|filter| ask(&store, filter.clone(), scope.clone()));
         let size: usize = answers.map(|answer| runtime.block_on(answer)).sum();

@@ -8,13 +8,14 @@ _list:
 
 # The gateway, with the flags of `nostr-gateway run`
 run *FLAGS:
-    cargo run --release -- run {{FLAGS}}
+    cargo run -- run {{FLAGS}}
 
 # Formats everything
 fmt:
     cargo fmt --all
     cd plugins && cargo fmt --all
     cd gateway/fuzz && cargo fmt
+    cd gateway/benches && cargo fmt
 
 # Formatting and lints, as CI checks them
 lint:
@@ -27,17 +28,18 @@ test *FILTER:
 # The system tests, too. Needs root and the programs that .ci/run installs
 test-all *FILTER:
     cargo test -- --include-ignored {{FILTER}}
-    cargo test --workspace --test scenarios --test faults -- --include-ignored {{FILTER}}
+    cargo test --workspace --test scenarios --test faults -- --include-ignored --skip speed_goal_ --skip ::when_idle_ {{FILTER}}
+    cargo test --workspace --test scenarios -- --include-ignored --test-threads=1 ::when_idle_
 
 # The speed goals, against an optimized build. Needs root and an idle machine
-timing *FILTER:
+timing *FILTER="timing::":
     cargo build --locked --release
-    NOSTR_GATEWAY_BINARY="$(realpath "$CI_TARGET")/release/nostr-gateway" \
-        cargo test --locked --workspace --test timing --no-fail-fast -- --ignored --test-threads=1 {{FILTER}}
+    SPEED_GOALS=1 NOSTR_GATEWAY_BINARY="$(realpath "$CI_TARGET")/release/nostr-gateway" \
+        cargo test --locked --workspace --test scenarios -- --include-ignored --test-threads=1 {{FILTER}}
 
 # The scenarios alone, with their figures: first neighbor, latency
 scenarios *FILTER:
-    cargo test --workspace --test scenarios -- --include-ignored --nocapture {{FILTER}}
+    cargo test --workspace --test scenarios -- --include-ignored --skip speed_goal_ --nocapture {{FILTER}}
 
 # Kills, power failures and disk errors, so many of each; the tests have a few: tests/README.md
 faults ROUNDS="200":
@@ -52,6 +54,11 @@ fuzz PARSER SECONDS="60":
         --features "$(echo "$package" | cut -d/ -f2)" parser gateway/fuzz/inputs/{{PARSER}} -- \
         -max_total_time={{SECONDS}} -max_len=65536 -len_control=0 -timeout=10 -rss_limit_mb=2048
 
+# Measures single functions: `just bench hot verify`, `just bench queries`
+bench NAME *FILTER:
+    cp Cargo.lock gateway/benches/
+    cargo bench --manifest-path gateway/benches/Cargo.toml --target-dir "$CI_TARGET" --bench {{NAME}} -- {{FILTER}}
+
 # Client libraries against the gateway: nostr-tools, NDK, nostr-sdk; `just clients ndk` runs one
 clients *LIBRARY:
     tests/clients/run {{LIBRARY}}
@@ -59,8 +66,8 @@ clients *LIBRARY:
 # Checks the links of the docs, and runs the commands of the guides; `just guides FILE` runs one. Needs root
 guides *GUIDE:
     tests/guides/links
-    cargo build --locked --release
-    tests/guides/run "$CI_TARGET/release/nostr-gateway" {{GUIDE}}
+    cargo build --locked
+    tests/guides/run "$CI_TARGET/debug/nostr-gateway" {{GUIDE}}
 
 # Builds the shipped plugins as components
 plugins:
@@ -89,6 +96,6 @@ image:
 compose:
     docker compose up --build
 
-# Everything that CI runs
-ci:
-    .ci/run
+# What CI runs; `just ci full` adds the steps for a release
+ci *STEPS:
+    .ci/run {{STEPS}}

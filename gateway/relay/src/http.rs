@@ -1,10 +1,10 @@
 //! HTTP server on the relay's port: websockets, NIP-11 document, web page, `/health`, management API (NIP-86).
 
 pub(super) mod phone;
+mod session_task;
 
 use std::{
     borrow::Cow,
-    io,
     net::{IpAddr, SocketAddr},
     pin::pin,
     sync::{Arc, atomic::Ordering},
@@ -26,7 +26,6 @@ use hyper::{
         ORIGIN, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
         SEC_WEBSOCKET_VERSION, UPGRADE, VARY,
     },
-    upgrade::Upgraded,
 };
 use nostr_gateway_pipeline::{ClientApp, LocalReason, RelayHost, Scope, SharedViewer, Viewer};
 use nostr_gateway_protocol::{Reason, TopicName};
@@ -34,18 +33,15 @@ use nostr_gateway_sys::tasks::Tasks;
 use percent_encoding::percent_decode_str;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tracing::Instrument;
 
 use super::{
     Relay,
-    client_stream::ClientStream,
     forwarded::Client,
     homepage::{PAGE_PATH, RequestSource},
-    management,
-    metered_stream::Metered,
-    nip11, not_joined,
+    management, nip11, not_joined,
     session::{self, ClientInfo},
 };
+use session_task::spawn_session;
 
 pub(super) type Answer = Response<Full<Bytes>>;
 
@@ -265,50 +261,6 @@ fn upgrade(
     })
 }
 
-/// Registers a connection, and spawns the task that runs `serve` after the upgrade, until a ban or block ends it.
-/// Returns `answer`, unless the address has been blocked since the request.
-fn spawn_session<S, F>(
-    mut request: Request<Incoming>,
-    answer: Answer,
-    client: ClientInfo,
-    relay: Arc<Relay>,
-    tasks: &Tasks,
-    serve: S,
-) -> Answer
-where
-    S: FnOnce(Box<Metered<ClientStream>>, Box<ClientInfo>, Arc<Relay>) -> F + Send + 'static,
-    F: Future<Output = ()> + Send + 'static,
-{
-    // Registered before the check: a later block finds it in the registry, an earlier one is found here.
-    let guard =
-        relay.connections.register(client.connection, client.address, client.viewer.clone());
-    if relay.moderation.blocks(client.address) {
-        return blocked(&relay);
-    }
-    let span = tracing::debug_span!("conn", id = client.connection);
-    // Boxed to keep the session's future small.
-    let client = Box::new(client);
-    let upgrade = hyper::upgrade::on(&mut request);
-    let task = async move {
-        match upgrade.await.map(|upgraded| metered(upgraded, &relay)) {
-            Ok(Ok(stream)) => {
-                let session = pin!(serve(stream, client, relay));
-                tokio::select! {
-                    biased;
-                    () = guard.end.cancelled() => {
-                        tracing::debug!("closed the connection of a banned client");
-                    }
-                    () = session => {}
-                }
-            }
-            Ok(Err(error)) => tracing::error!(%error, "cannot take over the connection"),
-            Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
-        }
-    };
-    tasks.spawn("session", task.instrument(span));
-    answer
-}
-
 fn switching_protocols(key: &HeaderValue) -> Answer {
     let mut answer = status(StatusCode::SWITCHING_PROTOCOLS);
     let headers = answer.headers_mut();
@@ -329,11 +281,6 @@ fn bad_upgrade(why: &'static str) -> Answer {
 /// The answer to a request without TLS on the port of `tls.listen`.
 pub(super) fn needs_tls() -> Answer {
     text(StatusCode::BAD_REQUEST, "this port needs TLS; use wss:// or https://\n")
-}
-
-fn metered(upgraded: Upgraded, relay: &Relay) -> io::Result<Box<Metered<ClientStream>>> {
-    let (line, ahead) = ClientStream::new(upgraded)?;
-    Ok(Box::new(Metered::new(line, &ahead, relay.config.max_message_bytes)))
 }
 
 enum RelayRoute {

@@ -52,8 +52,8 @@ use ed25519_dalek::SigningKey;
 use futures_util::future::join_all;
 use iroh::{EndpointId, SecretKey, Watcher as _, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
-    EventReader, EventWriter, Ingest, JoinedTopics, PeerId, PeerStore, PrivateTopics,
-    RotationPolicy, SecretStore, TopicStore, VisitPolicy,
+    EventReader, Ingest, JoinedTopics, PeerId, PeerStore, PrivateTopics, RotationPolicy,
+    SecretStore, TopicStore, VisitPolicy,
     metrics::{Metrics, PhaseLabels},
     neighbor_queries::{QueryStore, SharedLookup},
 };
@@ -68,6 +68,7 @@ pub use discovery::method::{DiscoveryMethod, FoundBy, MethodStatus};
 pub use error::GossipError;
 pub use net::{connection_tracker::Path as PeerPath, log_filter::HideDroppedEndpoint};
 pub use private::PrivateStatus;
+pub use query::FollowCoverage;
 pub use sync::SyncProgress;
 pub use topics::{
     membership::{Joining, Membership, TopicError, VisitRules},
@@ -125,7 +126,6 @@ pub struct StartGossip<'a> {
     pub limits: &'a Limits,
     pub ingest: Ingest,
     pub reader: Arc<dyn EventReader>,
-    pub writer: Arc<dyn EventWriter>,
     /// Without it, neighbors are neither asked for events nor answered.
     pub queries: Option<Arc<dyn QueryStore>>,
     /// Decides when private topics rotate their secret, and the time between two decisions.
@@ -143,6 +143,7 @@ pub struct Gossip {
     connection_tracker: ConnectionTracker,
     dht: Option<DhtHandle>,
     lookup: Option<SharedLookup>,
+    members: Option<Arc<query::Members>>,
     metrics: Arc<Metrics>,
     tasks: Tasks,
     /// The connections, which outlive the topics.
@@ -193,7 +194,6 @@ impl Gossip {
         let sync_context = SyncContext::new(SyncContextConfig {
             me: id,
             reader: start.reader.clone(),
-            writer: start.writer,
             ingest: start.ingest.clone(),
             connections: connections.clone(),
             trust: trust.clone(),
@@ -205,13 +205,17 @@ impl Gossip {
         });
         let registry: Arc<TopicRegistry> = Arc::default();
         let responder = start.queries.clone().filter(|_| start.sync.answer_neighbors);
-        let responder =
-            responder.map(|store| query::Responder::new(store, registry.clone(), trust.clone()));
-        let lookup = start.queries.clone().filter(|_| start.sync.ask_neighbors).map(|store| {
-            let (registry, trust, ingest) = (registry.clone(), trust.clone(), start.ingest.clone());
-            let requester = query::Requester::new(store, registry, trust, ingest, max_event_bytes);
-            query::start(requester, stack.clone(), start.private.clone(), &tasks)
+        let new_responder = |store| query::Responder::new(store, registry.clone(), trust.clone());
+        let new_server = |store| query::MemberServer::new(new_responder(store), stack.clone());
+        let member_server = responder.clone().map(new_server);
+        let responder = responder.map(new_responder);
+        let members = start.queries.clone().filter(|_| start.sync.ask_neighbors).map(|store| {
+            let requester = query::Requester::new(store, registry.clone(), sync_context.clone());
+            query::Members::new(requester, stack.clone())
         });
+        let lookup = members
+            .clone()
+            .map(|members| query::start(members, stack.clone(), start.private.clone(), &tasks));
         let server = SyncServer::new(
             start.joined.clone(),
             start.private.clone(),
@@ -226,7 +230,8 @@ impl Gossip {
         let network = Tasks::new();
         network.spawn("gossip", stack.gossip.clone().run(server.clone(), network.clone()));
         let directory = DirectoryServer::new(start.listed, registry.clone(), start.reader.clone());
-        tasks.spawn("accept", stack.clone().accept(server, directory, tasks.clone()));
+        tasks
+            .spawn("accept", stack.clone().accept(server, directory, member_server, tasks.clone()));
         tracing::info!(%id, addresses = ?stack.endpoint().bound_sockets(), "endpoint open");
 
         let token = || tasks.token().clone();
@@ -308,7 +313,18 @@ impl Gossip {
             tasks.spawn("rotation policy", asking);
         }
         let metrics = start.metrics;
-        Ok(Self { id, stack, membership, connection_tracker, dht, lookup, metrics, tasks, network })
+        Ok(Self {
+            id,
+            stack,
+            membership,
+            connection_tracker,
+            dht,
+            lookup,
+            members,
+            metrics,
+            tasks,
+            network,
+        })
     }
 
     /// Joins and leaves topics.
@@ -319,6 +335,27 @@ impl Gossip {
     /// Asks neighbors for events that clients miss; `None` if `sync.ask_neighbors` is off.
     pub fn lookup(&self) -> Option<SharedLookup> {
         self.lookup.clone()
+    }
+
+    /// How many members have sent the events of followed authors; `None` unless the topic is public and an
+    /// author is followed.
+    pub fn follow_coverage(&self, topic: &TopicName) -> Option<FollowCoverage> {
+        let state = self.membership.registry.get(topic)?.state;
+        let follows = self.membership.launcher.ingest.budgets().authors().follows();
+        if state.private_topic().is_some() || follows.borrow().direct.is_empty() {
+            return None;
+        }
+        match &self.members {
+            Some(members) => members.coverage(topic),
+            None => Some(FollowCoverage { is_off: true, ..FollowCoverage::default() }),
+        }
+    }
+
+    /// Asks the neighbors and further members for followed authors now. They are pending when this returns.
+    pub fn ask_members_now(&self, topic: &TopicName) {
+        if let Some(members) = &self.members {
+            members.ask_now(topic);
+        }
     }
 
     /// Our endpoint id.

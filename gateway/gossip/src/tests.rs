@@ -10,11 +10,11 @@ mod strangers;
 use futures_util::{FutureExt, future::BoxFuture};
 use iroh::Endpoint;
 use nostr_gateway_pipeline::{
-    Audience, Candidate, Context, Count, Decision, Direction, DiscardReason, EventWriter, IdSet,
-    JoinSource, LogEntry, MemorySecrets, Origin, Outcome, Placement, Policy, PolicyWorker,
-    Presence, Reach, Removal, Routes, Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan,
-    Scope, Seq, Span, StartIngest, StoreError, Target, TopicIds, Viewer, Visit, VisitHandler,
-    VisitPolicy, Withheld, Write, WriteOutcome,
+    Audience, Candidate, Context, Count, Decision, Direction, EventWriter, IdSet, JoinSource,
+    LogEntry, MemorySecrets, Origin, Outcome, Placement, Policy, PolicyWorker, Presence, Reach,
+    Removal, Routes, Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, Seq, Span,
+    StartIngest, StoreError, Target, TopicIds, Viewer, Visit, VisitHandler, VisitPolicy, Withheld,
+    Write, WriteOutcome, retry::Discard,
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, VerifiedEvent,
@@ -39,14 +39,14 @@ use super::{
 };
 
 /// An event log in memory, as far as topics need a store.
-struct MemoryLog {
+pub(crate) struct MemoryLog {
     entries: Mutex<Vec<LogEntry>>,
     gone: Mutex<Vec<(TopicName, TopicPart, u64, EventId)>>,
     head: watch::Sender<Seq>,
 }
 
 impl MemoryLog {
-    fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         let (entries, gone) = (Mutex::default(), Mutex::default());
         Arc::new(Self { entries, gone, head: watch::Sender::new(0) })
     }
@@ -70,7 +70,7 @@ impl MemoryLog {
     }
 
     /// Stores an event that does not pass through the pipeline.
-    fn commit(&self, event: &Event, topics: Vec<TopicName>, origin: Origin) {
+    pub(crate) fn commit(&self, event: &Event, topics: Vec<TopicName>, origin: Origin) {
         let event = VerifiedEvent::from_store(event.json()).unwrap();
         let done = Box::new(|_: Result<WriteOutcome, StoreError>| {});
         self.write(Write::direct(event, Placement::new(Audience::Public, topics), origin, done))
@@ -117,11 +117,9 @@ impl EventWriter for MemoryLog {
         unreachable!("topics do not remove")
     }
 
-    fn record_discarded(&self, event: &VerifiedEvent, topics: &[TopicName], _why: DiscardReason) {
-        let gone = |topic: &TopicName| {
-            (topic.clone(), TopicPart::of(event.kind), event.created_at, event.id)
-        };
-        self.gone.lock().extend(topics.iter().map(gone));
+    fn record_discarded(&self, event: &VerifiedEvent, discard: Discard) {
+        let gone = |topic| (topic, TopicPart::of(event.kind), event.created_at, event.id);
+        self.gone.lock().extend(discard.topic.map(gone));
     }
 }
 
@@ -215,6 +213,16 @@ impl EventReader for MemoryLog {
             ids.retain(|(at, _)| *at >= from);
         }
         async move { Ok(TopicIds { ids, from }) }.boxed()
+    }
+
+    fn stored_ids(
+        &self,
+        _: TopicName,
+        _: TopicPart,
+        _: Span,
+        _: usize,
+    ) -> BoxFuture<'_, Result<TopicIds, StoreError>> {
+        unreachable!("only `topic sync` compares")
     }
 
     fn discarded_ids(
@@ -433,7 +441,6 @@ impl Gateway {
             limits: &limits,
             ingest: ingest.clone(),
             reader: log.clone(),
-            writer: log.clone(),
             rotation: None,
             metrics: metrics.clone(),
             tasks: &Tasks::new(),

@@ -6,6 +6,7 @@ use nostr_gateway_protocol::Reason;
 use super::{
     Outcome, Remark,
     refusals::{Cause, Grounds},
+    worker::Successor,
 };
 
 pub(super) struct Answer {
@@ -13,17 +14,18 @@ pub(super) struct Answer {
     /// Boxed to keep the reply channel small: most events are accepted.
     pub grounds: Option<Box<Grounds>>,
     pub remark: Option<Remark>,
+    pub successor: Option<Box<Successor>>,
 }
 
 impl Answer {
     /// The event is stored, delivered or a duplicate.
     pub const fn accepted(outcome: Outcome) -> Self {
-        Self { outcome, grounds: None, remark: None }
+        Self { outcome, grounds: None, remark: None, successor: None }
     }
 
     /// The sender gets `outcome`, whatever the grounds are.
     pub fn with(outcome: Outcome, grounds: Grounds) -> Self {
-        Self { outcome, grounds: Some(Box::new(grounds)), remark: None }
+        Self { outcome, grounds: Some(Box::new(grounds)), remark: None, successor: None }
     }
 
     /// Adds a remark, unless the sender learns that the event is refused.

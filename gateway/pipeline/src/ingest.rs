@@ -1,5 +1,7 @@
 //! The event pipeline: budgets, limits, duplicate check, signature, policy, store, in this order for every origin.
 
+mod discards;
+
 use std::{
     num::NonZeroUsize,
     sync::{
@@ -25,7 +27,7 @@ use super::{
     placement::WayIn,
     recent_ephemeral::RecentEphemeral,
     refusals::{Cause, Grounds, Refusals, Subject},
-    worker::{self, Evaluation, Forward, Job, Shared},
+    worker::{self, Evaluation, Forward, Job, Shared, Successor},
 };
 use crate::metrics::Metrics;
 
@@ -67,6 +69,7 @@ pub struct StartIngest {
 pub struct Ingest {
     limits: Arc<Limits>,
     budgets: Budgets,
+    writer: Arc<dyn EventWriter>,
     moderation: Arc<Moderation>,
     own_urls: Arc<OwnUrls>,
     routing: Arc<Routing>,
@@ -146,7 +149,7 @@ impl Ingest {
         let budgets = writer.budgets();
         let shared = Arc::new(Shared {
             budgets: budgets.clone(),
-            writer,
+            writer: writer.clone(),
             moderation: moderation.clone(),
             jobs: Arc::downgrade(&queue),
             awaiting_plugin: Arc::default(),
@@ -171,6 +174,7 @@ impl Ingest {
         Ok(Self {
             limits: Arc::new(limits),
             budgets,
+            writer,
             moderation,
             own_urls: Arc::new(own_urls),
             routing,
@@ -229,7 +233,7 @@ impl Ingest {
         let arrival = Arrival::new(&candidate.event, &candidate.origin);
         let subject = Subject::of(&candidate.event, &candidate.origin);
         let Admission { account, delivery } = self.budgets.admit(&candidate, &self.routing.private);
-        let Answer { outcome, grounds, remark } = match account {
+        let Answer { outcome, grounds, remark, successor } = match account {
             Ok(account) => self.process(candidate, account, forward).await,
             Err((cause, reason)) => Answer::refuse_unverified(cause, reason),
         };
@@ -240,7 +244,19 @@ impl Ingest {
             self.refusals.record(subject, *grounds);
         }
         arrival.record(&outcome, &self.metrics);
+        if let Some(successor) = successor {
+            Box::pin(self.submit_successor(*successor)).await;
+        }
         (outcome, remark)
+    }
+
+    async fn submit_successor(&self, Successor { event, topic, on_settled }: Successor) {
+        // Not the origin of the obsolete event, because a topic does not broadcast what it has delivered.
+        let candidate =
+            Candidate { event, origin: Origin::Import, target: Target::Successor(topic) };
+        if self.process(candidate, None, None).await.outcome.is_settled() {
+            on_settled();
+        }
     }
 
     /// Stores an event of the review queue without asking the plugins again; `None` if it is not in the queue.
@@ -336,8 +352,9 @@ impl Ingest {
         }
         let topics = target.topics(&event, &self.routing, now);
         // A request to delete direct messages is applied, but does not enter the topics.
-        let is_for_public = matches!(target, Target::Topics(_) | Target::Shared(_))
-            && topics.iter().any(|topic| !self.routing.private.contains(topic));
+        let is_for_public =
+            matches!(target, Target::Topics(_) | Target::Shared(_) | Target::Successor(_))
+                && topics.iter().any(|topic| !self.routing.private.contains(topic));
         if (is_for_public || matches!(target, Target::Found(_)))
             && !kinds::deletes_confidential(&event)
             && let Some(why) = WayOut::PublicTopic.bars(&event, now)

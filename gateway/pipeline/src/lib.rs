@@ -67,6 +67,7 @@ mod private_topics;
 mod recent_ephemeral;
 pub mod refusals;
 mod remark;
+pub mod retry;
 pub mod review;
 mod routing;
 pub mod scan;
@@ -79,6 +80,7 @@ mod store_traits;
 mod target;
 #[cfg(test)]
 mod tests;
+pub mod updates;
 pub mod upstream_store;
 pub mod viewer;
 mod worker;

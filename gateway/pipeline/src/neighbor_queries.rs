@@ -13,8 +13,12 @@ use nostr_gateway_protocol::{
     nip19::Address,
     references::Reference,
 };
+use tokio::sync::watch;
 
-use crate::{QueryClient, Seq, StoreError};
+use crate::{
+    QueryClient, Seq, StoreError,
+    updates::{Header, Subject, Update, UpdateFeed},
+};
 
 /// The most events in one listing, and the most references in one lookup.
 pub const MAX_LISTED: usize = 500;
@@ -71,7 +75,7 @@ pub trait QueryStore: Send + Sync + 'static {
 
     /// The listed events that are not stored, or not in all their topics, unless the operator deleted them from
     /// a public topic. Private and local events count as lacking, except fetched ones.
-    fn lacking(&self, listed: Vec<Listed>, skips_discarded: bool) -> Queried<'_, Vec<Listed>>;
+    fn lacking(&self, listed: Vec<Listed>, skips_evicted: bool) -> Queried<'_, Vec<Listed>>;
 
     /// Up to `max` references that are not stored, without ids and keys that are seen only in private events.
     /// A client that is not trusted gets those that public events name, so that it cannot test for private ones.
@@ -80,6 +84,21 @@ pub trait QueryStore: Send + Sync + 'static {
 
     /// See [`crate::EventReader::strangers_since`].
     fn strangers_since(&self, topic: &TopicName) -> u64;
+
+    /// See [`crate::EventReader::head`].
+    fn log_head(&self) -> watch::Receiver<Seq>;
+
+    /// Lists updates with bounded work, and advances the feed.
+    fn next_updates(&self, feed: UpdateFeed) -> Queried<'_, (UpdateFeed, Vec<Update>)>;
+
+    /// For each subject, the newest request or version that concerns it.
+    fn sources(&self, subjects: Vec<Subject>, topics: Vec<TopicName>) -> Queried<'_, Vec<Listed>>;
+
+    /// The updates that make a stored event obsolete. Only public and fetched events count.
+    fn with_copies(&self, updates: Vec<Update>) -> Queried<'_, Vec<Update>>;
+
+    /// Such events in the next part of the log, and where that part ends.
+    fn copies_after(&self, cursor: Seq) -> Queried<'_, (Seq, Vec<Header>)>;
 
     /// The given authors that have a public event.
     fn public_authors(&self, authors: Vec<PublicKey>) -> Queried<'_, Vec<PublicKey>>;

@@ -4,6 +4,7 @@
 //! It first places the event as if it were new, from its way in and from the events that it refers to. If the
 //! gateway knows the event, its present audience then widens only as far as this way in has the authority.
 
+mod following;
 mod widening;
 
 use nostr_gateway_protocol::{Event, Reason, TopicName, kinds};
@@ -36,8 +37,16 @@ impl WayIn {
 pub struct Related {
     /// Where the event is. For a private one, also where it was, or will be after its review.
     pub present: Option<Placement>,
-    /// The version that it replaces, the events that it deletes (NIP-09), or those of its author (NIP-62).
+    /// The versions that are not newer, the events that it deletes (NIP-09), or those of its author (NIP-62).
     pub affected: Vec<Placement>,
+    /// Those of them that are stored, and that it deletes or is newer than.
+    pub obsoleted: Vec<Placement>,
+    /// The newer versions, newest first.
+    pub newer: Vec<Placement>,
+    /// The topics in which neighbors were asked for the local copies of this version, or of its targets.
+    pub found_in: Vec<TopicName>,
+    /// It deletes a stored addressable event by its id alone.
+    pub lacks_address: bool,
     /// It deletes an event that is unknown here.
     pub has_unknown_target: bool,
     /// The private events that it names.
@@ -178,6 +187,7 @@ impl Placing<'_> {
             (_, Target::Approved(decided)) => {
                 Placement { topics: self.way.topics.clone(), ..decided.clone() }
             }
+            (_, Target::Successor(_)) => self.as_successor(),
             (_, Target::Found(_)) => self.as_found(),
             (
                 _,
@@ -196,7 +206,7 @@ impl Placing<'_> {
         let remark = match (answer, placement.audience) {
             (Some((None, remark)), _) => remark,
             (Some((Some(_), remark)), _) => unusual().or(remark),
-            _ if self.is_request() => None,
+            _ if self.is_request() => self.remark_on_request(&placement),
             (_, Audience::Local(LocalReason::Held)) => None,
             // Without a default topic, the gateway is a plain relay for its clients.
             (_, Audience::Local(LocalReason::Barred) | Audience::Parties)
@@ -209,11 +219,23 @@ impl Placing<'_> {
         (placement, remark)
     }
 
-    /// Places a neighbor's answer to a query. Neither routing nor plugins add a topic.
+    /// Places a neighbor's answer to a query. Neither routing nor plugins add a topic, but it follows the public
+    /// events that it makes obsolete.
     fn as_found(&self) -> Placement {
-        match self.way.source_topic().filter(|own| !self.routing.private.contains(own)) {
+        let own = self.way.source_topic().filter(|own| !self.routing.private.contains(own));
+        let follows = self
+            .related
+            .obsoleted
+            .iter()
+            .any(|target| own.is_some() || target.audience == Audience::Public);
+        match own {
             _ if kinds::deletes_confidential(self.event) => {
                 Placement::new(Audience::Parties, Vec::new())
+            }
+            _ if follows => {
+                let mut topics = Vec::from_iter(own.cloned());
+                extend(&mut topics, self.followed_topics());
+                Placement::new(Audience::Public, topics)
             }
             Some(own) => Placement::new(Audience::Public, vec![own.clone()]),
             None => {
@@ -238,7 +260,11 @@ impl Placing<'_> {
                 present.writer.is_none()
                     || related.answered.iter().all(|target| target.writer == present.writer)
             }),
-            Target::Found(_) | Target::Marked(_) | Target::Shared(_) | Target::Approved(_) => {
+            Target::Found(_)
+            | Target::Marked(_)
+            | Target::Shared(_)
+            | Target::Successor(_)
+            | Target::Approved(_) => {
                 return None;
             }
         };
@@ -251,7 +277,12 @@ impl Placing<'_> {
         {
             return None;
         }
-        let targets = related.answered.iter().chain(&related.affected).filter(|target| {
+        let version = related
+            .newer
+            .iter()
+            .chain(&related.affected)
+            .find(|version| version.audience.is_private());
+        let targets = related.answered.iter().chain(version).filter(|target| {
             matches!(target.audience, Audience::Private | Audience::Isolated)
                 && !target.is_from_relay
         });
@@ -289,6 +320,7 @@ impl Placing<'_> {
             && let Some(limit) = limit_of_deletion(event, &related.affected)
         {
             let mut topics = self.allowed(limit.topics.into_iter().filter(|t| private.contains(t)));
+            topics.retain(|topic| !self.is_from_relay() || self.may_follow_into(topic));
             extend(&mut topics, own.cloned());
             let audience = if topics.is_empty() { Audience::Parties } else { Audience::Private };
             return Placement::new(audience, topics);
@@ -316,8 +348,13 @@ impl Placing<'_> {
         }
         // Requests follow their targets. So does a new version, unless it is only for private topics.
         if !way.target.is_decided() && (is_request || !is_for_private && !is_barred) {
-            let affected = related.affected.iter().flat_map(|target| &target.topics);
-            extend(&mut topics, routing.joined_among(affected).into_iter().filter(is_allowed));
+            extend(&mut topics, self.followed_topics().into_iter().filter(is_allowed));
+        }
+        if is_request && !is_for_private && !way.target.is_decided() && self.client().is_some() {
+            extend(
+                &mut topics,
+                routing.joined_among(&related.found_in).into_iter().filter(is_allowed),
+            );
         }
         // Only the sharing of events that are not private is deferred, so a released one is not private.
         let is_private = private.are_all_private(&topics)
@@ -353,6 +390,7 @@ impl Placing<'_> {
             | Target::Marked(_)
             | Target::Shared(_)
             | Target::Released(_)
+            | Target::Successor(_)
             | Target::Approved(_) => return None,
         };
         if let Some(reason) = self.routing.local_reason(self.event) {
@@ -429,11 +467,5 @@ impl Placing<'_> {
 
     fn is_request(&self) -> bool {
         matches!(self.event.kind, kinds::DELETION | kinds::VANISH)
-    }
-
-    /// Whether it is a deletion request whose targets are all known, so that it needs no routing.
-    fn is_resolved(&self) -> bool {
-        let Related { affected, has_unknown_target, .. } = self.related;
-        self.event.kind == kinds::DELETION && !affected.is_empty() && !has_unknown_target
     }
 }

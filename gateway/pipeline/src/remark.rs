@@ -20,6 +20,10 @@ pub enum Remark {
     NotShared,
     /// It is stored, and this copy does not widen its audience.
     Unchanged,
+    /// It is a deletion request, and kept from a topic of its targets for this reason.
+    CopiesRemain(&'static str),
+    /// It deletes an addressable event by its id alone.
+    VersionsRemain,
 }
 
 impl Remark {
@@ -73,6 +77,12 @@ impl fmt::Display for Remark {
                     "sent only to the private topic {topic}, because it refers to an event there"
                 )
             }
+            Self::CopiesRemain(why) => {
+                write!(f, "the request does not reach all copies of its targets: {why}")
+            }
+            Self::VersionsRemain => f.write_str(
+                "older versions may remain elsewhere: the request names no address (a tag)",
+            ),
             Self::NotShared => f.write_str("stored here only"),
             Self::Unchanged => f.write_str(
                 "duplicate: already have this event, and this copy does not share it further",

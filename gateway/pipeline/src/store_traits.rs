@@ -13,6 +13,7 @@ use super::{
     Budgets, DeferredSharing, Origin, Placement, Previous, Reach, Related, StoreError, Viewer,
     budget::{Account, Pool},
     hiding::Hide,
+    retry::Discard,
     review::{PendingReview, Queued},
     scan::Scan,
 };
@@ -103,10 +104,18 @@ pub enum WriteOutcome {
 }
 
 /// Why a verified event is not stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiscardReason {
-    /// Refused by a plugin or a limit.
+    /// Refused by a limit, or not allowed in its topic.
     Refused,
+    /// Rejected by a plugin.
+    Rejected,
+    /// Rejected by a plugin as `rate-limited`.
+    RateLimited,
+    /// A plugin failed on it.
+    Failed,
+    /// Held for review, or rejected there.
+    Held,
     /// Banned by the operator (NIP-86).
     Banned,
     /// A newer version is, or was, stored.
@@ -164,6 +173,23 @@ pub trait EventWriter: Send + Sync + 'static {
         Ok(Related::default())
     }
 
+    /// A stored request or version that makes this event obsolete, and whose audience allows the topic. `None`
+    /// if the topic has one already.
+    fn successor(&self, event: &Event, topic: &TopicName) -> Result<Option<Event>, StoreError> {
+        let _ = (event, topic);
+        Ok(None)
+    }
+
+    /// Deletes what a version would have replaced, had it arrived before its deletion by id.
+    fn delete_older_versions(
+        &self,
+        event: &VerifiedEvent,
+        placement: &Placement,
+    ) -> Result<(), StoreError> {
+        let _ = (event, placement);
+        Ok(())
+    }
+
     /// Whether the viewer may not learn that this event is or was stored.
     fn conceals(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
         let _ = (event, viewer);
@@ -182,9 +208,9 @@ pub trait EventWriter: Send + Sync + 'static {
     /// Removes events. Returns their number after the commit.
     fn remove(&self, removal: Removal) -> Result<u64, StoreError>;
 
-    /// Records that this event is not wanted in these topics, so that it is not fetched again. Never blocks;
+    /// Records that this event is not stored, so that it is not fetched while the cause holds. Never blocks;
     /// the record is dropped when the queue is full.
-    fn record_discarded(&self, event: &VerifiedEvent, topics: &[TopicName], why: DiscardReason);
+    fn record_discarded(&self, event: &VerifiedEvent, discard: Discard);
 }
 
 /// An entry of the event log: an event was stored, or a stored event was added to a topic or became public.
@@ -310,9 +336,18 @@ pub trait EventReader: Send + Sync + 'static {
         Box::pin(async { Ok(false) })
     }
 
-    /// `created_at` and id of all events in this part of the topic and this time span, stored or discarded.
+    /// `created_at` and id of all events in this part of the topic and this time span, stored or not wanted.
     /// If there are more than `max`, only the newest, cut at a whole second.
     fn topic_ids(
+        &self,
+        topic: TopicName,
+        part: TopicPart,
+        span: Span,
+        max: usize,
+    ) -> BoxFuture<'_, Result<TopicIds, StoreError>>;
+
+    /// Like [`Self::topic_ids`], without the discarded events.
+    fn stored_ids(
         &self,
         topic: TopicName,
         part: TopicPart,

@@ -18,6 +18,8 @@ pub enum Target {
     Marked(Placement),
     /// The operator's command `share`.
     Shared(TopicName),
+    /// A stored request or version, for a topic that has delivered an event that it makes obsolete.
+    Successor(TopicName),
     /// Its deferred sharing is due: it enters the topics that the policy chose when it was stored.
     Released(Vec<TopicName>),
     /// Placed earlier, and now approved by the operator (see [`super::Ingest::approve`]), or staying local after
@@ -59,11 +61,16 @@ impl Target {
                 routing.route(event, now)
             }
             Self::Topics(topics) | Self::Found(topics) => topics.clone(),
-            Self::Shared(topic) => vec![topic.clone()],
+            Self::Shared(topic) | Self::Successor(topic) => vec![topic.clone()],
             Self::Released(topics)
             | Self::Marked(Placement { topics, .. })
             | Self::Approved(Placement { topics, .. }) => routing.joined_among(topics),
         }
+    }
+
+    /// Whether the gateway submits an event again that the policy has let in, so that its account stays.
+    pub(super) const fn is_resubmitted(&self) -> bool {
+        self.is_decided() || matches!(self, Self::Successor(_))
     }
 
     /// Whether limits and the policy have accepted the event before.

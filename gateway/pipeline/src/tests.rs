@@ -19,10 +19,9 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{
-    Candidate, Context, Decision, Direction, DiscardReason, EventWriter, ExternalAnswer,
-    ExternalQuery, Ingest, JoinedTopics, Moderation, Origin, Outcome, Policy, PolicyStep,
-    PolicyWorker, Presence, Removal, Routes, Routing, StartIngest, StoreError, Target, Withheld,
-    Write, WriteOutcome,
+    Candidate, Context, Decision, Direction, EventWriter, ExternalAnswer, ExternalQuery, Ingest,
+    JoinedTopics, Moderation, Origin, Outcome, Policy, PolicyStep, PolicyWorker, Presence, Removal,
+    Routes, Routing, StartIngest, StoreError, Target, Withheld, Write, WriteOutcome,
     config::LimitsConfig,
     moderation::{Change, RuleList},
 };
@@ -49,7 +48,7 @@ impl EventWriter for Quick {
         unreachable!("nothing is removed")
     }
 
-    fn record_discarded(&self, _: &VerifiedEvent, _: &[TopicName], _: DiscardReason) {}
+    fn record_discarded(&self, _: &VerifiedEvent, _: crate::retry::Discard) {}
 }
 
 type Waiting = Arc<Mutex<Vec<Box<dyn FnOnce(ExternalAnswer) + Send>>>>;

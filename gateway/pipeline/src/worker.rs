@@ -7,6 +7,7 @@
 mod acceptance;
 mod checks;
 mod conclusion;
+mod obsolete;
 mod store_answers;
 
 use std::{
@@ -18,22 +19,25 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
-use nostr_gateway_protocol::{Event, Reason, TopicName, VerifiedEvent, Verifier, kinds};
+use nostr_gateway_protocol::{Event, Reason, VerifiedEvent, Verifier, kinds};
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
     Budgets, Context, Decision, Direction, DiscardReason, EphemeralEvent, EventWriter,
     ExternalAnswer, Moderation, Policy, PolicyStep, PolicyWorker, Presence, Related, Routing,
+    Target,
     answer::Answer,
     budget::Account,
     in_flight::IngestPermits,
     placement::{self, Placed, PluginChoice, WayIn},
     recent_ephemeral::RecentEphemeral,
     refusals::Cause,
+    retry::Discard,
 };
 use crate::metrics::Metrics;
 use checks::{Checked, Obstacle};
 use conclusion::conclude;
+pub(super) use obsolete::Successor;
 
 /// State shared by all worker threads.
 pub(super) struct Shared {
@@ -52,19 +56,26 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Records that an event is not wanted in the topic that delivered it, so that it is not fetched from other
-    /// members.
-    fn discard(&self, event: &VerifiedEvent, topic: Option<&TopicName>) {
-        if let Some(topic) = topic
+    /// Records why a peer's event is not stored, so that it is not fetched from others while that holds.
+    fn discard(
+        &self,
+        event: &VerifiedEvent,
+        way: &WayIn,
+        reason: DiscardReason,
+        plugin: Option<String>,
+    ) {
+        if let Some(discard) = discard_of(way, reason, plugin)
             && event.class() != kinds::Class::Ephemeral
         {
-            self.writer.record_discarded(
-                event,
-                std::slice::from_ref(topic),
-                DiscardReason::Refused,
-            );
+            self.writer.record_discarded(event, discard);
         }
     }
+}
+
+/// `None` unless a peer has delivered the event.
+fn discard_of(way: &WayIn, reason: DiscardReason, plugin: Option<String>) -> Option<Discard> {
+    let (topic, is_queried) = (way.source_topic().cloned(), matches!(way.target, Target::Found(_)));
+    way.origin.topic().map(|_| Discard { topic, reason, plugin, is_queried })
 }
 
 /// Passes an event on to the neighbors in its topic. Must not block.
@@ -204,7 +215,7 @@ fn evaluate(
         reply,
         permits,
     };
-    if deciding.way.target.is_decided() {
+    if deciding.way.target.is_resubmitted() {
         policy.collect_effects(&deciding.event, &deciding.context(Direction::In));
         return conclude(deciding, Decision::Accept, shared, policy);
     }

@@ -70,6 +70,7 @@ impl App {
         let site_requests = sites.requests.clone();
         let gateway = startup.gateway(Running {
             started,
+            comparisons: Default::default(),
             relay: format!("ws://{}", banner.relay),
             relay_url: config.relay.urls().next().unwrap_or_default().to_owned(),
             tls_urls: banner.tls.iter().map(|address| format!("wss://{address}")).collect(),
@@ -194,7 +195,6 @@ impl<'a> Startup<'a> {
             limits: &limits,
             ingest: ingest.clone(),
             reader: store.clone(),
-            writer: store.clone(),
             queries: Some(Arc::new(NeighborQueries::new(store.clone()))),
             rotation: Some((
                 plugins.clone() as Arc<dyn RotationPolicy>,

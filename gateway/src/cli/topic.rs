@@ -159,7 +159,7 @@ fn sync(command: &TopicSync, output: Output, global: &GlobalArgs) -> Outcome {
         Ok(())
     })?;
     print_reply(command, &reply, output)?;
-    why_not_in_sync(&reply.result).map_or(Ok(()), |_| Err(Failure::Reported(1)))
+    if reply.has_failed() { Err(Failure::Reported(1)) } else { Ok(()) }
 }
 
 /// Returns the argument, or reads standard input if it is `-`.

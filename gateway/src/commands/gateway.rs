@@ -35,6 +35,7 @@ pub struct Gateway {
 
 pub struct Running {
     pub started: Instant,
+    pub comparisons: super::topic::Comparisons,
     /// The relay's URL for local clients, and its public URL, which is empty if there is none.
     pub relay: String,
     pub relay_url: String,

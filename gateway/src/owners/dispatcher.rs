@@ -26,9 +26,10 @@ const MAX_INBOX_BACKOFF_S: u64 = 40;
 const MAX_RELAY_BACKOFF_S: u64 = 3_600;
 /// No retry is scheduled later than this, so a later time was stored while the clock was ahead.
 const MAX_DELAY_S: u64 = MAX_RELAY_BACKOFF_S + 2;
-const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
+pub(super) const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Timers stand still while a laptop sleeps, and the queue goes by the clock.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
+const REMOVED: &str = "the event was deleted, replaced or evicted";
 
 /// A failed attempt that will be repeated.
 pub(super) struct Retry {
@@ -71,6 +72,20 @@ impl OwnerService {
         self.setup.store.deliveries().finish(id, to.clone(), failure.map(str::to_owned)).await
     }
 
+    /// Ends a delivery whose event was removed or has expired during the attempt. Returns whether it did.
+    pub(super) async fn finish_if_removed(
+        &self,
+        id: EventId,
+        to: &Destination,
+    ) -> Result<bool, StoreError> {
+        let why = match self.setup.store.locate(id).await? {
+            None => REMOVED,
+            Some(stored) if stored.event.is_expired(unix_now()) => "the event has expired",
+            Some(_) => return Ok(false),
+        };
+        self.finish(id, to, Some(why)).await.map(|()| true)
+    }
+
     pub(super) async fn dispatch_loop(self: Arc<Self>) {
         let (mut attempts, mut in_flight) =
             (FuturesUnordered::new(), HashSet::<Destination>::new());
@@ -111,7 +126,7 @@ impl OwnerService {
             let age = unix_now().saturating_sub(delivery.queued_at);
             min_age = min_age.min(age);
             let failure = match store.locate(delivery.id).await? {
-                None => "the event was deleted, replaced or evicted".to_owned(),
+                None => REMOVED.to_owned(),
                 Some(_) if age > GIVE_UP_AFTER_S => {
                     format!("gave up after a week: {}", delivery.detail)
                 }

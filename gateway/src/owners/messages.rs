@@ -162,6 +162,9 @@ impl OwnerService {
         let mut connection = InboxConnection::open(&self.setup.endpoint, card).await?;
         let sending = async {
             for wrap in wraps {
+                if self.finish_if_removed(wrap.event.id, to).await? {
+                    continue;
+                }
                 let failure = match connection.deliver(&wrap.event, &self.work).await {
                     Some(InboxReply::Accepted) => None,
                     Some(InboxReply::Refused) => Some("the recipient's gateway refused it"),

@@ -11,6 +11,7 @@ mod messages;
 mod outbox;
 mod publish;
 mod relay_lists;
+mod relay_updates;
 mod report;
 mod rule;
 
@@ -116,6 +117,9 @@ impl OwnerService {
         tasks.spawn("deliveries", service.clone().dispatch_loop());
         tasks.spawn("outbox connections", service.pool.clone().run(tasks.token().clone()));
         tasks.spawn("inboxes", service.clone().inbox_loop());
+        if service.setup.outbox.enabled {
+            tasks.spawn("outbox updates", service.clone().update_loop());
+        }
         Ok(service)
     }
 

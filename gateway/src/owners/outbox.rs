@@ -17,7 +17,7 @@ use crate::{
     protocol::{Event, EventId, Prefix, PublicKey, Reason, VerifiedEvent, kinds},
     store::owners::{
         deferred_sharing::LocatedEvent,
-        deliveries::{Channel, DeliveryState, Destination},
+        deliveries::{Channel, Destination},
     },
     upstream::{
         client::RelayClientError,
@@ -30,7 +30,6 @@ use crate::{
 const STREAM: &str = "@outbox";
 const MAX_MENTIONS: usize = 20;
 const MAX_RELAYS_PER_MENTION: usize = 4;
-const MAX_DELETED: usize = 100;
 /// A rate limit passes soon, however long the rest of a burst has waited.
 const MAX_RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(30);
 const ARTICLE: u16 = 30_023;
@@ -88,7 +87,7 @@ impl OwnerService {
     }
 
     /// The relays for an owner's request to vanish (NIP-62); none for other events. They must be read before
-    /// the request is stored, because it deletes the relay list and the events that name them.
+    /// the request is stored, because it deletes the relay list.
     pub(super) async fn relays_to_vanish_from(
         &self,
         request: &Event,
@@ -101,7 +100,7 @@ impl OwnerService {
         if !applies {
             return Ok(BTreeSet::new());
         }
-        let mut urls = BTreeSet::from_iter(store.deliveries().relays_with_events_of(author).await?);
+        let mut urls = store.relays_outdated_by(request.clone().into()).await?;
         urls.extend(self.relays_of(author, "write").await?);
         urls.extend(self.relays_of(author, "read").await?);
         if !urls.is_empty() {
@@ -193,15 +192,6 @@ impl OwnerService {
                 is_complete &= is_fetched || !relays.is_empty();
                 urls.extend(relays.into_iter().take(MAX_RELAYS_PER_MENTION));
             }
-            let deleted = event.tag_values("e").filter(|_| event.kind == kinds::DELETION);
-            let deleted: Vec<_> = deleted.filter_map(EventId::parse).take(MAX_DELETED).collect();
-            for id in deleted {
-                let mut sent = store.deliveries().of_event(id).await?;
-                sent.retain(|sent| {
-                    sent.to.channel == Channel::Relay && sent.state == DeliveryState::Delivered
-                });
-                urls.extend(sent.into_iter().map(|sent| sent.to.target));
-            }
             deliveries.extend(urls.into_iter().map(|url| (event.id, url)));
             if is_complete {
                 finishing.push(self.finish(event.id, outbox, None));
@@ -216,7 +206,7 @@ impl OwnerService {
     }
 
     /// Queues events for relays, and their author's relay list for the same ones (NIP-65).
-    async fn queue_for(
+    pub(super) async fn queue_for(
         &self,
         mut deliveries: Vec<(EventId, String)>,
         list: Option<&LocatedEvent>,
@@ -246,6 +236,10 @@ impl OwnerService {
             min_delay: unavailable.retry_after,
             ..Retry::from(unavailable.error)
         })?;
+        // Before sending, because a relay may store an event without answering.
+        let copies =
+            events.iter().map(|stored| (stored.event.clone(), to.target.clone())).collect();
+        self.setup.store.save_relay_copies(copies).await?;
         let mut events = Vec::from_iter(events);
         events.sort_by_key(|stored| relay.send_order(&stored.event));
         let (egress, mut result) = (&self.setup.relays.egress, Ok(()));
@@ -262,6 +256,9 @@ impl OwnerService {
                 }
                 Err(_) => Some("a plugin withheld it".to_owned()),
                 Ok(()) => {
+                    if self.finish_if_removed(event.id, to).await? {
+                        continue;
+                    }
                     let ack = match relay.publish(event).await {
                         Err(error @ RelayClientError::Unanswered(_)) => {
                             result = Err(error.into());

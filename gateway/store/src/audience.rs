@@ -12,8 +12,8 @@
 //! No event becomes public with entry 1, because its own row comes first. So the audience of every log entry
 //! can be derived later.
 
-use nostr_gateway_pipeline::{Audience, LocalReason, Placement, Seq, WriterId};
-use nostr_gateway_protocol::kinds;
+use nostr_gateway_pipeline::{Audience, LocalReason, Origin, Placement, Seq, WriterId};
+use nostr_gateway_protocol::{TopicName, kinds};
 use rusqlite::Connection;
 
 use super::event_rows;
@@ -117,6 +117,14 @@ pub(super) fn placement_of(connection: &Connection, row: i64) -> rusqlite::Resul
         placement.topics.extend(event_rows::topics_of(connection, (found.get(3)?, row))?);
         Ok(placement)
     })
+}
+
+/// For a local copy of a neighbor's public event: the topic in which the neighbor was asked.
+pub(super) fn found_in(connection: &Connection, row: i64) -> rusqlite::Result<Option<TopicName>> {
+    if of_row(connection, row)? != Audience::Local(LocalReason::Fetched) {
+        return Ok(None);
+    }
+    Ok(Origin::of_log_name(&event_rows::origin_of(connection, row)?).topic().cloned())
 }
 
 pub(super) fn set(connection: &Connection, row: i64, to: &Placement) -> rusqlite::Result<()> {

@@ -12,12 +12,12 @@ use nostr_gateway_pipeline::{
     viewer::parties,
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, kinds};
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, params};
 
 use super::{
     audience, discarded, event_rows,
-    memory::topic_versions::ChangeTracker,
-    removed_private,
+    memory::{bloom::prefix, topic_versions::ChangeTracker},
+    removed_private, versions,
     write::{
         remove,
         tombstones::{self, Deleted},
@@ -43,52 +43,88 @@ pub(super) fn related(connection: &Connection, request: &Event) -> rusqlite::Res
 fn of_targets(connection: &Connection, request: &Event) -> rusqlite::Result<Related> {
     let mut related = Related::default();
     for named in tombstones::named(request) {
-        match find(connection, request, &named)? {
-            None => related.has_unknown_target = true,
-            Some(target) => related.affected.push(target),
-        }
+        let rows = rows_of(connection, request, &named)?;
+        let target = if rows.is_empty() {
+            former(connection, &request.pubkey, &named)?
+        } else {
+            stored(connection, request, &named, &rows, &mut related)?
+        };
+        related.has_unknown_target |= target.is_none();
+        related.affected.extend(target);
     }
     Ok(related)
 }
 
-fn find(
+/// The rows of the events that a target names.
+fn rows_of(
     connection: &Connection,
     request: &Event,
     named: &Deleted<'_>,
+) -> rusqlite::Result<Vec<i64>> {
+    match named {
+        Deleted::Id(id) => event_rows::row_of(connection, id).map(Vec::from_iter),
+        Deleted::Address { kind, identifier } => {
+            versions::rows(connection, &request.pubkey, *kind, identifier)
+        }
+    }
+}
+
+/// The placement of a stored target. Adds what the request deletes of it to `related`.
+fn stored(
+    connection: &Connection,
+    request: &Event,
+    named: &Deleted<'_>,
+    rows: &[i64],
+    related: &mut Related,
 ) -> rusqlite::Result<Option<Placement>> {
-    let author = &request.pubkey;
-    let unshared = || Ok(Some(Placement::new(Audience::Parties, Vec::new())));
-    let stored = match named {
-        Deleted::Id(id) => event_rows::row_of(connection, id)?,
-        Deleted::Address { kind, identifier } => version(connection, author, *kind, identifier)?,
-    };
-    if let Some(row) = stored {
+    let (author, mut found) = (&request.pubkey, Vec::new());
+    for &row in rows {
         let event = remove::read_event(connection, row)?;
         if !tombstones::may_delete(&event, author) && !readers(&event).any(|key| key == *author) {
-            return Ok(None);
+            continue;
         }
-        let placement = audience::placement_of(connection, row)?;
-        return if is_unshared(&event, placement.audience) {
-            unshared()
-        } else {
-            Ok(Some(placement))
-        };
+        let mut placement = audience::placement_of(connection, row)?;
+        if is_unshared(&event, placement.audience) {
+            placement = Placement::new(Audience::Parties, Vec::new());
+        }
+        if named.deletes(&event, request) {
+            related.obsoleted.push(placement.clone());
+            related.found_in.extend(audience::found_in(connection, row)?);
+            related.lacks_address |= event.class() == kinds::Class::Addressable
+                && !tombstones::named(request).any(|other| {
+                    matches!(other, Deleted::Address { .. }) && other.deletes(&event, request)
+                });
+        }
+        found.push(placement);
     }
+    // An address is known wherever one of its versions is.
+    let topics: BTreeSet<_> = found.iter().flat_map(|version| version.topics.clone()).collect();
+    let widest = found.into_iter().max_by_key(|Placement { audience, .. }| {
+        (*audience == Audience::Public, *audience == Audience::Private, audience.is_private())
+    });
+    Ok(widest.map(|widest| Placement { topics: Vec::from_iter(topics), ..widest }))
+}
+
+/// The placement of a target that is no longer stored.
+fn former(
+    connection: &Connection,
+    author: &PublicKey,
+    named: &Deleted<'_>,
+) -> rusqlite::Result<Option<Placement>> {
     if is_saved_reader(connection, author, named, author)? {
-        return unshared();
+        return Ok(Some(Placement::new(Audience::Parties, Vec::new())));
     }
     let Deleted::Id(id) = named else { return Ok(None) };
-    match discarded::former_placement(connection, id)? {
-        Some(former) if former.audience == Audience::Private => {
-            for topic in &former.topics {
-                if has_written(connection, author, topic)? {
-                    return Ok(Some(former));
-                }
-            }
-            Ok(None)
-        }
-        former => Ok(former),
+    let Some(former) = discarded::former_placement(connection, id)? else { return Ok(None) };
+    if let Some(recorded) = discarded::author_of(connection, id)? {
+        return Ok((recorded == prefix(&author.0)).then_some(former));
     }
+    for topic in former.topics.iter().filter(|_| former.audience.is_private()) {
+        if has_written(connection, author, topic)? {
+            return Ok(Some(former.clone()));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether no member of any topic has got the event from here.
@@ -100,23 +136,7 @@ fn is_unshared(event: &Event, audience: Audience) -> bool {
     }
 }
 
-/// The stored version of an addressable or replaceable event.
-pub(super) fn version(
-    connection: &Connection,
-    author: &PublicKey,
-    kind: u16,
-    identifier: &str,
-) -> rusqlite::Result<Option<i64>> {
-    connection
-        .prepare_cached(
-            "SELECT row FROM events WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) \
-             AND kind = ?2 AND identifier = ?3",
-        )?
-        .query_row(params![author.0, kind, identifier], |found| found.get(0))
-        .optional()
-}
-
-/// Whether this author has an event in the topic. The table `gone` does not record authors.
+/// Whether this author has an event in the topic. Old rows of `gone` have no author.
 fn has_written(
     connection: &Connection,
     author: &PublicKey,

@@ -1,56 +1,77 @@
 //! Ids of verified events that are deliberately not stored, so that they are not fetched again and again.
 //!
 //! Removed events are recorded in the transaction that removes them; refused ones a little later, in batches.
+//!
+//! Reconciliation counts these ids as present, unless their row is *wanted*. That is so after a failure, once a
+//! refusal has ended ([`release`]), and for a removed event that is obsolete: a neighbor that still has it then
+//! sends it once, and is answered with the request or the newer version.
 
 mod pruning;
+mod queue;
+pub(crate) mod release;
+mod tally;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
-
-use nostr_gateway_pipeline::{Audience, DiscardReason, LocalReason, Placement};
-use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent, kinds::TopicPart};
-use parking_lot::Mutex;
+use nostr_gateway_pipeline::{Audience, DiscardReason, LocalReason, Placement, retry::Discard};
+use nostr_gateway_protocol::{Event, EventId, TopicName, kinds::TopicPart};
+use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, params};
-
-pub(super) use pruning::{
-    MAX_PER_TOPIC, drop_older, drop_oldest, forget_evicted, of_public_topics,
-    set_rules_fingerprint, trim,
-};
 
 use super::{
     audience,
-    memory::topic_versions::ChangeTracker,
-    write::{
-        name_ids::NameIds,
-        queue::{WriteCommand, WriteQueue},
-    },
+    memory::{bloom::prefix, topic_versions::ChangeTracker},
 };
 
-/// Limit on refused events that wait to be recorded.
-const QUEUE_LEN: usize = 10_000;
+pub(super) use pruning::{MAX_PER_TOPIC, drop_older, drop_oldest, of_public_topics, trim};
+pub(super) use queue::DiscardQueue;
+pub(super) use release::{forget_evicted, set_rules_fingerprint};
+pub use tally::Tally;
+pub(super) use tally::TallyCache;
 
-/// The value in the column `cause`.
-const fn number(gone: DiscardReason) -> i64 {
-    match gone {
-        DiscardReason::Refused => 1,
-        DiscardReason::Banned => 2,
-        DiscardReason::Replaced => 3,
-        DiscardReason::Deleted => 4,
-        DiscardReason::Vanished => 5,
-        DiscardReason::Evicted => 6,
-        DiscardReason::Removed => 7,
-        DiscardReason::EvictedStranger => 8,
-    }
+/// The pauses before an event is fetched again that a plugin did not accept. The last one repeats.
+const PAUSES_S: [u64; 9] = [5, 10, 15, 15, 60, 600, 7_200, 86_400, 7 * 86_400];
+/// Strangers skip the short ones, which give plugins time to notice a new follow.
+const FIRST_STEP_OF_STRANGERS: u8 = 4;
+
+/// In the order of their values in the column `cause`, from 1. Only append.
+const REASONS: [DiscardReason; 12] = {
+    use DiscardReason::*;
+    [
+        Refused,
+        Banned,
+        Replaced,
+        Deleted,
+        Vanished,
+        Evicted,
+        Removed,
+        EvictedStranger,
+        Rejected,
+        RateLimited,
+        Failed,
+        Held,
+    ]
+};
+
+pub(super) fn number(reason: DiscardReason) -> i64 {
+    (1..).zip(REASONS).find(|(_, other)| *other == reason).map_or(0, |(number, _)| number)
+}
+
+fn reason_of(cause: i64) -> DiscardReason {
+    let found = (1..).zip(REASONS).find(|(number, _)| *number == cause % PRIVATE);
+    found.map_or(DiscardReason::Refused, |(_, reason)| reason)
+}
+
+const fn is_retried(reason: DiscardReason) -> bool {
+    matches!(reason, DiscardReason::Rejected | DiscardReason::RateLimited | DiscardReason::Failed)
+}
+
+const fn is_obsolete(reason: DiscardReason) -> bool {
+    matches!(reason, DiscardReason::Replaced | DiscardReason::Deleted | DiscardReason::Vanished)
 }
 
 /// Used as topic id for events that the operator deleted, whatever their topics. Real ids start at 1.
 const ALL_TOPICS: i64 = 0;
-/// Used as topic id for evicted events that were fetched outside any topic. Negative ids are accounts in `totals`.
+/// Used as topic id for events that were fetched outside any topic. Negative ids are accounts in `totals`.
 const NO_TOPIC: i64 = i64::MAX;
-/// The cause that a change of the operator's rules can revoke.
-pub(super) const BANNED: i64 = number(DiscardReason::Banned);
 /// Added to the cause if the event was only in private topics.
 const PRIVATE: i64 = 16;
 
@@ -60,46 +81,112 @@ pub(super) const fn visible_causes(topic_is_private: bool) -> i64 {
     if topic_is_private { i64::MAX } else { PRIVATE }
 }
 
-/// Records that an event is not stored, in one topic with a known id.
+/// What is saved of a discarded event.
+pub(super) struct Record {
+    part: TopicPart,
+    created_at: i64,
+    id: EventId,
+    author: i64,
+    reason: DiscardReason,
+    is_private: bool,
+    plugin: Option<String>,
+    bytes: u32,
+    is_queried: bool,
+    first_step: u8,
+}
+
+impl Record {
+    pub fn new(event: &Event, discard: &Discard, is_private: bool, is_stranger: bool) -> Self {
+        Self {
+            part: TopicPart::of(event.kind),
+            created_at: event.created_at.cast_signed(),
+            id: event.id,
+            author: prefix(&event.pubkey.0).cast_signed(),
+            reason: discard.reason,
+            is_private,
+            plugin: discard.plugin.clone(),
+            bytes: u32::try_from(event.json().len()).unwrap_or(u32::MAX),
+            is_queried: discard.is_queried,
+            first_step: if is_stranger { FIRST_STEP_OF_STRANGERS } else { 0 },
+        }
+    }
+}
+
+/// Records that an arriving event is not stored, in one topic with a known id.
 pub(super) fn add(
     connection: &Connection,
     changed: &ChangeTracker,
     topic: i64,
     event: &Event,
     is_private: bool,
-    gone: DiscardReason,
+    reason: DiscardReason,
 ) -> rusqlite::Result<()> {
-    let cause = number(gone) + if is_private { PRIVATE } else { 0 };
-    insert(
-        connection,
-        changed,
-        topic,
-        TopicPart::of(event.kind),
-        event.created_at,
-        &event.id,
-        cause,
-    )
+    let record = Record::new(event, &Discard::new(None, reason), is_private, true);
+    insert(connection, changed, topic, &record)
 }
 
 fn insert(
     connection: &Connection,
     changed: &ChangeTracker,
     topic: i64,
-    part: TopicPart,
-    created_at: u64,
-    id: &EventId,
-    cause: i64,
+    record: &Record,
 ) -> rusqlite::Result<()> {
-    // An event that arrives again in public is no longer confidential.
-    let inserted = connection
+    let Record { part, created_at, id, author, reason, ref plugin, bytes, is_queried, .. } =
+        *record;
+    let before: Option<(i64, u8, bool)> = connection
         .prepare_cached(
-            "INSERT INTO gone (topic, part, created_at, id, cause) VALUES (?1, ?2, ?3, ?4, ?5) \
-             ON CONFLICT DO UPDATE SET cause = excluded.cause \
-             WHERE cause >= 16 AND excluded.cause < 16",
+            "SELECT cause, step, wanted AND retry_at IS NULL FROM gone \
+             WHERE topic = ?1 AND part = ?2 AND created_at = ?3 AND id = ?4",
         )?
-        .execute(params![topic, part.number(), created_at.cast_signed(), id.0, cause])?;
-    if inserted > 0 {
-        changed.topic(topic);
+        .query_row((topic, part.number(), created_at, id.0), |row| row.try_into())
+        .optional()?;
+    let (old_cause, step, was_released) = before.unwrap_or((PRIVATE, 0, true));
+    // An event that has arrived in public is no longer confidential.
+    let cause = number(reason) + if record.is_private { old_cause & PRIVATE } else { 0 };
+    if cause == old_cause && !was_released {
+        return Ok(());
+    }
+    let (mut step, mut retry_at) = (step.max(record.first_step), None);
+    if is_retried(reason) {
+        let pause = PAUSES_S[usize::from(step).min(PAUSES_S.len() - 1)];
+        // Rounded, so that many events share one retry.
+        let at = (unix_now() + pause).next_multiple_of((pause / 4).min(3_600));
+        changed.next_retry.set(changed.next_retry.get().into_iter().chain([at]).min());
+        (step, retry_at) = (step.saturating_add(1), Some(at.cast_signed()));
+    } else {
+        step = 0;
+    }
+    let is_wanted = matches!(reason, DiscardReason::RateLimited | DiscardReason::Failed);
+    connection
+        .prepare_cached(
+            "INSERT INTO gone (topic, part, created_at, id, cause, author, wanted, plugin, bytes, \
+             queried, step, retry_at) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12) \
+             ON CONFLICT DO UPDATE SET cause = ?5, author = ?6, wanted = ?7, plugin = ?8, bytes = ?9, \
+             queried = queried OR ?10, step = ?11, retry_at = ?12",
+        )?
+        .execute(params![
+            topic, part.number(), created_at, id.0, cause, author, is_wanted, plugin, bytes,
+            is_queried, step, retry_at
+        ])?;
+    changed.topic(topic);
+    Ok(())
+}
+
+/// Deletes the record of an event that enters the topic after all.
+pub(super) fn forget_stored(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    topic: i64,
+    event: &Event,
+) -> rusqlite::Result<()> {
+    let key =
+        (topic, TopicPart::of(event.kind).number(), event.created_at.cast_signed(), event.id.0);
+    // Reading first is cheaper, because a deletion prepares for the table's trigger.
+    let sql = "SELECT 1 FROM gone WHERE topic = ?1 AND part = ?2 AND created_at = ?3 AND id = ?4";
+    if connection.prepare_cached(sql)?.exists(key)? {
+        let sql = "DELETE FROM gone WHERE topic = ?1 AND part = ?2 AND created_at = ?3 AND id = ?4";
+        connection.prepare_cached(sql)?.execute(key)?;
+        changed.has_revoked.set(true);
     }
     Ok(())
 }
@@ -117,15 +204,17 @@ fn add_outside_topics(
 ) -> rusqlite::Result<()> {
     connection
         .prepare_cached(
-            "INSERT OR IGNORE INTO gone (topic, part, created_at, id, cause) \
-             VALUES (?1, ?2, ?3, ?4, ?5)",
+            "INSERT INTO gone (topic, part, created_at, id, cause, author) \
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6) \
+             ON CONFLICT DO UPDATE SET cause = ?5, wanted = 0, step = 0, retry_at = NULL",
         )?
         .execute(params![
             reserved,
             TopicPart::of(event.kind).number(),
             event.created_at.cast_signed(),
             event.id.0,
-            number(gone)
+            number(gone),
+            prefix(&event.pubkey.0).cast_signed()
         ])?;
     Ok(())
 }
@@ -167,14 +256,16 @@ pub(super) fn add_row(
     gone: DiscardReason,
 ) -> rusqlite::Result<()> {
     let audience = audience::of_row(connection, row)?;
-    if gone == DiscardReason::Evicted && audience == Audience::Local(LocalReason::Fetched) {
+    if matches!(gone, DiscardReason::Evicted | DiscardReason::Banned)
+        && audience == Audience::Local(LocalReason::Fetched)
+    {
         add_outside_topics(connection, NO_TOPIC, event, gone)?;
     }
     let private = if audience.is_private() { PRIVATE } else { 0 };
     connection
         .prepare_cached(
-            "INSERT OR IGNORE INTO gone (topic, part, created_at, id, cause) \
-             SELECT topic, ?3, ?1, ?4, ?5 + ?6 FROM memberships \
+            "INSERT OR IGNORE INTO gone (topic, part, created_at, id, cause, author, wanted) \
+             SELECT topic, ?3, ?1, ?4, ?5 + ?6, ?7, ?8 FROM memberships \
              WHERE topic IN (SELECT topic FROM topics) AND created_at = ?1 AND event = ?2",
         )?
         .execute(params![
@@ -183,20 +274,45 @@ pub(super) fn add_row(
             TopicPart::of(event.kind).number(),
             event.id.0,
             number(gone),
-            private
+            private,
+            prefix(&event.pubkey.0).cast_signed(),
+            is_obsolete(gone)
         ])?;
     Ok(())
 }
 
-/// Whether an event was discarded from a public topic for a reason that holds for known authors, too, or
-/// evicted without a topic.
-pub(super) fn is_unwanted(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
+/// Whether a query should skip an event, because it was discarded in public for a reason that still holds, also
+/// for known authors.
+pub(super) fn is_unwanted(
+    connection: &Connection,
+    id: &EventId,
+    skips_evicted: bool,
+) -> rusqlite::Result<bool> {
+    let mut select = connection.prepare_cached(
+        "SELECT cause FROM gone INDEXED BY gone_by_id \
+         WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause < ?3 AND topic <> ?4 AND NOT wanted",
+    )?;
+    for cause in
+        select.query_map(params![&id.0[..8], id.0, PRIVATE, ALL_TOPICS], |row| row.get(0))?
+    {
+        match reason_of(cause?) {
+            DiscardReason::EvictedStranger => {}
+            DiscardReason::Evicted if !skips_evicted => {}
+            _ => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+/// The [`prefix`] of a discarded event's author, if it was saved.
+pub(super) fn author_of(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<u64>> {
     connection
         .prepare_cached(
-            "SELECT 1 FROM gone INDEXED BY gone_by_id \
-             WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause < ?3 AND topic <> ?4",
+            "SELECT author FROM gone INDEXED BY gone_by_id \
+             WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND author NOT NULL",
         )?
-        .exists(params![&id.0[..8], id.0, number(DiscardReason::EvictedStranger), ALL_TOPICS])
+        .query_row(params![&id.0[..8], id.0], |row| row.get(0).map(i64::cast_unsigned))
+        .optional()
 }
 
 /// Where an event was that is no longer stored.
@@ -219,70 +335,6 @@ pub(super) fn former_placement(
         (true, false) => Some(Placement::private(private)),
         (true, true) => None,
     })
-}
-
-struct Refused {
-    topic: TopicName,
-    part: TopicPart,
-    created_at: u64,
-    id: EventId,
-    cause: i64,
-}
-
-/// Refused events that wait to be recorded.
-#[derive(Default)]
-pub(super) struct DiscardQueue(Arc<Queue>);
-
-#[derive(Default)]
-struct Queue {
-    pending: Mutex<Vec<Refused>>,
-    /// A writer command to record them is queued.
-    ordered: AtomicBool,
-}
-
-impl DiscardQueue {
-    /// Queues an event without blocking. Each topic comes with whether it is private.
-    pub fn add(
-        &self,
-        writes: &WriteQueue,
-        event: &VerifiedEvent,
-        topics: impl ExactSizeIterator<Item = (TopicName, bool)>,
-        why: DiscardReason,
-    ) {
-        let queue = &self.0;
-        {
-            let mut pending = queue.pending.lock();
-            if pending.len() + topics.len() > QUEUE_LEN {
-                return;
-            }
-            pending.extend(topics.map(|(topic, is_private)| Refused {
-                topic,
-                part: TopicPart::of(event.kind),
-                created_at: event.created_at,
-                id: event.id,
-                cause: number(why) + if is_private { PRIVATE } else { 0 },
-            }));
-        }
-        if queue.ordered.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let taken = queue.clone();
-        let change = Box::new(move |connection: &Connection, changed: &ChangeTracker| {
-            taken.ordered.store(false, Ordering::Release);
-            let pending = std::mem::take(&mut *taken.pending.lock());
-            let mut topics = NameIds::topics();
-            for refused in pending {
-                let Refused { topic, part, created_at, id, cause } = refused;
-                let topic = topics.get_or_insert(connection, topic.as_str())?;
-                insert(connection, changed, topic, part, created_at, &id, cause)?;
-            }
-            Ok(0)
-        });
-        // Do not wait for a busy writer: the next refusal tries again.
-        if !writes.try_send(WriteCommand::Run(change, Box::new(|_| {}))) {
-            queue.ordered.store(false, Ordering::Release);
-        }
-    }
 }
 
 /// The given ids that were discarded from the topic.

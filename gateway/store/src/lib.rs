@@ -58,6 +58,7 @@ mod start;
 mod tables;
 mod tag_keys;
 mod totals;
+mod versions;
 mod write;
 
 #[cfg(test)]
@@ -67,11 +68,11 @@ use std::{collections::HashMap, path::PathBuf, sync::Arc, thread::JoinHandle};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    Budgets, Count, DiscardReason, EventReader, EventWriter, IdSet, LogEntry, Origin, Placement,
-    Presence, PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds,
-    Viewer, Write,
-    budget::Pool,
+    Budgets, Count, EventReader, EventWriter, IdSet, LogEntry, Origin, Placement, Presence,
+    PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds, Viewer, Write,
+    budget::{Class, Pool},
     metrics::Metrics,
+    retry::Discard,
     review::{PendingReview, Queued},
 };
 use nostr_gateway_protocol::{Event, EventId, Filter, TopicName, VerifiedEvent, kinds::TopicPart};
@@ -82,6 +83,7 @@ use tokio::sync::watch;
 
 pub use accounts::AccountUse;
 pub use config::{RetentionConfig, StorageConfig};
+pub use discarded::Tally;
 pub use hidden::operator::{HiddenEvent, HiddenPage};
 pub use maintenance::dry_run::{
     EventSummary, KindSummaries, RetentionForecast, RetentionSettings, forecast_retention,
@@ -130,7 +132,8 @@ pub struct Store {
     on_disk: DurableSeq,
     stored_at_start: u64,
     retention_filter: RetentionFilter,
-    refusals: discarded::DiscardQueue,
+    refusals: Arc<discarded::DiscardQueue>,
+    tallies: discarded::TallyCache,
     private: PrivateTopics,
     background: Mutex<Background>,
     data_dir: PathBuf,
@@ -192,7 +195,8 @@ impl Store {
     /// # Errors
     /// When the database cannot be written.
     pub fn set_rules_fingerprint(&self, rules: i64) -> Result<(), StoreError> {
-        let forgotten = discarded::set_rules_fingerprint(&self.writes, rules)?;
+        let connection = open::reader(&self.data_dir.join("gateway.db"))?;
+        let forgotten = discarded::set_rules_fingerprint(&connection, &self.writes, rules)?;
         if forgotten > 0 {
             tracing::info!(
                 events = forgotten,
@@ -327,6 +331,21 @@ impl EventWriter for Store {
         self.related_to(event, origin).inspect_err(|error| self.note_failure(error))
     }
 
+    fn successor(&self, event: &Event, topic: &TopicName) -> Result<Option<Event>, StoreError> {
+        self.readers.with_own_connection(|connection| {
+            let snapshot = connection.unchecked_transaction()?;
+            Ok(read::successor::find(&snapshot, event, topic, self.is_private(topic))?)
+        })
+    }
+
+    fn delete_older_versions(
+        &self,
+        event: &VerifiedEvent,
+        placement: &Placement,
+    ) -> Result<(), StoreError> {
+        write::deletion_requests::delete_late_version(self, event.clone(), placement.clone())
+    }
+
     fn conceals(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
         self.readers.with_own_connection(|connection| {
             Ok(read::related::conceals(connection, event, viewer)?)
@@ -349,12 +368,14 @@ impl EventWriter for Store {
         removed.recv().map_err(|_| StoreError::Closed)?
     }
 
-    fn record_discarded(&self, event: &VerifiedEvent, topics: &[TopicName], why: DiscardReason) {
+    fn record_discarded(&self, event: &VerifiedEvent, discard: Discard) {
         if self.failing.is_disk_full() {
             return;
         }
-        let topics = topics.iter().map(|topic| (topic.clone(), self.is_private(topic)));
-        self.refusals.add(&self.writes, event, topics, why);
+        let is_private = discard.topic.as_ref().is_some_and(|topic| self.is_private(topic));
+        let is_stranger = self.memory.budgets.class_of(&event.pubkey) == Class::Stranger;
+        let record = discarded::Record::new(event, &discard, is_private, is_stranger);
+        self.refusals.add(&self.writes, discard.topic, record);
     }
 }
 
@@ -475,7 +496,20 @@ impl EventReader for Store {
     ) -> BoxFuture<'_, Result<TopicIds, StoreError>> {
         let private = self.is_private(&topic);
         self.query_on(&self.readers.comparisons, None, move |connection, _| {
-            query::topic_ids(connection, &topic, private, part, span, max)
+            query::topic_ids(connection, &topic, private, part, span, max, true)
+        })
+    }
+
+    fn stored_ids(
+        &self,
+        topic: TopicName,
+        part: TopicPart,
+        span: Span,
+        max: usize,
+    ) -> BoxFuture<'_, Result<TopicIds, StoreError>> {
+        let private = self.is_private(&topic);
+        self.query_on(&self.readers.comparisons, None, move |connection, _| {
+            query::topic_ids(connection, &topic, private, part, span, max, false)
         })
     }
 

@@ -6,7 +6,7 @@ use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
-use super::audience;
+use super::{audience, versions};
 
 /// Beyond this many rows, the oldest are deleted.
 const MAX_ROWS: i64 = 1_000_000;
@@ -32,7 +32,9 @@ pub(super) fn add(
         matches!(audience::of_row(connection, row)?, Audience::Private | Audience::Isolated);
     let placement = is_private.then(|| audience::placement_of(connection, row)).transpose()?;
     let Some(placement) = placement.filter(|placement| !placement.is_from_relay) else {
-        if let Some(key) = address {
+        if let Some(key) = address
+            && !versions::is_older(connection, row)?
+        {
             connection
                 .prepare_cached("DELETE FROM removed_private WHERE key = ?1")?
                 .execute([key.0])?;

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::{
     Background, OpenError, StorageConfig, Store, audience,
     config::Durability,
-    connections, discarded,
+    connections,
     maintenance::{self, RetentionFilter},
     memory::{Loading, MemoryIndex, recent_log::RecentLog},
     open,
@@ -161,7 +161,8 @@ impl Store {
             on_disk,
             stored_at_start,
             retention_filter: RetentionFilter::default(),
-            refusals: discarded::DiscardQueue::default(),
+            refusals: Arc::default(),
+            tallies: Mutex::default(),
             private: PrivateTopics::default(),
             background: Mutex::new(background),
             data_dir: data_dir.to_owned(),

@@ -13,6 +13,7 @@ mod hidden;
 mod plugins;
 mod tags;
 mod totals;
+mod versions;
 
 use std::sync::{
     Arc,
@@ -172,7 +173,7 @@ async fn the_newest_version_wins_and_ties_go_to_the_lowest_id() {
     assert!(query(&store, &["{}"], Scope::Topic(topic("x"))).await.0.is_empty());
     assert_eq!(topics_affected(&store, &new).await, [topic("y")]);
     assert!(matches!(write(&store, &new, &["y", "z"]).await, WriteOutcome::New(_)));
-    assert_eq!(topics_affected(&store, &old).await, [topic("y"), topic("z")]);
+    assert_eq!(related(&store, &old).await.newer[0].topics, [topic("y"), topic("z")]);
     assert_eq!(query(&store, &["{}"], Scope::Topic(topic("y"))).await.0, [(*new).clone()]);
     let other = Author::new(2).verified(40, 0, &[], "");
     assert!(topics_affected(&store, &other).await.is_empty());

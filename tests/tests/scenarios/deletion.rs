@@ -461,3 +461,40 @@ async fn a_deletion_request_is_visible_only_to_readers_of_its_event() {
         assert_eq!(sent.contains_key(&event.id.to_hex()), is_public, "{:?}", event.tags);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_that_arrives_after_its_deletion_removes_the_older_one() {
+    let gateway = gateway().await;
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+    let alice = Keys::generate();
+    let [first, second, third] = [30, 20, 10]
+        .map(|ago| events::event(&alice, 30_023, "", &[&["d", "x"]], events::now() - ago));
+    client.publish_accepted(&first).await;
+    client.publish_accepted(&deletion_of(&alice, &second)).await;
+    client.publish_rejected(&second, "blocked").await;
+    assert!(!holds(&mut client, &first).await);
+    client.publish_accepted(&third).await;
+    let (is_accepted, text) = client.publish(&deletion_of(&alice, &third)).await;
+    assert!(is_accepted && text.starts_with("older versions may remain elsewhere"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_delivers_a_deleted_event_gets_the_request() {
+    let a = GatewayBuilder::new(GATEWAY, "A").topics(&["town", "cats"]).start().await;
+    let peers = format!("[{:?}]", a.as_peer().await);
+    let b = GatewayBuilder::new(GATEWAY, "B")
+        .topics(&["cats"])
+        .set("discovery", "peers", &peers)
+        .start()
+        .await;
+    b.wait_for_neighbors("cats", 1, SOON).await;
+    let alice = Keys::generate();
+    let note = events::note(&alice, "regretted");
+    RawClient::connect(&a.topic_url("town"))
+        .await
+        .publish_accepted(&deletion_of(&alice, &note))
+        .await;
+    let mut at_b = RawClient::connect(&b.topic_url("cats")).await;
+    at_b.publish_accepted(&note).await;
+    goes(&mut at_b, &note).await;
+}

@@ -6,6 +6,7 @@
 mod common;
 
 mod access;
+mod ask_members;
 mod ask_neighbors;
 mod auth;
 mod bad_messages;

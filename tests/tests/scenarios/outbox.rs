@@ -173,3 +173,31 @@ async fn an_event_that_ends_the_connection_is_given_up_and_delays_no_others() {
     wait_until_exactly(&own, &[&list, &short]).await;
     wait_until_located(&gateway, &long, "/deliveries/0/state", "failed").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edits_and_deletions_at_a_topic_follow_the_first_version() {
+    let start = || ScriptedRelay::start(Script::default());
+    let (own, theirs) = (start().await, start().await);
+    let (owner, friend) = (Keys::generate(), Keys::generate());
+    own.store(&event(&friend, 10_002, "", &[&["r", &theirs.url()]], now()));
+    let gateway = start_outbox(&owner, &own).await;
+    let arrives = async |event: &Event| {
+        let has_it = async || theirs.ids().contains(&event.id.to_hex()).then_some(());
+        poll_until("the mentioned user's relay has it", REPLY_TIMEOUT, has_it).await;
+    };
+    let mut root = RawClient::connect(&gateway.url()).await;
+    root.publish_accepted(&event(&owner, 10_002, "", &[&["r", &own.url()]], now())).await;
+    let first =
+        event(&owner, 30_023, "", &[&["d", "x"], &["p", &friend.public_key().to_hex()]], now() - 1);
+    root.publish_accepted(&first).await;
+    arrives(&first).await;
+    let address = format!("30023:{}:x", owner.public_key().to_hex());
+    let mut town = RawClient::connect(&gateway.topic_url("town")).await;
+    for (kind, name, value) in
+        [(30_023, "d", "x".to_owned()), (5, "a", address), (5, "e", first.id.to_hex())]
+    {
+        let update = event(&owner, kind, "", &[&[name, &value]], now());
+        town.publish_accepted(&update).await;
+        arrives(&update).await;
+    }
+}

@@ -642,14 +642,18 @@ async fn a_private_version_of_a_public_event_stays_private() {
     let two = Two::start("new-version").await;
     let keys = Keys::generate();
     let profile = |text: &str, ago| events::event(&keys, 0, text, &[], events::now() - ago);
-    two.at("town").await.publish_accepted(&profile("public", 20)).await;
+    let public = profile("public", 20);
+    two.at("town").await.publish_accepted(&public).await;
     let mut clients = two.watching().await;
     let private = profile("for the family", 10);
     two.at("family").await.publish_accepted(&private).await;
     is_news_for(&mut clients, [true, true, false, false], &private).await;
     let [.., page] = &mut clients;
-    assert!(page.stored_ids(&[json!({"kinds": [0]})]).await.is_empty());
-    assert!(two.at("town").await.stored_ids(&[json!({"kinds": [0]})]).await.is_empty());
+    assert_eq!(page.stored_ids(&[json!({"kinds": [0]})]).await, [public.id.to_hex()]);
+    assert_eq!(
+        two.at("town").await.stored_ids(&[json!({"kinds": [0]})]).await,
+        [public.id.to_hex()]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use bytes::Bytes;
 use nostr_gateway_pipeline::WayOut;
 use nostr_gateway_protocol::{
-    Event,
+    Event, EventId,
     frame::{self, MAX_ANNOUNCED, MAX_EPHEMERAL_BYTES},
 };
 use nostr_gateway_sys::{leaky_bucket::LeakyBucket, pacer::Pacer};
@@ -41,6 +41,10 @@ pub(super) const MAX_GOSSIP_ONLY_QUEUE: usize = 4_096;
 /// Ephemeral events that could not be sent for this long are dropped.
 pub(super) const EPHEMERAL_TTL: Duration = Duration::from_secs(5);
 
+/// A stored event that was queued for longer is looked up before it is sent, because it may be gone. Longer
+/// than [`ANNOUNCE_INTERVAL`], so that a topic that keeps up needs no lookups.
+const RECHECK_AFTER: Duration = Duration::from_millis(250);
+
 /// An event to send to a topic.
 #[derive(Debug, Clone)]
 pub struct Outgoing {
@@ -74,7 +78,9 @@ impl Outgoing {
 /// One message to send.
 pub(super) enum Frame {
     Whole(Outgoing),
-    /// Ids, or a part of an ephemeral event.
+    /// An announcement, and when the first event of its batch was queued.
+    Ids(Vec<EventId>, Instant),
+    /// A part of an ephemeral event.
     Encoded(Bytes),
 }
 
@@ -160,6 +166,9 @@ impl SendQueue {
         while let Some(frame) = self.frames.front() {
             self.line = QueueKind::Frames;
             match frame {
+                Frame::Ids(ids, _) => {
+                    return Some((frame::announce(ids).into(), self.rate_limit.next(now)));
+                }
                 Frame::Encoded(bytes) => return Some((bytes.clone(), self.rate_limit.next(now))),
                 // Planned frames become outdated, too, while they wait for the rate limit or a neighbor.
                 Frame::Whole(event) if event.is_due(now, unix, &mut dropped) => {
@@ -184,6 +193,26 @@ impl SendQueue {
         self.pop();
         let frames = if self.line == QueueKind::WholeToo { GOSSIP_ONLY_COST } else { 1.0 };
         self.rate_limit.record(frames, now);
+    }
+
+    /// The stored events of that frame, if they have waited so long that they may be gone.
+    pub(super) fn ids_to_check(&self, now: Instant) -> Option<Vec<EventId>> {
+        let is_old = |since: Instant| now > since + RECHECK_AFTER;
+        let whole = match (self.line, self.frames.front()) {
+            (QueueKind::WholeToo, _) => self.whole_too.front()?,
+            (_, Some(Frame::Whole(whole))) if !whole.is_ephemeral => whole,
+            (_, Some(Frame::Ids(ids, since))) => return is_old(*since).then(|| ids.clone()),
+            _ => return None,
+        };
+        is_old(whole.since).then(|| vec![whole.event.id])
+    }
+
+    /// Reduces that frame, of which an event is gone, to the events that are still stored.
+    pub(super) fn reduce_to(&mut self, stored: Vec<EventId>, now: Instant) {
+        self.pop();
+        if !stored.is_empty() {
+            self.frames.push_front(Frame::Ids(stored, now));
+        }
     }
 
     /// Removes that frame from its queue.
@@ -221,6 +250,7 @@ struct Plan {
 /// gossip-only neighbor.
 fn plan(batch: Vec<Outgoing>, longest: usize, gossip_only: bool, under_load: bool) -> Plan {
     let (mut plan, mut ids) = (Plan::default(), Vec::new());
+    let Some(since) = batch.first().map(|event| event.since) else { return plan };
     for event in batch {
         // An oversize message silently breaks the neighbor that receives it, so none may pass here.
         let fits = event.event.json().len() <= longest;
@@ -240,8 +270,7 @@ fn plan(batch: Vec<Outgoing>, longest: usize, gossip_only: bool, under_load: boo
             }
         }
     }
-    let announcements = ids.chunks(MAX_ANNOUNCED).map(frame::announce);
-    plan.frames.extend(announcements.map(|frame| Frame::Encoded(frame.into())));
+    plan.frames.extend(ids.chunks(MAX_ANNOUNCED).map(|ids| Frame::Ids(ids.to_vec(), since)));
     plan
 }
 
@@ -296,9 +325,10 @@ pub mod tests {
     }
 
     pub(in crate::broadcast) fn announced(frame: &Frame) -> usize {
-        let Frame::Encoded(bytes) = frame else { return 0 };
+        let Frame::Ids(ids, _) = frame else { return 0 };
+        let bytes = frame::announce(ids);
         assert!(bytes.len() <= MAX_GOSSIP_BYTES);
-        match GossipFrame::decode(bytes) {
+        match GossipFrame::decode(&bytes) {
             Ok(GossipFrame::Announce(ids)) => ids.len() / 32,
             _ => 0,
         }
@@ -354,7 +384,7 @@ pub mod tests {
                     now += Duration::from_secs_f64(1.0 / per_second);
                     send_queue.frames.clear();
                     send_queue.add(vec![event(*n, 300, false)], MAX_GOSSIP_BYTES, now, 0, |_| ());
-                    matches!(send_queue.frames[0], Frame::Encoded(_))
+                    matches!(send_queue.frames[0], Frame::Ids(..))
                 })
                 .count()
         };

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nostr_gateway_pipeline::metrics::{CauseLabels, Metrics, TopicLabels};
+use nostr_gateway_pipeline::{
+    EventReader,
+    metrics::{CauseLabels, Metrics, TopicLabels},
+};
 use nostr_gateway_protocol::{
     frame::MAX_GOSSIP_BYTES,
     private::seal::{MAX_SEALABLE_BYTES, Sealer},
@@ -25,6 +28,7 @@ pub struct TopicSender {
     /// In a private topic: encrypts frames for the epoch to publish in.
     seal: Option<Sealer>,
     state: Arc<TopicState>,
+    reader: Arc<dyn EventReader>,
     metrics: Arc<Metrics>,
 }
 
@@ -33,11 +37,12 @@ impl TopicSender {
         queue: mpsc::Receiver<Outgoing>,
         rebroadcasts: mpsc::Receiver<Outgoing>,
         state: Arc<TopicState>,
+        reader: Arc<dyn EventReader>,
         metrics: Arc<Metrics>,
     ) -> Self {
         let now = Instant::now();
         let (send_queue, seal) = (SendQueue::new(now), None);
-        Self { queue, rebroadcasts, send_queue, taken: now, seal, state, metrics }
+        Self { queue, rebroadcasts, send_queue, taken: now, seal, state, reader, metrics }
     }
 
     /// Switches to another epoch of a private topic: frames are encrypted for it, and sent while its swarm
@@ -65,6 +70,9 @@ impl TopicSender {
                 }
             }
             let Some((bytes, at)) = self.next_sealed() else { continue };
+            if self.drop_removed().await {
+                continue;
+            }
             // Sleeping until a past time would take up to 2 ms, because timers count whole milliseconds.
             if at > Instant::now() {
                 tokio::time::sleep_until(at).await;
@@ -75,6 +83,20 @@ impl TopicSender {
             self.send_queue.sent(Instant::now());
             sent.inc();
         }
+    }
+
+    /// Takes events that are no longer in the topic out of the next frame. Returns whether there were any.
+    async fn drop_removed(&mut self) -> bool {
+        let Some(ids) = self.send_queue.ids_to_check(Instant::now()) else { return false };
+        let queued = ids.len();
+        // If the store fails, reconciliation delivers the events later.
+        let stored = self.reader.fetch(self.state.name().clone(), ids).await.unwrap_or_default();
+        let has_changed = stored.len() < queued;
+        if has_changed {
+            self.send_queue
+                .reduce_to(stored.iter().map(|event| event.id).collect(), Instant::now());
+        }
+        has_changed
     }
 
     /// Turns all queued events into frames. With `wait`, waits for the first one.
@@ -148,6 +170,9 @@ fn dropped(metrics: &Metrics, cause: &'static str) {
 
 #[cfg(test)]
 mod tests {
+    use nostr_gateway_pipeline::Origin;
+    use nostr_gateway_protocol::frame;
+
     use super::{
         super::send_queue::{
             EPHEMERAL_TTL, Frame, MAX_GOSSIP_ONLY_QUEUE, QUEUE, QueueKind, full_event,
@@ -155,6 +180,7 @@ mod tests {
         },
         *,
     };
+    use crate::tests::MemoryLog;
 
     fn state() -> Arc<TopicState> {
         let name = nostr_gateway_protocol::TopicName::new("t").unwrap();
@@ -162,7 +188,7 @@ mod tests {
     }
 
     fn outbound(queue: mpsc::Receiver<Outgoing>, state: Arc<TopicState>) -> TopicSender {
-        TopicSender::new(queue, mpsc::channel(1).1, state, Arc::default())
+        TopicSender::new(queue, mpsc::channel(1).1, state, MemoryLog::new(), Arc::default())
     }
 
     #[tokio::test(start_paused = true)]
@@ -172,8 +198,13 @@ mod tests {
         let state = Arc::new(TopicState::new(name, metrics.clone()));
         state.up(iroh::SecretKey::from_bytes(&[1; 32]).public());
         let (queue, receiver) = mpsc::channel(8);
-        let mut outbound =
-            TopicSender::new(receiver, mpsc::channel(1).1, state.clone(), metrics.clone());
+        let mut outbound = TopicSender::new(
+            receiver,
+            mpsc::channel(1).1,
+            state.clone(),
+            MemoryLog::new(),
+            metrics.clone(),
+        );
         queue.try_send(event(1, 500, false)).unwrap();
         let leave_meanwhile = |_| {
             state.remove_metrics();
@@ -211,6 +242,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn removed_events_are_neither_sent_nor_announced() {
+        let (state, log, (queue, receiver)) = (state(), MemoryLog::new(), mpsc::channel(8));
+        let (short, long) = (event(1, 500, false), event(2, 5_000, false));
+        for stored in [&short, &long] {
+            log.commit(&stored.event, vec![state.name().clone()], Origin::of_log_name("client"));
+        }
+        let expected = [full_event(&short), frame::announce(&[long.event.id]).into()];
+        for event in [event(3, 500, false), short, event(4, 5_000, false), long] {
+            queue.try_send(event).unwrap();
+        }
+        tokio::time::advance(EPHEMERAL_TTL).await;
+        state.up(iroh::SecretKey::from_bytes(&[1; 32]).public());
+        let mut outbound =
+            TopicSender::new(receiver, mpsc::channel(1).1, state, log, Arc::default());
+        let sent = std::cell::RefCell::new(Vec::new());
+        let send = |frame: Bytes| {
+            sent.borrow_mut().push(frame);
+            true
+        };
+        let _ = tokio::time::timeout(EPHEMERAL_TTL, outbound.run(send)).await;
+        assert_eq!(sent.take(), expected);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_refused_frame_stays_queued() {
         let state = state();
         state.up(iroh::SecretKey::from_bytes(&[1; 32]).public());
@@ -226,7 +281,13 @@ mod tests {
         let state = state();
         let (rebroadcaster, rebroadcasts) = mpsc::channel(2);
         let (_queue, receiver) = mpsc::channel(1);
-        let mut outbound = TopicSender::new(receiver, rebroadcasts, state.clone(), Arc::default());
+        let mut outbound = TopicSender::new(
+            receiver,
+            rebroadcasts,
+            state.clone(),
+            MemoryLog::new(),
+            Arc::default(),
+        );
         tokio::join!(biased; outbound.fill_queue(true), async {
             state.up(iroh::SecretKey::from_bytes(&[1; 32]).public());
             rebroadcaster.try_send(event(1, 300, false)).unwrap();
@@ -240,7 +301,13 @@ mod tests {
         let peer = |n: u8| iroh::SecretKey::from_bytes(&[n; 32]).public();
         let (queue, receiver) = mpsc::channel(QUEUE);
         let (rebroadcaster, rebroadcasts) = mpsc::channel(2);
-        let mut outbound = TopicSender::new(receiver, rebroadcasts, state.clone(), Arc::default());
+        let mut outbound = TopicSender::new(
+            receiver,
+            rebroadcasts,
+            state.clone(),
+            MemoryLog::new(),
+            Arc::default(),
+        );
         let load = |of: usize| {
             (0..20)
                 .map(|n| event(of + n, if n == 0 { 5_000 } else { 300 }, false))

@@ -139,6 +139,10 @@ impl ConnectionPool {
         }
     }
 
+    pub fn serves_updates(&self, peer: &EndpointId) -> bool {
+        self.stack.gossip.serves_updates(peer)
+    }
+
     /// Returns a connection that gossip does not use, for transfers that could delay it.
     ///
     /// # Errors

@@ -259,6 +259,12 @@ impl Shared {
             timeout(REQUEST_TIMEOUT, answer).await.map_err(|_| timeout_error())??;
             return Ok(Served::Yes);
         }
+        if kind == wire::UPDATES {
+            if let Some(responder) = &self.responder {
+                responder.send_updates(from.0, send, receive).await?;
+            }
+            return Ok(Served::Yes);
+        }
         let is_joined = self.joined.contains(topic.as_str());
         self.request(from, kind, &topic, is_joined, send, receive).await?;
         Ok(Served::Yes)
@@ -299,7 +305,7 @@ impl Shared {
         let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
             .await
             .map_err(|_| timeout_error())??;
-        if matches!(kind, wire::PRIVATE | wire::QUERY) || topic != *name {
+        if matches!(kind, wire::PRIVATE | wire::QUERY | wire::UPDATES) || topic != *name {
             return Err(WireError::Malformed("the topic is not that of the stream"));
         }
         if !private_topic.is_confirmed() {
@@ -323,6 +329,10 @@ impl Shared {
             // Reconciliation has its own timeouts.
             wire::RECONCILE => {
                 self.sync_context.respond(peer, topic, is_joined, send, receive).await
+            }
+            wire::COMPARE => {
+                let topic = is_joined.then_some(topic);
+                self.sync_context.respond_to_comparison(peer, topic, send, receive).await
             }
             wire::HINT => {
                 if is_joined {

@@ -12,7 +12,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::StreamExt;
 use iroh::{
-    Endpoint, EndpointId, Watcher as _, address_lookup::memory::MemoryLookup, endpoint::Connection,
+    Endpoint, EndpointAddr, EndpointId, Watcher as _, address_lookup::memory::MemoryLookup,
+    endpoint::Connection,
 };
 use iroh_gossip::TopicId;
 use nostr_gateway_pipeline::metrics::Metrics;
@@ -80,6 +81,7 @@ struct Link {
     connection: Connection,
     queue: Vec<Outbound>,
     queued_bytes: usize,
+    serves_updates: bool,
     wake: Arc<Notify>,
 }
 
@@ -188,7 +190,13 @@ impl GossipIo {
         inner.to_serve.push((id, connection.clone()));
         inner.links.insert(
             id,
-            Link { connection, queue: Vec::new(), queued_bytes: 0, wake: Arc::default() },
+            Link {
+                connection,
+                queue: Vec::new(),
+                queued_bytes: 0,
+                serves_updates: false,
+                wake: Arc::default(),
+            },
         );
         self.wake.notify_one();
         self.carry_out(inner);
@@ -220,6 +228,17 @@ impl GossipIo {
         Some(link.connection.clone()).filter(|connection| connection.close_reason().is_none())
     }
 
+    pub(super) fn mark_serves_updates(&self, id: ConnectionId) {
+        self.inner.lock().links.entry(id).and_modify(|link| link.serves_updates = true);
+    }
+
+    /// Whether the peer has announced updates and comparisons. Earlier versions count them as violations.
+    pub fn serves_updates(&self, peer: &EndpointId) -> bool {
+        let inner = self.inner.lock();
+        let id = inner.swarms.shared_connection(peer, Instant::now());
+        id.and_then(|id| inner.links.get(&id)).is_some_and(|link| link.serves_updates)
+    }
+
     /// Closes the connections that gossip does not need any more, unless requests use them.
     pub fn close_unused(&self, is_quiet: impl Fn(&Connection) -> bool) {
         let (inner, now) = (&mut *self.inner.lock(), Instant::now());
@@ -230,6 +249,12 @@ impl GossipIo {
             }
         }
         self.carry_out(inner);
+    }
+
+    /// The addresses of a peer: those from gossip, and those of its connections.
+    pub fn address_of(&self, peer: EndpointId) -> EndpointAddr {
+        let learned = self.addresses.get_endpoint_info(peer).map(EndpointAddr::from);
+        learned.unwrap_or_else(|| EndpointAddr::new(peer)).with_addrs(self.tracker.addresses(&peer))
     }
 
     /// Gives the messages of topics that were left the time to reach their neighbors.
@@ -317,7 +342,10 @@ impl GossipIo {
                         subscriber.deliver(event);
                     }
                 }
-                Output::Addresses(peer, data) => {
+                Output::Addresses(topic, peer, data) => {
+                    if let Some(subscriber) = subscribers.get(&topic) {
+                        subscriber.state.saw_member(peer);
+                    }
                     let Some(address) = wire::decode_addresses(peer, &data) else { continue };
                     if self.addresses.set_endpoint_info(address).is_none() {
                         learned.push_back(peer);

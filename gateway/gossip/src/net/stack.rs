@@ -12,6 +12,7 @@ use super::{connection_tracker::ConnectionTracker, gossip_io::GossipIo};
 use crate::{
     directory::{DIRECTORY_ALPN, DirectoryServer},
     fetch::SyncServer,
+    query::{MEMBERS_ALPN, MemberServer},
 };
 
 pub struct StackHandle {
@@ -28,7 +29,9 @@ impl StackHandle {
         connection_tracker: ConnectionTracker,
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
-        endpoint.set_alpns([iroh_gossip::ALPN, SYNC_ALPN, DIRECTORY_ALPN].map(Vec::from).into());
+        endpoint.set_alpns(
+            [iroh_gossip::ALPN, SYNC_ALPN, DIRECTORY_ALPN, MEMBERS_ALPN].map(Vec::from).into(),
+        );
         let gossip = GossipIo::new(endpoint.clone(), connection_tracker.clone(), metrics);
         let (network_changes, ticks) = Default::default();
         Arc::new(Self { endpoint, gossip, connection_tracker, network_changes, ticks })
@@ -39,17 +42,23 @@ impl StackHandle {
         self: Arc<Self>,
         sync: SyncServer,
         directory: DirectoryServer,
+        members: Option<Arc<MemberServer>>,
         tasks: Tasks,
     ) {
         while let Some(Some(incoming)) =
             tasks.token().run_until_cancelled(self.endpoint.accept()).await
         {
             let (gossip, sync, directory) = (self.gossip.clone(), sync.clone(), directory.clone());
+            let members = members.clone();
             let serve = async move {
                 let Ok(connection) = incoming.await else { return };
                 match connection.alpn() {
                     SYNC_ALPN => drop(sync.accept(connection).await),
                     DIRECTORY_ALPN => drop(directory.accept(connection).await),
+                    MEMBERS_ALPN => match members {
+                        Some(members) => members.accept(connection).await,
+                        None => connection.close(0_u32.into(), b"refused"),
+                    },
                     _ => gossip.add(connection),
                 }
             };

@@ -3,11 +3,9 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    sync::Arc,
     time::Duration,
 };
 
-use nostr_gateway_pipeline::budget::Follows;
 use nostr_gateway_protocol::{Event, PublicKey};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
@@ -16,8 +14,10 @@ use tokio::{
 };
 
 use super::{
+    Members,
     requester::{Neighbor, Purpose, failure},
-    wire::{ListChange, MAX_AUTHORS, MAX_ONCE, Query, Status},
+    wanted::Wanted,
+    wire::{ListChange, MAX_ONCE, Query, Status},
 };
 use crate::fetch::wire::WireError;
 
@@ -31,8 +31,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
 /// Time between two checks for disk space, and before a busy neighbor is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Ids that a neighbor may list: on a new connection, and more in each round. Listings are outside the budgets.
-const MAX_IDS_AT_FIRST: usize = 1_000_000;
-const MAX_IDS_PER_ROUND: usize = 10_000;
+pub const MAX_IDS_AT_FIRST: usize = 1_000_000;
+pub const MAX_IDS_PER_ROUND: usize = 10_000;
 const MIN_IDS_PER_PAGE: usize = 20;
 
 /// One pass per run over the authors who are known indirectly, for their events before the history window.
@@ -64,76 +64,82 @@ impl IndirectPass {
 
 /// What the neighbor has been asked for.
 #[derive(Default)]
-struct Asked {
+pub(super) struct Asked {
+    /// The version of the wanted authors that its list has.
+    version: u64,
     /// `None` until it has a list.
     authors: Option<BTreeSet<PublicKey>>,
     /// The batch of the [`IndirectPass`] that is being listed.
     once: Vec<PublicKey>,
 }
 
-pub(super) async fn run(neighbor: &Neighbor) {
-    let mut changes = neighbor.requester.ingest.budgets().authors().follows();
+pub(super) async fn run(neighbor: &Neighbor, members: &Members) {
+    let mut changes = neighbor.requester.wanted.subscribe();
     let (mut asked, mut backoff, mut quota) = (Asked::default(), MIN_BACKOFF, MAX_IDS_AT_FIRST);
     loop {
         while !neighbor.may_ask() {
+            members.record_round(neighbor.peer, 0, true);
             sleep(RETRY_INTERVAL).await;
         }
-        let follows = changes.borrow_and_update().clone();
-        let result = round(neighbor, &follows, &changes, &mut asked, &mut quota).await;
-        drop(follows);
+        let wanted = changes.borrow_and_update().clone();
+        let version = wanted.version();
+        members.record_round(neighbor.peer, 0, false);
+        let result = round(neighbor, &wanted, 0, Some(&changes), &mut asked, &mut quota).await;
+        drop(wanted);
+        let answered = if matches!(result, Ok(true)) { version } else { 0 };
+        members.record_round(neighbor.peer, answered, result.is_err());
         quota = (quota + MAX_IDS_PER_ROUND).min(MAX_IDS_AT_FIRST);
         if let Err(error) = result {
             neighbor.report(&error);
             // The neighbor has moved past the page that failed.
             asked = Asked::default();
-            sleep(backoff).await;
+            let _ = timeout(backoff, changes.wait_for(|wanted| wanted.requested > version)).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         } else {
             backoff = MIN_BACKOFF;
             sleep(MIN_ROUND_INTERVAL).await;
-            // The sender lives as long as the pipeline.
+            // The sender lives as long as the requester.
             let _ = timeout(ROUND_INTERVAL, changes.changed()).await;
         }
     }
 }
 
-/// The authors that neighbors may learn. A user who is no owner may have written only private events.
-async fn authors(neighbor: &Neighbor, follows: &Follows) -> Result<BTreeSet<PublicKey>, WireError> {
-    let requester = &neighbor.requester;
-    let owners = requester.ingest.budgets().owners();
-    let (mut roots, users): (Vec<PublicKey>, Vec<PublicKey>) =
-        follows.roots.iter().copied().partition(|key| owners.contains(key));
-    if !users.is_empty() {
-        roots.extend(requester.store.public_authors(users).await.map_err(failure)?);
-    }
-    Ok(roots.iter().chain(&follows.direct).take(MAX_AUTHORS).copied().collect())
-}
-
-async fn round(
+/// Lists and fetches the events of the authors that are wanted after version `since`. Returns whether the
+/// listing is complete.
+pub(super) async fn round(
     neighbor: &Neighbor,
-    follows: &Follows,
-    changes: &watch::Receiver<Arc<Follows>>,
+    wanted: &Wanted,
+    since: u64,
+    changes: Option<&watch::Receiver<Wanted>>,
     asked: &mut Asked,
     quota: &mut usize,
-) -> Result<(), WireError> {
-    let (requester, authors) = (&neighbor.requester, authors(neighbor, follows).await?);
+) -> Result<bool, WireError> {
+    let (requester, authors) = (&neighbor.requester, wanted.since(since));
     let is_new = asked.authors.is_none();
     if is_new && authors.is_empty() {
-        return Ok(());
+        return Ok(true);
     }
     let topic = neighbor.topic()?;
     let history_since = requester.ingest.budgets().history_since(&topic, unix_now());
     let previous = asked.authors.take().unwrap_or_default();
+    let added = wanted.since(asked.version.max(since));
+    if !added.is_disjoint(&previous) {
+        neighbor.clear_duplicates();
+    }
     let mut change = ListChange {
         is_new,
-        added: authors.difference(&previous).copied().collect(),
-        removed: previous.difference(&authors).copied().collect(),
+        // An author that is both removed and added is listed from the start.
+        removed: previous
+            .into_iter()
+            .filter(|key| added.contains(key) || !authors.contains(key))
+            .collect(),
+        added: added.into_iter().collect(),
         once: Vec::new(),
         before: history_since.max(requester.store.strangers_since(&topic)),
     };
     // Only a neighbor that has answered before gets a batch.
     if !is_new && change.before > 0 && asked.once.is_empty() {
-        asked.once = requester.indirect.lock().next_batch(&follows.indirect);
+        asked.once = requester.indirect.lock().next_batch(&wanted.follows.indirect);
         change.once.clone_from(&asked.once);
     }
     let mut query = Query::Follow(change);
@@ -157,9 +163,10 @@ async fn round(
             asked.once.clear();
         }
         // After a change, the next round sends it and continues the listing.
-        if status == Status::Complete || *quota == 0 || changes.has_changed().unwrap_or(false) {
-            asked.authors = Some(authors);
-            return Ok(());
+        let is_outdated = changes.is_some_and(|changes| changes.has_changed().unwrap_or(false));
+        if status == Status::Complete || *quota == 0 || is_outdated {
+            (asked.authors, asked.version) = (Some(authors), wanted.version());
+            return Ok(status == Status::Complete);
         }
         query = Query::Follow(ListChange::default());
     }

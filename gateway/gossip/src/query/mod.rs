@@ -1,13 +1,17 @@
 //! Asks neighbors for events that no topic delivers: those of followed authors, and those that a local client
 //! misses. A neighbor lists ids from all its public topics, and the requester fetches what it lacks.
+//! Further [`members`] are asked for followed authors, too, and [`updates`] keep the fetched copies current.
 //!
 //! Queries use the gossip connection, and only with peers that serve requests there: version 0.1.0 does not,
 //! and would count them as violations. `docs/spec/protocol.md` has the wire format.
 
 mod follows;
 mod lookups;
+mod members;
 mod requester;
 mod responder;
+mod updates;
+mod wanted;
 mod wire;
 
 use std::{
@@ -32,6 +36,7 @@ use tokio::{
 };
 use tokio_util::sync::DropGuard;
 
+pub use members::{FollowCoverage, MEMBERS_ALPN, MemberServer, Members};
 pub use requester::Requester;
 pub use responder::Responder;
 
@@ -58,7 +63,7 @@ fn public_topics(registry: &TopicRegistry, neighbor: Option<&EndpointId>) -> Vec
 
 /// Starts asking. Returns the handle for the lookups of clients.
 pub fn start(
-    requester: Requester,
+    members: Arc<Members>,
     stack: Arc<StackHandle>,
     private: PrivateTopics,
     tasks: &Tasks,
@@ -67,7 +72,8 @@ pub fn start(
     let has_neighbors = Arc::new(AtomicBool::new(false));
     let supervisor = Supervisor {
         has_neighbors: has_neighbors.clone(),
-        requester: Arc::new(requester),
+        requester: members.requester.clone(),
+        members: members.clone(),
         stack,
         limiter: LookupLimiter::new(private),
         neighbors: HashMap::new(),
@@ -77,12 +83,21 @@ pub fn start(
     tasks.spawn("queries", async move {
         token.run_until_cancelled(supervisor.run(requests)).await;
     });
+    let token = tasks.token().clone();
+    tasks.spawn("queries to members", async move {
+        tokio::select! {
+            () = token.cancelled() => {}
+            () = wanted::run(&members.requester) => {}
+            () = members.run() => {}
+        }
+    });
     Arc::new(LookupQueue { requests: queue, has_neighbors })
 }
 
 /// Runs one task for each neighbor, so that none can delay another, and passes lookups to these.
 struct Supervisor {
     requester: Arc<Requester>,
+    members: Arc<Members>,
     stack: Arc<StackHandle>,
     limiter: LookupLimiter,
     neighbors: HashMap<EndpointId, NeighborHandle>,
@@ -131,21 +146,22 @@ impl Supervisor {
             self.neighbors.entry(peer).or_insert_with(|| {
                 running.unwrap_or_else(|| {
                     let neighbor = Neighbor::new(self.requester.clone(), peer, connection);
-                    spawn(neighbor, &self.tasks)
+                    spawn(neighbor, self.members.clone(), &self.tasks)
                 })
             });
         }
     }
 }
 
-fn spawn(neighbor: Neighbor, tasks: &Tasks) -> NeighborHandle {
+fn spawn(neighbor: Neighbor, members: Arc<Members>, tasks: &Tasks) -> NeighborHandle {
     let (queue, wanted) = mpsc::channel(2 * MAX_LISTED);
     let (token, connection) = (tasks.token().child_token(), neighbor.connection.stable_id());
     let stop = token.clone().drop_guard();
     tasks.spawn("queries to a neighbor", async move {
         tokio::select! {
             () = token.cancelled() => {}
-            () = follows::run(&neighbor) => {}
+            () = follows::run(&neighbor, &members) => {}
+            () = updates::receiver::run(&neighbor) => {}
             () = lookups::run(&neighbor, wanted) => {}
         }
     });

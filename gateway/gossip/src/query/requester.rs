@@ -18,10 +18,11 @@ use nostr_gateway_pipeline::{
     refusals::Cause,
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
-use nostr_gateway_sys::{leaky_bucket::LeakyBucket, recent_set::RecentSet};
+use nostr_gateway_sys::{leaky_bucket::LeakyBucket, recent_set::RecentSet, tasks};
 use parking_lot::Mutex;
 use tokio::{
     io::BufReader,
+    sync::watch,
     time::{Instant, sleep, timeout},
 };
 
@@ -29,6 +30,8 @@ use super::{
     MAX_RECENT,
     follows::IndirectPass,
     public_topics,
+    updates::receiver::Received,
+    wanted::Wanted,
     wire::{Query, Status, read_listing},
 };
 use crate::{
@@ -39,6 +42,7 @@ use crate::{
         wire::{MAX_IDS, WireError},
     },
     peer_id,
+    sync::SyncContext,
     topics::registry::TopicRegistry,
 };
 
@@ -54,8 +58,8 @@ const TRANSFER: TransferOptions = TransferOptions {
 const CLAIM_WAIT: Duration = Duration::from_secs(3);
 const LOOKUP_CLAIM_WAIT: Duration = Duration::from_millis(300);
 const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a refused event is not fetched again. The store records refusals only for events in a topic.
-const REFUSAL_TTL: Duration = Duration::from_secs(6 * 3_600);
+/// How long a duplicate is not fetched again.
+const DUPLICATE_TTL: Duration = Duration::from_secs(6 * 3_600);
 /// Responses without any event that a busy neighbor may give for one batch.
 const MAX_EMPTY_RESPONSES: u32 = 12;
 /// A response may lack this many listed events, or half of them: they may have been removed since.
@@ -90,12 +94,13 @@ pub struct Requester {
     pub(super) store: Arc<dyn QueryStore>,
     pub(super) registry: Arc<TopicRegistry>,
     pub(super) ingest: Ingest,
+    pub(super) sync: Arc<SyncContext>,
+    pub(super) updates: Mutex<Received>,
     pub(super) indirect: Mutex<IndirectPass>,
+    pub(super) wanted: watch::Sender<Wanted>,
     trust: Arc<PeerReputation>,
     max_event_bytes: usize,
     claims: Claims,
-    /// With the version of the rules that refused them.
-    refused: Mutex<RecentSet<(EventId, u64)>>,
     waste: Mutex<Waste>,
 }
 
@@ -103,21 +108,32 @@ impl Requester {
     pub fn new(
         store: Arc<dyn QueryStore>,
         registry: Arc<TopicRegistry>,
-        trust: Arc<PeerReputation>,
-        ingest: Ingest,
-        max_event_bytes: usize,
+        sync: Arc<SyncContext>,
     ) -> Self {
         Self {
             store,
             registry,
-            ingest,
+            ingest: sync.start.ingest.clone(),
             indirect: Mutex::default(),
-            trust,
-            max_event_bytes,
+            updates: Mutex::default(),
+            trust: sync.start.trust.clone(),
+            max_event_bytes: sync.start.max_event_bytes,
+            sync,
             claims: Claims::default(),
-            refused: Mutex::new(RecentSet::with_ttl(MAX_RECENT, REFUSAL_TTL)),
+            wanted: watch::Sender::new(Wanted::default()),
             waste: Mutex::default(),
         }
+    }
+
+    pub(super) fn may_ask(&self, peer: &EndpointId) -> bool {
+        self.ingest.budgets().has_disk_for_peers(true) && !self.trust.is_banned(peer)
+    }
+
+    pub(super) fn report(&self, peer: EndpointId, error: &WireError) {
+        if error.is_violation() {
+            self.trust.report_violation(peer, "answer");
+        }
+        tracing::debug!(peer = %peer.fmt_short(), %error, "a query failed");
     }
 }
 
@@ -127,6 +143,8 @@ pub(super) enum Purpose {
     Follows,
     /// A client waits. It also gets events that were evicted.
     Lookup,
+    /// They make a stored copy obsolete, so they are fetched even if they were evicted.
+    Updates,
 }
 
 /// Tests whether an event is one that the query asked for.
@@ -136,6 +154,8 @@ pub(super) struct Neighbor {
     pub requester: Arc<Requester>,
     pub peer: EndpointId,
     pub connection: Connection,
+    /// In a session with a further member, the topics that it has confirmed.
+    pub member_of: Option<Vec<TopicName>>,
     /// Events that it sent although they were stored. Local and private ones keep counting as lacking.
     duplicates: Mutex<RecentSet<EventId>>,
 }
@@ -155,13 +175,23 @@ impl Neighbor {
             requester,
             peer,
             connection,
-            duplicates: Mutex::new(RecentSet::with_ttl(MAX_RECENT, REFUSAL_TTL)),
+            member_of: None,
+            duplicates: Mutex::new(RecentSet::with_ttl(MAX_RECENT, DUPLICATE_TTL)),
         }
     }
 
-    /// The public topics in which it is a neighbor.
-    fn shared_topics(&self) -> Vec<TopicName> {
-        public_topics(&self.requester.registry, Some(&self.peer))
+    /// Lets earlier duplicates be fetched again, because a ban may have removed them since.
+    pub fn clear_duplicates(&self) {
+        *self.duplicates.lock() = RecentSet::with_ttl(MAX_RECENT, DUPLICATE_TTL);
+    }
+
+    /// The joined public topics in which it is a neighbor, or a further member.
+    pub fn shared_topics(&self) -> Vec<TopicName> {
+        let registry = &self.requester.registry;
+        let Some(topics) = &self.member_of else {
+            return public_topics(registry, Some(&self.peer));
+        };
+        public_topics(registry, None).into_iter().filter(|topic| topics.contains(topic)).collect()
     }
 
     /// The topic that requests name, and whose budget pays for events that are in no shared topic.
@@ -170,8 +200,7 @@ impl Neighbor {
     }
 
     pub fn may_ask(&self) -> bool {
-        self.requester.ingest.budgets().has_disk_for_peers(true)
-            && !self.requester.trust.is_banned(&self.peer)
+        self.requester.may_ask(&self.peer)
     }
 
     /// Whether the next batch may be fetched. Known authors are outside the neighbor's budget, but any event can
@@ -183,10 +212,7 @@ impl Neighbor {
     }
 
     pub fn report(&self, error: &WireError) {
-        if error.is_violation() {
-            self.requester.trust.report_violation(self.peer, "answer");
-        }
-        tracing::debug!(peer = %self.peer.fmt_short(), %error, "a query failed");
+        self.requester.report(self.peer, error);
     }
 
     async fn send(&self, query: &Query) -> Result<RecvStream, WireError> {
@@ -223,13 +249,11 @@ impl Neighbor {
         purpose: Purpose,
         is_asked: IsAsked<'_>,
     ) -> Result<(), WireError> {
-        let Requester { store, claims, refused, ingest, .. } = &*self.requester;
+        let Requester { store, claims, .. } = &*self.requester;
         let wait = if purpose == Purpose::Lookup { LOOKUP_CLAIM_WAIT } else { CLAIM_WAIT };
         for batch in listed.chunks(MAX_IDS) {
             let (mut pending, started_at, mut empty) = (batch.to_vec(), Instant::now(), 0);
             while !pending.is_empty() {
-                let rules = ingest.rules_version();
-                pending.retain(|entry| !refused.lock().contains(&(entry.id, rules)));
                 pending.retain(|entry| !self.duplicates.lock().contains(&entry.id));
                 let lacking = store.lacking(pending, purpose == Purpose::Follows);
                 pending = lacking.await.map_err(failure)?;
@@ -307,15 +331,15 @@ impl Neighbor {
     /// Submits an event once for each shared topic that has it, as delivered by that topic. So none of them
     /// broadcasts it.
     async fn submit(&self, event: Event, listed: &[Listed]) -> Result<(), WireError> {
-        let Requester { ingest, refused, waste, .. } = &*self.requester;
+        let Requester { ingest, waste, sync, .. } = &*self.requester;
         let entry = listed.iter().find(|entry| entry.id == event.id);
         let found_in = entry.map(|entry| entry.topics.clone()).unwrap_or_default();
         let topics = if found_in.is_empty() { vec![self.topic()?] } else { found_in.clone() };
         let (mut is_stored, mut is_duplicate) = (false, false);
         for topic in topics {
-            let target = Target::Found(found_in.iter().filter(|t| **t == topic).cloned().collect());
+            let shared = found_in.contains(&topic).then(|| topic.clone());
+            let target = Target::Found(Vec::from_iter(shared.clone()));
             let origin = Origin::Fetch { topic, peer: peer_id(&self.peer) };
-            let rules = ingest.rules_version();
             match ingest.submit(Candidate { event: event.clone(), origin, target }).await {
                 Outcome::Forged(_) => return Err(WireError::Forged),
                 outcome if !outcome.is_settled() => {
@@ -324,10 +348,20 @@ impl Neighbor {
                         return Err(failure(outcome.reason_label()));
                     }
                 }
-                Outcome::Refused(..) | Outcome::Shadowed => {
-                    refused.lock().insert((event.id, rules))
+                outcome @ (Outcome::Refused(..) | Outcome::Shadowed) => {
+                    let (ingest, json) = (ingest.clone(), event.json().clone());
+                    let record =
+                        tasks::blocking(move || ingest.record_refusal(&json, shared, &outcome));
+                    if !record.await.map_err(failure)? {
+                        return Err(WireError::Forged);
+                    }
                 }
-                Outcome::Stored(_) | Outcome::AddedToTopic(_) => is_stored = true,
+                Outcome::Stored(_) | Outcome::AddedToTopic(_) => {
+                    is_stored = true;
+                    if let Some(topic) = &shared {
+                        sync.found(self.peer, topic, event.created_at);
+                    }
+                }
                 Outcome::Duplicate | Outcome::Ephemeral => is_duplicate = true,
             }
         }

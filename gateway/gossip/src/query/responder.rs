@@ -26,6 +26,7 @@ use tokio::{
 
 use super::{
     public_topics,
+    updates::sender::Feeds,
     wire::{ListChange, MAX_AUTHORS, MAX_ONCE, Query, Status, encode_listing},
 };
 use crate::{
@@ -52,12 +53,13 @@ const MAX_ALL_AUTHORS: usize = 400_000;
 const CHUNK: usize = 32;
 
 pub struct Responder {
-    store: Arc<dyn QueryStore>,
-    registry: Arc<TopicRegistry>,
-    trust: Arc<PeerReputation>,
+    pub(super) store: Arc<dyn QueryStore>,
+    pub(super) registry: Arc<TopicRegistry>,
+    pub(super) trust: Arc<PeerReputation>,
     /// Only neighbors: the others are removed when one is added.
     peers: Mutex<HashMap<EndpointId, PeerState>>,
     reads: Semaphore,
+    pub(super) update_feeds: Mutex<Feeds>,
 }
 
 struct PeerState {
@@ -72,7 +74,14 @@ impl Responder {
         registry: Arc<TopicRegistry>,
         trust: Arc<PeerReputation>,
     ) -> Self {
-        Self { store, registry, trust, peers: Mutex::default(), reads: Semaphore::new(MAX_READS) }
+        Self {
+            store,
+            registry,
+            trust,
+            peers: Mutex::default(),
+            update_feeds: Mutex::default(),
+            reads: Semaphore::new(MAX_READS),
+        }
     }
 
     /// Answers one query. Without a responder, it is refused.
@@ -88,21 +97,36 @@ impl Responder {
         let Some(this) = responder.filter(|_| !shared.is_empty()) else {
             return decline(&query, Status::Refused, send).await;
         };
-        let delay = this.delay(peer);
+        this.respond(peer, query, &shared, None, send).await
+    }
+
+    /// Answers within the quotas of `peer`. A further member's list is in `session`, a neighbor's is saved here.
+    pub(super) async fn respond(
+        &self,
+        peer: EndpointId,
+        query: Query,
+        shared: &[TopicName],
+        session: Option<&mut Option<AuthorFeed>>,
+        send: &mut SendStream,
+    ) -> Result<(), WireError> {
+        let delay = self.delay(peer);
         if !delay.is_zero() {
             sleep(delay.min(MAX_DELAY)).await;
         }
         if delay > MAX_DELAY {
             return decline(&query, Status::Busy, send).await;
         }
-        let topics = public_topics(&this.registry, None);
+        let topics = public_topics(&self.registry, None);
         let (status, mut listed) = match query {
-            Query::Follow(change) => this.follow(peer, change, topics).await?,
+            Query::Follow(change) => self.follow(peer, change, topics, session).await?,
             Query::LookUp(wanted) => {
-                (Status::Complete, this.read(peer, || this.store.find(wanted, topics)).await?)
+                (Status::Complete, self.read(peer, || self.store.find(wanted, topics)).await?)
+            }
+            Query::Check(subjects) => {
+                (Status::Complete, self.read(peer, || self.store.sources(subjects, topics)).await?)
             }
             Query::Events { max_bytes, ids } => {
-                return this.send_events(peer, &ids, max_bytes as usize, &topics, send).await;
+                return self.send_events(peer, &ids, max_bytes as usize, &topics, send).await;
             }
         };
         // The names of other topics would let the neighbor join them.
@@ -110,12 +134,12 @@ impl Responder {
             entry.topics.retain(|topic| shared.contains(topic));
         }
         let bytes = encode_listing(status, &listed);
-        this.trust.record_bytes(peer, TransferDirection::Out, bytes.len());
+        self.trust.record_bytes(peer, TransferDirection::Out, bytes.len());
         Ok(AsyncWriteExt::write_all(send, &bytes).await?)
     }
 
     /// How long the neighbor must wait for its quotas.
-    fn delay(&self, peer: EndpointId) -> Duration {
+    pub(super) fn delay(&self, peer: EndpointId) -> Duration {
         let (now, is_new) = (Instant::now(), !self.peers.lock().contains_key(&peer));
         if is_new {
             let topics = self.registry.all();
@@ -129,7 +153,7 @@ impl Responder {
     }
 
     /// Reads from the store, and charges the time to the neighbor.
-    async fn read<'a, T>(
+    pub(super) async fn read<'a, T>(
         &self,
         peer: EndpointId,
         query: impl FnOnce() -> Queried<'a, T>,
@@ -151,6 +175,7 @@ impl Responder {
         peer: EndpointId,
         change: ListChange,
         topics: Vec<TopicName>,
+        mut session: Option<&mut Option<AuthorFeed>>,
     ) -> Result<(Status, Vec<Listed>), WireError> {
         let (saved, of_others) = {
             let mut peers = self.peers.lock();
@@ -158,6 +183,7 @@ impl Responder {
             let feeds = peers.values().filter_map(|state| state.feed.as_ref());
             (saved, feeds.map(size).sum::<usize>())
         };
+        let saved = session.as_deref_mut().map_or(saved, Option::take);
         let feed = changed(saved, change).filter(|feed| of_others + size(feed) <= MAX_ALL_AUTHORS);
         let Some(feed) = feed else { return Ok((Status::Refused, Vec::new())) };
         let (mut feed, listed) = self.read(peer, || self.store.next_page(feed, topics)).await?;
@@ -165,7 +191,9 @@ impl Responder {
         if feed.history.is_empty() {
             feed.history.shrink_to_fit();
         }
-        if let Some(state) = self.peers.lock().get_mut(&peer) {
+        if let Some(session) = session {
+            *session = Some(feed);
+        } else if let Some(state) = self.peers.lock().get_mut(&peer) {
             state.feed = Some(feed);
         }
         Ok((status, listed))

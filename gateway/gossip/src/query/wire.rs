@@ -1,11 +1,15 @@
 //! Wire format of queries and of their listings. Events are sent as in the response to a take.
 
-use nostr_gateway_pipeline::neighbor_queries::{Listed, MAX_LISTED};
+use nostr_gateway_pipeline::{
+    neighbor_queries::{Listed, MAX_LISTED},
+    updates::Subject,
+};
 use nostr_gateway_protocol::{
     EventId, PublicKey, TopicName, nip19::Address, references::Reference,
 };
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use super::updates::wire::{put_subject, read_subject};
 use crate::fetch::wire::{self, MAX_IDS, WireError};
 
 /// The most authors in a neighbor's list, and in one request for old events.
@@ -17,12 +21,15 @@ const MAX_TOPICS: usize = 8;
 const FOLLOW: u8 = 1;
 const LOOK_UP: u8 = 2;
 const EVENTS: u8 = 3;
+const CHECK: u8 = 4;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Query {
     /// Changes the list of authors, and requests the next page of their events.
     Follow(ListChange),
     LookUp(Vec<Reference>),
+    /// Requests the events behind updates.
+    Check(Vec<Subject>),
     Events {
         max_bytes: u32,
         ids: Vec<EventId>,
@@ -50,13 +57,32 @@ pub enum Status {
     Refused = 3,
 }
 
-fn put_count(bytes: &mut Vec<u8>, count: usize) {
+pub fn put_count(bytes: &mut Vec<u8>, count: usize) {
     bytes.extend(u16::try_from(count).unwrap_or(u16::MAX).to_be_bytes());
 }
 
-async fn read_count(stream: &mut (impl AsyncRead + Unpin), max: usize) -> Result<usize, WireError> {
+pub async fn read_count(
+    stream: &mut (impl AsyncRead + Unpin),
+    max: usize,
+) -> Result<usize, WireError> {
     let count = usize::from(stream.read_u16().await?);
     if count > max { Err(WireError::Count) } else { Ok(count) }
+}
+
+/// Encodes the kind and the `d` tag.
+pub fn put_address(bytes: &mut Vec<u8>, kind: u16, identifier: &str) {
+    bytes.extend(kind.to_be_bytes());
+    bytes.push(u8::try_from(identifier.len()).unwrap_or(u8::MAX));
+    bytes.extend(identifier.bytes());
+}
+
+pub async fn read_address(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> Result<(u16, String), WireError> {
+    let kind = stream.read_u16().await?;
+    let mut text = vec![0; usize::from(stream.read_u8().await?)];
+    stream.read_exact(&mut text).await?;
+    Ok((kind, String::from_utf8(text).map_err(|_| WireError::Malformed("an address"))?))
 }
 
 async fn read_32(stream: &mut (impl AsyncRead + Unpin)) -> Result<[u8; 32], WireError> {
@@ -101,12 +127,15 @@ impl Query {
                         Reference::Address(at) => {
                             bytes.push(1);
                             bytes.extend(at.author.0);
-                            bytes.extend(at.kind.to_be_bytes());
-                            bytes.push(u8::try_from(at.identifier.len()).unwrap_or(u8::MAX));
-                            bytes.extend(at.identifier.bytes());
+                            put_address(&mut bytes, at.kind, &at.identifier);
                         }
                     }
                 }
+            }
+            Self::Check(subjects) => {
+                bytes.push(CHECK);
+                put_count(&mut bytes, subjects.len());
+                subjects.iter().for_each(|subject| put_subject(&mut bytes, subject));
             }
             Self::Events { max_bytes, ids } => {
                 bytes.push(EVENTS);
@@ -135,6 +164,13 @@ impl Query {
                 }
                 Ok(Self::LookUp(wanted))
             }
+            CHECK => {
+                let mut subjects = Vec::new();
+                for _ in 0..read_count(stream, MAX_IDS).await? {
+                    subjects.push(read_subject(stream).await?);
+                }
+                Ok(Self::Check(subjects))
+            }
             EVENTS => Ok(Self::Events {
                 max_bytes: stream.read_u32().await?,
                 ids: wire::read_ids(stream, MAX_IDS).await?,
@@ -145,18 +181,14 @@ impl Query {
 }
 
 async fn read_reference(stream: &mut (impl AsyncRead + Unpin)) -> Result<Reference, WireError> {
-    let malformed = || WireError::Malformed("a reference");
     match stream.read_u8().await? {
         0 => Ok(Reference::Id(EventId(read_32(stream).await?))),
         1 => {
             let author = PublicKey(read_32(stream).await?);
-            let kind = stream.read_u16().await?;
-            let mut text = vec![0; usize::from(stream.read_u8().await?)];
-            stream.read_exact(&mut text).await?;
-            let identifier = str::from_utf8(&text).map_err(|_| malformed())?.into();
+            let (kind, identifier) = read_address(stream).await?;
             Ok(Reference::Address(Address { kind, author, identifier }))
         }
-        _ => Err(malformed()),
+        _ => Err(WireError::Malformed("a reference")),
     }
 }
 

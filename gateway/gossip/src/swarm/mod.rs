@@ -46,7 +46,7 @@ pub enum Output {
     /// The peer keeps pushing while it is throttled: disconnect it for a while.
     DropPeer(EndpointId),
     Event(TopicId, TopicEvent),
-    Addresses(EndpointId, PeerData),
+    Addresses(TopicId, EndpointId, PeerData),
 }
 
 /// An encoded message.
@@ -309,7 +309,7 @@ impl Swarms {
                 Step::DropPeer(peer) => self.outputs.push(Output::DropPeer(peer)),
                 Step::Event(event) => self.outputs.push(Output::Event(topic, event)),
                 Step::Addresses(peer, addresses) => {
-                    self.outputs.push(Output::Addresses(peer, addresses))
+                    self.outputs.push(Output::Addresses(topic, peer, addresses))
                 }
             }
         }

@@ -1,6 +1,9 @@
 //! Runs the reconciliations of one topic, with each neighbor when its schedule says so.
 
-use std::{pin::pin, sync::Arc};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
@@ -39,6 +42,7 @@ impl TopicSync {
             SyncSchedule::new(self.sync_context.start.me, self.sync_context.start.interval);
         let mut running = FuturesUnordered::new();
         let mut hints = FuturesUnordered::new();
+        let mut releases = self.sync_context.start.ingest.budgets().retries().released();
         let mut old_events = pin!(this.report_old_events());
         loop {
             let now = Instant::now();
@@ -58,6 +62,13 @@ impl TopicSync {
                 }
                 Some(()) = hints.next(), if !hints.is_empty() => {}
                 () = &mut old_events => {}
+                released = releases.recv() => {
+                    let topic = self.topic_sync.topic().as_str();
+                    let oldest = released.map_or(Some(0), |all| all.topics.get(topic).copied());
+                    if let Some(oldest) = oldest {
+                        plans.released(unix_now().saturating_sub(oldest), Instant::now());
+                    }
+                }
                 (arrived, lagged) = self.topic_sync.state.wait_for_sync_trigger() => {
                     let now = Instant::now();
                     for peer in arrived {
@@ -209,6 +220,9 @@ impl TopicSync {
                 plans.followed(&peer, deep, now);
             }
             SyncTrigger::Gained(from, age_s) => {
+                if self.topic_sync.has_echoed.swap(false, Ordering::AcqRel) {
+                    self.sync_context.start.ingest.budgets().retries().next_generation();
+                }
                 let supports_sync =
                     |peer: &EndpointId| self.topic_sync.state.supports_sync(peer) != Some(false);
                 plans.gained(&from, age_s, now, supports_sync);

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, thread, time::Duration};
 
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
-    EventReader, EventWriter, Ingest, Span, StoreError,
+    EventReader, Ingest, Span, StoreError,
     metrics::{CauseLabels, Metrics},
 };
 use nostr_gateway_protocol::{TopicName, id_set::IdSet, kinds::TopicPart};
@@ -17,6 +17,7 @@ use tokio::{
 
 use super::{
     peer_limiter::PeerLimiter,
+    schedule::IN_FLIGHT_S,
     topic_state::{SyncProgress, SyncTrigger, TopicSyncState},
     wire::MAX_MESSAGE,
 };
@@ -24,7 +25,7 @@ use crate::{
     broadcast::rebroadcast::Rebroadcaster,
     fetch::{
         ConnectionPool,
-        reputation::PeerReputation,
+        reputation::{PeerReputation, TransferDirection},
         request::STALL_TIMEOUT,
         wire::{self, WireError},
     },
@@ -49,6 +50,8 @@ const MAX_PER_PEER: usize = 4;
 const TAKES_FROM_ONE_PEER: usize = 4;
 /// After we leave a topic, peers may request the events that we offered for this long.
 const RECENTLY_LEFT_FOR: Duration = Duration::from_secs(120);
+/// Bytes of the peer's quota for reading one id in a comparison, which may open any range again.
+const COMPARED_ID_COST: usize = 8;
 /// Pending triggers of one topic. Others are dropped, and occur again later.
 const TRIGGER_QUEUE_LEN: usize = 32;
 
@@ -61,12 +64,19 @@ pub enum SyncUnavailable {
     TooManyWatch,
 }
 
+/// Which ids a set has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Ids {
+    Stored,
+    /// Also those that are not wanted here, and those that the peer has discarded.
+    Settled,
+}
+
 /// Configuration and services for [`SyncContext::new`].
 pub struct SyncContextConfig {
     /// Our own endpoint id.
     pub me: EndpointId,
     pub reader: Arc<dyn EventReader>,
-    pub writer: Arc<dyn EventWriter>,
     pub ingest: Ingest,
     pub connections: Arc<ConnectionPool>,
     pub trust: Arc<PeerReputation>,
@@ -232,6 +242,18 @@ impl SyncContext {
         }
     }
 
+    /// Passes an event on to the other neighbors that a query has brought into a topic, if they fetch its time.
+    pub fn found(&self, peer: EndpointId, topic: &TopicName, created_at: u64) {
+        if let Some(topic_sync) = self.topic(topic)
+            && created_at >= self.window(&topic_sync).since(TopicPart::Requests)
+            // Leaves room for other triggers.
+            && topic_sync.calls.capacity() > TRIGGER_QUEUE_LEN / 2
+        {
+            let age_s = unix_now().saturating_sub(created_at).max(IN_FLIGHT_S);
+            let _ = topic_sync.calls.try_send(SyncTrigger::Gained(peer, age_s));
+        }
+    }
+
     /// Reconciles a topic with all neighbors now.
     ///
     /// # Errors
@@ -241,6 +263,7 @@ impl SyncContext {
         topic: &TopicName,
     ) -> Result<watch::Receiver<SyncProgress>, SyncUnavailable> {
         let topic_sync = self.topic(topic).ok_or(SyncUnavailable::NoSyncState)?;
+        topic_sync.forget_peer_discards();
         let progress =
             topic_sync.watch(topic_sync.state.neighbors()).ok_or(SyncUnavailable::TooManyWatch)?;
         let _ = topic_sync.calls.try_send(SyncTrigger::All);
@@ -267,10 +290,12 @@ impl SyncContext {
         }
     }
 
-    /// Returns an opaque value that changes with the stored and discarded events of the topic.
+    /// Returns an opaque value that changes with the stored and discarded events of the topic. Its first half
+    /// changes only when events may be stored that were reported as discarded.
     pub fn state(&self, topic: &TopicName) -> [u8; 16] {
         let mut state = [0; 16];
-        state[..8].copy_from_slice(&self.instance.to_be_bytes());
+        let generation = self.start.ingest.budgets().retries().generation();
+        state[..8].copy_from_slice(&self.instance.wrapping_add(generation).to_be_bytes());
         state[8..].copy_from_slice(&self.start.reader.version(topic).to_be_bytes());
         state
     }
@@ -313,15 +338,27 @@ impl SyncContext {
         peer: EndpointId,
         part: TopicPart,
         span: Span,
+        which: Ids,
     ) -> Result<(Arc<IdSet>, u64), SyncError> {
-        let found =
-            self.start.reader.topic_ids(topic_sync.topic().clone(), part, span, RANGE).await?;
+        let (reader, topic) = (&self.start.reader, topic_sync.topic().clone());
+        let found = match which {
+            Ids::Stored => reader.stored_ids(topic, part, span, RANGE).await?,
+            Ids::Settled => reader.topic_ids(topic, part, span, RANGE).await?,
+        };
         let (mut ids, from) = (found.ids, found.from);
         #[cfg(test)]
         {
             *self.ids_read.lock() += ids.len();
         }
-        ids.extend(topic_sync.peer_discards(peer, part, Span { from, until: span.until }));
+        if which == Ids::Settled {
+            ids.extend(topic_sync.peer_discards(peer, part, Span { from, until: span.until }));
+        } else {
+            self.start.trust.record_bytes(
+                peer,
+                TransferDirection::Out,
+                ids.len() * COMPARED_ID_COST,
+            );
+        }
         let sorting =
             tasks::blocking_with_permit(&self.turns, move || IdSet::new(&ids, MAX_MESSAGE));
         Ok((Arc::new(sorting.await??), from))

@@ -4,8 +4,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use iroh::{EndpointId, endpoint::RecvStream};
-use nostr_gateway_pipeline::{Candidate, DiscardReason, Origin, Outcome, Target, budget::Class};
-use nostr_gateway_protocol::{Event, EventId, Prefix, VerifiedEvent, kinds::TopicPart};
+use nostr_gateway_pipeline::{Candidate, Origin, Outcome, Target};
+use nostr_gateway_protocol::{Event, EventId, Prefix, kinds::TopicPart};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -60,6 +60,8 @@ pub struct FetchTotals {
     pub gone: usize,
     /// Events that were offered but neither sent nor reported as discarded, or that could not be stored.
     pub lost: usize,
+    /// Those of them on which a plugin or the store failed.
+    pub failed: usize,
     /// The age of the oldest new event, in seconds.
     pub max_age_s: u64,
 }
@@ -70,32 +72,31 @@ impl FetchTotals {
         self.gained += other.gained;
         self.gone += other.gone;
         self.lost += other.lost;
+        self.failed += other.failed;
         self.max_age_s = self.max_age_s.max(other.max_age_s);
     }
 }
 
 /// The JSON and `created_at` of an event, and the pipeline's decision. The event itself was moved there.
 type Submitted = (Arc<str>, u64, Outcome);
-type Refused = (Arc<str>, Prefix);
+type Refused = (Arc<str>, Outcome);
 
-/// Counts the result of one event. Returns the event if the store must record it as refused.
+/// Counts the result of one event. Returns it if its refusal may have to be recorded.
 fn count_outcome(
     (json, created_at, outcome): Submitted,
     pulled: &mut FetchTotals,
 ) -> Option<Refused> {
-    match outcome {
+    match &outcome {
         Outcome::Stored(_) | Outcome::AddedToTopic(_) => {
             pulled.gained += 1;
             pulled.max_age_s = pulled.max_age_s.max(unix_now().saturating_sub(created_at));
         }
-        Outcome::Refused(_, reason) | Outcome::Forged(reason) => match reason.prefix {
-            Prefix::Error | Prefix::RateLimited => pulled.lost += 1,
-            // The store records these itself.
-            Prefix::Replaced => {}
-            prefix => return Some((json, prefix)),
-        },
-        Outcome::Shadowed => return Some((json, Prefix::Mute)),
-        Outcome::Duplicate | Outcome::Ephemeral => {}
+        Outcome::Refused(_, reason) if !outcome.is_settled() => {
+            pulled.lost += 1;
+            pulled.failed += usize::from(reason.prefix == Prefix::Error);
+        }
+        Outcome::Refused(..) | Outcome::Forged(_) => return Some((json, outcome)),
+        Outcome::Shadowed | Outcome::Duplicate | Outcome::Ephemeral => {}
     }
     None
 }
@@ -341,8 +342,7 @@ impl SyncContext {
         (json, created_at, outcome)
     }
 
-    /// Records refused events in the store if their signatures are valid. Events from the future are left
-    /// out, because they may be accepted later.
+    /// Records refused events in the store, and reports forged ones.
     async fn record_refused(
         &self,
         topic_sync: &TopicSyncState,
@@ -352,39 +352,11 @@ impl SyncContext {
         if refused.is_empty() {
             return;
         }
-        let (writer, topic) = (self.start.writer.clone(), topic_sync.topic().clone());
-        let ingest = self.start.ingest.clone();
-        let forged = tasks::blocking(move || {
-            let now = unix_now();
-            let mut forged = 0;
-            for (json, prefix) in refused {
-                // This is the JSON of a parsed event.
-                let Ok(event) = Event::parse(&json) else { continue };
-                let why = if prefix == Prefix::Blocked {
-                    DiscardReason::Banned
-                } else if prefix == Prefix::Restricted
-                    && ingest.budgets().class_of(&event.pubkey) == Class::Stranger
-                {
-                    // It may be too old only for a stranger.
-                    DiscardReason::EvictedStranger
-                } else {
-                    DiscardReason::Refused
-                };
-                // Do not record a ban that was lifted meanwhile.
-                if prefix == Prefix::Blocked && !ingest.is_banned(&event) {
-                    continue;
-                }
-                let early = event.created_at > now;
-                match VerifiedEvent::verify(event) {
-                    Ok(event) if !early => {
-                        writer.record_discarded(&event, std::slice::from_ref(&topic), why)
-                    }
-                    Ok(_) => {}
-                    Err(_) => forged += 1,
-                }
-            }
-            forged
-        });
+        let (ingest, topic) = (self.start.ingest.clone(), topic_sync.topic().clone());
+        let is_forged = move |(json, outcome): &Refused| {
+            !ingest.record_refusal(json, Some(topic.clone()), outcome)
+        };
+        let forged = tasks::blocking(move || refused.into_iter().filter(is_forged).count());
         for _ in 0..forged.await.unwrap_or(0) {
             self.start.trust.report_violation(peer, "forged");
         }

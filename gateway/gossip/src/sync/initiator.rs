@@ -17,7 +17,7 @@ use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::time::timeout;
 
 use super::{
-    context::{MAX_DIFFERENCES, SyncContext, SyncError},
+    context::{Ids, MAX_DIFFERENCES, SyncContext, SyncError},
     fetch::{FetchTotals, MAX_UNSTORABLE},
     keep_alive::with_keep_alive,
     schedule::RECENT_S,
@@ -33,7 +33,7 @@ use crate::fetch::{
 /// Timeout for the responder's next frame.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a whole reconciliation. The next one finds what is still missing.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(900);
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(900);
 /// The most messages about one range.
 const ROUNDS: usize = 200;
 
@@ -93,7 +93,7 @@ impl SyncContext {
         Ok(message.await??)
     }
 
-    async fn reach(&self, peer: EndpointId) -> Result<Connection, SyncError> {
+    pub(super) async fn reach(&self, peer: EndpointId) -> Result<Connection, SyncError> {
         if self.start.trust.is_banned(&peer) {
             return Err(SyncError::NotNow);
         }
@@ -113,8 +113,15 @@ impl SyncContext {
         let peer = connection.remote_id();
         let opened = request::open(&topic_sync.state, connection).await;
         let (send, receive) = opened.map_err(SyncError::Broken)?;
-        let mut talk =
-            InitiatorSession { sync_context: self, topic_sync, peer, gained, send, receive };
+        let mut talk = InitiatorSession {
+            sync_context: self,
+            topic_sync,
+            peer,
+            gained,
+            ids: Ids::Settled,
+            send,
+            receive,
+        };
         let local = self.state(topic_sync.topic());
         let (window, all) = (self.window(topic_sync), self.spans(topic_sync.topic()));
         // The peer's wishes are not known yet. If both sides offer their history, neither fetches it.
@@ -136,6 +143,7 @@ impl SyncContext {
             let _ = talk.send.finish();
             return Err(SyncError::PeerOverBudget);
         }
+        topic_sync.note_state(peer, remote);
         let since = window.since(TopicPart::Rest);
         topic_sync.update_watchers(peer, |progress| progress.since = (since > 0).then_some(since));
         let mut report = SessionReport::default();
@@ -177,14 +185,15 @@ impl SyncContext {
     }
 }
 
-struct InitiatorSession<'a> {
-    sync_context: &'a SyncContext,
-    topic_sync: &'a TopicSyncState,
-    peer: EndpointId,
+pub struct InitiatorSession<'a> {
+    pub sync_context: &'a SyncContext,
+    pub topic_sync: &'a TopicSyncState,
+    pub peer: EndpointId,
     /// Counts new events.
-    gained: &'a ReceivedCounter<'a>,
-    send: SendStream,
-    receive: RecvStream,
+    pub gained: &'a ReceivedCounter<'a>,
+    pub send: SendStream,
+    pub receive: RecvStream,
+    pub ids: Ids,
 }
 
 impl InitiatorSession<'_> {
@@ -221,14 +230,14 @@ impl InitiatorSession<'_> {
         Ok(from)
     }
 
-    async fn compare(
+    pub async fn compare(
         &mut self,
         part: TopicPart,
         mut span: Span,
     ) -> Result<(u64, Difference), SyncError> {
         let Self { sync_context, topic_sync, peer, .. } = *self;
         let mut found = Difference::default();
-        let (mut set, from) = sync_context.set(topic_sync, peer, part, span).await?;
+        let (mut set, from) = sync_context.set(topic_sync, peer, part, span, self.ids).await?;
         span.from = from;
         let message = sync_context.first_message(&set).await?;
         self.write(&Frame::Open { part, span, message }).await?;
@@ -260,7 +269,7 @@ impl InitiatorSession<'_> {
                 Frame::Split(from) if from > span.from && from <= span.until => {
                     span.from = from;
                     found = Difference::default();
-                    set = sync_context.set(topic_sync, peer, part, span).await?.0;
+                    set = sync_context.set(topic_sync, peer, part, span, self.ids).await?.0;
                     let message = sync_context.first_message(&set).await?;
                     Frame::Open { part, span, message }
                 }
@@ -280,7 +289,10 @@ impl InitiatorSession<'_> {
         let Self { sync_context, topic_sync, peer, gained, .. } = *self;
         let on_result = |pulled: &FetchTotals| {
             gained.add(pulled);
-            topic_sync.update_watchers(peer, |p| p.fetched += pulled.fetched);
+            topic_sync.update_watchers(peer, |progress| {
+                progress.fetched += pulled.fetched;
+                progress.failed_events += pulled.failed;
+            });
         };
         let mut pull = pin!(sync_context.fetch(topic_sync, peer, part, found.need, &on_result));
         if !found.have.is_empty() {
@@ -319,9 +331,10 @@ impl InitiatorSession<'_> {
         Ok(())
     }
 
-    async fn read(&mut self) -> Result<Frame, SyncError> {
+    pub async fn read(&mut self) -> Result<Frame, SyncError> {
         let read = timeout(FRAME_TIMEOUT, wire::read(&mut self.receive)).await;
         match read.map_err(|_| SyncError::Slow)?? {
+            Some(frame) if self.ids == Ids::Stored => Ok(frame),
             Some(frame) => {
                 self.sync_context.charge(self.topic_sync, self.peer, wire::encode(&frame).len())?;
                 Ok(frame)
@@ -331,10 +344,10 @@ impl InitiatorSession<'_> {
     }
 }
 
-fn violation(what: &'static str) -> SyncError {
+pub fn violation(what: &'static str) -> SyncError {
     SyncError::Violation(WireError::Malformed(what))
 }
 
-fn broken(error: impl std::fmt::Display) -> SyncError {
+pub fn broken(error: impl std::fmt::Display) -> SyncError {
     SyncError::Broken(error.to_string())
 }

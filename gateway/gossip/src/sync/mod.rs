@@ -5,13 +5,15 @@
 //!
 //! The compared sets include the ids of discarded events: those that were verified, but are deliberately not
 //! stored. So two gateways with different rules still reach equal sets, and do not offer each other the same
-//! events again.
+//! events again. Only a [`comparison`] shows whether they store the same.
 
 mod actor;
+mod comparison;
 mod context;
 mod fetch;
 mod initiator;
 mod keep_alive;
+mod peer_discards;
 mod peer_limiter;
 mod responder;
 pub(super) mod schedule;
@@ -21,6 +23,7 @@ mod window;
 pub(super) mod wire;
 
 pub use actor::TopicSync;
+pub use comparison::Comparison;
 #[cfg(test)]
 pub use context::SyncError;
 pub use context::{SyncContext, SyncContextConfig, SyncUnavailable};

@@ -20,8 +20,9 @@ use tokio::{
 };
 
 use super::{
-    context::{MAX_DIFFERENCES, SyncContext, SyncError},
+    context::{Ids, MAX_DIFFERENCES, SyncContext, SyncError},
     fetch::FetchTotals,
+    initiator::{SESSION_TIMEOUT, violation},
     keep_alive::with_keep_alive,
     schedule::OLD_S,
     topic_state::{ReceivedCounter, SessionGuard, SyncTrigger, TopicSyncState},
@@ -32,8 +33,6 @@ use crate::{fetch::wire::WireError, topics::state::Activity};
 
 /// Timeout for the initiator's next frame.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of a whole reconciliation.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(900);
 /// The shortest time between two reconciliations that a peer initiates.
 const MIN_SESSION_INTERVAL: Duration = Duration::from_millis(500);
 /// The most messages about one range, including restarts after a split.
@@ -180,10 +179,10 @@ impl SyncContext {
     }
 }
 
-struct ResponderSession<'a> {
-    sync_context: &'a SyncContext,
-    send: &'a mut SendStream,
-    receive: &'a mut RecvStream,
+pub struct ResponderSession<'a> {
+    pub sync_context: &'a SyncContext,
+    pub send: &'a mut SendStream,
+    pub receive: &'a mut RecvStream,
 }
 
 impl ResponderSession<'_> {
@@ -197,7 +196,8 @@ impl ResponderSession<'_> {
     ) -> Result<(FetchTotals, bool), SyncError> {
         let context = self.sync_context;
         let (window, all) = (context.window(topic_sync), context.spans(topic_sync.topic()));
-        let state = context.state(topic_sync.topic());
+        let mut state = context.state(topic_sync.topic());
+        topic_sync.note_state(peer, remote_state);
         if !context.may_fetch(topic_sync, peer) {
             // Not `NotNow`, which makes a peer retry. A state of its own keeps it from taking the sides for equal.
             self.write(&Frame::Hello { state: rand::random(), spans: NOTHING }).await?;
@@ -208,7 +208,9 @@ impl ResponderSession<'_> {
         let spans = if offers_history { all } else { window.limit(all) };
         // A state that never recurs makes the peer compare again, until it accepts those events.
         let has_early_events = context.has_early_events(topic_sync.topic(), spans, remote).await?;
-        let state = if has_early_events { rand::random() } else { state };
+        if has_early_events {
+            rand::fill(&mut state[8..]);
+        }
         self.write(&Frame::Hello { state, spans }).await?;
         let mut agreement = Agreement::new(&spans, &remote);
         let since = unix_now().saturating_sub(OLD_S);
@@ -236,7 +238,8 @@ impl ResponderSession<'_> {
                         range.as_ref().filter(|r| r.part == part && r.span.until == span.until);
                     let rounds = rounds.map_or(0, |range| range.rounds);
                     let newest = window.within(part, span);
-                    let (set, from) = context.set(topic_sync, peer, part, newest).await?;
+                    let (set, from) =
+                        context.set(topic_sync, peer, part, newest, Ids::Settled).await?;
                     let open = Range { part, span, set, rounds, split: false, offered: vec![] };
                     let open = range.insert(open);
                     if from > span.from {
@@ -321,20 +324,20 @@ impl ResponderSession<'_> {
         Ok(pulled)
     }
 
-    async fn write(&mut self, frame: &Frame) -> Result<(), SyncError> {
+    pub async fn write(&mut self, frame: &Frame) -> Result<(), SyncError> {
         let written = timeout(FRAME_TIMEOUT, wire::write(self.send, frame)).await;
         let bytes = written.map_err(|_| SyncError::Slow)??;
         self.sync_context.bytes("ids out", bytes);
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<Option<Frame>, SyncError> {
+    pub async fn next(&mut self) -> Result<Option<Frame>, SyncError> {
         let read = timeout(FRAME_TIMEOUT, wire::read(self.receive)).await;
         Ok(read.map_err(|_| SyncError::Slow)??)
     }
 
     /// The peer may read this slowly; no permits are held meanwhile.
-    async fn reply_busy(&mut self) -> Result<(), WireError> {
+    pub async fn reply_busy(&mut self) -> Result<(), WireError> {
         let _ = self.write(&Frame::NotNow).await;
         Ok(())
     }
@@ -353,10 +356,6 @@ fn follows(before: Option<&Range>, part: TopicPart, span: Span) -> bool {
     let older = span.until < before.span.from;
     let again = before.split && span == before.span;
     span.from <= span.until && (part > before.part || (part == before.part && (older || again)))
-}
-
-fn violation(what: &'static str) -> SyncError {
-    SyncError::Violation(WireError::Malformed(what))
 }
 
 #[cfg(test)]

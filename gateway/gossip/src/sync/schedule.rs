@@ -19,7 +19,7 @@ pub const RECENT_S: u64 = 3_600;
 /// Events of this age need a deep reconciliation. The margin is for delays and clocks that differ.
 pub const OLD_S: u64 = RECENT_S / 2;
 /// Gossip may still be delivering events that are younger than this.
-const IN_FLIGHT_S: u64 = 20;
+pub const IN_FLIGHT_S: u64 = 20;
 /// Such events are passed on only if none were gained for this time. While events stream in, each
 /// reconciliation finds some, and passing them on would cause endless reconciliations.
 const IN_FLIGHT_QUIET_TIME: Duration = Duration::from_secs(300);
@@ -307,6 +307,16 @@ impl SyncSchedule {
             plan.paused_until = None;
             plan.deep = true;
         });
+    }
+
+    /// Schedules reconciliations with all neighbors, because refused events up to this age are wanted again.
+    pub fn released(&mut self, age_s: u64, now: Instant) {
+        for plan in self.plans.values_mut() {
+            plan.paused_until = None;
+            plan.soon(now, MIN_SESSION_INTERVAL);
+            plan.has_changes = true;
+            plan.deep |= age_s >= OLD_S;
+        }
     }
 
     /// Records the end of a reconciliation that we initiated.

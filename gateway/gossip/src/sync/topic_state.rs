@@ -1,14 +1,13 @@
 //! The reconciliation state of one joined topic.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
-    sync::Arc,
+    collections::{HashMap, HashSet},
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
 use iroh::EndpointId;
-use nostr_gateway_pipeline::Span;
-use nostr_gateway_protocol::{EventId, TopicName, kinds::TopicPart};
+use nostr_gateway_protocol::TopicName;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -17,17 +16,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{fetch::FetchTotals, session_lock::SessionLocks};
+use super::{fetch::FetchTotals, peer_discards::AllDiscards, session_lock::SessionLocks};
 use crate::{broadcast::rebroadcast::Rebroadcaster, topics::state::TopicState};
 
-/// Ids that a neighbor reported as discarded. Beyond that, its oldest ones are removed.
-const MAX_PEER_DISCARDS: usize = 200_000;
-/// The same for other peers. It is lower, because anybody can create endpoint ids.
-const MAX_NON_NEIGHBOR_DISCARDS: usize = 5_000;
-/// Peers whose discarded ids are remembered.
-const GONE_PEERS: usize = 32;
-/// After this time, ids that a peer reported as discarded are requested again.
-const DISCARDS_TTL: Duration = Duration::from_secs(3_600);
 /// After this time, two unchanged sides reconcile nevertheless, because the span to compare moves on.
 const IN_SYNC_TTL: Duration = Duration::from_secs(600);
 /// A peer is offered the events that are older than the window once in this time, and when there are new ones.
@@ -35,7 +26,7 @@ const HISTORY_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The most clients that may watch the progress at the same time.
 const WATCHERS: usize = 16;
 /// Tracked peers.
-const PEERS: usize = 64;
+pub const PEERS: usize = 64;
 
 /// Progress of a reconciliation that a client requested.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +45,8 @@ pub struct SyncProgress {
     /// Events that this side lacked, and those of them that were fetched.
     pub needed: usize,
     pub fetched: usize,
+    /// Fetched events on which a plugin or the store failed.
+    pub failed_events: usize,
     /// Events that the neighbors lacked.
     pub offered: usize,
     /// Neighbors with which events were left out, because of the budget or the disk of either side.
@@ -92,22 +85,19 @@ pub struct TopicSyncState {
     pub rebroadcaster: Rebroadcaster,
     /// Cancelled when the topic is left.
     pub closed: CancellationToken,
+    pub(super) discards: Mutex<AllDiscards>,
+    /// A peer was told that events are discarded here which only that peer had discarded.
+    pub has_echoed: AtomicBool,
     kept: Mutex<SyncStateInner>,
 }
 
 #[derive(Default)]
 struct SyncStateInner {
     turns: SessionLocks,
-    gone: HashMap<EndpointId, PeerDiscards>,
     equal: HashMap<EndpointId, InSyncMark>,
     /// When each peer was offered the events that are older than the window.
     history: HashMap<EndpointId, Instant>,
     watchers: Vec<Watcher>,
-}
-
-struct PeerDiscards {
-    since: Instant,
-    ids: BTreeSet<(TopicPart, u64, EventId)>,
 }
 
 /// The states of both sides when they last had the same events.
@@ -170,7 +160,15 @@ impl TopicSyncState {
         calls: mpsc::Sender<SyncTrigger>,
     ) -> Self {
         let closed = CancellationToken::new();
-        Self { state, calls, rebroadcaster, closed, kept: Mutex::default() }
+        Self {
+            state,
+            calls,
+            rebroadcaster,
+            closed,
+            discards: Mutex::default(),
+            has_echoed: false.into(),
+            kept: Mutex::default(),
+        }
     }
 
     pub fn topic(&self) -> &TopicName {
@@ -194,56 +192,6 @@ impl TopicSyncState {
     ) -> Option<SessionGuard<'_>> {
         let takes = self.kept().turns.try_respond(me, peer, pause, Instant::now());
         takes.then(|| SessionGuard { topic_sync: self, peer, leads: false })
-    }
-
-    /// Records ids that a peer reports as discarded. They matter only for reconciliations with this peer.
-    pub fn add_peer_discards(&self, peer: EndpointId, part: TopicPart, gone: &[(u64, EventId)]) {
-        if gone.is_empty() {
-            return;
-        }
-        let neighbors: HashSet<_> = self.state.neighbors().into_iter().collect();
-        let max =
-            if neighbors.contains(&peer) { MAX_PEER_DISCARDS } else { MAX_NON_NEIGHBOR_DISCARDS };
-        let mut kept = self.kept();
-        let now = Instant::now();
-        kept.gone.retain(|_, discards| now.duration_since(discards.since) < DISCARDS_TTL);
-        if kept.gone.len() >= GONE_PEERS && !kept.gone.contains_key(&peer) {
-            let strangers = kept.gone.iter().filter(|(peer, _)| !neighbors.contains(*peer));
-            let oldest =
-                strangers.min_by_key(|(_, discards)| discards.since).map(|(peer, _)| *peer);
-            let Some(oldest) = oldest else { return };
-            kept.gone.remove(&oldest);
-        }
-        let discards = kept
-            .gone
-            .entry(peer)
-            .or_insert_with(|| PeerDiscards { since: now, ids: BTreeSet::new() });
-        discards.ids.extend(gone.iter().map(|(at, id)| (part, *at, *id)));
-        while discards.ids.len() > max {
-            let rest = (TopicPart::Rest, 0, EventId([0; 32]))..;
-            let oldest = discards.ids.range(rest).next().or_else(|| discards.ids.first()).copied();
-            let Some(oldest) = oldest else { break };
-            discards.ids.remove(&oldest);
-        }
-    }
-
-    /// Returns the ids within a span that this peer reported as discarded.
-    pub fn peer_discards(
-        &self,
-        peer: EndpointId,
-        part: TopicPart,
-        span: Span,
-    ) -> Vec<(u64, EventId)> {
-        if span.from > span.until {
-            return Vec::new();
-        }
-        let kept = self.kept();
-        let (first, last) = (EventId([0; 32]), EventId([0xff; 32]));
-        let range = (part, span.from, first)..=(part, span.until, last);
-        let discards = kept.gone.get(&peer);
-        discards.map_or_else(Vec::new, |discards| {
-            discards.ids.range(range).map(|(_, at, id)| (*at, *id)).collect()
-        })
     }
 
     /// Records that both sides have the same events in these states: all if `deep`, else the recent ones.
@@ -357,24 +305,16 @@ impl TopicSyncState {
             });
         }
     }
-
-    /// Returns those of the ids that this peer reported as discarded.
-    pub fn gone_at(&self, peer: EndpointId, ids: &[EventId]) -> Vec<(u64, EventId)> {
-        let wanted: HashSet<_> = ids.iter().collect();
-        let kept = self.kept();
-        let discards = kept.gone.get(&peer).into_iter().flat_map(|discards| &discards.ids);
-        discards.filter(|(_, _, id)| wanted.contains(id)).map(|(_, at, id)| (*at, *id)).collect()
-    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use nostr_gateway_pipeline::metrics::Metrics;
 
     use super::*;
 
     /// Returns a topic's state and two peers, the one with the lower id first.
-    fn topic_sync() -> (TopicSyncState, [EndpointId; 2]) {
+    pub fn topic_sync() -> (TopicSyncState, [EndpointId; 2]) {
         let topic = TopicName::new("x").unwrap();
         let state = Arc::new(TopicState::new(topic, Arc::new(Metrics::default())));
         let mut peers = [0; 2].map(|_| iroh::SecretKey::generate().public());
@@ -420,39 +360,5 @@ mod tests {
         };
         assert!(futures_util::FutureExt::now_or_never(following).is_none());
         assert!(matches!(called.try_recv(), Ok(SyncTrigger::Gained(from, 5)) if from == peer));
-    }
-
-    #[test]
-    fn discarded_ids_of_a_peer_displace_only_its_own() {
-        let (topic_sync, _) = topic_sync();
-        let peers: Vec<_> = (0..100).map(|_| iroh::SecretKey::generate().public()).collect();
-        let (neighbor, chatty) = (peers[0], peers[1]);
-        topic_sync.state.up(neighbor);
-        let id = |n: u32| {
-            let mut id = [0; 32];
-            id[..4].copy_from_slice(&n.to_be_bytes());
-            EventId(id)
-        };
-        topic_sync.add_peer_discards(neighbor, TopicPart::Rest, &[(1, id(1))]);
-        topic_sync.add_peer_discards(chatty, TopicPart::Requests, &[(1, id(0))]);
-        for n in 0..20 {
-            let ids: Vec<_> = (0..1_000).map(|i| (u64::from(n), id(1 + n * 1_000 + i))).collect();
-            topic_sync.add_peer_discards(chatty, TopicPart::Rest, &ids);
-        }
-        let all = Span { from: 0, until: u64::MAX };
-        let kept = topic_sync.peer_discards(chatty, TopicPart::Rest, all);
-        assert_eq!(kept.len(), MAX_NON_NEIGHBOR_DISCARDS - 1);
-        assert!(kept.iter().all(|(at, _)| *at >= 15), "the oldest were removed");
-        assert_eq!(
-            topic_sync.peer_discards(chatty, TopicPart::Requests, all).len(),
-            1,
-            "deletion requests are kept"
-        );
-        peers[2..]
-            .iter()
-            .for_each(|peer| topic_sync.add_peer_discards(*peer, TopicPart::Rest, &[(1, id(1))]));
-        assert_eq!(topic_sync.peer_discards(neighbor, TopicPart::Rest, all), [(1, id(1))]);
-        assert_eq!(topic_sync.kept().gone.len(), GONE_PEERS);
-        assert_eq!(topic_sync.gone_at(neighbor, &[id(1), id(2)]), [(1, id(1))]);
     }
 }

@@ -6,7 +6,7 @@
 
 use iroh::EndpointId;
 use nostr_gateway_pipeline::Span;
-use nostr_gateway_protocol::kinds::TopicPart;
+use nostr_gateway_protocol::{TopicName, kinds::TopicPart};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{
@@ -86,6 +86,17 @@ impl SyncContext {
                 TopicPart::Profiles | TopicPart::Rest => history.max(evicted),
             }),
         }
+    }
+
+    /// The time of each part in which events are fetched.
+    pub fn fetched_spans(&self, topic_sync: &TopicSyncState) -> [Span; 3] {
+        self.window(topic_sync).limit(self.spans(topic_sync.topic()))
+    }
+
+    /// The `created_at` from which on all parts of a topic are fetched.
+    pub fn fetches_since(&self, topic: &TopicName) -> u64 {
+        let spans = self.topic(topic).into_iter().flat_map(|open| self.fetched_spans(&open));
+        spans.map(|span| span.from).max().unwrap_or(u64::MAX)
     }
 
     /// Whether a peer with these spans wants events that are stored here and older than the window.

@@ -3,6 +3,7 @@
 use nostr_gateway_pipeline::{
     QueryClient,
     neighbor_queries::{Askable, AuthorFeed, Listed, Queried},
+    updates::{Header, Subject, Update, UpdateFeed},
 };
 use nostr_gateway_protocol::{PublicKey, references::Reference};
 use tokio_util::sync::CancellationToken;
@@ -51,6 +52,26 @@ impl QueryStore for MemoryLog {
 
     fn strangers_since(&self, _: &TopicName) -> u64 {
         0
+    }
+
+    fn log_head(&self) -> watch::Receiver<Seq> {
+        self.head()
+    }
+
+    fn next_updates(&self, feed: UpdateFeed) -> Queried<'_, (UpdateFeed, Vec<Update>)> {
+        async { Ok((feed, Vec::new())) }.boxed()
+    }
+
+    fn sources(&self, _: Vec<Subject>, _: Vec<TopicName>) -> Queried<'_, Vec<Listed>> {
+        unreachable!("there are no updates")
+    }
+
+    fn with_copies(&self, _: Vec<Update>) -> Queried<'_, Vec<Update>> {
+        unreachable!("there are no updates")
+    }
+
+    fn copies_after(&self, _: Seq) -> Queried<'_, (Seq, Vec<Header>)> {
+        unreachable!("there are no updates")
     }
 
     fn public_authors(&self, _: Vec<PublicKey>) -> Queried<'_, Vec<PublicKey>> {

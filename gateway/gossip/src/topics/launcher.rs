@@ -75,8 +75,13 @@ impl TopicLauncher {
         let (join, found) = mpsc::channel(JOIN_QUEUE);
         let (announced, announcements) = mpsc::channel(ANNOUNCED_QUEUE);
         let (rebroadcaster, rebroadcasts) = Rebroadcaster::new(state.clone());
-        let mut sender =
-            TopicSender::new(outgoing, rebroadcasts, state.clone(), self.metrics.clone());
+        let mut sender = TopicSender::new(
+            outgoing,
+            rebroadcasts,
+            state.clone(),
+            self.reader.clone(),
+            self.metrics.clone(),
+        );
         let (gossip, id) = (self.stack.gossip.clone(), keys.gossip_id());
         let broadcast = move |frame| {
             gossip.broadcast(id, frame);
@@ -195,6 +200,7 @@ impl TopicLauncher {
                 outgoing,
                 mpsc::channel(1).1,
                 state.clone(),
+                self.reader.clone(),
                 self.metrics.clone(),
             ),
             found,

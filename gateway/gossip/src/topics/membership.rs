@@ -35,7 +35,7 @@ use crate::{
     broadcast::publisher::PublisherHandle,
     net::{connection_tracker::ConnectionTracker, stack::StackHandle},
     private::{PrivateTopicError, PrivateTopicRegistry},
-    sync::{SyncProgress, SyncUnavailable},
+    sync::{Comparison, SyncProgress, SyncUnavailable},
 };
 
 /// Time for the tasks of a topic to stop when it is left.
@@ -353,6 +353,11 @@ impl Membership {
             return Err(TopicError::NotJoined(name.clone()));
         }
         Ok(self.launcher.sync_context.sync_now(name)?)
+    }
+
+    /// Compares the stored events of a topic with those of its neighbors.
+    pub async fn compare(&self, name: &TopicName) -> Comparison {
+        self.launcher.sync_context.compare(name).await
     }
 
     /// Leaves a topic if `holds` is still true. The caller holds the lock for changes.

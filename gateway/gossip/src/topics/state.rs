@@ -1,7 +1,7 @@
 //! The state of one topic: its neighbors, how they were found, and the results of each discovery method.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -31,6 +31,8 @@ use crate::{
 const MAX_SOURCES: usize = 1_024;
 /// New neighbors that wait for reconciliation; there are never that many.
 const MAX_ARRIVED: usize = 64;
+/// Seen members that wait for the queries. Beyond this, the oldest is dropped.
+const MAX_SEEN: usize = 16;
 
 /// Maximum time in the discovering phase, however long the first lookup takes.
 const MAX_DISCOVERING_TIME: Duration = Duration::from_secs(5);
@@ -114,6 +116,7 @@ struct TopicStateInner {
     left_alone: Option<Instant>,
     /// Former neighbors.
     lost: LostNeighbors,
+    seen_members: VecDeque<EndpointId>,
     /// Discovery methods that have started. Some may not have finished an attempt yet.
     started_methods: BTreeSet<DiscoveryMethod>,
     steps: BTreeMap<DiscoveryMethod, MethodStatus>,
@@ -243,6 +246,18 @@ impl TopicState {
 
     pub fn neighbors(&self) -> Vec<EndpointId> {
         self.known().neighbors.iter().copied().collect()
+    }
+
+    /// Records a member that gossip has named, or that has sent a query.
+    pub fn saw_member(&self, peer: EndpointId) {
+        let seen = &mut self.known().seen_members;
+        seen.retain(|other| *other != peer);
+        seen.push_front(peer);
+        seen.truncate(MAX_SEEN);
+    }
+
+    pub fn take_seen_members(&self) -> VecDeque<EndpointId> {
+        std::mem::take(&mut self.known().seen_members)
     }
 
     /// The neighbors, and how each was found.

@@ -15,7 +15,7 @@ const MAX_SEARCHED: u64 = 64 << 10;
 /// flood would displace those of other authors.
 const TOMBSTONE: u64 = 6_000;
 /// The id of an event that is not stored, which keeps reconciliations from fetching it again.
-pub const DISCARDED_ID_COST: u64 = 120;
+pub const DISCARDED_ID_COST: u64 = 160;
 
 /// In bytes.
 pub fn cost(event: &Event) -> u64 {

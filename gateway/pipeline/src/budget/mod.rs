@@ -33,7 +33,7 @@ pub use meter::Meter;
 
 use crate::{
     Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target, owners::MAX_FRESH_AGE_S,
-    refusals::Cause,
+    refusals::Cause, retry::Retries,
 };
 
 const OVER_BUDGET: &str = "over the budget for strangers (budget.strangers_bytes)";
@@ -83,6 +83,7 @@ pub struct Budgets(Arc<Shared>);
 struct Shared {
     owners: Owners,
     authors: Authors,
+    retries: Retries,
     limits: OnceLock<BudgetLimits>,
     /// By [`BudgetLimits::group`].
     meters: Mutex<HashMap<Option<TopicName>, Meter>>,
@@ -124,6 +125,10 @@ impl Budgets {
 
     pub fn authors(&self) -> &Authors {
         &self.0.authors
+    }
+
+    pub fn retries(&self) -> &Retries {
+        &self.0.retries
     }
 
     /// The class that an event has at least, because of its author.

@@ -8,8 +8,8 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    Context, Decision, Direction, DiscardReason, JoinedTopics, PolicyWorker, Presence, Removal,
-    Routes, StoreError, Withheld, Write, WriteOutcome, config::LimitsConfig,
+    Context, Decision, Direction, JoinedTopics, PolicyWorker, Presence, Removal, Routes,
+    StoreError, Withheld, Write, WriteOutcome, config::LimitsConfig,
 };
 
 /// A writer that commits when the test tells it to.
@@ -47,8 +47,7 @@ impl EventWriter for Slow {
         unreachable!("nothing is removed")
     }
 
-    fn record_discarded(&self, _event: &VerifiedEvent, _topics: &[TopicName], _why: DiscardReason) {
-    }
+    fn record_discarded(&self, _event: &VerifiedEvent, _: crate::retry::Discard) {}
 }
 
 struct Open;

@@ -22,6 +22,11 @@ impl Placing<'_> {
     /// The placement of a known event after this copy; `None` if the copy may not change it.
     pub(super) fn widen(&self, present: &Placement, wanted: &Placement) -> Option<Placement> {
         let authority = self.authority(present);
+        // A relay or a neighbor serves this profile or list, so a private topic does not make it a secret.
+        let is_published = kinds::is_list_or_profile(self.event.kind)
+            && (present.is_from_relay || !self.related.found_in.is_empty())
+            && kinds::barred_for_good(self.event).is_none()
+            && self.routing.local_reason(self.event).is_none();
         let is_allowed = match present.audience {
             Audience::Public => true,
             // Direct messages enter only private topics, and leave only to replicas.
@@ -38,6 +43,9 @@ impl Placing<'_> {
             Audience::Private if matches!(self.way.target, Target::Released(_)) => {
                 present.is_from_relay
             }
+            Audience::Private if is_published && matches!(self.way.target, Target::Routed(_)) => {
+                authority == Authority::ShareLocal
+            }
             Audience::Parties | Audience::Private | Audience::Isolated => {
                 authority == Authority::Deliberate
             }
@@ -48,6 +56,9 @@ impl Placing<'_> {
         let audience = match (present.audience, wanted.audience) {
             (Audience::Local(LocalReason::Waiting), wanted) if self.way.target.is_decided() => {
                 wanted
+            }
+            (Audience::Local(LocalReason::Fetched), Audience::Private) if is_published => {
+                Audience::Public
             }
             (Audience::Public, _) | (_, Audience::Local(_)) => present.audience,
             (Audience::Private, Audience::Isolated | Audience::Parties) => Audience::Private,
@@ -76,6 +87,8 @@ impl Placing<'_> {
             (Origin::Gossip { .. } | Origin::Fetch { .. } | Origin::Sync { .. }, _) => {
                 Authority::Deliberate
             }
+            // The store has checked that its audience allows the topic.
+            (_, Target::Successor(_)) => Authority::Deliberate,
             (Origin::Import | Origin::Upstream { .. }, _) => Authority::ShareCopy,
             (Origin::Client { .. }, Target::Released(_) | Target::Approved(_)) => {
                 Authority::ShareLocal

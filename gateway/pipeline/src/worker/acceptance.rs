@@ -9,8 +9,9 @@ use super::{
     store_answers::{Disclosure, write_failure, written},
 };
 use crate::{
-    Audience, EphemeralEvent, MAX_IN_FLIGHT, Outcome, StoreError, Target, Write, WriteOutcome,
-    answer::Answer, budget::is_by_local_user, hiding::Effects, placement::Placed, refusals::Cause,
+    Audience, DiscardReason, EphemeralEvent, MAX_IN_FLIGHT, Outcome, StoreError, Target, Write,
+    WriteOutcome, answer::Answer, budget::is_by_local_user, hiding::Effects, placement::Placed,
+    refusals::Cause,
 };
 
 pub(super) fn accept(mut deciding: PendingDecision, effects: Effects, shared: &Shared) {
@@ -24,6 +25,12 @@ pub(super) fn accept(mut deciding: PendingDecision, effects: Effects, shared: &S
         }
         // The store refuses it, and must not record it as discarded in these topics.
         Some(Obstacle::Deleted) => deciding.placed.placement.topics.clear(),
+    }
+    // Likewise a superseded version: members of a topic that lacks the newer one must still offer it.
+    if let Some(newer) =
+        deciding.related.newer.iter().find(|newer| newer.audience == Audience::Public)
+    {
+        deciding.placed.placement.topics.retain(|topic| newer.topics.contains(topic));
     }
     forward_or_discard(&mut deciding, shared);
     if deciding.is_ephemeral() {
@@ -59,7 +66,7 @@ fn forward_or_discard(deciding: &mut PendingDecision, shared: &Shared) {
         *forward = None;
         if event.kind == kinds::DELETION && !matches!(way.target, Target::Found(_)) {
             // The request is stored outside this topic, whose members would offer it again and again.
-            shared.discard(event, way.origin.topic());
+            shared.discard(event, way, DiscardReason::Refused, None);
         }
     } else if let Some(forward) = forward.take_if(|_| !has_versions) {
         forward();
@@ -106,7 +113,8 @@ fn disclosure(deciding: &PendingDecision) -> Disclosure {
         is_client: viewer.is_some(),
         conceal_presence: deciding.conceal_presence,
         conceal_newer: viewer.is_some_and(|viewer| {
-            related.affected.iter().any(|version| !viewer.may_read_placed(event, version))
+            !related.newer.is_empty()
+                && related.newer.iter().all(|version| !viewer.may_read_placed(event, version))
         }),
     }
 }

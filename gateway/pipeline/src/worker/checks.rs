@@ -5,7 +5,7 @@ use nostr_gateway_protocol::{
 };
 
 use super::{
-    Forward, Shared,
+    Forward, Shared, obsolete,
     store_answers::{deleted, read_failure, removed, vanished},
 };
 use crate::{
@@ -73,6 +73,11 @@ pub(super) fn check(
         return Err(Answer::accepted(Outcome::Duplicate));
     }
 
+    // It was removed in the meantime, and must not return without an account.
+    if matches!(way.target, Target::Successor(_)) && presence == Presence::Unknown {
+        return Err(Answer::accepted(Outcome::Duplicate));
+    }
+
     let obstacle = find_obstacle(&event, presence, &way.origin, shared)?;
     let recent = is_ephemeral.then(|| shared.recent.placement(&event.id)).flatten();
     let is_on_record = presence != Presence::Unknown || obstacle.is_some();
@@ -84,6 +89,12 @@ pub(super) fn check(
     // A client that may not read the event must get the same answer as for a new event, so all checks of a
     // new event come first.
     let obstacle = match obstacle {
+        // `obsolete::refuse` acts on these, so they need a valid signature.
+        Some((Obstacle::Deleted, _))
+            if way.source_topic().is_some() || event.identifier().is_some() =>
+        {
+            Some(Obstacle::Deleted)
+        }
         Some((obstacle, reason)) if !conceal_presence => {
             return Err(Answer::refuse_unverified(obstacle.cause(), reason));
         }
@@ -101,7 +112,8 @@ pub(super) fn check(
     let placed =
         placement::place(&event, way, &related, &plugins, &shared.routing, conceal_presence)
             .map_err(|reason| Answer::refuse_verified(Cause::Access, reason))?;
-    Ok(Checked { event, related, placed, presence, conceal_presence, obstacle })
+    let checked = Checked { event, related, placed, presence, conceal_presence, obstacle };
+    obsolete::refuse(&checked, way, shared).map_err(read_failure)?.map_or(Ok(checked), Err)
 }
 
 /// Looks up an event in the store. If it is stored and this copy has no account, as after an import, the
@@ -112,11 +124,11 @@ fn stored_presence(
     account: Option<&Account>,
     Shared { writer, .. }: &Shared,
 ) -> Result<Presence, StoreError> {
-    let presence = writer.presence(event, &way.topics)?;
+    let mut presence = writer.presence(event, &way.topics)?;
     match (presence, account) {
         // The signature is not checked yet, so the author may be forged unless the id is right.
         (Presence::Known | Presence::KnownElsewhere, None)
-            if !way.target.is_decided() && compute_id(event) == event.id =>
+            if !way.target.is_resubmitted() && compute_id(event) == event.id =>
         {
             writer.keep(&event.id)?;
         }
@@ -124,9 +136,15 @@ fn stored_presence(
             if !matches!(way.target, Target::Found(_))
                 && writer.is_past_cutoff(event, &way.topics, account.pool) =>
         {
-            return Ok(Presence::PastRetention);
+            presence = Presence::PastRetention;
         }
         _ => {}
+    }
+    // No cutoff keeps away what deletes or replaces a stored event.
+    if presence == Presence::PastRetention
+        && !writer.related(event, &way.origin)?.obsoleted.is_empty()
+    {
+        return Ok(Presence::Unknown);
     }
     Ok(presence)
 }
@@ -148,7 +166,9 @@ fn find_obstacle(
     shared: &Shared,
 ) -> Result<Option<(Obstacle, Reason)>, Answer> {
     match presence {
-        Presence::Vanished => Err(Answer::refuse_unverified(Cause::Deleted, vanished())),
+        Presence::Vanished if origin.peer().is_none() => {
+            Err(Answer::refuse_unverified(Cause::Deleted, vanished()))
+        }
         Presence::PastRetention => {
             let reason = Reason::restricted(
                 "too old for the retention policy ([[retention]], [budget] or storage.max_bytes)",

@@ -2,13 +2,16 @@
 
 use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, kinds};
 
-use super::{PendingDecision, Shared, acceptance::accept, answer, store_answers::write_failure};
+use super::{
+    PendingDecision, Shared, acceptance::accept, answer, discard_of, store_answers::write_failure,
+};
 use crate::{
     Audience, Context, Decision, Direction, DiscardReason, LocalReason, Outcome, PendingReview,
     PolicyWorker, Presence, Target, Withheld,
     answer::Answer,
     placement::{PluginChoice, WayIn},
     refusals::{Cause, Grounds},
+    retry::Discard,
 };
 
 /// Applies the policy's decision.
@@ -44,9 +47,13 @@ fn reject(
     policy: &mut dyn PolicyWorker,
 ) {
     let refused = rejected(how, policy);
-    if refused.outcome.is_settled() {
-        shared.discard(&deciding.event, deciding.way.source_topic());
-    }
+    let reason = match refused.outcome.refusal().map(|reason| reason.prefix) {
+        Some(Prefix::Error) => DiscardReason::Failed,
+        Some(Prefix::RateLimited) => DiscardReason::RateLimited,
+        _ => DiscardReason::Rejected,
+    };
+    let plugin = refused.grounds.as_ref().and_then(|grounds| grounds.plugin.clone());
+    shared.discard(&deciding.event, &deciding.way, reason, plugin);
     deciding.answer(refused);
 }
 
@@ -91,7 +98,8 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
     }
     let grounds = Grounds::of_review("held for review", &reason);
     let PendingDecision { event, way, placed, reply, permits, .. } = deciding;
-    let (writer, from) = (shared.writer.clone(), way.source_topic().cloned());
+    let writer = shared.writer.clone();
+    let discard = discard_of(&way, DiscardReason::Held, grounds.plugin.clone());
     let mut placement = placed.placement;
     // An approved event is shared at once, so the queue gets the placement that would follow the deferral.
     if let Some(deferred) = placed.deferred {
@@ -106,11 +114,12 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
     let review =
         PendingReview { event: Event::clone(&event), reason, origin, placement, received_at };
     let done = move |queued| {
+        if let (Ok(is_queued), Some(discard)) = (&queued, discard) {
+            let reason = if *is_queued { discard.reason } else { DiscardReason::RateLimited };
+            writer.record_discarded(&event, Discard { reason, ..discard });
+        }
         let outcome = match queued {
             Ok(true) => {
-                if let Some(topic) = from {
-                    writer.record_discarded(&event, &[topic], DiscardReason::Refused);
-                }
                 refused("held for review; it is published if the operator approves it", grounds)
             }
             Ok(false) => Answer::refused(Grounds {
@@ -146,7 +155,7 @@ fn choose_topics(
     }
     // Asked before the event is stored in the topics, because other members can fetch it from then on.
     let wanted = &deciding.placed.wanted;
-    let own = origin.topic();
+    let own = deciding.way.source_topic();
     let out: Vec<_> = wanted.topics.iter().filter(|topic| Some(*topic) != own).cloned().collect();
     if out.is_empty() {
         return Ok(());

@@ -8,7 +8,7 @@ use crate::{Outcome, StoreError, WriteOutcome, answer::Answer, refusals::Cause};
 const NOT_STORED: &str = "the event could not be stored";
 
 /// What the sender of an event may learn.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Disclosure {
     pub is_client: bool,
     /// It may not learn that the event is or was stored.

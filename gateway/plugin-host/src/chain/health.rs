@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -19,6 +19,8 @@ pub struct PluginHealth {
     /// What its quarantine means for users.
     consequence: &'static str,
     pub breaker: CircuitBreaker,
+    /// A quarantine has ended, and its events were not requested again yet.
+    has_recovered: AtomicBool,
     /// Failed calls since it was loaded.
     pub failures: AtomicU64,
     /// Number of calls since it was loaded, and their total duration.
@@ -32,6 +34,7 @@ impl PluginHealth {
             id: id.to_owned(),
             consequence,
             breaker: CircuitBreaker::new(quarantine_after),
+            has_recovered: false.into(),
             failures: 0.into(),
             times: 0.into(),
             busy_ns: 0.into(),
@@ -54,7 +57,16 @@ impl PluginHealth {
     pub fn succeeded(&self) {
         if self.breaker.succeeded() {
             tracing::info!(plugin = %self.id, "plugin recovered");
+            self.mark_recovered();
         }
+    }
+
+    pub fn mark_recovered(&self) {
+        self.has_recovered.store(true, Ordering::Relaxed);
+    }
+
+    pub fn take_recovered(&self) -> bool {
+        self.has_recovered.swap(false, Ordering::Relaxed)
     }
 
     /// Logs and records a failed call.

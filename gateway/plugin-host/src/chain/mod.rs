@@ -235,6 +235,7 @@ impl PluginChain {
         let was = entry.health.breaker.lift();
         if was {
             tracing::info!(plugin = %id, "plugin quarantine ended by the operator");
+            entry.health.mark_recovered();
         }
         Some(was)
     }

@@ -10,7 +10,8 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use nostr_gateway_pipeline::{Direction, metrics::PluginIdLabels};
+use nostr_gateway_pipeline::{Direction, metrics::PluginIdLabels, retry::RetryRequest};
+use nostr_gateway_protocol::Filter;
 use parking_lot::Mutex;
 
 use super::{hider::Hider, hiding_requests::Requests, version::ChainVersion};
@@ -90,6 +91,20 @@ impl Shared {
         if let Some(hider) = self.hider.get().filter(|_| !self.requests.is_stopped()) {
             hider.update(&self.generation(), &self.services, &self.requests);
         }
+    }
+
+    /// Has the events fetched again on which a plugin failed before it recovered.
+    pub fn report_recoveries(&self) {
+        for entry in &self.generation().entries {
+            if entry.health.take_recovered() {
+                self.request_retry(&entry.id, None);
+            }
+        }
+    }
+
+    /// See [`RetryRequest`].
+    pub fn request_retry(&self, plugin: &str, filter: Option<Filter>) {
+        self.services.budgets.retries().request(RetryRequest { plugin: plugin.to_owned(), filter });
     }
 
     /// Returns the current version of the chain.

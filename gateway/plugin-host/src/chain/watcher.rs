@@ -87,6 +87,7 @@ impl Watcher {
             let name = request.as_ref().and_then(|request| request.folder.clone());
             self.scan(request.is_some(), name.as_deref());
             self.shared.update_hiding();
+            self.shared.report_recoveries();
             if let Some(request) = request {
                 // The requester may have gone.
                 let _ = request.done.try_send(());

@@ -1,6 +1,6 @@
 //! Subscriptions of a connection: REQ, stored events, EOSE, then live events.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use nostr_gateway_pipeline::{
@@ -9,14 +9,18 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{
     Event, Filter, Prefix, Reason,
     client_message::{self, Completeness, MessageError, Verb},
+    kinds::Class,
 };
 use nostr_gateway_sys::clock::unix_now;
+use tokio::time::Instant;
 
 use super::{LogPage, PAGE, Scanning, Session, SessionEnd, Subscription};
 use crate::subscriptions::{Delivery, FeedBatch, Interest, Lagged};
 
 /// Finds gift wraps in canonical JSON without parsing every event.
 const GIFT_WRAP_FIELD: &str = r#""kind":1059,"#;
+/// Events that have waited longer for a slow client are looked up, because they may be gone.
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
 impl Session {
     pub(super) async fn open_subscription(
@@ -152,7 +156,7 @@ impl Session {
                 if let Some(open) = self.open.get(&id) {
                     self.ask_neighbors(&open.interest.filters, found);
                 }
-                self.go_live(&id, at).await
+                self.go_live(&id, at, Some(Instant::now())).await
             }
             failed @ (Some(ScanItem::Failed(_)) | None) => {
                 self.close_subscription(&id);
@@ -192,14 +196,21 @@ impl Session {
 
     /// Makes a subscription live, and sends the events after `after` that others already received. If these
     /// are no longer in memory, queues the subscription to read the log first.
-    async fn go_live(&mut self, id: &Arc<str>, after: Seq) -> Result<(), SessionEnd> {
+    async fn go_live(
+        &mut self,
+        id: &Arc<str>,
+        after: Seq,
+        since: Option<Instant>,
+    ) -> Result<(), SessionEnd> {
         let Some(subscription) = self.open.get_mut(id) else { return Ok(()) };
         let Subscription { ref interest, generation, ephemerals_after, .. } = *subscription;
         match self.feed.activate(id, generation, interest, after, ephemerals_after) {
             Some(missed) => {
                 subscription.ephemerals_after = None;
-                for event in missed {
-                    self.out.event(id, event.json()).await?;
+                if !missed.is_empty() {
+                    let delivery = |event| Delivery { subscription: id.clone(), generation, event };
+                    let missed = missed.into_iter().map(delivery).collect();
+                    Box::pin(self.deliver(missed, since)).await?;
                 }
             }
             None => self.behind.push_back(Lagged { subscription: id.clone(), generation, after }),
@@ -242,7 +253,7 @@ impl Session {
                 for entry in entries.iter().filter(|entry| interest.wants(entry, now)) {
                     self.out.event(&id, entry.event.json()).await?;
                 }
-                self.go_live(&id, reached).await
+                self.go_live(&id, reached, None).await
             }
             Err(error) => {
                 tracing::error!(%error, "a subscription cannot read the log");
@@ -255,27 +266,43 @@ impl Session {
 
     /// Sends new deliveries, and restarts subscriptions whose queue was full.
     pub(super) async fn news(&mut self, news: FeedBatch) -> Result<(), SessionEnd> {
-        for delivery in news.deliveries {
-            self.deliver(delivery).await?;
-        }
+        Box::pin(self.deliver(news.deliveries, news.since)).await?;
         for Lagged { subscription, generation, after } in news.lagged {
             // Usually the missed events are still in memory.
             if self.open.get(&subscription).is_some_and(|open| open.generation == generation) {
-                self.go_live(&subscription, after).await?;
+                self.go_live(&subscription, after, news.since).await?;
             }
         }
         // Everything that is ready has been written, so waiting would gain nothing.
         Ok(self.out.flush().await?)
     }
 
-    async fn deliver(&mut self, delivery: Delivery) -> Result<(), SessionEnd> {
-        let Delivery { subscription, generation, event } = delivery;
-        // Deliveries for a closed or replaced subscription are dropped.
-        match self.open.get(&subscription) {
-            Some(open) if open.generation == generation => {
-                Ok(self.out.event(&subscription, event.json()).await?)
+    /// Sends events that have waited since this time; `None` if it is unknown.
+    async fn deliver(
+        &mut self,
+        mut pending: VecDeque<Delivery>,
+        mut since: Option<Instant>,
+    ) -> Result<(), SessionEnd> {
+        loop {
+            if !pending.is_empty() && since.is_none_or(|since| since.elapsed() > RECHECK_AFTER) {
+                let ids = pending.iter().map(|delivery| delivery.event.id).collect();
+                // If the store fails, they are sent, because the client would not learn of the gap.
+                if let Ok(stored) = self.relay.reader.origins(ids).await {
+                    let now = unix_now();
+                    pending.retain(|Delivery { event, .. }| {
+                        !event.is_expired(now)
+                            && (event.class() == Class::Ephemeral || stored.contains_key(&event.id))
+                    });
+                }
+                since = Some(Instant::now());
             }
-            _ => Ok(()),
+            let Some(Delivery { subscription, generation, event }) = pending.pop_front() else {
+                return Ok(());
+            };
+            // Deliveries for a closed or replaced subscription are dropped.
+            if self.open.get(&subscription).is_some_and(|open| open.generation == generation) {
+                self.out.event(&subscription, event.json()).await?;
+            }
         }
     }
 }

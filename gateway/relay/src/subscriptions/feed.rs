@@ -13,7 +13,7 @@ use nostr_gateway_pipeline::{LogEntry, Seq};
 use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{EphemeralPosition, Interest, Subscriptions};
 
@@ -45,6 +45,8 @@ pub struct Lagged {
 #[derive(Debug, Default)]
 pub struct FeedBatch {
     pub deliveries: VecDeque<Delivery>,
+    /// When the first of them was queued.
+    pub since: Option<Instant>,
     /// Subscriptions removed from the index because the queue was full.
     pub lagged: Vec<Lagged>,
 }
@@ -111,6 +113,9 @@ impl DeliveryQueue {
         let count = pending.news.deliveries.len();
         if count >= MAX_PENDING || (count > 0 && pending.bytes + bytes > MAX_PENDING_BYTES) {
             return false;
+        }
+        if count == 0 {
+            pending.news.since = Some(Instant::now());
         }
         pending.bytes += bytes;
         pending.news.deliveries.push_back(delivery);

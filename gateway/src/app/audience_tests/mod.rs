@@ -171,6 +171,7 @@ impl World {
             Target::Found(_) => "found",
             Target::Marked(_) => "marked",
             Target::Shared(_) => "shared",
+            Target::Successor(_) => unreachable!("only the pipeline submits successors"),
             Target::Released(_) => "released",
             Target::Approved(_) => "approved",
         });

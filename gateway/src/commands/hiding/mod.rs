@@ -116,8 +116,11 @@ impl Command for Unhide {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (id, store) = (stored(gateway, &self.id).await?.0.id, gateway.store.clone());
+        let (id, store) = (event_id(&self.id)?, gateway.store.clone());
         let was_hidden = tasks::blocking(move || store.unhide_event(id)).await??;
+        if !was_hidden {
+            stored(gateway, &self.id).await?;
+        }
         Ok(Changed { id, already: !was_hidden })
     }
 

@@ -1,8 +1,10 @@
 //! Commands that join, leave and show topics.
 
+mod differences;
 mod join;
 mod moderators;
 mod private;
+mod sync;
 mod text;
 
 use clap::Args;
@@ -15,18 +17,18 @@ pub use moderators::TopicModerators;
 pub use private::{
     TopicAllow, TopicDisallow, TopicExportAdmin, TopicImportAdmin, TopicInvite, TopicRotate,
 };
+pub use sync::{Comparisons, TopicSync};
 pub(super) use text::table_of;
-pub use text::why_not_in_sync;
 
 use super::{
-    Audited, Command, CommandError, Context, Entry, LongCommand,
+    Audited, Command, CommandError, Context, Entry,
     budgets::{self, FormerNeighbor, Neighbor},
     entry,
     status::peer_tables,
 };
 use crate::{
     clock::unix_now,
-    gossip::{Directory, PrivateStatus, SyncProgress, TopicError, TopicStatus},
+    gossip::{Directory, PrivateStatus, TopicError, TopicStatus},
     page::Role,
     pipeline::EventReader,
     protocol::{PublicKey, TopicName, private::invite::is_meant_as_invite},
@@ -126,6 +128,8 @@ pub struct TopicDetails {
     #[serde(default)]
     former_peers: Vec<FormerNeighbor>,
     strangers_since: Option<u64>,
+    #[serde(default)]
+    agreement: sync::Agreement,
     #[serde(skip_serializing_if = "Option::is_none")]
     private: Option<PrivateStatus>,
 }
@@ -140,6 +144,7 @@ impl Command for TopicShow {
         let (peers, former_peers) = budgets::neighbors(gateway, Some(name)).await?;
         Ok(TopicDetails {
             strangers_since: strangers_since(gateway, &topic)?,
+            agreement: sync::Agreement::of(gateway, name).await?,
             topic,
             url: url(gateway, name)?,
             peers,
@@ -315,49 +320,5 @@ impl Command for TopicDiscover {
 
     fn text(&self, reply: &Directory) -> String {
         text::directory(reply)
-    }
-}
-
-#[derive(Clone, Args, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TopicSync {
-    /// The topic's name
-    #[arg(value_parser = name)]
-    name: TopicName,
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct Synchronized {
-    name: TopicName,
-    pub result: SyncProgress,
-}
-
-impl LongCommand for TopicSync {
-    type Step = SyncProgress;
-}
-
-impl Command for TopicSync {
-    const NAME: &str = "topic_sync";
-    type Reply = Synchronized;
-
-    async fn run(&self, gateway: &Context) -> Result<Synchronized, CommandError> {
-        let name = status(gateway, &self.name)?.name;
-        let mut progress = gateway.gossip()?.membership().sync(&name)?;
-        let steps = gateway.begin(self);
-        loop {
-            let result = progress.borrow_and_update().clone();
-            steps.send(result.clone()).await;
-            if progress.changed().await.is_err() {
-                return Ok(Synchronized { name, result });
-            }
-        }
-    }
-
-    fn audit(&self, _: Option<&Synchronized>) -> Audited {
-        None
-    }
-
-    fn text(&self, reply: &Synchronized) -> String {
-        text::synchronized(reply)
     }
 }

@@ -1,13 +1,13 @@
 //! Formats topics for the terminal.
 
-use super::{Synchronized, TopicDetails};
+use super::TopicDetails;
 use crate::{
     clock::unix_now,
     commands::{
         format::{ago, duration, fields, plain, table, yes_or_no},
         status::peer_tables,
     },
-    gossip::{Directory, PrivateStatus, SyncProgress, TopicPhase, TopicStatus},
+    gossip::{Directory, PrivateStatus, TopicPhase, TopicStatus},
     pipeline::JoinSource,
     plural::pluralize,
 };
@@ -39,7 +39,8 @@ fn state(topic: &TopicStatus) -> String {
 }
 
 pub fn details(details: &TopicDetails) -> String {
-    let TopicDetails { topic, url, peers, former_peers, strangers_since, private } = details;
+    let TopicDetails { topic, url, peers, former_peers, strangers_since, agreement, private } =
+        details;
     let first = topic.first_neighbor_ms.map(|ms| format!("after {ms} ms"));
     let mut rows = vec![
         ("topic", topic.name.to_string()),
@@ -50,6 +51,7 @@ pub fn details(details: &TopicDetails) -> String {
         ("first neighbor", first.unwrap_or_else(|| "none so far".to_owned())),
     ];
     rows.extend(strangers_since.map(|since| ("history", left_out(since))));
+    rows.extend(["sync", "", ""].into_iter().zip(agreement.summary.iter().cloned()));
     rows.extend(private.iter().flat_map(private_rows));
     let methods = Vec::from_iter(topic.steps.iter().map(|(method, last)| {
         let tried = match last.failures {
@@ -89,46 +91,9 @@ fn private_rows(private: &PrivateStatus) -> Vec<(&'static str, String)> {
     rows
 }
 
-fn left_out(since: u64) -> String {
+pub fn left_out(since: u64) -> String {
     let age = duration(unix_now().saturating_sub(since));
     format!("events of strangers older than {age} are left out (budget.history_days, or eviction)")
-}
-
-pub fn synchronized(Synchronized { name, result }: &Synchronized) -> String {
-    let count = result.gossip_only as u64;
-    let gossip_only = pluralize(count, "neighbor only gossips", "neighbors only gossip")
-        + " and cannot be synchronized";
-    let window = result.since.map(|since| format!("; {}", left_out(since))).unwrap_or_default();
-    match why_not_in_sync(result) {
-        Some(why) => format!("{name} is not in sync: {why}\n"),
-        None if result.neighbor.is_none() => {
-            format!("{name} has no neighbors to synchronize with\n")
-        }
-        None if result.compared == 0 => {
-            format!("{name} has no neighbors to synchronize with: {gossip_only}\n")
-        }
-        None if count > 0 => format!("{name} is in sync{window}; {gossip_only}\n"),
-        None => format!("{name} is in sync{window}\n"),
-    }
-}
-
-pub fn why_not_in_sync(result: &SyncProgress) -> Option<String> {
-    if !result.finished {
-        return Some("it was interrupted".to_owned());
-    }
-    let neighbors = |count: usize| pluralize(count as u64, "neighbor", "neighbors");
-    let mut reasons = Vec::new();
-    if result.failed > 0 {
-        reasons.push(format!("it failed with {}; see the gateway's log", neighbors(result.failed)));
-    }
-    if result.over_budget > 0 {
-        reasons.push(format!(
-            "events were left out with {}, because one side is over its budget or its disk is nearly \
-             full; see `nostr-gateway status`, budget.strangers_bytes and [[topic_budget]]",
-            neighbors(result.over_budget)
-        ));
-    }
-    (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
 pub fn directory(Directory { topics, neighbors, answered }: &Directory) -> String {
@@ -152,26 +117,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn a_budget_fails_a_synchronization_and_the_window_does_not() {
-        let text = |compared: usize, over_budget: usize, since: Option<u64>| {
-            let result = json!({
-                "neighbor": "a", "finished": true, "compared": compared, "over_budget": over_budget,
-                "since": since,
-            });
-            let reply: Synchronized =
-                serde_json::from_value(json!({ "name": "t", "result": result })).unwrap();
-            assert_eq!(why_not_in_sync(&reply.result).is_some(), over_budget > 0);
-            synchronized(&reply)
-        };
-        assert_eq!(text(1, 0, None), "t is in sync\n");
-        let window = text(1, 0, Some(unix_now() - 30 * 86_400));
-        assert!(window.contains("30 d 0 h are left out (budget.history_days"), "{window}");
-        let budget = text(0, 1, None);
-        assert!(budget.starts_with("t is not in sync: events were left out with 1 neighbor"));
-        assert!(budget.contains("budget.strangers_bytes"), "{budget}");
-    }
 
     #[test]
     fn states_are_short() {

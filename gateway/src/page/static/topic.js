@@ -69,6 +69,8 @@ export function topic(context) {
         : all.map((peer) => spread(
             h("div", {}, peerLabel(peer), muted(peer.path ? `${peer.path === "relay" ? "by iroh relay" : "direct"}, ${peer.rtt_ms || "under 1"} ms` : "opening", ` · ${FOUND_BY[peer.topics[name]] ?? peer.topics[name]}`)),
             isOperator && renameButton(peer, refresh))));
+    const agreement = region((/** @type {string[]} */ lines) => lines.map((line) => muted(line)));
+    const synchronize = () => command("topic_sync", { name }).then(refresh);
     const moderators = isOperator ? moderatorsCard(name) : undefined;
     const deliveries = region((/** @type {(PeerStats & {name?: string, isFormer?: boolean})[]} */ all) => table(
         ["Peer", "Delivered since the start", "Refused", "Still stored"],
@@ -92,6 +94,7 @@ export function topic(context) {
                 stack(
                     !isOperator && signInNotice("invite others, moderate or leave"),
                     card("Neighbors", picture.element, peers.element, search.element),
+                    isOperator && card("Synchronization", agreement.element, row(button("Synchronize and compare", synchronize))),
                     moderators?.element,
                     card("In other clients",
                         p("A client with this URL reads and writes only this topic:"),
@@ -105,7 +108,7 @@ export function topic(context) {
         async update({ status }) {
             state.show(status?.topics.find((other) => other.name === name) ?? joined);
             sites.show(status?.sites.filter((site) => site.topic === name && site.state === "allowed") ?? []);
-            /** @type {{peers: (Peer & PeerStats)[], former_peers: PeerStats[], private?: PrivateTopic, topic?: {steps?: Record<string, {error: string | null, result: string | null}>}}} */
+            /** @type {{peers: (Peer & PeerStats)[], former_peers: PeerStats[], agreement?: {summary: string[]}, private?: PrivateTopic, topic?: {steps?: Record<string, {error: string | null, result: string | null}>}}} */
             const reply = await (isOperator ? command("topic_show", { name }) : command("peers"));
             const names = await peerNames(overview);
             const here = reply.peers.filter((peer) => Object.hasOwn(peer.topics, name)).map((peer) => ({ ...peer, name: names[peer.id] }));
@@ -116,6 +119,7 @@ export function topic(context) {
             // Without the round trip time, which changes all the time and would end a selection.
             const current = here.map((peer) => ({ ...peer, rtt_ms: 0 }));
             deliveries.show([...current, ...former].filter((peer) => peer.delivered_events + peer.stored_events > 0));
+            agreement.show(reply.agreement?.summary ?? []);
             members.show(reply.private ?? null);
             actions.show({ isAdmin: reply.private?.is_admin ?? false, isAlone });
             picture.show(here.map((peer) => ({ id: peer.id, name: peer.name, path: peer.path })));

@@ -3,6 +3,7 @@
 //! They stand beside `events`, so that hiding rewrites no event, and a query on a store without hidden events
 //! pays for one lookup in an empty table.
 
+mod by_id;
 pub(crate) mod operator;
 mod plugins;
 
@@ -14,7 +15,7 @@ use nostr_gateway_protocol::{PublicKey, TopicName};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, params};
 
-use crate::event_rows;
+use crate::{event_rows, memory::MemoryIndex};
 
 /// Whether any event is hidden.
 pub(crate) fn any(connection: &Connection) -> rusqlite::Result<bool> {
@@ -53,19 +54,29 @@ pub(crate) fn of_entry(
     }
     let is_listed = |topic: &TopicName| places.iter().any(|place| place == topic.as_str());
     let topics = event_rows::topics_of(connection, position)?;
-    let in_all = !topics.is_empty() && topics.iter().all(is_listed);
+    let in_all = if topics.is_empty() {
+        // A lookup can bring an event back without the topic in which the operator hid it.
+        decisions(connection, position.1)?.iter().any(|(hide, _)| hide.plugin.is_none())
+    } else {
+        topics.iter().all(is_listed)
+    };
     Ok(Hidden { in_topic: topic.is_some_and(is_listed), in_all })
 }
 
-/// Saves how plugins hide the event of a write, and marks its new log entries.
+/// Saves how plugins and the operator hide the event of a write, and marks its new log entries.
 pub(crate) fn apply(
     connection: &Connection,
+    memory: &MemoryIndex,
     write: &Write,
     outcome: WriteOutcome,
     entries: &mut [LogEntry],
 ) -> rusqlite::Result<()> {
     let may_be_hidden = match outcome {
-        WriteOutcome::New(_) | WriteOutcome::Duplicate => !write.hides.is_empty(),
+        WriteOutcome::New(row) => {
+            by_id::restore(connection, memory, row.cast_signed(), &write.event)?
+                || !write.hides.is_empty()
+        }
+        WriteOutcome::Duplicate => !write.hides.is_empty(),
         WriteOutcome::AddedToTopic(_) => !write.hides.is_empty() || any(connection)?,
         _ => false,
     };
@@ -83,7 +94,7 @@ pub(crate) fn apply(
     Ok(())
 }
 
-/// Deletes all decisions about an event that is removed.
+/// Deletes the decisions about an event that is removed. Those of the operator stay in `hidden_ids`.
 pub(crate) fn clear(connection: &Connection, row: i64) -> rusqlite::Result<()> {
     connection.prepare_cached("DELETE FROM unhidden WHERE event = ?1")?.execute([row])?;
     connection.prepare_cached("DELETE FROM hidden WHERE event = ?1")?.execute([row]).map(drop)

@@ -118,6 +118,7 @@ impl HidingStore for Store {
             )?;
             for author in &authors {
                 delete.execute([author.0])?;
+                connection.execute("DELETE FROM hidden_ids WHERE pubkey = ?1", [author.0])?;
             }
             Ok(0)
         });

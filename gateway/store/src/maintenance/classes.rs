@@ -31,24 +31,28 @@ const USER_TTL_S: u64 = 365 * 86_400;
 /// The name in `state` of the hash of the authors whose events were last promoted.
 const PROMOTED: &str = "promoted";
 
-/// The keys in an author's follow list, and whether the list is private.
+/// The keys in an author's newest follow list that is not private and in newer private ones, each with whether
+/// it is only in private ones.
 fn followed(
     connection: &Connection,
     author: &PublicKey,
-) -> rusqlite::Result<(Vec<PublicKey>, bool)> {
+) -> rusqlite::Result<BTreeMap<PublicKey, bool>> {
+    let mut keys = BTreeMap::new();
     let mut select = connection.prepare_cached(
         "SELECT json, audience FROM events WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) \
-         AND kind = ?2 AND identifier = ''",
+         AND kind = ?2 AND identifier = '' ORDER BY created_at DESC, id",
     )?;
-    let list = select.query_row(params![author.0, kinds::FOLLOW_LIST], |row| {
-        Ok((
-            remove::parse(row.get_ref(0)?.as_str()?)?,
-            audience::decode(row.get(1)?, kinds::FOLLOW_LIST),
-        ))
-    });
-    let Some((list, audience)) = list.optional()? else { return Ok((Vec::new(), false)) };
-    let is_private = audience.is_private() || audience == Audience::Local(LocalReason::Waiting);
-    Ok((sorted(list.tag_values("p").filter_map(PublicKey::parse)), is_private))
+    let mut rows = select.query(params![author.0, kinds::FOLLOW_LIST])?;
+    while let Some(row) = rows.next()? {
+        let list = remove::parse(row.get_ref(0)?.as_str()?)?;
+        let audience = audience::decode(row.get(1)?, kinds::FOLLOW_LIST);
+        let is_private = audience.is_private() || audience == Audience::Local(LocalReason::Waiting);
+        keys.extend(list.tag_values("p").filter_map(PublicKey::parse).map(|key| (key, is_private)));
+        if !is_private {
+            break;
+        }
+    }
+    Ok(keys)
 }
 
 fn sorted(keys: impl IntoIterator<Item = PublicKey>) -> Vec<PublicKey> {
@@ -72,9 +76,10 @@ fn compute(
     let roots = if owners.is_empty() { users.clone() } else { owners };
     let (mut direct, mut private) = (Vec::new(), Vec::new());
     for root in &roots {
-        let (keys, is_private) = followed(connection, root)?;
         let room = MAX_DIRECT.saturating_sub(direct.len() + private.len());
-        if is_private { &mut private } else { &mut direct }.extend(keys.into_iter().take(room));
+        for (key, is_private) in followed(connection, root)?.into_iter().take(room) {
+            if is_private { &mut private } else { &mut direct }.push(key);
+        }
     }
     let direct = sorted(direct);
     let followed_directly = sorted(direct.iter().chain(&private).copied());
@@ -83,9 +88,9 @@ fn compute(
     let (hasher, mut followers) = (RandomState::new(), HashMap::<u64, (u8, u8)>::new());
     let mut indirect = Vec::new();
     for author in followed_directly.iter().filter(|_| has_second_step) {
-        let (keys, is_private) = followed(connection, author)?;
-        let is_public = !is_private && direct.binary_search(author).is_ok();
-        for key in keys {
+        let is_direct = direct.binary_search(author).is_ok();
+        for (key, is_private) in followed(connection, author)? {
+            let is_public = is_direct && !is_private;
             let hash = hasher.hash_one(key);
             if followers.len() >= MAX_COUNTED && !followers.contains_key(&hash) {
                 continue;
@@ -168,6 +173,7 @@ impl Maintenance {
                         || owners.contains(key) != was_owner.contains(key)
                 })
             };
+            self.retry_authors(follows.known.iter().filter(is_new))?;
             self.promote(follows.known.iter().filter(is_new))?;
             if self.is_stopped() {
                 return Ok(());

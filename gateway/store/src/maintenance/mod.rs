@@ -8,6 +8,7 @@ pub(super) mod dry_run;
 mod eviction;
 mod retention;
 mod retention_filter;
+mod retries;
 mod rule;
 mod selection;
 mod size;
@@ -95,6 +96,7 @@ pub(super) struct Maintenance {
     over_budget: RefCell<BTreeSet<(Pool, Option<TopicName>, u64)>>,
     /// The known authors and the owners whose events were last promoted.
     promoted: Option<(Arc<Follows>, Vec<PublicKey>)>,
+    retry_quota: retries::RetryQuota,
     head_at_start: i64,
     /// Has a message when the known authors may have changed.
     outdated: Receiver<()>,
@@ -151,6 +153,7 @@ impl Maintenance {
             horizons: retention_filter.horizons.clone(),
             over_budget: RefCell::default(),
             promoted: None,
+            retry_quota: retries::RetryQuota::default(),
             size_limit,
             data_dir: data_dir.to_owned(),
             writes,
@@ -218,6 +221,7 @@ impl Maintenance {
             .and_then(|()| self.clean_up());
         self.writes.backpressure.release();
         removed?;
+        self.retry(unix_now())?;
         self.joins.clean(&self.database, &self.writes)?;
         self.shrink_file()?;
         allocator::release_idle();

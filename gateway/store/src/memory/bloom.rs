@@ -9,6 +9,7 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwap;
+pub(crate) use nostr_gateway_pipeline::updates::prefix;
 use parking_lot::Mutex;
 
 /// Capacity of the first layer. Each further one has twice as much.
@@ -116,11 +117,6 @@ impl Layer {
     fn may_contain(&self, prefix: u64) -> bool {
         self.probes(prefix).all(|(word, mask)| word.load(Ordering::Relaxed) & mask != 0)
     }
-}
-
-/// The first eight bytes of an id or a public key.
-pub(crate) fn prefix(bytes: &[u8; 32]) -> u64 {
-    bytes.first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use std::{
 use nostr_gateway_pipeline::{Audience, Budgets, Owners};
 use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::tasks;
+use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{damage::Damage, discarded, notify::StopFlag, open, search::Search};
@@ -41,6 +42,10 @@ pub(super) struct MemoryIndex {
     pub vanished: BloomFilter,
     /// A private event is or was stored, or waits for its review.
     pub has_private: AtomicBool,
+    /// No pause of a refused event ends before this Unix time.
+    pub next_retry: AtomicU64,
+    /// Whether the table `hidden_ids` may have rows; `None` until the writer has looked.
+    pub has_hidden_ids: Mutex<Option<bool>>,
     pub newest: Newest,
     pub authors: AuthorNumbers,
     pub events: EventCache,

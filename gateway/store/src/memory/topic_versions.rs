@@ -2,10 +2,10 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
-use nostr_gateway_pipeline::Seq;
+use nostr_gateway_pipeline::{Seq, retry::Released};
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OptionalExtension};
@@ -25,6 +25,13 @@ pub(crate) struct ChangeTracker {
     /// The authors of removed events, unless an arriving event caused the removal.
     pub authors_of_removed: RefCell<Vec<PublicKey>>,
     pub totals: TotalChanges,
+    /// See [`Released`].
+    released_topics: RefCell<BTreeMap<i64, u64>>,
+    pub released_authors: RefCell<HashSet<Option<u64>>>,
+    /// An event no longer counts as discarded.
+    pub has_revoked: Cell<bool>,
+    /// The earliest end of a new refusal's pause.
+    pub next_retry: Cell<Option<u64>>,
     /// Authors without events were deleted, so their cached ids are invalid.
     pub authors_removed: Cell<bool>,
     /// The commit must survive a power failure, whatever `storage.durability` says.
@@ -42,6 +49,13 @@ impl ChangeTracker {
         self.all.set(true);
     }
 
+    /// Records that an event of this topic and time may be fetched again.
+    pub fn release_topic(&self, topic: i64, created_at: u64) {
+        let mut topics = self.released_topics.borrow_mut();
+        let oldest = topics.entry(topic).or_insert(created_at);
+        *oldest = created_at.min(*oldest);
+    }
+
     /// Records the removal of the event with this row.
     pub fn removed(&self, row: i64) {
         self.removed.borrow_mut().push(row.cast_unsigned());
@@ -52,17 +66,24 @@ impl ChangeTracker {
         self.removed.take()
     }
 
-    /// Returns the names of the changed topics and resets the list.
+    /// Returns the names of the changed topics and what was released, and resets both.
     ///
     /// # Errors
     /// When the database cannot be read.
-    pub fn take(&self, connection: &Connection) -> rusqlite::Result<ChangedTopics> {
+    pub fn take(&self, connection: &Connection) -> rusqlite::Result<(ChangedTopics, Released)> {
         let mut names: Vec<String> = Vec::new();
         let mut name = connection.prepare_cached("SELECT name FROM topics WHERE topic = ?1")?;
         for topic in self.topics.take() {
             names.extend(name.query_row([topic], |row| row.get(0)).optional()?);
         }
-        Ok(ChangedTopics { names, all: self.all.take() })
+        let mut released =
+            Released { authors: self.released_authors.take(), ..Released::default() };
+        for (topic, oldest) in self.released_topics.take() {
+            released
+                .topics
+                .extend(name.query_row([topic], |row| Ok((row.get(0)?, oldest))).optional()?);
+        }
+        Ok((ChangedTopics { names, all: self.all.take() }, released))
     }
 
     /// Discards all changes after a rollback.
@@ -71,6 +92,10 @@ impl ChangeTracker {
         self.all.take();
         self.removed.take();
         self.authors_of_removed.take();
+        self.released_topics.take();
+        self.released_authors.take();
+        self.has_revoked.take();
+        self.next_retry.take();
         self.totals.forget();
         self.authors_removed.take();
         self.must_sync.take();

@@ -1,7 +1,7 @@
 //! The table `deliveries`: a durable queue of events for inboxes and relays, with their results.
 
 use nostr_gateway_pipeline::StoreError;
-use nostr_gateway_protocol::{EventId, PublicKey};
+use nostr_gateway_protocol::EventId;
 use rusqlite::Row;
 
 use crate::Store;
@@ -143,15 +143,6 @@ impl DeliveryTable<'_> {
             to.iter().map(|(id, url)| insert.execute((id.0, url))).sum()
         });
         saved.await.map(drop)
-    }
-
-    /// The relays to which the outbox has delivered stored events of an author, as far as that is recorded.
-    pub async fn relays_with_events_of(self, author: PublicKey) -> Result<Vec<String>, StoreError> {
-        let sql = "SELECT DISTINCT target FROM deliveries CROSS JOIN events INDEXED BY events_by_id \
-                   ON substr(events.id, 1, 8) = substr(deliveries.id, 1, 8) \
-                   WHERE channel = 'relay' AND state = 'delivered' \
-                   AND author = (SELECT author FROM authors WHERE pubkey = ?1)";
-        self.0.select(sql, [author.0], |row| row.get::<_, String>(0)).await
     }
 
     /// The destinations with pending events, and when each is due; the earliest first. Deliveries become due if

@@ -125,7 +125,7 @@ impl Store {
         Ok(self.select(sql, [version], |row| parse(&row.get::<_, String>(0)?)).await?.pop())
     }
 
-    /// The stored version of a replaceable or addressable event.
+    /// The newest stored version of a replaceable or addressable event.
     pub async fn current_version(
         &self,
         author: PublicKey,
@@ -133,7 +133,7 @@ impl Store {
         identifier: &str,
     ) -> Result<Option<Event>, StoreError> {
         let sql = "SELECT json FROM events JOIN authors USING (author) \
-                   WHERE pubkey = ?1 AND kind = ?2 AND identifier = ?3";
+                   WHERE pubkey = ?1 AND kind = ?2 AND identifier = ?3 ORDER BY +created_at, id DESC";
         let address = (author.0, kind, identifier.to_owned());
         Ok(self.select(sql, address, |row| parse(&row.get::<_, String>(0)?)).await?.pop())
     }

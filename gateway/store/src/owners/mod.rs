@@ -4,6 +4,7 @@ pub mod client_facts;
 pub mod deferred_sharing;
 pub mod deliveries;
 pub mod list_versions;
+mod relay_copies;
 pub(super) mod unfetched;
 
 use std::collections::BTreeSet;

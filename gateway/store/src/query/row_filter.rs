@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use nostr_gateway_pipeline::{Relation, StoreError, Viewer, WriterId};
-use nostr_gateway_protocol::{EventId, VerifiedEvent, kinds};
+use nostr_gateway_pipeline::{Relation, Role, StoreError, Viewer, WriterId};
+use nostr_gateway_protocol::{EventId, Filter, VerifiedEvent, kinds};
 use rusqlite::{CachedStatement, Connection, Row, types::Type};
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
 use crate::{
     audience, deletion_targets, hidden,
     memory::event_cache::{EventCache, EventRow},
+    versions,
 };
 
 const JSON_COLUMN: usize = 6;
@@ -53,6 +54,8 @@ pub(super) struct RowFilter<'q> {
     member: CachedStatement<'q>,
     /// Whether any event is hidden from the viewer.
     ask_hidden: bool,
+    /// Whether to look for newer versions, loaded on first use. The operator and queries by id get all versions.
+    ask_newer: Option<bool>,
     /// Numeric ids of the private topics that the viewer may read, loaded on first use.
     readable: Option<Vec<i64>>,
 }
@@ -84,6 +87,8 @@ impl<'q> RowFilter<'q> {
             ask_id: false,
             member: connection.prepare_cached(lookup::MEMBER)?,
             ask_hidden: !viewer.sees_hidden() && hidden::any(connection)?,
+            ask_newer: (viewer.role() == Role::Operator || conditions.filter.ids.is_some())
+                .then_some(false),
             readable: None,
         })
     }
@@ -197,7 +202,38 @@ impl<'q> RowFilter<'q> {
             })
         };
         let may_read = self.viewer.may_read(kind, found.audience, is_related)?;
-        Ok(may_read.then_some(found))
+        Ok((may_read && !self.reads_newer(kind, place.row)?).then_some(found))
+    }
+
+    /// Whether the viewer may see a newer version in this scope. That one need not match the filter.
+    fn reads_newer(&mut self, kind: u16, row: i64) -> Result<bool, StoreError> {
+        if !matches!(kinds::class(kind), kinds::Class::Replaceable | kinds::Class::Addressable) {
+            return Ok(false);
+        }
+        if self.ask_newer.is_none() {
+            self.ask_newer = Some(versions::any_older(self.connection)?);
+        }
+        if self.ask_newer == Some(false) {
+            return Ok(false);
+        }
+        for row in versions::newer_than(self.connection, row)? {
+            let (filter, topic, now) =
+                (Filter::default(), self.conditions.topic, self.now.cast_unsigned());
+            let any = Conditions {
+                filter: &filter,
+                authors: None,
+                tags: Vec::new(),
+                topic,
+                since: 0,
+                until: i64::MAX,
+            };
+            let mut check =
+                RowFilter::new(self.connection, self.cache, &any, self.viewer, now, false)?;
+            if check.take(RowPosition { created_at: 0, row })?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Reads an event from the cache or the table, if its kind, author and tags match.

@@ -23,7 +23,8 @@ pub(super) const SMALL: &str = "SELECT memberships.created_at, events.id \
          ORDER BY memberships.created_at DESC";
 
 pub(super) const GONE: &str = "SELECT created_at, id FROM gone \
-         WHERE topic = ?1 AND part = ?5 AND created_at BETWEEN ?2 AND ?3 AND cause < ?4 ORDER BY created_at DESC";
+         WHERE topic = ?1 AND part = ?5 AND created_at BETWEEN ?2 AND ?3 AND cause < ?4 AND NOT wanted \
+     ORDER BY created_at DESC";
 
 /// A single second may have this many times `max` ids.
 const CROWDED: usize = 8;
@@ -38,6 +39,7 @@ pub(crate) fn topic_ids(
     part: TopicPart,
     span: Span,
     max: usize,
+    with_discarded: bool,
 ) -> Result<TopicIds, StoreError> {
     let snapshot = connection.unchecked_transaction()?;
     let Some(topic) = topic_number(&snapshot, topic)? else {
@@ -54,7 +56,9 @@ pub(crate) fn topic_ids(
         Ok(())
     };
     read(if part == TopicPart::Rest { REST } else { SMALL }, is_private.into())?;
-    read(GONE, discarded::visible_causes(is_private))?;
+    if with_discarded {
+        read(GONE, discarded::visible_causes(is_private))?;
+    }
     let mut ids: Vec<_> = ids.into_iter().filter(|(at, _)| *at >= from).collect();
     ids.sort_unstable();
     ids.dedup();

@@ -12,3 +12,5 @@ mod private_names;
 pub(super) mod reader_pool;
 pub(super) mod related;
 mod restricted;
+pub(super) mod successor;
+mod updates;

@@ -5,12 +5,17 @@ use std::sync::Arc;
 use nostr_gateway_pipeline::{
     Audience, LocalReason, Seq,
     neighbor_queries::{Askable, AuthorFeed, Listed, MAX_LISTED, Queried, QueryStore},
+    updates::{Header, Subject, Update, UpdateFeed},
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, references::Reference};
 use rusqlite::{Connection, OptionalExtension, params};
+use tokio::sync::watch;
 
-use super::private_names::{self, PrivateNames, Verdicts};
-use crate::{Store, audience, deletion_targets, discarded, event_rows, query};
+use super::{
+    private_names::{self, PrivateNames, Verdicts},
+    updates,
+};
+use crate::{Store, audience, discarded, event_rows, query, versions};
 
 /// Log entries, and rows of the authors' history, that are read for one page.
 const MAX_LOG_ENTRIES: u64 = 10_000;
@@ -85,11 +90,11 @@ impl QueryStore for NeighborQueries {
         })
     }
 
-    fn lacking(&self, listed: Vec<Listed>, skips_discarded: bool) -> Queried<'_, Vec<Listed>> {
+    fn lacking(&self, listed: Vec<Listed>, skips_evicted: bool) -> Queried<'_, Vec<Listed>> {
         self.store.query(move |connection| {
             let (snapshot, mut lacking) = (connection.unchecked_transaction()?, Vec::new());
             for entry in listed {
-                if is_lacking(&snapshot, &entry, skips_discarded)? {
+                if is_lacking(&snapshot, &entry, skips_evicted)? {
                     lacking.push(entry);
                 }
             }
@@ -135,6 +140,47 @@ impl QueryStore for NeighborQueries {
         self.store.retention_filter.strangers_since(topic)
     }
 
+    fn log_head(&self) -> watch::Receiver<Seq> {
+        self.store.recent_log.head()
+    }
+
+    fn next_updates(&self, mut feed: UpdateFeed) -> Queried<'_, (UpdateFeed, Vec<Update>)> {
+        let head = self.head();
+        self.store.query_on(&self.store.readers.comparisons, None, move |connection, _| {
+            let snapshot = connection.unchecked_transaction()?;
+            let page = updates::next(&snapshot, &mut feed, head)?;
+            Ok((feed, page))
+        })
+    }
+
+    fn sources(&self, subjects: Vec<Subject>, topics: Vec<TopicName>) -> Queried<'_, Vec<Listed>> {
+        self.store.query_on(&self.store.readers.comparisons, None, move |connection, _| {
+            let (snapshot, mut found) = (connection.unchecked_transaction()?, Vec::new());
+            for subject in &subjects {
+                let source = updates::source_of(&snapshot, subject, &topics)?;
+                found.extend(source.filter(|source| !found.contains(source)));
+            }
+            Ok(found)
+        })
+    }
+
+    fn with_copies(&self, all: Vec<Update>) -> Queried<'_, Vec<Update>> {
+        self.store.query_on(&self.store.readers.comparisons, None, move |connection, _| {
+            let (snapshot, mut found) = (connection.unchecked_transaction()?, Vec::new());
+            for update in all {
+                found.extend(updates::has_copy(&snapshot, &update)?.then_some(update));
+            }
+            Ok(found)
+        })
+    }
+
+    fn copies_after(&self, cursor: Seq) -> Queried<'_, (Seq, Vec<Header>)> {
+        let head = self.head();
+        self.store.query_on(&self.store.readers.comparisons, None, move |connection, _| {
+            Ok(updates::copies_after(connection, cursor, head)?)
+        })
+    }
+
     fn public_authors(&self, authors: Vec<PublicKey>) -> Queried<'_, Vec<PublicKey>> {
         self.store.query(move |connection| {
             let mut public = Vec::new();
@@ -152,13 +198,19 @@ fn row_of(connection: &Connection, reference: &Reference) -> rusqlite::Result<Op
     match reference {
         Reference::Id(id) => event_rows::row_of(connection, id),
         Reference::Address(at) => {
-            deletion_targets::version(connection, &at.author, at.kind, &at.identifier)
+            // The public version, or else one that every client may know of.
+            let mut ranked = Vec::new();
+            for row in versions::rows(connection, &at.author, at.kind, &at.identifier)? {
+                let audience = audience::of_row(connection, row)?;
+                ranked.push((audience == Audience::Public, is_disclosable(audience), row));
+            }
+            Ok(ranked.into_iter().max().map(|(.., row)| row))
         }
     }
 }
 
 /// The event in this row, if it is public and in one of the topics.
-fn listed(
+pub(super) fn listed(
     connection: &Connection,
     row: i64,
     topics: &[TopicName],
@@ -235,7 +287,7 @@ fn list_history(
 fn is_lacking(
     connection: &Connection,
     Listed { id, topics }: &Listed,
-    skips_discarded: bool,
+    skips_evicted: bool,
 ) -> rusqlite::Result<bool> {
     if let Some(row) = event_rows::row_of(connection, id)? {
         let stored = audience::placement_of(connection, row)?;
@@ -245,7 +297,7 @@ fn is_lacking(
             return Ok(false);
         }
     }
-    if skips_discarded && discarded::is_unwanted(connection, id)? {
+    if discarded::is_unwanted(connection, id, skips_evicted)? {
         return Ok(false);
     }
     // A deleted event that was not public is fetched, and then refused.

@@ -12,7 +12,7 @@ use rusqlite::Connection;
 use crate::{
     Store, audience, deletion_targets, discarded, event_rows,
     memory::{MemoryIndex, bloom::prefix},
-    removed_private, review_queue,
+    removed_private, review_queue, versions,
 };
 
 impl Store {
@@ -101,11 +101,13 @@ fn answered(
     if kinds::is_list_or_profile(event.kind) {
         return Ok(answered);
     }
-    if let Some(identifier) = event.identifier()
-        && deletion_targets::version(connection, &event.pubkey, event.kind, identifier)?.is_none()
-    {
-        let key = removed_private::address_key(&event.pubkey, event.kind, identifier);
-        answered.extend(removed_private::find(connection, &key)?);
+    if let Some(identifier) = event.identifier() {
+        let rows = versions::rows(connection, &event.pubkey, event.kind, identifier)?;
+        // A version that has outlasted a newer, private one does not make the next one public.
+        if rows.first().map_or(Ok(true), |row| versions::is_older(connection, *row))? {
+            let key = removed_private::address_key(&event.pubkey, event.kind, identifier);
+            answered.extend(removed_private::find(connection, &key)?);
+        }
     }
     for reference in references::of(event) {
         let row = match &reference {
@@ -114,7 +116,7 @@ fn answered(
             }
             Reference::Id(_) => None,
             Reference::Address(at) => {
-                deletion_targets::version(connection, &at.author, at.kind, &at.identifier)?
+                versions::rows(connection, &at.author, at.kind, &at.identifier)?.first().copied()
             }
         };
         match (row, reference) {
@@ -140,19 +142,32 @@ fn affected(
     memory: &MemoryIndex,
     event: &Event,
 ) -> rusqlite::Result<Related> {
-    let affected = match (event.kind, event.identifier()) {
-        (kinds::DELETION, _) => return deletion_targets::related(connection, event),
-        (kinds::VANISH, _) => {
-            let author = memory.author(connection, &event.pubkey)?;
-            author.map(|author| of_author(connection, author)).transpose()?
+    let mut related = Related::default();
+    if event.kind == kinds::DELETION {
+        return deletion_targets::related(connection, event);
+    }
+    if event.kind == kinds::VANISH
+        && let Some(author) = memory.author(connection, &event.pubkey)?
+    {
+        related.affected.push(of_author(connection, author)?);
+        let sql = "SELECT 1 FROM events INDEXED BY events_by_author WHERE author = ?1 AND created_at <= ?2";
+        if connection.prepare_cached(sql)?.exists((author, event.created_at.cast_signed()))? {
+            related.obsoleted.clone_from(&related.affected);
         }
-        (kind, Some(identifier)) => {
-            let row = deletion_targets::version(connection, &event.pubkey, kind, identifier)?;
-            row.map(|row| audience::placement_of(connection, row)).transpose()?
+    }
+    for version in versions::of(connection, event)? {
+        if version.is_newer {
+            related.newer.push(version.placement);
+            continue;
         }
-        (_, None) => None,
-    };
-    Ok(Related { affected: Vec::from_iter(affected), ..Related::default() })
+        if version.is_older {
+            related.obsoleted.push(version.placement.clone());
+        } else {
+            related.found_in.extend(audience::found_in(connection, version.row)?);
+        }
+        related.affected.push(version.placement);
+    }
+    Ok(related)
 }
 
 /// All events of an author as one: their topics, and public if any is.

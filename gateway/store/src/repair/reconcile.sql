@@ -27,6 +27,17 @@ UPDATE OR REPLACE events SET author = authors.author FROM repair_authors JOIN au
     WHERE repair_authors.row = events.row AND events.author <> authors.author;
 DROP TABLE repair_authors;
 
+-- A replaced version may have been salvaged. It stays only if it is sound, and no newer one is public.
+CREATE TABLE repair_versions AS SELECT older.row AS row, newer.audience AS newer_audience
+    FROM events AS older JOIN events AS newer USING (author, kind, identifier)
+    WHERE older.identifier IS NOT NULL AND (newer.created_at, older.id) > (older.created_at, newer.id)
+        AND (newer.row NOT IN (SELECT row FROM repair_doubtful) OR older.row IN (SELECT row FROM repair_doubtful));
+DELETE FROM events WHERE row IN (SELECT row FROM repair_versions
+    WHERE newer_audience = 0 OR newer_audience > 1 OR row IN (SELECT row FROM repair_doubtful));
+INSERT OR IGNORE INTO older_versions SELECT row FROM repair_versions;
+DELETE FROM older_versions WHERE event NOT IN (SELECT row FROM events WHERE identifier IS NOT NULL);
+DROP TABLE repair_versions;
+
 -- Rows must not refer to a lost topic, because the next new one would get its number.
 UPDATE events SET topic = NULL WHERE topic NOT IN (SELECT topic FROM topics) AND topic IS NOT NULL;
 DELETE FROM joins WHERE topic <> 0 AND topic NOT IN (SELECT topic FROM topics)

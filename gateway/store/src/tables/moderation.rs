@@ -2,14 +2,17 @@
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    StoreError,
+    DiscardReason, StoreError,
     moderation::{Change, ModerationStore, RuleList, Stored},
 };
 use nostr_gateway_protocol::EventId;
 use rusqlite::Connection;
 
 use super::{SmallTables, read_failed};
-use crate::{discarded::BANNED, memory::topic_versions::ChangeTracker};
+use crate::{
+    discarded::{number, release::forget},
+    memory::topic_versions::ChangeTracker,
+};
 
 /// The table `moderation` of `gateway.db`.
 pub struct ModerationTable(pub(super) SmallTables);
@@ -36,10 +39,12 @@ fn apply(
         changed.all();
         rows += match unblocked {
             Unblocked::Banned => {
-                connection.execute("DELETE FROM gone WHERE cause & 15 = ?1", [BANNED])?
+                forget(connection, changed, "cause & 15 = ?1", [number(DiscardReason::Banned)])?
             }
-            Unblocked::Event(id) => connection.execute(
-                "DELETE FROM gone WHERE substr(id, 1, 8) = ?1 AND id = ?2",
+            Unblocked::Event(id) => forget(
+                connection,
+                changed,
+                "substr(id, 1, 8) = ?1 AND id = ?2",
                 (&id.0[..8], id.0),
             )?,
         };

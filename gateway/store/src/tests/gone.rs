@@ -1,6 +1,9 @@
 //! Tests of the records of discarded events.
 
-use nostr_gateway_pipeline::moderation::{Change, ModerationStore, RuleList};
+use nostr_gateway_pipeline::{
+    DiscardReason,
+    moderation::{Change, ModerationStore, RuleList},
+};
 
 use super::*;
 
@@ -85,7 +88,7 @@ async fn events_of_a_formerly_private_topic_stay_hidden() {
     for event in [&then, &profile, &newer] {
         write_as(&store, event, &["x"], true).await;
     }
-    store.record_discarded(&refused, &[topic("x")], DiscardReason::Refused);
+    store.record_discarded(&refused, Discard::new(Some(topic("x")), DiscardReason::Refused));
     flush(&store).await;
     let all = vec![then.id, profile.id, newer.id, refused.id];
     assert_eq!(ids(&store, TopicPart::Rest).await, [then.id, refused.id]);
@@ -122,7 +125,7 @@ async fn events_of_a_formerly_private_topic_stay_hidden() {
     };
     assert_eq!(seen, [(20, now.id)]);
     // An event that is refused again in public is recorded like any other.
-    store.record_discarded(&refused, &[topic("x")], DiscardReason::Refused);
+    store.record_discarded(&refused, Discard::new(Some(topic("x")), DiscardReason::Refused));
     flush(&store).await;
     assert_eq!(
         store.discarded_ids(topic("x"), vec![refused.id]).await.unwrap(),
@@ -139,18 +142,15 @@ async fn records_of_evicted_events_can_be_deleted() {
     for n in 0..5 {
         store.record_discarded(
             &author.verified(n, 1, &[], ""),
-            &[topic("x")],
-            DiscardReason::Evicted,
+            Discard::new(Some(topic("x")), DiscardReason::Evicted),
         );
         store.record_discarded(
             &author.verified(n, 1, &[], "y"),
-            &[topic("y")],
-            DiscardReason::Evicted,
+            Discard::new(Some(topic("y")), DiscardReason::Evicted),
         );
         store.record_discarded(
             &author.verified(n, 0, &[], ""),
-            &[topic("x")],
-            DiscardReason::Refused,
+            Discard::new(Some(topic("x")), DiscardReason::Refused),
         );
     }
     flush(&store).await;
@@ -183,7 +183,7 @@ async fn refusals_are_recorded_until_the_rules_change() {
         assert_eq!(ids(&store, TopicPart::Rest).await.len(), expected);
         let before = store.version(&topic("x"));
         for event in &refused {
-            store.record_discarded(event, &[topic("x")], DiscardReason::Refused);
+            store.record_discarded(event, Discard::new(Some(topic("x")), DiscardReason::Refused));
         }
         flush(&store).await;
         assert_eq!(store.version(&topic("x")) > before, expected == 0, "duplicates change nothing");
@@ -202,7 +202,7 @@ async fn only_refusals_are_deleted_and_in_steps() {
     for n in 1..3_000 {
         let (event, topic) = (author.verified(n, 1, &[], ""), ["x", "y"][n as usize % 2]);
         let why = if n % 10 == 0 { DiscardReason::Banned } else { DiscardReason::Refused };
-        store.record_discarded(&event, &[self::topic(topic)], why);
+        store.record_discarded(&event, Discard::new(Some(self::topic(topic)), why));
         if why == DiscardReason::Banned {
             kept.push(event);
         }
@@ -229,13 +229,11 @@ async fn discarded_ids_are_limited_per_topic() {
     for n in 0..100 {
         store.record_discarded(
             &author.verified(n, 1, &[], ""),
-            &[topic("x")],
-            DiscardReason::Refused,
+            Discard::new(Some(topic("x")), DiscardReason::Refused),
         );
         store.record_discarded(
             &author.verified(n, 0, &[], ""),
-            &[topic("x")],
-            DiscardReason::Refused,
+            Discard::new(Some(topic("x")), DiscardReason::Refused),
         );
     }
     flush(&store).await;
@@ -264,7 +262,7 @@ async fn topic_ids_returns_the_newest_complete_seconds() {
     for n in 0..300 {
         let event = author.verified(n / 3, 1, &[], &n.to_string());
         if n % 5 == 0 {
-            store.record_discarded(&event, &[topic("x")], DiscardReason::Refused);
+            store.record_discarded(&event, Discard::new(Some(topic("x")), DiscardReason::Refused));
         } else {
             write(&store, &event, &["x"]).await;
         }
@@ -349,7 +347,10 @@ async fn each_topic_has_its_own_version() {
     changes(&store, X, "the operator removed it");
     assert_eq!(remove(&store, banned.id).await.unwrap().unwrap(), 0);
     changes(&store, NONE, "nothing to remove");
-    store.record_discarded(&event(6, "refused"), &[topic("x")], DiscardReason::Refused);
+    store.record_discarded(
+        &event(6, "refused"),
+        Discard::new(Some(topic("x")), DiscardReason::Refused),
+    );
     write(&store, &event(7, "in no topic"), &[]).await;
     changes(&store, X, "a refused event");
 

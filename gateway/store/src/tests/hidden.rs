@@ -71,3 +71,22 @@ async fn the_operator_overrules_plugins_and_removal_leaves_nothing() {
     assert!(store.hiding_plugins().unwrap().is_empty());
     store.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_operators_decision_outlives_the_event_until_it_is_undone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, note) = (open(&dir).await, Author::new(1).verified(1_000, 1, &[], "buy"));
+    write(&store, &note, &["a"]).await;
+    store.hide_event(note.id, Hide { plugin: None, ..by_plugin(Some("a")) }).unwrap();
+    for topics in [&["a"][..], &[]] {
+        store.remove(Removal::Event(note.id)).unwrap();
+        let WriteOutcome::New(seq) = write(&store, &note, topics).await else { panic!("new") };
+        assert!(store.recent_log_after(seq - 1).unwrap()[0].reach.hidden.in_all);
+        assert_eq!(visible(&store).await, [0, 0, 0]);
+    }
+    store.remove(Removal::Event(note.id)).unwrap();
+    assert!(store.unhide_event(note.id).unwrap());
+    write(&store, &note, &["a"]).await;
+    assert_eq!(visible(&store).await, [1, 1, 0]);
+    store.close().await;
+}

@@ -2,12 +2,14 @@
 
 mod memberships;
 
+use std::sync::atomic::Ordering;
+
 use nostr_gateway_pipeline::{
-    DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome,
+    Audience, DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome,
     budget::{self, Account},
 };
 use nostr_gateway_protocol::{Event, EventId, kinds, lists};
-use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
+use rusqlite::{Connection, TransactionBehavior, params};
 
 use super::{
     deletion_requests,
@@ -27,6 +29,7 @@ use crate::{
     open,
     owners::{deferred_sharing, list_versions, unfetched},
     totals::WHOLE_STORE,
+    versions::{self, Version},
 };
 
 /// The result of a command.
@@ -81,7 +84,13 @@ impl Writer<'_> {
                     let write = confined.as_ref().unwrap_or(write);
                     let first = commit.entries.len();
                     let committed = self.apply(&transaction, write, &mut commit.entries)?;
-                    hidden::apply(&transaction, write, committed, &mut commit.entries[first..])?;
+                    hidden::apply(
+                        &transaction,
+                        self.memory,
+                        write,
+                        committed,
+                        &mut commit.entries[first..],
+                    )?;
                     deletion_requests::equalize_timing(&transaction, write, committed)?;
                     if matches!(committed, WriteOutcome::New(_)) {
                         commit.last_events.add(write);
@@ -125,7 +134,7 @@ impl Writer<'_> {
             open::set_head(&transaction, self.head)?;
             commit.last_events.save(&transaction)?;
         }
-        let news = self.changed.take(&transaction)?;
+        let (news, released) = self.changed.take(&transaction)?;
         commit.removed = self.changed.take_removed();
         // Before the commit, so that no lookup finds a removed event afterwards.
         self.recent_log.forget(&commit.removed);
@@ -134,7 +143,15 @@ impl Writer<'_> {
             self.memory.authors.clear();
         }
         self.memory.count_removed(commit.removed.len());
+        let retries = self.memory.budgets.retries();
+        if self.changed.has_revoked.take() {
+            retries.next_generation();
+        }
         self.memory.versions.raise(news);
+        retries.publish(released);
+        if let Some(at) = self.changed.next_retry.take() {
+            self.memory.next_retry.fetch_min(at, Ordering::AcqRel);
+        }
         let authors = self.memory.budgets.authors();
         authors.record_removals(&self.changed.authors_of_removed.take());
         let new_lists =
@@ -166,7 +183,13 @@ impl Writer<'_> {
         if self.memory.ids.may_contain(prefix(&event.id.0))
             && let Some(row) = event_rows::row_of(connection, &event.id)?
         {
-            return self.join_topics(connection, row, write, entries);
+            let outcome = self.join_topics(connection, row, write, entries)?;
+            // With a wider audience, it may cover more versions.
+            let stored = versions::of(connection, event)?;
+            if let Some(own) = stored.iter().find(|version| version.row == row) {
+                self.replace_older(connection, event, &own.placement, &stored)?;
+            }
+            return Ok(outcome);
         }
         let (known, vanished) = (&self.memory.ids, &self.memory.vanished);
         match tombstones::find(connection, event, known, vanished)? {
@@ -189,40 +212,30 @@ impl Writer<'_> {
             discarded::forget_removed(connection, event)?;
         }
         let author = self.author(connection, event)?;
-        let (identifier, mut account) = (event.identifier(), write.account.clone());
-        if let Some(identifier) = identifier {
-            let has_history =
-                lists::has_history(event.kind) && self.memory.owners().contains(&event.pubkey);
-            match older_version(connection, event, author, identifier)? {
-                PreviousVersion::None => {}
-                PreviousVersion::Newer => {
-                    if has_history && !placement.audience.is_private() {
-                        list_versions::save(connection, event)?;
-                    }
-                    self.record_discarded(connection, write, DiscardReason::Replaced)?;
-                    return Ok(WriteOutcome::Superseded);
-                }
-                PreviousVersion::Replaceable(row) => {
-                    // Restoring a private version would publish it.
-                    if has_history && !audience::of_row(connection, row)?.is_private() {
-                        list_versions::replace(
-                            connection,
-                            &remove::read_event(connection, row)?,
-                            event,
-                        )?;
-                    }
-                    // Otherwise a flood could evict the only version of what was kept.
-                    if account.is_some() && accounts::of_row(connection, row)?.is_none() {
-                        account = None;
-                    }
-                    if self.new_tags.may_have(row) {
-                        self.new_tags.write(connection)?;
-                    }
-                    remove::remove_row(connection, &self.changed, row, DiscardReason::Replaced)?;
-                }
-            }
+        if placement.audience != Audience::Public
+            && tombstones::covers(connection, event, placement)?
+        {
+            self.record_discarded(connection, write, DiscardReason::Deleted)?;
+            return Ok(WriteOutcome::Deleted);
         }
+        let stored = versions::of(connection, event)?;
+        let supersedes = |version: &Version| {
+            version.is_newer && versions::covers(&versions::scopes(&version.placement), placement)
+        };
+        if stored.iter().any(supersedes) {
+            if self.has_history(event, placement) {
+                list_versions::save(connection, event)?;
+            }
+            self.record_discarded(connection, write, DiscardReason::Replaced)?;
+            return Ok(WriteOutcome::Superseded);
+        }
+        let replaces_kept = self.replace_older(connection, event, placement, &stored)?;
+        // Otherwise a flood could evict the only version of what was kept.
+        let account = write.account.clone().filter(|_| !replaces_kept);
         let row = self.next_position();
+        if stored.iter().any(|version| version.is_newer) {
+            versions::mark_older(connection, row)?;
+        }
         // The author may have been followed since the pipeline looked.
         let class = || self.memory.budgets.class_of(&event.pubkey);
         let account = account.and_then(|account| account.for_class(class()));
@@ -265,6 +278,43 @@ impl Writer<'_> {
             self.add_topics(connection, row, write, present, entries)?;
         }
         Ok(WriteOutcome::New(row.cast_unsigned()))
+    }
+
+    /// Removes the older versions that this placement covers. Returns whether one of them had no account.
+    fn replace_older(
+        &mut self,
+        connection: &Connection,
+        event: &Event,
+        placement: &Placement,
+        stored: &[Version],
+    ) -> rusqlite::Result<bool> {
+        let mut replaces_kept = false;
+        for older in stored.iter().filter(|version| version.is_older) {
+            if !versions::covers(&versions::scopes(placement), &older.placement) {
+                versions::mark_older(connection, older.row)?;
+                continue;
+            }
+            if self.has_history(event, &older.placement) {
+                list_versions::replace(
+                    connection,
+                    &remove::read_event(connection, older.row)?,
+                    event,
+                )?;
+            }
+            replaces_kept |= accounts::of_row(connection, older.row)?.is_none();
+            if self.new_tags.may_have(older.row) {
+                self.new_tags.write(connection)?;
+            }
+            remove::remove_row(connection, &self.changed, older.row, DiscardReason::Replaced)?;
+        }
+        Ok(replaces_kept)
+    }
+
+    /// Whether a replaced version of this list is saved. A private one is not: restoring it would publish it.
+    fn has_history(&self, list: &Event, version: &Placement) -> bool {
+        lists::has_history(list.kind)
+            && !version.audience.is_private()
+            && self.memory.owners().contains(&list.pubkey)
     }
 
     /// Records that an event was discarded, so that peers in its topics need not send it again.
@@ -361,41 +411,4 @@ impl Writer<'_> {
         self.changed.totals.add(WHOLE_STORE, event.kind, event.json().len());
         self.new_tags.add(connection, event, row)
     }
-}
-
-/// The stored event with the same address as a new one.
-enum PreviousVersion {
-    None,
-    /// It stays: it is newer, or equally old with a lower id (NIP-01).
-    Newer,
-    Replaceable(i64),
-}
-
-fn older_version(
-    connection: &Connection,
-    event: &Event,
-    author: u32,
-    identifier: &str,
-) -> rusqlite::Result<PreviousVersion> {
-    let stored = connection
-        .prepare_cached(
-            "SELECT row, created_at, id FROM events \
-             WHERE author = ?1 AND kind = ?2 AND identifier = ?3",
-        )?
-        .query_row(params![author, event.kind, identifier], |row| {
-            Ok((
-                row.get::<_, i64>(0)?,
-                row.get::<_, i64>(1)?.cast_unsigned(),
-                row.get::<_, [u8; 32]>(2)?,
-            ))
-        })
-        .optional()?;
-    Ok(match stored {
-        None => PreviousVersion::None,
-        Some((row, created_at, id)) => {
-            let replaces = event.created_at > created_at
-                || (event.created_at == created_at && event.id.0 < id);
-            if replaces { PreviousVersion::Replaceable(row) } else { PreviousVersion::Newer }
-        }
-    })
 }

@@ -1,18 +1,20 @@
 //! Applies requests to delete (NIP-09) and to vanish (NIP-62).
 
 use nostr_gateway_pipeline::{
-    Audience, DiscardReason, Origin, Write, WriteOutcome, placement::limit_of_deletion,
+    Audience, DiscardReason, Origin, Placement, StoreError, Write, WriteOutcome,
+    placement::limit_of_deletion,
 };
-use nostr_gateway_protocol::{Event, EventId, kinds};
+use nostr_gateway_protocol::{Event, EventId, VerifiedEvent, kinds};
 use rusqlite::{Connection, OptionalExtension};
 
 use super::{
+    queue::WriteCommand,
     remove,
     tombstones::{self, Deleted},
 };
 use crate::{
-    accounts, deletion_targets, event_rows, memory::topic_versions::ChangeTracker,
-    owners::list_versions,
+    Store, accounts, audience, deletion_targets, event_rows, memory::topic_versions::ChangeTracker,
+    owners::list_versions, versions,
 };
 
 /// Applies a deletion request, also to events that arrive later. Calls `gone` with each deleted id.
@@ -32,22 +34,18 @@ pub(crate) fn delete(
             Deleted::Id(id) => {
                 if let Some(row) = event_rows::row_of(connection, &id)? {
                     let event = remove::read_event(connection, row)?;
-                    let allowed =
-                        tombstones::may_delete(&event, by) && !tombstones::is_lasting(event.kind);
-                    if !allowed {
+                    if !deleted.deletes(&event, request) {
                         continue;
                     }
                     request_row = accounts::of_row(connection, row)?.and(request_row);
                     deletion_targets::remember(connection, row, &event, request.created_at)?;
-                    // Prevent an older version from taking its place.
-                    if let Some(identifier) = event.identifier() {
-                        let (by, at) = (&event.pubkey, event.created_at);
-                        tombstones::delete_address(
+                    if event.identifier().is_some() {
+                        let placement = audience::placement_of(connection, row)?;
+                        delete_older_versions(
                             connection,
-                            by,
-                            event.kind,
-                            identifier,
-                            at,
+                            changed,
+                            &event,
+                            &placement,
                             request_row,
                         )?;
                     }
@@ -61,17 +59,76 @@ pub(crate) fn delete(
             }
             Deleted::Address { kind, identifier } => {
                 let until = request.created_at;
-                if let Some(row) = deletion_targets::version(connection, by, kind, identifier)? {
+                // Oldest first, because the newest version decides for the address in `removed_private`.
+                for row in versions::rows(connection, by, kind, identifier)?.into_iter().rev() {
                     let event = remove::read_event(connection, row)?;
                     request_row = accounts::of_row(connection, row)?.and(request_row);
                     deletion_targets::remember(connection, row, &event, request.created_at)?;
+                    if deleted.deletes(&event, request) {
+                        remove::remove_row(connection, changed, row, DiscardReason::Deleted)?;
+                    }
                 }
-                remove::remove_older_version(connection, changed, by, kind, identifier, until)?;
-                tombstones::delete_address(connection, by, kind, identifier, until, request_row)?;
+                tombstones::delete_address(
+                    connection,
+                    by,
+                    kind,
+                    identifier,
+                    versions::EVERYWHERE,
+                    until,
+                    request_row,
+                )?;
             }
         }
     }
     Ok(())
+}
+
+/// Keeps the older versions of its audience from taking the place of a version that is deleted by id.
+fn delete_older_versions(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    event: &Event,
+    placement: &Placement,
+    mut request: Option<i64>,
+) -> rusqlite::Result<()> {
+    let Some(identifier) = event.identifier() else { return Ok(()) };
+    let scopes = versions::scopes(placement);
+    for version in versions::of(connection, event)? {
+        if version.is_older && versions::covers(&scopes, &version.placement) {
+            request = accounts::of_row(connection, version.row)?.and(request);
+            remove::remove_row(connection, changed, version.row, DiscardReason::Deleted)?;
+        }
+    }
+    let (by, kind, until) = (&event.pubkey, event.kind, event.created_at);
+    scopes.iter().try_for_each(|scope| {
+        tombstones::delete_address(connection, by, kind, identifier, scope, until, request)
+    })
+}
+
+/// See [`nostr_gateway_pipeline::EventWriter::delete_older_versions`]. A repeat costs no write.
+pub(crate) fn delete_late_version(
+    store: &Store,
+    event: VerifiedEvent,
+    placement: Placement,
+) -> Result<(), StoreError> {
+    if versions::scopes(&placement).is_empty()
+        || store.readers.with_own_connection(|connection| {
+            Ok(tombstones::covers(connection, &event, &placement)?)
+        })?
+    {
+        return Ok(());
+    }
+    let change = Box::new(move |connection: &Connection, changed: &ChangeTracker| {
+        let tombstone: Option<Option<i64>> = connection
+            .prepare_cached("SELECT request FROM deleted_ids WHERE id = ?1 AND pubkey = ?2")?
+            .query_row([event.id.0, event.pubkey.0], |row| row.get(0))
+            .optional()?;
+        if let Some(request) = tombstone {
+            delete_older_versions(connection, changed, &event, &placement, request)?;
+        }
+        Ok(0)
+    });
+    store.writes.send_and_wait(|answer| WriteCommand::Run(change, answer)).map(drop)
 }
 
 /// Applies a request to vanish. The request itself stays, if it is stored.

@@ -67,6 +67,9 @@ pub(crate) fn remove_row(
         changed.totals.remove(topic, event.kind, json.len());
     }
     connection.prepare_cached("DELETE FROM events WHERE row = ?1")?.execute([row])?;
+    if event.identifier().is_some() {
+        connection.prepare_cached("DELETE FROM older_versions WHERE event = ?1")?.execute([row])?;
+    }
     hidden::clear(connection, row)?;
     changed.removed(row);
     if !matches!(why, DiscardReason::Replaced | DiscardReason::Deleted | DiscardReason::Vanished) {
@@ -190,26 +193,4 @@ fn of_author(
         }
     }
     Ok(removed)
-}
-
-/// Removes the stored version of an addressable or replaceable event, if it is not newer than the request.
-pub(crate) fn remove_older_version(
-    connection: &Connection,
-    changed: &ChangeTracker,
-    key: &PublicKey,
-    kind: u16,
-    identifier: &str,
-    until: u64,
-) -> rusqlite::Result<()> {
-    let stored_row: Option<i64> = connection
-        .prepare_cached(
-            "SELECT row FROM events WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) \
-             AND kind = ?2 AND identifier = ?3 AND created_at <= ?4",
-        )?
-        .query_row(params![key.0, kind, identifier, until.cast_signed()], |found| found.get(0))
-        .optional()?;
-    if let Some(stored_row) = stored_row {
-        remove_row(connection, changed, stored_row, DiscardReason::Deleted)?;
-    }
-    Ok(())
 }

@@ -1,14 +1,21 @@
 //! Tombstones keep deleted events and events of vanished authors away (NIP-09, NIP-62).
 
-use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_pipeline::{Audience, Placement, StoreError, budget::Pool};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::queue::{WriteCommand, WriteQueue};
-use crate::memory::{
-    bloom::{BloomFilter, prefix},
-    topic_versions::ChangeTracker,
+use crate::{
+    accounts,
+    memory::{
+        bloom::{BloomFilter, prefix},
+        topic_versions::ChangeTracker,
+    },
+    versions,
 };
+
+/// Limit on the ids, and on the addresses, of one known author whose tombstones outlive their requests.
+const MAX_OUTLIVING: i64 = 10_000;
 
 /// Why an event may not be stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,19 +61,25 @@ pub(crate) fn find(
             }
         }
     }
-    if let Some(identifier) = event.identifier() {
-        let until: Option<i64> = connection
-            .prepare_cached(
-                "SELECT until FROM deleted_addresses \
-                 WHERE pubkey = ?1 AND kind = ?2 AND identifier = ?3",
-            )?
-            .query_row(params![event.pubkey.0, event.kind, identifier], |row| row.get(0))
-            .optional()?;
-        if until.is_some_and(|until| created_at <= until) {
-            return Ok(Some(Tombstone::Deleted));
-        }
-    }
-    Ok(None)
+    let public = Placement::new(Audience::Public, Vec::new());
+    Ok(covers(connection, event, &public)?.then_some(Tombstone::Deleted))
+}
+
+/// Whether the tombstones of its address keep a version away from this audience.
+pub(crate) fn covers(
+    connection: &Connection,
+    event: &Event,
+    placement: &Placement,
+) -> rusqlite::Result<bool> {
+    let Some(identifier) = event.identifier() else { return Ok(false) };
+    let mut statement = connection.prepare_cached(
+        "SELECT scope FROM deleted_addresses \
+         WHERE pubkey = ?1 AND kind = ?2 AND identifier = ?3 AND until >= ?4",
+    )?;
+    let version = (event.pubkey.0, event.kind, identifier, event.created_at.cast_signed());
+    let scopes: Vec<String> =
+        statement.query_map(version, |row| row.get(0))?.collect::<rusqlite::Result<_>>()?;
+    Ok(versions::covers(&scopes, placement))
 }
 
 /// Whether deletion requests do not apply to this kind.
@@ -96,6 +109,21 @@ fn recipients(event: &Event) -> impl Iterator<Item = PublicKey> {
 pub(crate) enum Deleted<'e> {
     Id(EventId),
     Address { kind: u16, identifier: &'e str },
+}
+
+impl Deleted<'_> {
+    /// Whether this target of the request deletes the event.
+    pub(crate) fn deletes(&self, event: &Event, request: &Event) -> bool {
+        let is_named = match *self {
+            Self::Id(id) => id == event.id && !is_lasting(event.kind),
+            Self::Address { kind, identifier } => {
+                kind == event.kind
+                    && event.identifier() == Some(identifier)
+                    && event.created_at <= request.created_at
+            }
+        };
+        is_named && may_delete(event, &request.pubkey)
+    }
 }
 
 /// The `e` and `a` tags of a deletion request (NIP-09). Skips addresses of other authors, which the request
@@ -142,16 +170,17 @@ pub(crate) fn delete_address(
     by: &PublicKey,
     kind: u16,
     identifier: &str,
+    scope: &str,
     until: u64,
     request: Option<i64>,
 ) -> rusqlite::Result<()> {
     connection
         .prepare_cached(
-            "INSERT INTO deleted_addresses (pubkey, kind, identifier, until, request) \
-             VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE \
+            "INSERT INTO deleted_addresses (pubkey, kind, identifier, scope, until, request) \
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6) ON CONFLICT DO UPDATE \
              SET until = max(until, excluded.until), request = max(request, excluded.request)",
         )?
-        .execute(params![by.0, kind, identifier, until.cast_signed(), request])?;
+        .execute(params![by.0, kind, identifier, scope, until.cast_signed(), request])?;
     Ok(())
 }
 
@@ -171,20 +200,45 @@ pub(crate) fn vanish(
 }
 
 /// Deletes the tombstones that are evicted with the event in this row, so that they count for its budget.
+/// Those of a known author stay with 0 as their request, up to [`MAX_OUTLIVING`].
 pub(crate) fn evict(connection: &Connection, event: &Event, row: i64) -> rusqlite::Result<()> {
     if !is_lasting(event.kind) {
         return Ok(());
     }
-    for table in ["deleted_addresses", "vanished"] {
-        let sql = format!("DELETE FROM {table} WHERE pubkey = ?1 AND request = ?2");
-        connection.prepare_cached(&sql)?.execute(params![event.pubkey.0, row])?;
-    }
-    let mut by_id =
-        connection.prepare_cached("DELETE FROM deleted_ids WHERE id = ?1 AND request = ?2")?;
+    let is_known =
+        accounts::of_row(connection, row)?.is_some_and(|account| account.pool == Pool::Known);
+    let release = |table: &str, column: &str, value: [u8; 32]| {
+        let verb = if is_known {
+            format!("UPDATE {table} SET request = 0")
+        } else {
+            format!("DELETE FROM {table}")
+        };
+        connection
+            .prepare_cached(&format!("{verb} WHERE {column} = ?1 AND request = ?2"))?
+            .execute((value, row))
+    };
+    release("deleted_addresses", "pubkey", event.pubkey.0)?;
+    release("vanished", "pubkey", event.pubkey.0)?;
     for id in event.tag_values("e").filter_map(EventId::parse) {
-        by_id.execute(params![id.0, row])?;
+        release("deleted_ids", "id", id.0)?;
+    }
+    for (table, time) in TABLES.into_iter().filter(|_| is_known) {
+        let key = key_of(table);
+        let sql = format!(
+            "DELETE FROM {table} WHERE ({key}) IN (SELECT {key} FROM {table} \
+             WHERE pubkey = ?1 AND request = 0 ORDER BY {time} DESC LIMIT -1 OFFSET ?2)"
+        );
+        connection.prepare_cached(&sql)?.execute((event.pubkey.0, MAX_OUTLIVING))?;
     }
     Ok(())
+}
+
+fn key_of(table: &str) -> &'static str {
+    match table {
+        "deleted_ids" => "id, pubkey",
+        "deleted_addresses" => "pubkey, kind, identifier, scope",
+        _ => "pubkey",
+    }
 }
 
 /// Limit per table; beyond it the oldest tombstones are deleted.
@@ -236,11 +290,7 @@ fn drop_before(
     let mut total = 0;
     loop {
         let change = Box::new(move |connection: &Connection, _: &ChangeTracker| {
-            let key = match table {
-                "deleted_ids" => "id, pubkey",
-                "deleted_addresses" => "pubkey, kind, identifier",
-                _ => "pubkey",
-            };
+            let key = key_of(table);
             let sql = format!(
                 "DELETE FROM {table} WHERE ({key}) IN \
                  (SELECT {key} FROM {table} WHERE {time} < ?1 \

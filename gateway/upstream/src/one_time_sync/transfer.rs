@@ -9,12 +9,16 @@ use crate::{
     config::SYNC_NAME,
     intake::IntakeBatch,
     losses::{ENDS_CONNECTION, LARGE_EVENT_BYTES, Losses},
-    publish::ok_message::{self, OkAction},
+    publish::{
+        RECHECK_AFTER,
+        ok_message::{self, OkAction},
+    },
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nostr_gateway_pipeline::{Role, ScanItem, Scope, StoreError, WayOut, Withheld};
 use nostr_gateway_protocol::{Event, EventId, Filter, Prefix};
 use nostr_gateway_sys::clock::unix_now;
+use tokio::time::Instant;
 
 /// Events that are read from the store at once.
 const IDS: usize = 200;
@@ -28,8 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// If the relay refuses this many events before accepting one, the sync ends.
 const REFUSALS: u64 = 20;
 
-/// An event to send, with its origin in the event log.
-type Offer = (Arc<Event>, Arc<str>);
+/// An event to send, with its origin in the event log and the time at which it was read.
+type Offer = (Arc<Event>, Arc<str>, Instant);
 
 impl SyncRun<'_> {
     /// Fetches events by their ids, and counts those that the relay withholds.
@@ -73,13 +77,14 @@ impl SyncRun<'_> {
     pub(super) async fn publish(&self, ids: Vec<EventId>) -> Result<(), RelaySyncError> {
         let mut client = self.client.clone();
         for ids in ids.chunks(IDS) {
+            let read_at = Instant::now();
             let events = self.read(ids.to_vec()).await?;
             let mut origins = self.parts.reader.origins(ids.to_vec()).await?;
             // Events without an origin have just been removed.
             let events = events.into_iter().filter_map(|e| Some((origins.remove(&e.id)?, e)));
             let events: Vec<_> = events.collect();
             let offers = stream::iter(events)
-                .map(|(origin, event)| self.offer(client.clone(), (event, origin)));
+                .map(|(origin, event)| self.offer(client.clone(), (event, origin, read_at)));
             let lost: Vec<Option<Offer>> =
                 offers.buffer_unordered(MAX_UNACKED).try_collect().await?;
             for offer in lost {
@@ -153,7 +158,7 @@ impl SyncRun<'_> {
         client: RelayClient,
         offer: Offer,
     ) -> Result<Option<Offer>, RelaySyncError> {
-        let (event, origin) = offer;
+        let (event, origin, read_at) = offer;
         let topics = self.wanted.topic.iter().cloned().collect();
         let asked = self.parts.egress.check(&event, &SYNC_NAME.into(), topics, &origin).await;
         if let Err(stays) = asked {
@@ -170,13 +175,16 @@ impl SyncRun<'_> {
         let mut tries = 0;
         loop {
             let sent = self.backoff.wait().await;
+            if read_at.elapsed() > RECHECK_AFTER && self.read(vec![event.id]).await?.is_empty() {
+                return Ok(None);
+            }
             let ack = match client.publish(&event).await {
                 Ok(ack) => ack,
                 Err(error @ RelayClientError::Unanswered(_)) => {
                     self.counts.change().undecided_there += 1;
                     return self.not_taken(error.to_string()).map(|()| None);
                 }
-                Err(_) => return Ok(Some((event, origin))),
+                Err(_) => return Ok(Some((event, origin, read_at))),
             };
             match ok_message::read(ack.accepted, &ack.message) {
                 OkAction::Accepted | OkAction::Duplicate => {

@@ -1,14 +1,12 @@
 //! Sends one event to a relay, after the last checks: the store, the relay's limits and the plugins.
 
-use std::time::Duration;
-
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{Receipt, Seq, Withheld};
 use nostr_gateway_protocol::{Event, EventId, Reason, pow};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{
-    RelayPublisher,
+    RECHECK_AFTER, RelayPublisher,
     ok_message::{self, OkAction, PublishRefusal},
     queue::QueuedEvent,
 };
@@ -16,8 +14,6 @@ use crate::client::{Ack, RelayClient, RelayClientError};
 
 /// Answers that are recorded between two saves.
 const MAX_RECEIPTS: usize = 100;
-/// An event that was pending for longer is looked up before it is sent, because it may be gone.
-const RECHECK_AFTER: Duration = Duration::from_secs(5);
 /// What a message contains besides the event.
 const FRAME: usize = "[\"EVENT\",]".len();
 

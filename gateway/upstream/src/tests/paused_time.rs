@@ -96,6 +96,7 @@ impl<T: EventReader> EventReader for Instantaneous<T> {
         operator_deleted_ids(ids: Vec<EventId>) -> Vec<EventId>;
         origins(ids: Vec<EventId>) -> HashMap<EventId, Arc<str>>;
         restricted(ids: Vec<EventId>) -> HashMap<EventId, Placement>;
+        stored_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         topic_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         discarded_ids(topic: TopicName, ids: Vec<EventId>) -> Vec<(u64, EventId)>;
     }

@@ -1,6 +1,6 @@
 //! Answers a request for events: sends those that are stored, and waits briefly for the others.
 
-use std::{collections::HashSet, io, time::Duration};
+use std::{collections::HashSet, io, sync::atomic::Ordering, time::Duration};
 
 use iroh::{
     EndpointId,
@@ -87,7 +87,9 @@ impl Shared {
                     self.send_when_stored(&mut answer, topic, &late, head, seen).await?;
                 } else if let Some(topic_sync) = self.sync_context.topic(topic) {
                     // The peer discarded these events itself and told us so, but has forgotten it.
-                    rest.gone.extend(topic_sync.gone_at(peer, &missing));
+                    let echoed = topic_sync.gone_at(peer, &missing);
+                    topic_sync.has_echoed.fetch_or(!echoed.is_empty(), Ordering::AcqRel);
+                    rest.gone.extend(echoed);
                 }
                 rest.gone.append(&mut answer.too_long);
                 // Compare by id alone: the sources may have different times.

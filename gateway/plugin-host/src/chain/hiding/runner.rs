@@ -54,6 +54,9 @@ impl Runner {
             shared.requests.wait_for_events_in_flight();
         }
         while let Some(request) = fresh.pop() {
+            if let (plugin, Selection { filter, only_hidden: false, .. }) = &request {
+                shared.request_retry(plugin, Some(filter.clone()));
+            }
             let Some(mut pass) = begin(shared, hider, request) else { continue };
             if pass.applied.total <= MAX_SHORT_EVENTS {
                 while self.step(shared, hider, &mut pass) {}

@@ -50,12 +50,24 @@ impl World {
                 }
             }
         };
+        let reads_newer = |event: &Event| {
+            filter.ids.is_none()
+                && event.identifier().is_some()
+                && self.held.iter().take_while(|held| held.event.id != event.id).any(|held| {
+                    let newer = &held.event;
+                    (newer.pubkey, newer.kind, newer.identifier())
+                        == (event.pubkey, event.kind, event.identifier())
+                        && in_scope(held)
+                        && !newer.is_expired(1_000_000_000)
+                })
+        };
         let phrases = filter.words().map(phrases);
         self.held
             .iter()
             .filter(|held| {
                 filter.matches(&held.event)
                     && in_scope(held)
+                    && !reads_newer(&held.event)
                     && phrases.as_ref().is_none_or(|phrases| has_words(held, phrases))
             })
             .map(|held| &held.event)

@@ -9,7 +9,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     Audience, EventReader, EventWriter, Origin, PeerId, Placement, PrivateTopics, Role, Viewer,
-    Write, metrics::Metrics,
+    Write, WriteOutcome, metrics::Metrics,
 };
 use nostr_gateway_protocol::{
     EventId, Filter, PublicKey, TopicName, VerifiedEvent, hex, kinds, search::Search,
@@ -133,13 +133,13 @@ pub(super) fn empty_store() -> (tempfile::TempDir, Store) {
     (dir, opened.unwrap())
 }
 
-/// Stores an event and ignores the outcome.
+/// Writes an event, and returns whether it is stored.
 pub(super) fn write(
     store: &Store,
     event: &VerifiedEvent,
     topics: &[&str],
     private: &PrivateTopics,
-) {
+) -> bool {
     let (done, outcome) = crossbeam_channel::bounded(1);
     let topics: Vec<_> = topics.iter().map(|name| topic(name)).collect();
     let audience =
@@ -157,7 +157,7 @@ pub(super) fn write(
         Box::new(move |result| done.send(result).unwrap()),
     );
     store.write(write).unwrap();
-    outcome.recv().unwrap().unwrap();
+    !matches!(outcome.recv().unwrap().unwrap(), WriteOutcome::Superseded | WriteOutcome::Deleted)
 }
 
 impl World {
@@ -219,7 +219,9 @@ impl World {
             // Some events arrive again, in further topics.
             for _ in 0..=usize::from(dice.one_in(6)) {
                 let topics = *dice.pick(&TOPICS);
-                write(&self.store, &event, topics, &self.private);
+                if !write(&self.store, &event, topics, &self.private) {
+                    continue;
+                }
                 let entry = written.entry(event.id).or_insert_with(|| (event.clone(), [].into()));
                 if topics.is_empty() {
                     entry.1.insert("");

@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{Event, TopicName, kinds::TopicPart};
 use rusqlite::{Connection, params};
 
 use super::Writer;
-use crate::{audience, event_rows, owners::deferred_sharing, query::RELEASED};
+use crate::{audience, discarded, event_rows, owners::deferred_sharing, query::RELEASED};
 
 /// The topic id in log entries without a topic. Real ids start at 1.
 const NO_TOPIC: i64 = 0;
@@ -171,6 +171,7 @@ impl Writer<'_> {
                 TopicPart::of(event.kind).number()
             ])?;
         if added > 0 {
+            discarded::forget_stored(connection, &self.changed, topic, event)?;
             self.changed.topic(topic);
             self.changed.totals.add(topic, event.kind, event.json().len());
         }

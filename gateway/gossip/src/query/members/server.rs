@@ -1,0 +1,108 @@
+//! Answers members that need not be neighbors. They share one quota, because endpoint ids cost nothing.
+
+use std::{sync::Arc, time::Duration};
+
+use iroh::{EndpointId, endpoint::Connection};
+use nostr_gateway_pipeline::joined_topics::MAX_TOPICS;
+use nostr_gateway_protocol::TopicName;
+use tokio::{io::BufReader, time::timeout};
+
+use super::{
+    CONNECT_TIMEOUT, SESSION_TIMEOUT,
+    wire::{self, Neighbors},
+};
+use crate::{
+    fetch::wire::{QUERY, WireError, read_topic, read_type},
+    net::{
+        connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
+        stack::StackHandle,
+    },
+    query::{Responder, requester::failure, wire::Query},
+    swarm::wire::encode_addresses,
+};
+
+const MAX_CONNECTIONS: usize = 16;
+/// Includes the wait for the query, while the requester stores the previous events.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub struct MemberServer {
+    /// Not that of the neighbors, so that these keep their share of the store.
+    responder: Responder,
+    stack: Arc<StackHandle>,
+    permits: ConnectionLimiter,
+}
+
+impl MemberServer {
+    pub fn new(responder: Responder, stack: Arc<StackHandle>) -> Arc<Self> {
+        Arc::new(Self { responder, stack, permits: ConnectionLimiter::new(MAX_CONNECTIONS, 2) })
+    }
+
+    pub async fn accept(&self, connection: Connection) {
+        let (peer, trust) = (connection.remote_id(), &self.responder.trust);
+        let Some(_permit) = self.permits.take(peer).filter(|_| !trust.is_banned(&peer)) else {
+            return connection.close(CLOSE_TOO_MANY, b"busy");
+        };
+        if let Ok(Err(error)) = timeout(SESSION_TIMEOUT, self.serve(&connection)).await
+            && error.is_violation()
+        {
+            trust.report_violation(peer, "request");
+        }
+        connection.close(0_u32.into(), b"done");
+    }
+
+    async fn serve(&self, connection: &Connection) -> Result<(), WireError> {
+        let shared = timeout(CONNECT_TIMEOUT, self.open(connection)).await.map_err(failure)??;
+        if shared.is_empty() {
+            // Closing at once would discard the answer.
+            return timeout(CONNECT_TIMEOUT, connection.closed()).await.map(drop).map_err(failure);
+        }
+        // No peer has our own id, so it names the shared quota.
+        let (account, mut feed) = (self.stack.endpoint().id(), None);
+        loop {
+            let answer = async {
+                let (mut send, receive) = connection.accept_bi().await.map_err(failure)?;
+                let mut request = BufReader::new(receive);
+                if read_type(&mut request).await? != QUERY {
+                    return Err(WireError::Malformed("not a query"));
+                }
+                read_topic(&mut request).await?;
+                let query = Query::read(&mut request).await?;
+                if !matches!(query, Query::Follow(_) | Query::Events { .. }) {
+                    return Err(failure("only neighbors may send this query"));
+                }
+                self.responder.respond(account, query, &shared, Some(&mut feed), &mut send).await?;
+                send.finish().map_err(failure)
+            };
+            timeout(QUERY_TIMEOUT, answer).await.map_err(failure)??;
+        }
+    }
+
+    /// Answers the first stream. Returns the joined public topics that it names.
+    async fn open(&self, connection: &Connection) -> Result<Vec<TopicName>, WireError> {
+        let (mut send, mut receive) = connection.accept_bi().await.map_err(failure)?;
+        let topics: Vec<TopicName> = wire::read(&mut receive).await?;
+        if topics.len() > MAX_TOPICS || !topics.is_sorted_by(|a, b| a < b) {
+            return Err(WireError::Malformed("a list of topics"));
+        }
+        let peer = connection.remote_id();
+        let lists: Vec<_> = topics.iter().map(|topic| self.neighbors(topic, peer)).collect();
+        wire::write(&mut send, &lists).await?;
+        Ok(topics
+            .into_iter()
+            .zip(lists)
+            .filter_map(|(topic, list)| list.and(Some(topic)))
+            .collect())
+    }
+
+    /// Lists the neighbors in a public topic, and records the requester as its member.
+    fn neighbors(&self, topic: &TopicName, requester: EndpointId) -> Neighbors {
+        let entry = self.responder.registry.get(topic);
+        let state = entry.filter(|entry| entry.state.private_topic().is_none())?.state;
+        state.saw_member(requester);
+        let encode = |id: EndpointId| {
+            let address = wire::filter(&self.stack, &requester, self.stack.gossip.address_of(id));
+            (*id.as_bytes(), encode_addresses(&address).as_bytes().to_vec())
+        };
+        Some(state.neighbors().into_iter().filter(|id| *id != requester).map(encode).collect())
+    }
+}

@@ -1,0 +1,196 @@
+//! The known members of one public topic: what each has answered, and when it is asked next.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
+
+use iroh::{EndpointAddr, EndpointId};
+use nostr_gateway_sys::backoff::doubled;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// Members that are asked besides the neighbors, and further ones that are only counted.
+const MAX_FURTHER: usize = 24;
+const MAX_COUNTED: usize = 256;
+/// Limits of the time between two passes, and of the backoff after a failure.
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_INTERVAL: Duration = Duration::from_secs(12 * 3_600);
+/// The time to the next pass, as a multiple of the table's age.
+const INTERVAL_GROWTH: u32 = 8;
+/// A failing member is removed when no peer has named it for this long.
+const MEMBER_TTL: Duration = Duration::from_secs(86_400);
+
+/// How many known members of a topic, including neighbors, have sent the events of all followed authors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowCoverage {
+    pub answered: usize,
+    pub pending: usize,
+    /// They cannot be reached, refuse, or run a version that cannot be asked.
+    pub failed: usize,
+    /// They are beyond the limit on members, or on sessions per day. There may be more.
+    pub over_limit: usize,
+    /// Those of `answered` that did not name their neighbors, so that members may be unknown.
+    pub neighbors_unknown: usize,
+    /// `sync.ask_neighbors` is off.
+    pub is_off: bool,
+}
+
+impl FollowCoverage {
+    /// Whether there are members, and all of them have answered.
+    pub fn is_complete(&self) -> bool {
+        self.answered > 0 && *self == Self { answered: self.answered, ..Self::default() }
+    }
+}
+
+#[derive(Default)]
+pub struct Member {
+    pub address: Option<EndpointAddr>,
+    /// The version of the wanted authors that it has answered.
+    pub answered: u64,
+    /// The last pass in which it has named its neighbors.
+    pub pass: u64,
+    /// A neighbor answers in its rounds, so a session asks only for its neighbors.
+    pub is_neighbor: bool,
+    pub has_round_failed: bool,
+    pub has_left: bool,
+    pub failures: u32,
+    pub not_before: Option<Instant>,
+    named_at: Option<Instant>,
+}
+
+impl Member {
+    pub fn fail(&mut self, weight: u32, now: Instant) {
+        self.failures += weight;
+        self.not_before = Some(now + doubled(MIN_INTERVAL, self.failures - 1, MAX_INTERVAL));
+    }
+
+    pub fn shorten_backoff(&mut self, now: Instant) {
+        if self.failures > 0 {
+            self.not_before = self.not_before.min(Some(now + MIN_INTERVAL));
+        }
+    }
+}
+
+pub struct MemberTable {
+    pub members: HashMap<EndpointId, Member>,
+    /// Each pass asks all members for their neighbors.
+    pub pass: u64,
+    /// The version of the topic's last `topic sync`. Older answers do not count.
+    pub requested: u64,
+    /// The version that members must answer.
+    version: u64,
+    over_limit: HashSet<EndpointId>,
+    created_at: Instant,
+    next_pass_at: Instant,
+}
+
+impl MemberTable {
+    pub fn new(now: Instant) -> Self {
+        let (members, over_limit) = Default::default();
+        Self {
+            members,
+            pass: 0,
+            requested: 0,
+            version: 0,
+            over_limit,
+            created_at: now,
+            next_pass_at: now,
+        }
+    }
+
+    /// Takes the current neighbors and version, and starts a pass if one is due.
+    pub fn update(&mut self, neighbors: &[EndpointId], version: u64, now: Instant) {
+        let version = version.max(self.requested);
+        let is_changed = version > self.version;
+        if is_changed || now >= self.next_pass_at {
+            (self.pass, self.version) = (self.pass + 1, version.max(self.version));
+            let interval = (now - self.created_at) * INTERVAL_GROWTH;
+            self.next_pass_at = now + interval.clamp(MIN_INTERVAL, MAX_INTERVAL);
+            self.over_limit.clear();
+        }
+        for id in neighbors {
+            self.add(*id, now);
+            self.over_limit.remove(id);
+            self.members.entry(*id).or_default().is_neighbor = true;
+        }
+        let mut further = self.further();
+        self.members.retain(|id, member| {
+            if is_changed {
+                member.shorten_backoff(now);
+            }
+            if member.is_neighbor && !neighbors.contains(id) {
+                (member.is_neighbor, further) = (false, further + 1);
+                return further <= MAX_FURTHER;
+            }
+            member.failures == 0 || member.named_at.is_some_and(|at| now - at < MEMBER_TTL)
+        });
+    }
+
+    fn further(&self) -> usize {
+        self.members.values().filter(|member| !member.is_neighbor).count()
+    }
+
+    /// Records a member. In a full table, it replaces one that keeps failing, or is only counted.
+    pub fn add(&mut self, id: EndpointId, now: Instant) -> Option<&mut Member> {
+        let is_new = !self.members.contains_key(&id);
+        if is_new && self.further() < MAX_FURTHER {
+            // Members often start together.
+            self.next_pass_at = self.next_pass_at.min(now + MIN_INTERVAL);
+        } else if is_new {
+            let failing = self.members.iter().find(|(_, m)| !m.is_neighbor && m.failures > 1);
+            let left_out = failing.map_or(id, |(other, _)| *other);
+            if self.over_limit.len() < MAX_COUNTED {
+                self.over_limit.insert(left_out);
+            }
+            self.members.remove(&left_out)?;
+        }
+        self.over_limit.remove(&id);
+        let member = self.members.entry(id).or_default();
+        member.named_at = Some(now);
+        Some(member)
+    }
+
+    /// Makes all members pending, and ends their backoff.
+    pub fn request(&mut self, version: u64) {
+        self.requested = version;
+        for member in self.members.values_mut() {
+            (member.failures, member.not_before, member.has_round_failed) = (0, None, false);
+        }
+    }
+
+    /// The members that need a session now, each after its number of failures.
+    pub fn due(&self, now: Instant) -> impl Iterator<Item = (u32, EndpointId)> {
+        self.members.iter().filter_map(move |(id, member)| {
+            let lacks_answer = !member.is_neighbor && member.answered < self.version;
+            let is_due =
+                (lacks_answer || member.pass < self.pass) && member.not_before <= Some(now);
+            is_due.then_some((member.failures, *id))
+        })
+    }
+
+    pub fn coverage(&self, has_quota: bool) -> FollowCoverage {
+        let mut counts = FollowCoverage { over_limit: self.over_limit.len(), ..Default::default() };
+        for member in self.members.values().filter(|m| m.is_neighbor || !m.has_left) {
+            let (has_answered, has_named) =
+                (member.answered >= self.version, member.pass == self.pass);
+            let awaits_round = member.is_neighbor && !has_answered;
+            let has_failed =
+                if awaits_round { member.has_round_failed } else { member.failures > 0 };
+            if has_answered && (has_named || has_failed) {
+                counts.answered += 1;
+                counts.neighbors_unknown += usize::from(!has_named);
+            } else if has_failed {
+                counts.failed += 1;
+            } else if has_quota || awaits_round {
+                counts.pending += 1;
+            } else {
+                counts.over_limit += 1;
+            }
+        }
+        counts
+    }
+}

@@ -1,0 +1,212 @@
+//! Receives a neighbor's updates, and fetches the events that make a stored copy obsolete.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    convert::Infallible,
+    hash::{BuildHasher, RandomState},
+    sync::Arc,
+    time::Duration,
+};
+
+use iroh::EndpointId;
+use nostr_gateway_pipeline::{
+    Seq,
+    neighbor_queries::MAX_LISTED,
+    updates::{Header, Rank, Update},
+};
+use nostr_gateway_protocol::Event;
+use nostr_gateway_sys::clock::unix_now;
+use parking_lot::Mutex;
+use tokio::{
+    io::BufReader,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    LOG_INTERVAL, MAX_PEERS,
+    wire::{encode_page, read_page},
+};
+use crate::{
+    fetch::wire::{MAX_IDS, UPDATES, WireError, encode_opening},
+    peer_id,
+    query::{
+        requester::{Neighbor, Purpose, failure},
+        wire::{Query, Status},
+    },
+};
+
+/// A neighbor sends all its updates again after this time.
+const PASS_S: u64 = 86_400;
+/// What it may send in that time, and the least that a page counts.
+const MAX_BYTES_PER_PASS: usize = 16_000_000;
+const MIN_PAGE_BYTES: usize = 100;
+/// Updates of all neighbors that are kept for copies that arrive later. Beyond that, the next pass finds those.
+const MAX_REMEMBERED: usize = 100_000;
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
+/// Time between two checks of the budget, and before a busy neighbor is asked again.
+const BUSY_INTERVAL: Duration = Duration::from_secs(5);
+/// Updates whose events were not stored are tried again after this time, and when a refusal ends.
+const UNRESOLVED_INTERVAL: Duration = Duration::from_secs(600);
+
+/// What neighbors have sent. It outlives their connections.
+#[derive(Default)]
+pub struct Received {
+    passes: HashMap<EndpointId, Arc<Mutex<Pass>>>,
+    /// By the hash of their subject, to save memory.
+    ranks: HashMap<u64, Rank>,
+    hasher: RandomState,
+}
+
+#[derive(Default)]
+struct Pass {
+    /// Unix seconds, because monotonic time stops during sleep.
+    started_at: u64,
+    bytes: usize,
+    /// Our own event log is checked up to here.
+    cursor: Seq,
+    unresolved: BTreeSet<Update>,
+}
+
+impl Received {
+    fn pass(&mut self, peer: EndpointId) -> Arc<Mutex<Pass>> {
+        if self.passes.len() >= MAX_PEERS {
+            self.passes.retain(|_, pass| Arc::strong_count(pass) > 1);
+        }
+        self.passes.entry(peer).or_default().clone()
+    }
+
+    fn remember(&mut self, updates: &[Update]) {
+        if self.ranks.len() + updates.len() > MAX_REMEMBERED {
+            self.ranks.clear();
+        }
+        for Update { subject, rank } in updates {
+            let highest = self.ranks.entry(self.hasher.hash_one(subject)).or_default();
+            *highest = *rank.max(highest);
+        }
+    }
+
+    fn matching(&self, copies: &[Header]) -> Vec<Update> {
+        let all =
+            copies.iter().flat_map(|copy| copy.subjects().map(move |subject| (copy, subject)));
+        let find = |(copy, subject): (&Header, _)| {
+            let rank = *self.ranks.get(&self.hasher.hash_one(&subject))?;
+            (copy.rank() < rank).then_some(Update { subject, rank })
+        };
+        all.filter_map(find).collect()
+    }
+}
+
+pub(in crate::query) async fn run(neighbor: &Neighbor) {
+    let requester = &neighbor.requester;
+    let (pass, mut backoff) = (requester.updates.lock().pass(neighbor.peer), MIN_BACKOFF);
+    loop {
+        let started_at = Instant::now();
+        if requester.sync.start.connections.serves_updates(&neighbor.peer) {
+            let now = unix_now();
+            if now.abs_diff(pass.lock().started_at) >= PASS_S {
+                let cursor = *requester.store.log_head().borrow();
+                *pass.lock() = Pass { started_at: now, cursor, ..Pass::default() };
+            }
+            let left = Duration::from_secs(PASS_S - now.abs_diff(pass.lock().started_at));
+            tokio::select! {
+                () = sleep(left) => {}
+                Err(error) = receive(neighbor, &pass) => neighbor.report(&error),
+                Err(error) = check_new_copies(neighbor, &pass) => neighbor.report(&error),
+                Err(error) = retry_unresolved(neighbor, &pass) => neighbor.report(&error),
+            }
+        }
+        if started_at.elapsed() > backoff {
+            backoff = MIN_BACKOFF;
+        }
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+    }
+}
+
+async fn receive(neighbor: &Neighbor, pass: &Mutex<Pass>) -> Result<Infallible, WireError> {
+    let requester = &neighbor.requester;
+    let shared = neighbor.shared_topics();
+    let since = shared.iter().map(|topic| requester.sync.fetches_since(topic)).max();
+    let mut request = encode_opening(UPDATES, &neighbor.topic()?);
+    request.push(u8::from(pass.lock().bytes > 0));
+    request.extend(since.unwrap_or_default().to_be_bytes());
+    let (mut send, receive) = neighbor.connection.open_bi().await.map_err(failure)?;
+    send.write_all(&request).await.map_err(failure)?;
+    let mut receive = BufReader::new(receive);
+    while pass.lock().bytes < MAX_BYTES_PER_PASS {
+        let updates = read_page(&mut receive).await?;
+        pass.lock().bytes += encode_page(&updates).len().max(MIN_PAGE_BYTES);
+        requester.updates.lock().remember(&updates);
+        resolve(neighbor, pass, updates).await?;
+        send.write_all(&[0]).await.map_err(failure)?;
+    }
+    Err(failure("the neighbor has sent too many updates today"))
+}
+
+/// Finds the copies that arrive after their update.
+async fn check_new_copies(
+    neighbor: &Neighbor,
+    pass: &Mutex<Pass>,
+) -> Result<Infallible, WireError> {
+    let requester = &neighbor.requester;
+    let mut head = requester.store.log_head();
+    loop {
+        let cursor = pass.lock().cursor;
+        let mut reached = *head.wait_for(|head| *head > cursor).await.map_err(failure)?;
+        if !requester.updates.lock().ranks.is_empty() {
+            let copies;
+            (reached, copies) = requester.store.copies_after(cursor).await.map_err(failure)?;
+            let updates = requester.updates.lock().matching(&copies);
+            resolve(neighbor, pass, updates).await?;
+        }
+        pass.lock().cursor = reached;
+        sleep(LOG_INTERVAL).await;
+    }
+}
+
+async fn retry_unresolved(
+    neighbor: &Neighbor,
+    pass: &Mutex<Pass>,
+) -> Result<Infallible, WireError> {
+    loop {
+        let mut releases = neighbor.requester.ingest.budgets().retries().released();
+        let updates = Vec::from_iter(pass.lock().unresolved.clone());
+        resolve(neighbor, pass, updates).await?;
+        sleep(BUSY_INTERVAL).await;
+        let _ = timeout(UNRESOLVED_INTERVAL, releases.recv()).await;
+    }
+}
+
+/// Fetches the events behind those updates that concern a stored copy.
+async fn resolve(
+    neighbor: &Neighbor,
+    pass: &Mutex<Pass>,
+    updates: Vec<Update>,
+) -> Result<(), WireError> {
+    let (store, budgets) = (&neighbor.requester.store, neighbor.requester.ingest.budgets());
+    for updates in updates.chunks(MAX_IDS) {
+        let mut open = store.with_copies(updates.to_vec()).await.map_err(failure)?;
+        while !open.is_empty() {
+            let subjects = BTreeSet::from_iter(open.iter().map(|update| update.subject.clone()));
+            let query = Query::Check(subjects.iter().cloned().collect());
+            if budgets.may_fetch(&neighbor.topic()?, peer_id(&neighbor.peer), true)
+                && let (status, listed) = neighbor.list(&query).await?
+                && status != Status::Busy
+            {
+                let is_asked = |event: &Event| {
+                    Update::all_of(event).iter().any(|own| subjects.contains(&own.subject))
+                };
+                neighbor.fetch_lacking(&listed, Purpose::Updates, &is_asked).await?;
+                open = store.with_copies(open).await.map_err(failure)?;
+                break;
+            }
+            sleep(BUSY_INTERVAL).await;
+        }
+        let unresolved = &mut pass.lock().unresolved;
+        updates.iter().for_each(|update| _ = unresolved.remove(update));
+        let room = MAX_LISTED.saturating_sub(unresolved.len());
+        unresolved.extend(open.into_iter().take(room));
+    }
+    Ok(())
+}

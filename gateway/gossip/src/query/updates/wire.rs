@@ -1,0 +1,86 @@
+//! Wire format of updates and their subjects.
+
+use nostr_gateway_pipeline::{
+    neighbor_queries::MAX_LISTED,
+    updates::{Events, Subject, Update},
+};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::{
+    fetch::wire::WireError,
+    query::wire::{put_address, put_count, read_address, read_count},
+};
+
+pub fn put_subject(bytes: &mut Vec<u8>, Subject { author, events }: &Subject) {
+    bytes.extend(author.to_be_bytes());
+    match events {
+        Events::Id(id) => {
+            bytes.push(0);
+            bytes.extend(id.to_be_bytes());
+        }
+        Events::Address { kind, identifier } => {
+            bytes.push(1);
+            put_address(bytes, *kind, identifier);
+        }
+        Events::All => bytes.push(2),
+    }
+}
+
+pub async fn read_subject(stream: &mut (impl AsyncRead + Unpin)) -> Result<Subject, WireError> {
+    let author = stream.read_u64().await?;
+    let events = match stream.read_u8().await? {
+        0 => Events::Id(stream.read_u64().await?),
+        1 => {
+            let (kind, identifier) = read_address(stream).await?;
+            Events::Address { kind, identifier }
+        }
+        2 => Events::All,
+        _ => return Err(WireError::Malformed("the subject of an update")),
+    };
+    Ok(Subject { author, events })
+}
+
+/// Encodes at most [`MAX_LISTED`] updates.
+pub fn encode_page(updates: &[Update]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put_count(&mut bytes, updates.len());
+    for Update { subject, rank } in updates {
+        put_subject(&mut bytes, subject);
+        bytes.extend([rank.0, rank.1].into_iter().flat_map(u64::to_be_bytes));
+    }
+    bytes
+}
+
+pub async fn read_page(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<Update>, WireError> {
+    let mut updates = Vec::new();
+    for _ in 0..read_count(stream, MAX_LISTED).await? {
+        let subject = read_subject(stream).await?;
+        updates
+            .push(Update { subject, rank: (stream.read_u64().await?, stream.read_u64().await?) });
+    }
+    Ok(updates)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pages_are_read_back_and_malformed_ones_refused() {
+        let address = Events::Address { kind: 30_023, identifier: "ä".to_owned() };
+        let updates = [Events::Id(7), address, Events::All]
+            .map(|events| Update { subject: Subject { author: 1, events }, rank: (2, 3) });
+        let bytes = encode_page(&updates);
+        assert_eq!(bytes.len(), 2 + 33 + 30 + 25);
+        assert_eq!(read_page(&mut &bytes[..]).await.unwrap(), updates);
+        for length in 0..bytes.len() {
+            assert!(!read_page(&mut &bytes[..length]).await.unwrap_err().is_violation());
+        }
+        // The count, the type of a subject, and the text of an identifier.
+        for at in [0, 10, 47] {
+            let mut bytes = bytes.clone();
+            bytes[at] = 0xff;
+            assert!(read_page(&mut &bytes[..]).await.unwrap_err().is_violation(), "{at}");
+        }
+    }
+}

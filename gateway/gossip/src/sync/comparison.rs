@@ -1,0 +1,210 @@
+//! Compares the stored events of a topic with those of each neighbor, and fetches nothing.
+//!
+//! A reconciliation cannot show that two sides are equal, because it counts discarded events as present. A
+//! comparison costs 32 bytes for each difference, so it runs only for `topic sync`.
+
+use std::{collections::HashSet, sync::Arc};
+
+use futures_util::future::join_all;
+use iroh::{
+    EndpointId,
+    endpoint::{RecvStream, SendStream},
+};
+use nostr_gateway_pipeline::Span;
+use nostr_gateway_protocol::{EventId, TopicName, kinds::TopicPart};
+use nostr_gateway_sys::tasks;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    context::{Ids, SyncContext, SyncError},
+    initiator::{InitiatorSession, SESSION_TIMEOUT, broken, violation},
+    responder::ResponderSession,
+    topic_state::{ReceivedCounter, TopicSyncState},
+    wire::{self, Frame},
+};
+use crate::fetch::{
+    reputation::TransferDirection,
+    request,
+    wire::{COMPARE, WireError, encode_opening},
+};
+
+/// With one neighbor, no further range is compared after this many differences: in a part's common time, and
+/// in each time outside it.
+const MAX_COUNTED: usize = 50_000;
+/// Bytes of the peer's quota that a frame uses up at least.
+const FRAME_COST: usize = 1_000;
+
+/// The events that only this gateway or only a neighbor stores.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    pub missing_here: HashSet<EventId>,
+    /// Those of them that a neighbor would not send, because they are too large or have expired.
+    pub unsent: HashSet<EventId>,
+    pub missing_there: HashSet<EventId>,
+    /// Not in the time that the side without them fetches.
+    pub outside_window: HashSet<EventId>,
+    /// There may be more.
+    pub is_cut: bool,
+    /// Neighbors that were compared, and those that do not support it or have failed.
+    pub compared: usize,
+    pub not_compared: usize,
+}
+
+/// Cuts all time at the bounds of two spans.
+fn periods(one: Span, other: Span) -> Vec<Span> {
+    let ends = [one.until, other.until].into_iter().filter_map(|until| until.checked_add(1));
+    let mut starts = Vec::from_iter(ends.chain([0, one.from, other.from]));
+    starts.sort_unstable();
+    starts.dedup();
+    let untils = starts.iter().skip(1).map(|next| next - 1).chain([u64::MAX]);
+    starts.iter().zip(untils).map(|(from, until)| Span { from: *from, until }).collect()
+}
+
+impl SyncContext {
+    /// Compares with all neighbors that are not gossip-only.
+    pub async fn compare(&self, topic: &TopicName) -> Comparison {
+        let mut all = Comparison::default();
+        let Some(topic_sync) = self.topic(topic) else { return all };
+        let mut peers = topic_sync.state.neighbors();
+        peers.retain(|peer| topic_sync.state.supports_sync(peer) != Some(false));
+        let compare = |peer| timeout(SESSION_TIMEOUT, self.compare_with(&topic_sync, peer));
+        for result in join_all(peers.into_iter().map(compare)).await {
+            match result.unwrap_or(Err(SyncError::Slow)) {
+                Ok(one) => {
+                    all.missing_here.extend(one.missing_here);
+                    all.unsent.extend(one.unsent);
+                    all.missing_there.extend(one.missing_there);
+                    all.outside_window.extend(one.outside_window);
+                    all.is_cut |= one.is_cut;
+                    all.compared += 1;
+                }
+                Err(error) => {
+                    tracing::debug!(%topic, %error, "not compared with a neighbor");
+                    all.not_compared += 1;
+                }
+            }
+        }
+        all.outside_window.retain(|id| !all.missing_there.contains(id));
+        all
+    }
+
+    async fn compare_with(
+        &self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+    ) -> Result<Comparison, SyncError> {
+        if !self.start.connections.serves_updates(&peer) {
+            return Err(broken("it runs an older version"));
+        }
+        let opened = request::open(&topic_sync.state, &self.reach(peer).await?).await;
+        let (mut send, receive) = opened.map_err(SyncError::Broken)?;
+        send.write_all(&encode_opening(COMPARE, topic_sync.topic())).await.map_err(broken)?;
+        let (gained, ids) = (&ReceivedCounter::new(topic_sync, peer), Ids::Stored);
+        let mut session =
+            InitiatorSession { sync_context: self, topic_sync, peer, gained, ids, send, receive };
+        let Frame::Hello { spans: remote, .. } = session.read().await? else {
+            return Err(SyncError::NotNow);
+        };
+        let (local, mut found) = (self.fetched_spans(topic_sync), Comparison::default());
+        for ((part, local), remote) in TopicPart::ALL.into_iter().zip(local).zip(remote) {
+            for mut period in periods(local, remote) {
+                let (start, mut counted) = (period.from, 0);
+                loop {
+                    let (from, difference) = session.compare(part, period).await?;
+                    for (ids, window, missing) in [
+                        (difference.need, local, &mut found.missing_here),
+                        (difference.have, remote, &mut found.missing_there),
+                    ] {
+                        counted += ids.len();
+                        let is_inside = (window.from..=window.until).contains(&start);
+                        if is_inside { missing } else { &mut found.outside_window }.extend(ids);
+                    }
+                    if from <= start || counted >= MAX_COUNTED {
+                        found.is_cut |= from > start;
+                        break;
+                    }
+                    period.until = from - 1;
+                }
+            }
+        }
+        let _ = session.send.finish();
+        let missing = Vec::from_iter(found.missing_here.iter().copied());
+        found.unsent = topic_sync.gone_at(peer, &missing).into_iter().map(|(_, id)| id).collect();
+        Ok(found)
+    }
+
+    /// Responds to the comparison of a neighbor. Other peers get the answer of a busy gateway.
+    ///
+    /// # Errors
+    /// If the peer violates the protocol, or the connection fails.
+    pub async fn respond_to_comparison(
+        &self,
+        peer: EndpointId,
+        topic: Option<&TopicName>,
+        send: &mut SendStream,
+        receive: &mut RecvStream,
+    ) -> Result<(), WireError> {
+        let mut session = ResponderSession { sync_context: self, send, receive };
+        let topic_sync = topic.and_then(|topic| self.topic(topic));
+        let topic_sync = topic_sync.filter(|open| open.state.neighbors().contains(&peer));
+        let (Some(topic_sync), Some(_of_peer), Ok(_permit)) =
+            (topic_sync, self.followed_by.try_acquire(peer), self.following.try_acquire())
+        else {
+            return session.reply_busy().await;
+        };
+        let answering = timeout(SESSION_TIMEOUT, self.answer(&mut session, &topic_sync, peer));
+        match topic_sync.closed.run_until_cancelled(answering).await {
+            Some(Ok(Ok(()))) => Ok(()),
+            Some(Ok(Err(SyncError::Violation(error)))) => Err(error),
+            _ => Err(WireError::Io(std::io::ErrorKind::Other.into())),
+        }
+    }
+
+    /// No budget applies, so that what a budget leaves out can be counted. The peer's byte quota bounds the work.
+    async fn answer(
+        &self,
+        session: &mut ResponderSession<'_>,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+    ) -> Result<(), SyncError> {
+        let (trust, mut open) = (&self.start.trust, None);
+        let spans = self.fetched_spans(topic_sync);
+        session.write(&Frame::Hello { state: [0; 16], spans }).await?;
+        while let Some(frame) = session.next().await? {
+            sleep(trust.throttle_delay(peer, TransferDirection::Out)).await;
+            let message = match frame {
+                Frame::Open { part, span, message } => {
+                    let (set, from) = self.set(topic_sync, peer, part, span, Ids::Stored).await?;
+                    if from > span.from {
+                        session.write(&Frame::Split(from)).await?;
+                        continue;
+                    }
+                    open = Some(set);
+                    message
+                }
+                Frame::Compare(message) => message,
+                _ => return Err(violation("unexpected frame")),
+            };
+            let set = Arc::clone(open.as_ref().ok_or_else(|| violation("no range is open"))?);
+            let received = message.len();
+            let response = tasks::blocking_with_permit(&self.turns, move || set.respond(&message));
+            let response = Frame::Compare(response.await??);
+            let cost = FRAME_COST.max(received + wire::encode(&response).len());
+            trust.record_bytes(peer, TransferDirection::Out, cost);
+            session.write(&response).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periods_cover_all_time_once() {
+        let cut = periods(Span { from: 10, until: 50 }, Span { from: 0, until: u64::MAX });
+        let cut = Vec::from_iter(cut.iter().map(|span| (span.from, span.until)));
+        assert_eq!(cut, [(0, 9), (10, 50), (51, u64::MAX)]);
+    }
+}

@@ -1,0 +1,88 @@
+//! Decides how far requests and versions follow the events that they affect, and what the OK says about it.
+
+use nostr_gateway_protocol::{TopicName, kinds};
+
+use super::Placing;
+use crate::{Audience, LocalReason, Origin, Placement, Remark};
+
+impl Placing<'_> {
+    /// The joined topics of the affected events that this event may enter.
+    pub(super) fn followed_topics(&self) -> Vec<TopicName> {
+        let topics = self.related.affected.iter().flat_map(|target| &target.topics);
+        self.allowed(self.routing.joined_among(topics.filter(|topic| self.may_follow_into(topic))))
+    }
+
+    /// No budget applies in a private topic, so an event from outside enters only in place of another one.
+    pub(super) fn may_follow_into(&self, topic: &TopicName) -> bool {
+        !self.routing.private.contains(topic)
+            || self.way.origin == Origin::Import
+            || self.way.topics.contains(topic)
+            || self.client().is_some_and(|viewer| viewer.may_read_topic(topic))
+            || self.related.obsoleted.iter().any(|target| target.topics.contains(topic))
+    }
+
+    /// Whether it is a deletion request that reaches its targets by following them, so that it needs no routing.
+    pub(super) fn is_resolved(&self) -> bool {
+        use LocalReason::{CachingClient, Fetched, Localhost, Old};
+        let is_elsewhere = |target: &Placement| {
+            matches!(
+                target.audience,
+                Audience::Public | Audience::Local(Fetched | Localhost | CachingClient | Old)
+            ) && self.client().is_some()
+                && self.routing.joined_among(&target.topics).is_empty()
+        };
+        self.event.kind == kinds::DELETION
+            && !self.related.affected.is_empty()
+            && !self.related.has_unknown_target
+            && !self.related.affected.iter().any(is_elsewhere)
+    }
+
+    /// Places a stored event in the topic that has delivered what it makes obsolete.
+    pub(super) fn as_successor(&self) -> Placement {
+        let topics = self.allowed(self.way.topics.clone());
+        match &self.related.present {
+            Some(present) if topics.is_empty() => Placement::new(present.audience, topics),
+            Some(present) if !present.audience.is_private() => {
+                Placement::new(Audience::Public, topics)
+            }
+            _ => Placement::private(topics),
+        }
+    }
+
+    /// Tells a client which copies its deletion request does not reach.
+    pub(super) fn remark_on_request(&self, request: &Placement) -> Option<Remark> {
+        let Self { event, related, routing, .. } = self;
+        let viewer = self.client().filter(|_| event.kind == kinds::DELETION)?;
+        let knows_targets = viewer.is_trusted()
+            || related.affected.iter().all(|target| viewer.may_read_placed(event, target));
+        for topic in
+            related.affected.iter().filter(|_| knows_targets).flat_map(|target| &target.topics)
+        {
+            let is_private = routing.private.contains(topic);
+            if is_private && !viewer.may_read_topic(topic) && !viewer.is_author(event) {
+                continue;
+            }
+            let is_joined = if is_private {
+                routing.private.is_joined(topic)
+            } else {
+                routing.joined.contains(topic.as_str())
+            };
+            let why = if !is_joined {
+                "this gateway is not in one of their topics"
+            } else if self.plugins.withheld.contains(topic) {
+                "a plugin keeps it out of one of their topics"
+            } else if request.audience.is_private() && !request.topics.contains(topic) {
+                "it would reveal private events; send a separate request for each event"
+            } else {
+                continue;
+            };
+            return Some(Remark::CopiesRemain(why));
+        }
+        let is_addressable = |kind: &str| {
+            kind.parse().is_ok_and(|kind| kinds::class(kind) == kinds::Class::Addressable)
+        };
+        let lacks_address = knows_targets && related.lacks_address
+            || event.tag_values("a").next().is_none() && event.tag_values("k").any(is_addressable);
+        lacks_address.then_some(Remark::VersionsRemain)
+    }
+}

@@ -1,0 +1,108 @@
+//! Ends refusals with their causes. Plugins request retries here, the store releases the refused events, and
+//! gossip learns here what to fetch again.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use nostr_gateway_protocol::{Filter, PublicKey, TopicName};
+use parking_lot::Mutex;
+use tokio::sync::broadcast;
+
+use crate::{DiscardReason, updates::prefix};
+
+/// Pending requests. Further ones are dropped, and their events wait for their pause.
+const MAX_REQUESTS: usize = 64;
+/// A receiver that lags more must assume that everything was released.
+const MAX_RELEASES: usize = 256;
+
+/// Why a peer's event is not stored, and where it came from.
+#[derive(Debug, Clone)]
+pub struct Discard {
+    /// `None` if a neighbor has found it outside the shared topics.
+    pub topic: Option<TopicName>,
+    pub reason: DiscardReason,
+    pub plugin: Option<String>,
+    /// A query brought it, so reconciliation may not find it again.
+    pub is_queried: bool,
+}
+
+impl Discard {
+    pub const fn new(topic: Option<TopicName>, reason: DiscardReason) -> Self {
+        Self { topic, reason, plugin: None, is_queried: false }
+    }
+}
+
+/// Events whose refusal has ended.
+#[derive(Debug, Default)]
+pub struct Released {
+    /// The topics to reconcile, each with the oldest `created_at`.
+    pub topics: BTreeMap<String, u64>,
+    /// The authors to query, by [`prefix`]; `None` for an unknown one.
+    pub authors: HashSet<Option<u64>>,
+}
+
+impl Released {
+    pub fn has_author(&self, author: &PublicKey) -> bool {
+        self.authors.contains(&Some(prefix(&author.0))) || self.authors.contains(&None)
+    }
+}
+
+/// A request to fetch events again that a plugin did not accept.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RetryRequest {
+    pub plugin: String,
+    /// Only its ids, authors and times count. `None` for the events on which the plugin failed.
+    pub filter: Option<Filter>,
+}
+
+#[derive(Debug)]
+pub struct Retries {
+    requests: Mutex<Vec<RetryRequest>>,
+    released: broadcast::Sender<Arc<Released>>,
+    generation: AtomicU64,
+}
+
+impl Default for Retries {
+    fn default() -> Self {
+        let released = broadcast::Sender::new(MAX_RELEASES);
+        Self { requests: Mutex::default(), released, generation: AtomicU64::default() }
+    }
+}
+
+impl Retries {
+    pub fn request(&self, request: RetryRequest) {
+        let mut requests = self.requests.lock();
+        if requests.len() < MAX_REQUESTS && !requests.contains(&request) {
+            requests.push(request);
+        }
+    }
+
+    pub fn take_requests(&self) -> Vec<RetryRequest> {
+        std::mem::take(&mut *self.requests.lock())
+    }
+
+    pub fn released(&self) -> broadcast::Receiver<Arc<Released>> {
+        self.released.subscribe()
+    }
+
+    pub fn publish(&self, released: Released) {
+        if !released.topics.is_empty() || !released.authors.is_empty() {
+            // Fails only without receivers.
+            let _ = self.released.send(Arc::new(released));
+        }
+    }
+
+    /// Changes when events may be stored that peers were told are discarded here.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    pub fn next_generation(&self) {
+        self.generation.fetch_add(1, Ordering::AcqRel);
+    }
+}

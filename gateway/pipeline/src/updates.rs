@@ -1,0 +1,192 @@
+//! Updates: short notices that events are obsolete, because of a newer version or a request to delete or to
+//! vanish. A notice proves nothing. It only tells a gateway with such a copy to ask for the signed event.
+
+use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, kinds};
+
+use crate::{Seq, neighbor_queries::MAX_IDENTIFIER_BYTES};
+
+/// The first eight bytes of an id or a key.
+pub fn prefix(bytes: &[u8; 32]) -> u64 {
+    bytes.first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
+}
+
+/// Some events of one author. Ids and keys are given by their [`prefix`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Subject {
+    pub author: u64,
+    pub events: Events,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Events {
+    Id(u64),
+    Address { kind: u16, identifier: String },
+    All,
+}
+
+impl Events {
+    /// `None` if the identifier is too long to be sent.
+    fn address(kind: u16, identifier: &str) -> Option<Self> {
+        (identifier.len() <= MAX_IDENTIFIER_BYTES)
+            .then(|| Self::Address { kind, identifier: identifier.to_owned() })
+    }
+}
+
+/// Orders versions as NIP-01 does: `created_at`, and the complement of the id's prefix.
+pub type Rank = (u64, u64);
+
+/// The events of the subject that have a lower rank are obsolete.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Update {
+    pub subject: Subject,
+    pub rank: Rank,
+}
+
+impl Update {
+    /// What an event makes obsolete.
+    pub fn all_of(event: &Event) -> Vec<Self> {
+        let author = prefix(&event.pubkey.0);
+        let until = |at, events| Self { subject: Subject { author, events }, rank: (at, u64::MAX) };
+        match event.kind {
+            kinds::VANISH => vec![until(event.created_at, Events::All)],
+            kinds::DELETION => {
+                let ids = event.tag_values("e").filter_map(EventId::parse);
+                let addresses = event.tag_values("a").filter_map(|text| {
+                    let mut parts = text.splitn(3, ':');
+                    let kind = parts.next()?.parse().ok()?;
+                    PublicKey::parse(parts.next()?).filter(|key| *key == event.pubkey)?;
+                    Events::address(kind, parts.next().unwrap_or_default())
+                });
+                ids.map(|id| until(u64::MAX, Events::Id(prefix(&id.0))))
+                    .chain(addresses.map(|address| until(event.created_at, address)))
+                    .collect()
+            }
+            kind => {
+                let (id, created_at) = (prefix(&event.id.0), event.created_at);
+                let identifier = event.identifier().map(str::to_owned);
+                Vec::from_iter(Header { id, author, kind, created_at, identifier }.as_version())
+            }
+        }
+    }
+}
+
+/// The fields of an event that updates refer to.
+#[derive(Debug)]
+pub struct Header {
+    pub id: u64,
+    pub author: u64,
+    pub kind: u16,
+    pub created_at: u64,
+    pub identifier: Option<String>,
+}
+
+impl Header {
+    pub const fn rank(&self) -> Rank {
+        (self.created_at, !self.id)
+    }
+
+    /// The subjects that include this event.
+    pub fn subjects(&self) -> impl Iterator<Item = Subject> {
+        // Requests cannot be deleted by id, and one to vanish outlives itself.
+        let is_request = matches!(self.kind, kinds::DELETION | kinds::VANISH);
+        let id = (!is_request).then_some(Events::Id(self.id));
+        let all = (self.kind != kinds::VANISH).then_some(Events::All);
+        let events = [id, self.address(), all].into_iter().flatten();
+        events.map(|events| Subject { author: self.author, events })
+    }
+
+    pub fn is_obsolete_by(&self, update: &Update) -> bool {
+        self.rank() < update.rank && self.subjects().any(|subject| subject == update.subject)
+    }
+
+    /// The update for the older versions of this event.
+    pub fn as_version(&self) -> Option<Update> {
+        let subject = Subject { author: self.author, events: self.address()? };
+        Some(Update { subject, rank: self.rank() })
+    }
+
+    fn address(&self) -> Option<Events> {
+        Events::address(self.kind, self.identifier.as_deref()?)
+    }
+}
+
+/// The events whose updates a neighbor gets.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UpdateScope {
+    /// The public events in these topics, except those that reconciliation brings:
+    pub topics: Vec<TopicName>,
+    /// the ones in the topics of the neighbor,
+    pub shared: Vec<TopicName>,
+    /// from this `created_at` on.
+    pub since: u64,
+}
+
+/// How far the updates have been listed for a neighbor. It stays with the responder, because positions would
+/// reveal events that are not public.
+#[derive(Debug, Clone, Default)]
+pub struct UpdateFeed {
+    pub scope: UpdateScope,
+    /// Kind, `created_at` and row of the last stored event that was read.
+    pub position: [i64; 3],
+    /// The event log is listed up to here; `None` before the first page.
+    pub cursor: Option<Seq>,
+    /// A further page would continue this one.
+    pub has_more: bool,
+}
+
+impl UpdateFeed {
+    /// Lists the stored events again if the new topics include more of them.
+    pub fn set_scope(&mut self, scope: UpdateScope) {
+        let has_all =
+            |one: &[TopicName], other: &[TopicName]| other.iter().all(|t| one.contains(t));
+        if !has_all(&self.scope.topics, &scope.topics)
+            || !has_all(&scope.shared, &self.scope.shared)
+        {
+            self.position = [0; 3];
+        }
+        self.scope = scope;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_protocol::test_events::Author;
+
+    use super::*;
+
+    fn obsoletes(newer: &Event, copy: &Event) -> bool {
+        let copy = Header {
+            id: prefix(&copy.id.0),
+            author: prefix(&copy.pubkey.0),
+            kind: copy.kind,
+            created_at: copy.created_at,
+            identifier: copy.identifier().map(str::to_owned),
+        };
+        Update::all_of(newer).iter().any(|update| copy.is_obsolete_by(update))
+    }
+
+    #[test]
+    fn only_the_author_makes_older_events_obsolete() {
+        let (author, other) = (Author::new(1), Author::new(2));
+        let article = author.verified(10, 30_023, &[&["d", "a:b"]], "");
+        let (id, address) = (article.id.to_string(), format!("30023:{}:a:b", article.pubkey));
+        for (at, kind, tag, expected) in [
+            (5, 5, ["e", &id], true),
+            (10, 5, ["a", &address], true),
+            (9, 5, ["a", &address], false),
+            (11, 30_023, ["d", "a:b"], true),
+            (11, 30_023, ["d", "a"], false),
+            (9, 30_023, ["d", "a:b"], false),
+            (10, 62, ["relay", "ALL_RELAYS"], true),
+            (9, 62, ["relay", "ALL_RELAYS"], false),
+        ] {
+            let event = author.verified(at, kind, &[&tag], "");
+            assert_eq!(obsoletes(&event, &article), expected, "{at} {kind} {tag:?}");
+            assert!(!obsoletes(&other.verified(at, kind, &[&tag], ""), &article));
+            assert!(!obsoletes(&event, &event));
+        }
+        let twin = author.verified(10, 30_023, &[&["d", "a:b"]], "of the same second");
+        assert_eq!(obsoletes(&twin, &article), twin.id < article.id);
+        assert_eq!(obsoletes(&article, &twin), article.id < twin.id);
+    }
+}

@@ -1,0 +1,61 @@
+//! Handles verified events that are deleted or superseded here. A topic that delivers one lacks its successor:
+//! the request that deletes it, or the newer version.
+
+use nostr_gateway_protocol::{Event, TopicName};
+
+use super::{
+    Shared,
+    checks::Checked,
+    store_answers::{Disclosure, written},
+};
+use crate::{
+    DiscardReason, Presence, StoreError, WriteOutcome, answer::Answer, placement::WayIn,
+    retry::Discard,
+};
+
+/// A stored event to submit for the topic that has delivered an obsolete one.
+pub(crate) struct Successor {
+    pub event: Event,
+    pub topic: TopicName,
+    /// Records the obsolete event as discarded. Until then, members offer it again.
+    pub on_settled: Box<dyn FnOnce() + Send + Sync>,
+}
+
+/// Refuses an obsolete event; `None` if the event goes on to the policy.
+pub(super) fn refuse(
+    checked: &Checked,
+    way: &WayIn,
+    shared: &Shared,
+) -> Result<Option<Answer>, StoreError> {
+    let Checked { event, related, placed, presence, conceal_presence, .. } = checked;
+    let (outcome, why) = match presence {
+        _ if *conceal_presence => return Ok(None),
+        Presence::Deleted => (WriteOutcome::Deleted, DiscardReason::Deleted),
+        Presence::Vanished => (WriteOutcome::Vanished, DiscardReason::Vanished),
+        _ if related.newer.is_empty() => return Ok(None),
+        _ => (WriteOutcome::Superseded, DiscardReason::Replaced),
+    };
+    if outcome == WriteOutcome::Deleted && event.identifier().is_some() {
+        shared.writer.delete_older_versions(event, &placed.placement)?;
+    }
+    let topic = way.source_topic();
+    let successor = topic.map(|topic| shared.writer.successor(event, topic)).transpose()?.flatten();
+    // The store decides whether the newer version covers this one.
+    if outcome == WriteOutcome::Superseded && successor.is_none() {
+        return Ok(None);
+    }
+    let mut answer = written(outcome, Disclosure::default());
+    if let Some(topic) = topic.cloned() {
+        let (writer, obsolete) = (shared.writer.clone(), event.clone());
+        let discard = Discard::new(Some(topic.clone()), why);
+        let record = move || writer.record_discarded(&obsolete, discard);
+        match successor {
+            Some(event) => {
+                answer.successor =
+                    Some(Box::new(Successor { event, topic, on_settled: Box::new(record) }));
+            }
+            None => record(),
+        }
+    }
+    Ok(Some(answer))
+}

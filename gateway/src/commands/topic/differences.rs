@@ -1,0 +1,101 @@
+//! Says how many events of a topic differ from those of its neighbors, and why.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{pipeline::DiscardReason, plural::pluralize, store::Tally};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Why {
+    Failed,
+    Refused,
+    OverBudget,
+    Removed,
+    /// Deleted or replaced here.
+    Obsolete,
+    /// New, or not fetched for another passing reason.
+    Pending,
+    /// Neighbors do not tell why.
+    MissingThere,
+    OutsideWindow,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Difference {
+    pub why: Why,
+    /// For refused and failed events: `plugin`, `review`, `ban` or `limit`, as in the command `refused`.
+    rule: Option<String>,
+    plugin: Option<String>,
+    events: usize,
+}
+
+/// Sorted, with each cause once.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Differences(pub Vec<Difference>);
+
+impl Differences {
+    pub fn of(tally: Tally) -> Self {
+        let mut all = Self::default();
+        for ((reason, plugin), events) in tally {
+            use DiscardReason::*;
+            let (why, rule) = match reason {
+                Failed => (Why::Failed, Some("plugin")),
+                Rejected | RateLimited => (Why::Refused, Some("plugin")),
+                Held => (Why::Refused, Some("review")),
+                Banned => (Why::Refused, Some("ban")),
+                Refused => (Why::Refused, Some("limit")),
+                Evicted | EvictedStranger => (Why::OverBudget, None),
+                Removed => (Why::Removed, None),
+                Replaced | Deleted | Vanished => (Why::Obsolete, None),
+            };
+            all.insert(Difference { why, rule: rule.map(str::to_owned), plugin, events });
+        }
+        all
+    }
+
+    pub fn add(&mut self, why: Why, events: usize) {
+        self.insert(Difference { why, rule: None, plugin: None, events });
+    }
+
+    fn insert(&mut self, new: Difference) {
+        let key = |one: &Difference| (one.why, one.rule.clone(), one.plugin.clone());
+        match self.0.binary_search_by_key(&key(&new), key) {
+            Ok(at) => self.0[at].events += new.events,
+            Err(at) if new.events > 0 => self.0.insert(at, new),
+            Err(_) => {}
+        }
+    }
+
+    pub fn has(&self, why: Why) -> bool {
+        self.0.iter().any(|one| one.why == why)
+    }
+
+    /// Like `3 events differ: 2 refused by a ban, 1 outside the window`; `None` without any.
+    pub fn text(&self, singular: &str, plural: &str) -> Option<String> {
+        let total = self.0.iter().map(|one| one.events as u64).sum();
+        let causes = Vec::from_iter(self.0.iter().map(Difference::text)).join(", ");
+        (total > 0).then(|| format!("{}: {causes}", pluralize(total, singular, plural)))
+    }
+}
+
+impl Difference {
+    fn text(&self) -> String {
+        let plugin = self.plugin.as_ref().map_or("a plugin".into(), |id| format!("plugin {id}"));
+        let why = match (self.why, self.rule.as_deref()) {
+            (Why::Failed, Some(_)) => &format!("failed in {plugin}"),
+            (Why::Failed, None) => "failed",
+            (Why::Refused, Some("plugin")) => &format!("refused by {plugin}"),
+            (Why::Refused, Some("review")) => {
+                &format!("held for review by {plugin} or refused there")
+            }
+            (Why::Refused, rule) => &format!("refused by a {}", rule.unwrap_or("rule")),
+            (Why::OverBudget, _) => "over budget or a retention limit",
+            (Why::Removed, _) => "removed by the operator",
+            (Why::Obsolete, _) => "deleted or replaced only here",
+            (Why::Pending, _) => "not fetched yet",
+            (Why::MissingThere, _) => "not stored by a neighbor",
+            (Why::OutsideWindow, _) => "outside the window of either side",
+        };
+        format!("{} {why}", self.events)
+    }
+}

@@ -1,0 +1,74 @@
+//! Queues an owner's deletions and new versions for the relays that got the earlier events from the outbox. It
+//! reads the event log, so their origin does not matter.
+
+use std::sync::Arc;
+
+use tokio::time::sleep;
+
+use super::{OwnerService, dispatcher::STORE_RETRY_DELAY};
+use crate::{
+    clock::unix_now,
+    pipeline::{Audience, EventReader, LogEntry, Origin, Previous, Seq, StoreError, WayOut},
+    protocol::kinds,
+};
+
+const PAGE: usize = 500;
+/// Log entries that are read again after a restart. `deliveries` keeps them from being sent twice.
+const MAX_UNSAVED: Seq = 1_000;
+
+impl OwnerService {
+    pub(super) async fn update_loop(self: Arc<Self>) {
+        let rounds = async {
+            // The store logs why it fails.
+            while self.follow_log().await.is_err() {
+                sleep(STORE_RETRY_DELAY).await;
+            }
+        };
+        self.setup.tasks.token().run_until_cancelled(rounds).await;
+    }
+
+    async fn follow_log(&self) -> Result<(), StoreError> {
+        let store = &self.setup.store;
+        let (mut cursor, mut saved, mut head) = (store.outbox_cursor().await?, 0, store.head());
+        loop {
+            let Ok(newest) = head.wait_for(|head| *head > cursor).await.map(|head| *head) else {
+                return Ok(());
+            };
+            let entries = match store.recent_log_after(cursor) {
+                Some(entries) => entries,
+                None => store.log_after(cursor, PAGE).await?,
+            };
+            for entry in &entries {
+                self.queue_update(entry).await?;
+            }
+            cursor = entries.last().map_or(newest, |entry| entry.seq);
+            if cursor >= saved + MAX_UNSAVED {
+                store.save_outbox_cursor(cursor).await?;
+                saved = cursor;
+            }
+        }
+    }
+
+    async fn queue_update(&self, entry: &LogEntry) -> Result<(), StoreError> {
+        let (store, LogEntry { event, reach, origin, .. }) = (&self.setup.store, entry);
+        let is_version = event.identifier().is_some();
+        let applies = (is_version || matches!(event.kind, kinds::DELETION | kinds::VANISH))
+            && reach.previous != Previous::Same
+            && store.owners().contains(&event.pubkey)
+            && reach.audience == Audience::Public
+            && WayOut::Relay.bars(event, unix_now()).is_none();
+        if !applies {
+            return Ok(());
+        }
+        let mut urls = store.relays_outdated_by(event.clone()).await?;
+        // A request may name this version by its id before any relay has got it.
+        if is_version && let Some(url) = urls.first() {
+            store.save_relay_copies(vec![(event.clone(), url.clone())]).await?;
+        }
+        if let Origin::Upstream { url: source, .. } = Origin::of_log_name(origin) {
+            urls.retain(|url| url.trim_end_matches('/') != source.trim_end_matches('/'));
+        }
+        let deliveries = urls.into_iter().map(|url| (event.id, url)).collect();
+        self.queue_for(deliveries, None).await
+    }
+}

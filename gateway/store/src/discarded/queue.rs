@@ -1,0 +1,77 @@
+//! Records refused events in batches, so that no refusal waits for the disk.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use nostr_gateway_protocol::TopicName;
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::{NO_TOPIC, Record, insert};
+use crate::{
+    event_rows,
+    memory::topic_versions::ChangeTracker,
+    query,
+    write::{
+        name_ids::NameIds,
+        queue::{WriteCommand, WriteQueue},
+    },
+};
+
+/// Limit on refused events that wait to be recorded. Further ones are dropped, and fetched again.
+const MAX_PENDING: usize = 10_000;
+
+#[derive(Default)]
+pub(crate) struct DiscardQueue {
+    pending: Mutex<Vec<(Option<TopicName>, Record)>>,
+    /// A writer command to record them is queued.
+    is_scheduled: AtomicBool,
+}
+
+impl DiscardQueue {
+    /// Queues a record without blocking.
+    pub fn add(self: &Arc<Self>, writes: &WriteQueue, topic: Option<TopicName>, record: Record) {
+        {
+            let mut pending = self.pending.lock();
+            if pending.len() < MAX_PENDING {
+                pending.push((topic, record));
+            }
+        }
+        if self.is_scheduled.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let queue = self.clone();
+        let change = move |connection: &Connection, changed: &ChangeTracker| {
+            queue.write(connection, changed).map(|()| 0)
+        };
+        // Do not wait for a busy writer: the next refusal tries again.
+        if !writes.try_send(WriteCommand::Run(Box::new(change), Box::new(drop))) {
+            self.is_scheduled.store(false, Ordering::Release);
+        }
+    }
+
+    /// Commits the pending records. After a failure they are lost, like dropped ones.
+    pub async fn flush(self: &Arc<Self>, writes: &WriteQueue) {
+        let queue = self.clone();
+        let _ = writes.change(move |db, changed| queue.write(db, changed).map(|()| 0)).await;
+    }
+
+    fn write(&self, connection: &Connection, changed: &ChangeTracker) -> rusqlite::Result<()> {
+        self.is_scheduled.store(false, Ordering::Release);
+        let (pending, mut topics) = (std::mem::take(&mut *self.pending.lock()), NameIds::topics());
+        for (topic, record) in pending {
+            let topic = topic.map(|topic| topics.get_or_insert(connection, topic.as_str()));
+            let topic = topic.transpose()?.unwrap_or(NO_TOPIC);
+            // Another copy may have been accepted since.
+            if let Some(row) = event_rows::row_of(connection, &record.id)?
+                && query::is_member(connection, topic, record.created_at, row)?
+            {
+                continue;
+            }
+            insert(connection, changed, topic, &record)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Finds the successor of an obsolete event: a stored request that deletes it, or a newer version.
+
+use nostr_gateway_pipeline::Audience;
+use nostr_gateway_protocol::{Event, TopicName, kinds};
+use rusqlite::{Connection, params};
+
+use crate::{
+    audience, discarded,
+    tag_keys::tag_key,
+    versions,
+    write::{
+        remove,
+        tombstones::{self, Deleted},
+    },
+};
+
+/// Requests that are examined for an id, for an address, and for an author.
+const MAX_REQUESTS: i64 = 8;
+
+/// See [`nostr_gateway_pipeline::EventWriter::successor`].
+pub(crate) fn find(
+    connection: &Connection,
+    obsolete: &Event,
+    topic: &TopicName,
+    is_private: bool,
+) -> rusqlite::Result<Option<Event>> {
+    let mut successor = None;
+    for row in candidates(connection, obsolete)? {
+        let event = remove::read_event(connection, row)?;
+        let applies = match event.kind {
+            kinds::DELETION => {
+                tombstones::named(&event).any(|target| target.deletes(obsolete, &event))
+            }
+            kinds::VANISH => event.asks_all_relays_to_vanish(),
+            _ => true,
+        };
+        if !applies {
+            continue;
+        }
+        let placement = audience::placement_of(connection, row)?;
+        if placement.topics.contains(topic) {
+            return Ok(None);
+        }
+        let may_enter = match placement.audience {
+            Audience::Public => true,
+            Audience::Local(_) => audience::found_in(connection, row)?.is_some(),
+            Audience::Private | Audience::Parties | Audience::Isolated => {
+                is_private && reveals_nothing(connection, &event, obsolete, topic)?
+            }
+        };
+        successor = successor.or(may_enter.then_some(event));
+    }
+    Ok(successor)
+}
+
+/// The rows of the newer versions, and of the author's requests that may apply.
+fn candidates(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<i64>> {
+    let newer = versions::of(connection, event)?.into_iter().filter(|version| version.is_newer);
+    let mut rows: Vec<i64> = newer.map(|version| version.row).collect();
+    let mut deletions = connection.prepare_cached(
+        "SELECT row FROM tags CROSS JOIN events ON events.row = tags.event WHERE key = ?1 AND kind = ?2 \
+         AND author = (SELECT author FROM authors WHERE pubkey = ?3) ORDER BY tags.created_at DESC LIMIT ?4",
+    )?;
+    let address = event
+        .identifier()
+        .map(|name| tag_key(b'a', &format!("{}:{}:{name}", event.kind, event.pubkey)));
+    for key in address.into_iter().chain([tag_key(b'e', &event.id.to_string())]) {
+        for row in deletions
+            .query_map(params![key, kinds::DELETION, event.pubkey.0, MAX_REQUESTS], |row| {
+                row.get(0)
+            })?
+        {
+            rows.push(row?);
+        }
+    }
+    let mut to_vanish = connection.prepare_cached(
+        "SELECT row FROM events INDEXED BY events_by_author WHERE created_at >= ?1 AND kind = ?2 \
+         AND author = (SELECT author FROM authors WHERE pubkey = ?3) LIMIT ?4",
+    )?;
+    let since = event.created_at.cast_signed();
+    for row in to_vanish
+        .query_map(params![since, kinds::VANISH, event.pubkey.0, MAX_REQUESTS], |row| row.get(0))?
+    {
+        rows.push(row?);
+    }
+    Ok(rows)
+}
+
+/// Whether a private event is a request that names only what the members of the topic know.
+fn reveals_nothing(
+    connection: &Connection,
+    request: &Event,
+    obsolete: &Event,
+    topic: &TopicName,
+) -> rusqlite::Result<bool> {
+    if !tombstones::is_lasting(request.kind) || kinds::deletes_confidential(request) {
+        return Ok(false);
+    }
+    for target in tombstones::named(request).filter(|target| !target.deletes(obsolete, request)) {
+        let Deleted::Id(id) = target else { return Ok(false) };
+        let is_known = discarded::former_placement(connection, &id)?.is_some_and(|former| {
+            former.audience == Audience::Public || former.topics.contains(topic)
+        });
+        if !is_known {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

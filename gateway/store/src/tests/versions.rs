@@ -1,0 +1,59 @@
+//! Versions of one address with different audiences, and successors of obsolete events.
+
+use super::*;
+
+fn profile(at: u64) -> VerifiedEvent {
+    Author::new(1).verified(at, 0, &[], "")
+}
+
+fn deletion(event: &Event) -> VerifiedEvent {
+    Author::new(1).verified(99, kinds::DELETION, &[&["e", &event.id.to_string()]], "")
+}
+
+fn family() -> PrivateTopics {
+    PrivateTopics::new([(topic("family"), [])])
+}
+
+/// The times of the profiles that a member or an outsider reads.
+async fn profiles(store: &Store, is_member: bool) -> Vec<u64> {
+    let filter = Filter { kinds: Some(vec![0]), ..Filter::default() };
+    let viewer = Arc::new(viewer(&[], is_member, &family()));
+    let IdSet::All(ids) = store.ids(filter, Scope::All, viewer, 9).await.unwrap() else { panic!() };
+    ids.into_iter().map(|(at, _)| at).collect()
+}
+
+#[tokio::test]
+async fn a_private_version_and_its_deletion_leave_the_public_one() {
+    for order in [[(10, "town"), (20, "family")], [(20, "family"), (10, "town")]] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open_with_private(&dir, family()).await;
+        for (at, name) in order {
+            write_as(&store, &profile(at), &[name], name == "family").await;
+        }
+        assert_eq!(profiles(&store, true).await, [20]);
+        assert_eq!(profiles(&store, false).await, [10]);
+        write_as(&store, &deletion(&profile(20)), &["family"], true).await;
+        assert_eq!(write_as(&store, &profile(15), &["family"], true).await, WriteOutcome::Deleted);
+        assert_eq!(profiles(&store, true).await, [10]);
+        write(&store, &profile(12), &["town"]).await;
+        assert_eq!(profiles(&store, false).await, [12]);
+        store.close().await;
+    }
+}
+
+#[tokio::test]
+async fn a_successor_is_found_only_for_topics_that_lack_it_and_may_have_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with_private(&dir, family()).await;
+    let note = Author::new(1).verified(10, 1, &[], "");
+    write(&store, &deletion(&note), &["town"]).await;
+    write_as(&store, &profile(20), &["family"], true).await;
+    let reader = store.clone();
+    let found = tasks::blocking(move || {
+        [(&note, "cats"), (&note, "town"), (&profile(10), "town")].map(|(event, name)| {
+            reader.successor(event, &topic(name)).unwrap().map(|event| event.kind)
+        })
+    });
+    assert_eq!(found.await.unwrap(), [Some(kinds::DELETION), None, None]);
+    store.close().await;
+}

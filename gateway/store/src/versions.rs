@@ -1,0 +1,111 @@
+//! The stored versions of an address. A version replaces an older one only if its audience covers that one's,
+//! so a private or local version never takes away the public one.
+
+use std::cmp::Reverse;
+
+use nostr_gateway_pipeline::{Audience, LocalReason, Placement};
+use nostr_gateway_protocol::{Event, PublicKey};
+use rusqlite::{Connection, params};
+
+use crate::audience;
+
+/// The scope of a public version, which includes all others.
+pub(crate) const EVERYWHERE: &str = "";
+
+/// A stored version, compared with some event of its address.
+pub(crate) struct Version {
+    pub row: i64,
+    pub placement: Placement,
+    pub is_newer: bool,
+    pub is_older: bool,
+}
+
+/// The parts of an audience, as in the column `deleted_addresses.scope`. A waiting version has none yet.
+pub(crate) fn scopes(placement: &Placement) -> Vec<String> {
+    match placement.audience {
+        Audience::Public => vec![EVERYWHERE.to_owned()],
+        Audience::Private => placement.topics.iter().map(|name| format!("topic/{name}")).collect(),
+        Audience::Local(LocalReason::Waiting) => Vec::new(),
+        Audience::Local(_) => vec!["local".to_owned()],
+        Audience::Isolated | Audience::Parties => vec!["isolated".to_owned()],
+    }
+}
+
+/// Whether these scopes include the whole audience of a version.
+pub(crate) fn covers(outer: &[String], version: &Placement) -> bool {
+    let inner = scopes(version);
+    outer.iter().any(|scope| scope == EVERYWHERE)
+        || !inner.is_empty() && inner.iter().all(|scope| outer.contains(scope))
+}
+
+/// Row, `created_at` and id, newest first. Within a second, the lowest id is the newest (NIP-01).
+fn select(
+    connection: &Connection,
+    author: &PublicKey,
+    kind: u16,
+    identifier: &str,
+) -> rusqlite::Result<Vec<(i64, i64, [u8; 32])>> {
+    let mut statement = connection.prepare_cached(
+        "SELECT row, created_at, id FROM events INDEXED BY events_by_address \
+         WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) AND kind = ?2 AND identifier = ?3",
+    )?;
+    let mut found: Vec<(i64, i64, [u8; 32])> = statement
+        .query_map(params![author.0, kind, identifier], |row| row.try_into())?
+        .collect::<rusqlite::Result<_>>()?;
+    found.sort_unstable_by_key(|(_, created_at, id)| (Reverse(*created_at), *id));
+    Ok(found)
+}
+
+/// The rows of an address, newest first.
+pub(crate) fn rows(
+    connection: &Connection,
+    author: &PublicKey,
+    kind: u16,
+    identifier: &str,
+) -> rusqlite::Result<Vec<i64>> {
+    Ok(select(connection, author, kind, identifier)?.into_iter().map(|(row, ..)| row).collect())
+}
+
+/// The stored versions of an event's address, newest first. The event itself may be among them.
+pub(crate) fn of(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<Version>> {
+    let Some(identifier) = event.identifier() else { return Ok(Vec::new()) };
+    let own = (event.created_at.cast_signed(), Reverse(event.id.0));
+    let mut versions = Vec::new();
+    for (row, created_at, id) in select(connection, &event.pubkey, event.kind, identifier)? {
+        let (placement, rank) =
+            (audience::placement_of(connection, row)?, (created_at, Reverse(id)));
+        versions.push(Version { row, placement, is_newer: rank > own, is_older: rank < own });
+    }
+    Ok(versions)
+}
+
+/// Records that a newer version is stored beside this row.
+pub(crate) fn mark_older(connection: &Connection, row: i64) -> rusqlite::Result<()> {
+    connection
+        .prepare_cached("INSERT OR IGNORE INTO older_versions VALUES (?1)")?
+        .execute([row])
+        .map(drop)
+}
+
+/// Whether a newer version is, or was, stored beside this row.
+pub(crate) fn is_older(connection: &Connection, row: i64) -> rusqlite::Result<bool> {
+    connection.prepare_cached("SELECT 1 FROM older_versions WHERE event = ?1")?.exists([row])
+}
+
+/// Whether any address may have several versions.
+pub(crate) fn any_older(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.prepare_cached("SELECT 1 FROM older_versions")?.exists([])
+}
+
+/// The rows of the newer versions of a stored event, newest first.
+pub(crate) fn newer_than(connection: &Connection, row: i64) -> rusqlite::Result<Vec<i64>> {
+    let mut statement = connection.prepare_cached(
+        "SELECT pubkey, kind, identifier FROM older_versions CROSS JOIN events ON events.row = event \
+         CROSS JOIN authors USING (author) WHERE event = ?1",
+    )?;
+    let mut found = statement.query([row])?;
+    let Some(address) = found.next()? else { return Ok(Vec::new()) };
+    let (author, kind, identifier): ([u8; 32], u16, String) = address.try_into()?;
+    let all = rows(connection, &PublicKey(author), kind, &identifier)?;
+    Ok(all.into_iter().take_while(|other| *other != row).collect())
+}

@@ -20,7 +20,7 @@ use super::{
     Audience, Budgets, EphemeralEvent, EventWriter, Moderation, Outcome, PendingReview, Policy,
     Remark, ReviewQueue, Routing, StoreError, Target, WayOut,
     answer::Answer,
-    budget::{Account, Admission},
+    budget::{Account, Admission, Pool},
     event_metrics::{self, Arrival},
     in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT},
     origin::Origin,
@@ -216,25 +216,37 @@ impl Ingest {
 
     /// Like [`Self::submit`], with a remark if the event was accepted but did not go the usual way.
     pub async fn submit_explained(&self, candidate: Candidate) -> (Outcome, Option<Remark>) {
-        self.submit_with(candidate, None).await
+        self.submit_with(candidate, None, None).await
     }
 
     /// Like [`Self::submit`] for an event of a topic. Calls `forward` before the commit, if this very copy has
     /// a valid signature, has passed all checks, and belongs in that topic. Otherwise drops it.
     pub async fn submit_and_forward(&self, candidate: Candidate, forward: Forward) -> Outcome {
-        self.submit_with(candidate, Some(forward)).await.0
+        self.submit_with(candidate, Some(forward), None).await.0
+    }
+
+    /// Like [`Self::submit`] for `import --budget`: a new event gets an account without being metered, and a
+    /// stored one keeps what it has. `former` is the pool that the file names.
+    pub async fn submit_under_budget(&self, candidate: Candidate, former: Option<Pool>) -> Outcome {
+        let account = Account::of_import(&candidate, former, &self.routing, unix_now())
+            .and_then(|account| account.for_class(self.budgets.class_of(&candidate.event.pubkey)));
+        let admitted = Admission { account: Ok(account), delivery: None };
+        self.submit_with(candidate, None, Some(admitted)).await.0
     }
 
     async fn submit_with(
         &self,
         candidate: Candidate,
         forward: Option<Forward>,
+        admitted: Option<Admission>,
     ) -> (Outcome, Option<Remark>) {
         let arrival = Arrival::new(&candidate.event, &candidate.origin);
         let subject = Subject::of(&candidate.event, &candidate.origin);
-        let Admission { account, delivery } = self.budgets.admit(&candidate, &self.routing.private);
+        let keeps_account = admitted.is_some();
+        let Admission { account, delivery } =
+            admitted.unwrap_or_else(|| self.budgets.admit(&candidate, &self.routing.private));
         let Answer { outcome, grounds, remark, successor } = match account {
-            Ok(account) => self.process(candidate, account, forward).await,
+            Ok(account) => self.process(candidate, account, keeps_account, forward).await,
             Err((cause, reason)) => Answer::refuse_unverified(cause, reason),
         };
         if let Some(delivery) = delivery {
@@ -254,7 +266,7 @@ impl Ingest {
         // Not the origin of the obsolete event, because a topic does not broadcast what it has delivered.
         let candidate =
             Candidate { event, origin: Origin::Import, target: Target::Successor(topic) };
-        if self.process(candidate, None, None).await.outcome.is_settled() {
+        if self.process(candidate, None, true, None).await.outcome.is_settled() {
             on_settled();
         }
     }
@@ -301,6 +313,7 @@ impl Ingest {
         &self,
         candidate: Candidate,
         account: Option<Account>,
+        keeps_account: bool,
         forward: Option<Forward>,
     ) -> Answer {
         let Candidate { event, origin, target } = candidate;
@@ -364,7 +377,7 @@ impl Ingest {
         let is_imported = matches!(origin, Origin::Import);
         let (reply, outcome) = oneshot::channel();
         let evaluation = move |event, reply, permits| {
-            let way = WayIn { origin, target, topics, received_at: now };
+            let way = WayIn { origin, target, topics, received_at: now, keeps_account };
             Job::Evaluate(Box::new(Evaluation {
                 event,
                 way,

@@ -60,7 +60,8 @@ pub struct Askable {
 
 pub type Queried<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
-/// The store's part. Methods with `topics` return only events that are public and in one of these.
+/// The store's part. Methods with `topics` return only events that are public and in one of these, and
+/// requests to delete or to vanish that were found at a neighbor.
 pub trait QueryStore: Send + Sync + 'static {
     /// Lists up to [`MAX_LISTED`] events with bounded work, and advances the feed.
     fn next_page(

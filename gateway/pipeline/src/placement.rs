@@ -22,6 +22,8 @@ pub(super) struct WayIn {
     pub topics: Vec<TopicName>,
     /// Unix seconds.
     pub received_at: u64,
+    /// A stored event stays in its budget, even if this copy has no account.
+    pub keeps_account: bool,
 }
 
 impl WayIn {
@@ -45,7 +47,7 @@ pub struct Related {
     pub newer: Vec<Placement>,
     /// The topics in which neighbors were asked for the local copies of this version, or of its targets.
     pub found_in: Vec<TopicName>,
-    /// It deletes a stored addressable event by its id alone.
+    /// It deletes a stored version by its id alone.
     pub lacks_address: bool,
     /// It deletes an event that is unknown here.
     pub has_unknown_target: bool,
@@ -194,6 +196,7 @@ impl Placing<'_> {
                 Target::Routed(_)
                 | Target::Topics(_)
                 | Target::Marked(_)
+                | Target::Restored(_)
                 | Target::Shared(_)
                 | Target::Released(_),
             ) => self.by_topics(),
@@ -262,6 +265,7 @@ impl Placing<'_> {
             }),
             Target::Found(_)
             | Target::Marked(_)
+            | Target::Restored(_)
             | Target::Shared(_)
             | Target::Successor(_)
             | Target::Approved(_) => {
@@ -317,7 +321,7 @@ impl Placing<'_> {
         // If a public topic delivered a request, it is known there, and members would notice its absence.
         if event.kind == kinds::DELETION
             && own.is_none_or(|own| private.contains(own))
-            && let Some(limit) = limit_of_deletion(event, &related.affected)
+            && let Some(limit) = self.limit_of_request()
         {
             let mut topics = self.allowed(limit.topics.into_iter().filter(|t| private.contains(t)));
             topics.retain(|topic| !self.is_from_relay() || self.may_follow_into(topic));
@@ -328,7 +332,7 @@ impl Placing<'_> {
         let local = self.local_reason();
         // Plugins choose among topics only where the sender has not chosen a private one.
         let is_fixed = self.names_private_topics() && !self.is_from_relay()
-            || matches!(way.target, Target::Shared(_));
+            || matches!(way.target, Target::Shared(_) | Target::Restored(_));
         let mut topics = match &self.plugins.route {
             Some(route) if !is_fixed => routing.joined_among(route),
             _ if self.is_resolved() && matches!(way.target, Target::Routed(_)) => Vec::new(),
@@ -340,7 +344,8 @@ impl Placing<'_> {
             (!is_barred || private.contains(topic)) && !self.plugins.withheld.contains(topic)
         };
         topics.retain(is_allowed);
-        let is_for_private = private.are_all_private(&topics);
+        let was_public = matches!(way.target, Target::Restored(_));
+        let is_for_private = private.are_all_private(&topics) && !was_public;
         let has_public_target = related.affected.iter().any(|t| t.audience == Audience::Public);
         let is_request = self.is_request();
         if is_request && local.is_some() && has_public_target && !is_for_private {
@@ -359,7 +364,7 @@ impl Placing<'_> {
         // Only the sharing of events that are not private is deferred, so a released one is not private.
         let is_private = private.are_all_private(&topics)
             && !way.target.is_decided()
-            && (is_for_private || is_barred || is_request && !has_public_target);
+            && (is_for_private || is_barred || is_request && !has_public_target && !was_public);
         // A cache writes back all that it reads, which must not move events to a private default topic.
         let is_copy = related.present.is_some()
             && matches!(local, Some(LocalReason::Localhost | LocalReason::CachingClient));
@@ -388,6 +393,7 @@ impl Placing<'_> {
             Target::Topics(_)
             | Target::Found(_)
             | Target::Marked(_)
+            | Target::Restored(_)
             | Target::Shared(_)
             | Target::Released(_)
             | Target::Successor(_)

@@ -22,7 +22,7 @@ pub enum Remark {
     Unchanged,
     /// It is a deletion request, and kept from a topic of its targets for this reason.
     CopiesRemain(&'static str),
-    /// It deletes an addressable event by its id alone.
+    /// It deletes a replaceable or addressable event by its id alone.
     VersionsRemain,
 }
 

@@ -16,6 +16,8 @@ pub enum Target {
     Found(Vec<TopicName>),
     /// Imported with the mark of a private event, or of a public one, which is routed if it has no topics.
     Marked(Placement),
+    /// Imported with the topics that it was in. It is public, also if these are private or none.
+    Restored(Vec<TopicName>),
     /// The operator's command `share`.
     Shared(TopicName),
     /// A stored request or version, for a topic that has delivered an event that it makes obsolete.
@@ -63,6 +65,7 @@ impl Target {
             Self::Topics(topics) | Self::Found(topics) => topics.clone(),
             Self::Shared(topic) | Self::Successor(topic) => vec![topic.clone()],
             Self::Released(topics)
+            | Self::Restored(topics)
             | Self::Marked(Placement { topics, .. })
             | Self::Approved(Placement { topics, .. }) => routing.joined_among(topics),
         }

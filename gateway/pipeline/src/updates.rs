@@ -135,11 +135,12 @@ pub struct UpdateFeed {
 }
 
 impl UpdateFeed {
-    /// Lists the stored events again if the new topics include more of them.
+    /// Lists the stored events again if the new scope includes more of them.
     pub fn set_scope(&mut self, scope: UpdateScope) {
         let has_all =
             |one: &[TopicName], other: &[TopicName]| other.iter().all(|t| one.contains(t));
-        if !has_all(&self.scope.topics, &scope.topics)
+        if scope.since > self.scope.since
+            || !has_all(&self.scope.topics, &scope.topics)
             || !has_all(&scope.shared, &self.scope.shared)
         {
             self.position = [0; 3];

@@ -9,7 +9,7 @@ use crate::{
     config::Config,
     data_dir::DataDir,
     metrics::Metrics,
-    pipeline::{StoreError, TopicStore},
+    pipeline::{PrivateTopics, StoreError, TopicStore},
     relay, secrets,
     store::{Store, StoreSetup, refusals::RefusalLog},
 };
@@ -35,6 +35,12 @@ impl Offline {
                 store: Arc::new(store),
                 refusals: RefusalLog::new(&path, config.storage.max_refusals),
                 audit: Audit::new(&path),
+                private: PrivateTopics::new(
+                    config
+                        .private_topic
+                        .iter()
+                        .map(|topic| (topic.name.clone(), topic.readers.clone())),
+                ),
                 data_dir: path,
                 pipeline: None,
                 secrets: None,

@@ -47,12 +47,17 @@ pub struct ImportArgs {
     /// xz. - reads standard input
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Add the events to this topic instead of those chosen by [[route]] and topics.default. Repeatable
+    /// Add the events to this topic instead of the public ones that the file, [[route]] or topics.default names.
+    /// Repeatable
     #[arg(long = "topic", value_name = "NAME", value_parser = topic::name)]
     pub topics: Vec<TopicName>,
-    /// Store the events without adding them to a topic; other gateways do not get them
+    /// Store the events without adding them to a public topic
     #[arg(long, conflicts_with = "topics")]
     pub no_topics: bool,
+    /// Count new events of strangers and known authors for their budgets, instead of keeping them.
+    /// Use it after a restore
+    #[arg(long)]
+    pub budget: bool,
     /// Continue the interrupted import of this file
     #[arg(long)]
     pub resume: bool,
@@ -89,7 +94,7 @@ enum ImportStop {
 }
 
 pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
-    let ImportArgs { file, topics, no_topics, resume, skip_undecided, output } = args;
+    let ImportArgs { file, topics, no_topics, budget, resume, skip_undecided, output } = args;
     let topics = (no_topics || !topics.is_empty()).then_some(topics);
     if sqlite::is_live(&session::data_dir(global)?, &file) {
         return Err(Failure::usage(format!(
@@ -103,7 +108,7 @@ pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
         return Err(Failure::usage("--resume needs a file, not standard input or a pipe"));
     }
     let session = Session::open(global, Import::NEEDS, Missing::Create)?;
-    let mark = ImportCheckpoint::new(&session.data_dir, &file, topics.clone());
+    let mark = ImportCheckpoint::new(&session.data_dir, &file, topics.clone(), budget);
     let (begin, refused_before) =
         if resume { mark.read().map_err(Failure::other)? } else { Default::default() };
     let mut bar = Bar::bytes("importing", output.shows_progress());
@@ -120,8 +125,14 @@ pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
             let _ = parts.blocking_send(Err(error));
         }
     });
-    let importing =
-        Importing { session: &session, topics, skip_undecided, mark: &mark, refused_before };
+    let importing = Importing {
+        session: &session,
+        topics,
+        budget,
+        skip_undecided,
+        mark: &mark,
+        refused_before,
+    };
     let (sum, broken) = match reading {
         Ok(_) => session.runtime().block_on(importing.run(read, begin, progress)),
         Err(error) => (ImportTotals::default(), Some(ImportStop::Reading(error))),
@@ -199,6 +210,7 @@ fn print_result(
 struct Importing<'r> {
     session: &'r Session,
     topics: Option<Vec<TopicName>>,
+    budget: bool,
     skip_undecided: bool,
     mark: &'r ImportCheckpoint,
     refused_before: u64,
@@ -296,6 +308,7 @@ impl Importing<'_> {
             events: std::mem::take(&mut part.text),
             first: 0,
             topics: self.topics.clone(),
+            budget: self.budget,
         };
         let reply = self.session.send(&command, &mut |_| Ok(())).await;
         (part, reply.and_then(|reply| self.session.read(&reply)))
@@ -337,6 +350,7 @@ impl ImportTotals {
         counts.known += more.known;
         counts.expired += more.expired;
         counts.isolated += more.isolated;
+        counts.not_joined.add(more.not_joined.events, more.not_joined.topics);
         counts.refused += more.refused;
         more.reasons.into_iter().for_each(|(reason, times)| counts.count(reason, times));
         self.lines += lines;
@@ -360,6 +374,7 @@ impl ImportTotals {
             "known": self.counts.known,
             "expired": self.counts.expired,
             "isolated": self.counts.isolated,
+            "not_joined": self.counts.not_joined,
             "refused": self.counts.refused,
             "refused_before": self.refused_before,
             "reasons": self.counts.reasons,
@@ -380,6 +395,14 @@ impl ImportTotals {
                 "{} stay private and in no topic, because theirs is not joined here; import the file again \
                  after joining it\n",
                 self.counts.isolated
+            ));
+        }
+        if self.counts.not_joined.events > 0 {
+            text.push_str(&format!(
+                "{} named topics that are not joined here, and did not enter them; import the file again after \
+                 joining:\n{}",
+                pluralize(self.counts.not_joined.events, "event", "events"),
+                reasons(&self.counts.not_joined.topics)
             ));
         }
         if self.counts.expired > 0 {

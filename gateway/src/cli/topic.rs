@@ -74,7 +74,7 @@ pub enum TopicCommand {
     ExportAdmin(Printed<TopicExportAdmin>),
     /// Import the admin key of a private topic that this gateway has joined
     ImportAdmin(Printed<TopicImportAdmin>),
-    /// Synchronize a topic with all neighbors now
+    /// Synchronize a topic with all neighbors now, and say what still differs
     Sync(Printed<TopicSync>),
 }
 

@@ -16,7 +16,7 @@ use crate::{
     },
     owners::OwnerService,
     page::Sessions,
-    pipeline::SecretStore,
+    pipeline::{PrivateTopics, SecretStore},
     protocol::TopicName,
     relay::{Moderator, TlsHealth},
     store::{Store, refusals::RefusalLog},
@@ -28,6 +28,8 @@ pub struct Gateway {
     pub store: Arc<Store>,
     pub refusals: Arc<RefusalLog>,
     pub audit: Audit,
+    /// Without the pipeline, only those of the configuration.
+    pub private: PrivateTopics,
     pub pipeline: Option<(GatewayCore, Arc<Moderator>)>,
     pub secrets: Option<Arc<dyn SecretStore>>,
     pub running: Option<Running>,
@@ -64,9 +66,9 @@ pub struct Running {
 impl Gateway {
     /// One with the pipeline, but without secrets and network.
     pub fn new(data_dir: PathBuf, core: GatewayCore, moderator: Arc<Moderator>) -> Self {
-        let GatewayCore { store, refusals, audit, .. } = core.clone();
+        let GatewayCore { store, refusals, audit, private, .. } = core.clone();
         let pipeline = Some((core, moderator));
-        Self { data_dir, store, refusals, audit, pipeline, secrets: None, running: None }
+        Self { data_dir, store, refusals, audit, private, pipeline, secrets: None, running: None }
     }
 
     pub(super) fn core(&self) -> Result<&GatewayCore, CommandError> {

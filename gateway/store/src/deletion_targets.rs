@@ -90,7 +90,7 @@ fn stored(
         if named.deletes(&event, request) {
             related.obsoleted.push(placement.clone());
             related.found_in.extend(audience::found_in(connection, row)?);
-            related.lacks_address |= event.class() == kinds::Class::Addressable
+            related.lacks_address |= event.identifier().is_some()
                 && !tombstones::named(request).any(|other| {
                     matches!(other, Deleted::Address { .. }) && other.deletes(&event, request)
                 });

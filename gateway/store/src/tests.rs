@@ -10,9 +10,11 @@ mod fairness;
 mod full_disk;
 mod gone;
 mod hidden;
+mod hidden_ids;
 mod plugins;
 mod tags;
 mod totals;
+mod updates;
 mod versions;
 
 use std::sync::{

@@ -27,6 +27,7 @@ const DAY: u64 = 86_400;
 
 const OVER_BUDGET: &str = r#"nostr_gateway_syncs_total{cause="over budget""#;
 const GOSSIP_REFUSED: &str = r#"nostr_gateway_events_total{origin="gossip",outcome="refused""#;
+const GOSSIP_STORED: &str = r#"nostr_gateway_events_total{origin="gossip",outcome="stored""#;
 const EVICTED: &str = r#"nostr_gateway_evicted_total{cause="budget""#;
 const VIOLATIONS: &str = "nostr_gateway_lies_total";
 
@@ -136,6 +137,8 @@ async fn gossip_brings_one_burst_and_does_not_starve_another_topic() {
         flooder.say(events::json(&event)).await;
     }
     gateway.wait_for_metric(GOSSIP_REFUSED, 10, SOON).await;
+    // A refusal is counted at once, while the events before it may still be in the pipeline.
+    gateway.wait_for_metric(GOSSIP_STORED, (BURST / 8).div_ceil(SIZE as u64), SOON).await;
     assert_one_burst(&gateway, SIZE).await;
 
     let villager = Peer::join(&gateway, "village").await;

@@ -756,7 +756,7 @@ async fn republishing_does_not_reveal_stored_events() {
     }
     page.publish_rejected(&deleted_dm, "blocked").await;
     family.publish_rejected(&deleted, "blocked").await;
-    family.publish_rejected(&old, "replaced").await;
+    family.publish_rejected(&profile("between", 15), "replaced").await;
     // No deleted event is stored again.
     for event in [&deleted, &deleted_dm] {
         let ids = [json!({"ids": [event.id.to_hex()]})];

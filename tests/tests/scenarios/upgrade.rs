@@ -12,9 +12,9 @@ use crate::GATEWAY;
 
 /// Each sample is the one before it after an upgrade. Format 14 adds an owner with a replaced follow list,
 /// format 15 an event in the review queue, format 16 a web site that may use `den`, format 17 events in
-/// every pool, a user of a local program and the tombstone of a stranger's request, and format 18 a hidden
-/// event and the name of a peer.
-const FORMATS: RangeInclusive<u8> = 12..=18;
+/// every pool, a user of a local program and the tombstone of a stranger's request, format 18 a hidden event
+/// and the name of a peer, and format 19 the id of that hidden event.
+const FORMATS: RangeInclusive<u8> = 12..=19;
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
 

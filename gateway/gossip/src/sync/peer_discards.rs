@@ -100,7 +100,7 @@ impl TopicSyncState {
         if generations.len() >= PEERS {
             generations.retain(|peer, _| gone.contains_key(peer));
         }
-        if generations.insert(peer, generation) != Some(generation) {
+        if generations.insert(peer, generation).is_some_and(|before| before != generation) {
             gone.remove(&peer);
         }
     }

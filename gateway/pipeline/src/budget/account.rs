@@ -4,8 +4,8 @@ use nostr_gateway_protocol::{TopicName, kinds};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Candidate, LocalReason, Origin, Owners, PeerId, PrivateTopics, Role, Target, origin::INBOX,
-    viewer::parties,
+    Candidate, LocalReason, Origin, Owners, PeerId, PrivateTopics, Role, Routing, Target,
+    origin::INBOX, viewer::parties,
 };
 
 /// How much an event matters. Limits remove the lowest class first.
@@ -112,6 +112,37 @@ impl Account {
             (pool, key)
         };
         Some(Self { pool, topic: None, peer: None, key })
+    }
+
+    /// Like [`Self::of`] for `import --budget`. Without a `former` pool, only a public event outside private
+    /// topics gets an account.
+    pub(crate) fn of_import(
+        Candidate { event, target, .. }: &Candidate,
+        former: Option<Pool>,
+        routing: &Routing,
+        now: u64,
+    ) -> Option<Self> {
+        let topics = target.topics(event, routing, now);
+        let is_public = match target {
+            _ if kinds::barred_for_good(event).is_some() => false,
+            Target::Marked(marked) => !marked.audience.is_private(),
+            // Its file would name a pool if it had not been kept.
+            Target::Restored(_) => false,
+            Target::Topics(named) if !named.is_empty() => true,
+            _ => *target != Target::FETCHED && routing.local_reason(event).is_none(),
+        };
+        let pool = match former {
+            None if !is_public || topics.iter().any(|topic| routing.private.contains(topic)) => {
+                return None;
+            }
+            // The author's class is decided again.
+            None | Some(Pool::Known) => Pool::Strangers,
+            Some(pool) => pool,
+        };
+        let is_by_topic = matches!(pool, Pool::Strangers | Pool::Existing);
+        let topic =
+            topics.into_iter().find(|topic| is_by_topic && !routing.private.contains(topic));
+        Some(Self { pool, topic, peer: None, key: 0 })
     }
 
     /// The account of what a peer has delivered of strangers.

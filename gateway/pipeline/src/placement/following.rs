@@ -2,7 +2,7 @@
 
 use nostr_gateway_protocol::{TopicName, kinds};
 
-use super::Placing;
+use super::{Placing, limit_of_deletion};
 use crate::{Audience, LocalReason, Origin, Placement, Remark};
 
 impl Placing<'_> {
@@ -19,6 +19,17 @@ impl Placing<'_> {
             || self.way.topics.contains(topic)
             || self.client().is_some_and(|viewer| viewer.may_read_topic(topic))
             || self.related.obsoleted.iter().any(|target| target.topics.contains(topic))
+    }
+
+    /// See [`limit_of_deletion`]. A target that is unknown here may be in the private topic that the request
+    /// was sent to.
+    pub(super) fn limit_of_request(&self) -> Option<Placement> {
+        let mut targets = self.related.affected.clone();
+        let is_mixed = self.related.has_unknown_target && !targets.is_empty();
+        if is_mixed && self.names_private_topics() && !self.is_from_relay() {
+            targets.push(Placement::private(self.way.topics.clone()));
+        }
+        limit_of_deletion(self.event, &targets)
     }
 
     /// Whether it is a deletion request that reaches its targets by following them, so that it needs no routing.
@@ -78,11 +89,13 @@ impl Placing<'_> {
             };
             return Some(Remark::CopiesRemain(why));
         }
-        let is_addressable = |kind: &str| {
-            kind.parse().is_ok_and(|kind| kinds::class(kind) == kinds::Class::Addressable)
+        let has_versions = |kind: &str| {
+            kind.parse().is_ok_and(|kind| {
+                matches!(kinds::class(kind), kinds::Class::Addressable | kinds::Class::Replaceable)
+            })
         };
         let lacks_address = knows_targets && related.lacks_address
-            || event.tag_values("a").next().is_none() && event.tag_values("k").any(is_addressable);
+            || event.tag_values("a").next().is_none() && event.tag_values("k").any(has_versions);
         lacks_address.then_some(Remark::VersionsRemain)
     }
 }

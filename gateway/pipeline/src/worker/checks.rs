@@ -128,7 +128,9 @@ fn stored_presence(
     match (presence, account) {
         // The signature is not checked yet, so the author may be forged unless the id is right.
         (Presence::Known | Presence::KnownElsewhere, None)
-            if !way.target.is_resubmitted() && compute_id(event) == event.id =>
+            if !way.keeps_account
+                && !way.target.is_resubmitted()
+                && compute_id(event) == event.id =>
         {
             writer.keep(&event.id)?;
         }

@@ -96,7 +96,12 @@ impl World {
         };
         let only = |topic| Target::Topics(vec![name(topic)]);
         let import = |events: String, topic: Option<Topic>| -> Box<dyn AnyCommand> {
-            Box::new(Import { events, first: 1, topics: topic.map(|topic| vec![name(topic)]) })
+            Box::new(Import {
+                events,
+                first: 1,
+                budget: false,
+                topics: topic.map(|topic| vec![name(topic)]),
+            })
         };
         // Commands make their own candidates; these are only counted.
         let (origin, target, command) = match way {
@@ -169,7 +174,7 @@ impl World {
             Target::Routed(_) => "routed",
             Target::Topics(_) => "topics",
             Target::Found(_) => "found",
-            Target::Marked(_) => "marked",
+            Target::Marked(_) | Target::Restored(_) => "marked",
             Target::Shared(_) => "shared",
             Target::Successor(_) => unreachable!("only the pipeline submits successors"),
             Target::Released(_) => "released",

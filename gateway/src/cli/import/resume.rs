@@ -38,6 +38,8 @@ struct SavedCheckpoint {
     /// The topics from `--topic` or `--no-topics`.
     #[serde(default)]
     topics: Option<Vec<TopicName>>,
+    #[serde(default)]
+    budget: bool,
     /// Events before the position that were refused.
     #[serde(default)]
     refused: u64,
@@ -51,13 +53,19 @@ pub(super) struct ImportCheckpoint {
     /// The absolute path; absent for standard input and pipes.
     file: Option<PathBuf>,
     topics: Option<Vec<TopicName>>,
+    budget: bool,
     /// The position, and the number of events before it that were refused.
     reached: Cell<Option<(Position, u64)>>,
     written: RefCell<Option<(Instant, Position)>>,
 }
 
 impl ImportCheckpoint {
-    pub fn new(data_dir: &Path, file: &Path, mut topics: Option<Vec<TopicName>>) -> Self {
+    pub fn new(
+        data_dir: &Path,
+        file: &Path,
+        mut topics: Option<Vec<TopicName>>,
+        budget: bool,
+    ) -> Self {
         if let Some(topics) = &mut topics {
             topics.sort();
             topics.dedup();
@@ -69,6 +77,7 @@ impl ImportCheckpoint {
             path: data_dir.join(FILE),
             file,
             topics,
+            budget,
             reached: Cell::default(),
             written: RefCell::default(),
         }
@@ -93,7 +102,14 @@ impl ImportCheckpoint {
         }
         let save = || -> io::Result<()> {
             let (topics, tail) = (self.topics.clone(), tail(file, position.offset)?);
-            let written = SavedCheckpoint { file: file.clone(), position, topics, refused, tail };
+            let written = SavedCheckpoint {
+                file: file.clone(),
+                position,
+                topics,
+                budget: self.budget,
+                refused,
+                tail,
+            };
             let draft = self.path.with_extension("new");
             fs::write(&draft, serde_json::to_vec(&written)?)?;
             fs::rename(draft, &self.path)
@@ -128,13 +144,17 @@ impl ImportCheckpoint {
         let file = self.file.as_deref().unwrap_or(Path::new("-"));
         let shown = file.display();
         let written = self.load().filter(|written| written.file == file);
-        let Some(SavedCheckpoint { position, topics, refused, tail: known, .. }) = written else {
+        let Some(SavedCheckpoint { position, topics, budget, refused, tail: known, .. }) = written
+        else {
             return Err(format!(
                 "no interrupted import of {shown} in this data directory; {again}"
             ));
         };
-        if topics != self.topics {
-            let flags = flags(topics.as_deref());
+        if topics != self.topics || budget != self.budget {
+            let mut flags = flags(topics.as_deref());
+            if budget != self.budget {
+                flags += if budget { ", and with --budget" } else { ", and without --budget" };
+            }
             return Err(format!(
                 "the interrupted import of {shown} was started {flags}; continue it with the same \
                  flags, or {again}"
@@ -149,8 +169,9 @@ impl ImportCheckpoint {
 
     /// How to continue after an interruption.
     pub fn advice(&self) -> String {
-        let same =
-            |written: &SavedCheckpoint| written.topics == self.topics && self.is_of_this_file();
+        let same = |written: &SavedCheckpoint| {
+            written.topics == self.topics && written.budget == self.budget && self.is_of_this_file()
+        };
         match self.load().filter(same) {
             Some(saved) if saved.position.line == 0 => {
                 "Run the same command with --resume to continue.".to_owned()
@@ -200,12 +221,12 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let file = data.path().join("events.jsonl");
         fs::write(&file, "one\ntwo\nthree\n").unwrap();
-        let mark = ImportCheckpoint::new(data.path(), &file, None);
+        let mark = ImportCheckpoint::new(data.path(), &file, None, false);
         assert!(mark.read().unwrap_err().contains("no interrupted import"));
         let at = Position { line: 2, offset: 8, text_offset: None };
         mark.reached(&at, 3);
         assert!(mark.advice().contains("--resume to continue after line 2"));
-        assert_eq!(ImportCheckpoint::new(data.path(), &file, None).read(), Ok((at, 3)));
+        assert_eq!(ImportCheckpoint::new(data.path(), &file, None, false).read(), Ok((at, 3)));
 
         fs::write(&file, "one\ntwo\nthree\nand more\n").unwrap();
         assert_eq!(mark.read(), Ok((at, 3)), "lines may be added");
@@ -216,13 +237,13 @@ mod tests {
 
         let other = data.path().join("other.jsonl");
         fs::write(&other, "one\ntwo\n").unwrap();
-        let other = ImportCheckpoint::new(data.path(), &other, None);
+        let other = ImportCheckpoint::new(data.path(), &other, None, false);
         assert!(other.read().is_err());
         other.forget();
         assert!(mark.load().is_some(), "it belongs to another file");
         mark.forget();
         assert!(mark.load().is_none());
-        let stdin = ImportCheckpoint::new(data.path(), Path::new("-"), None);
+        let stdin = ImportCheckpoint::new(data.path(), Path::new("-"), None, false);
         stdin.reached(&at, 0);
         stdin.save();
         assert!(stdin.advice().contains("again") && stdin.load().is_none());
@@ -236,19 +257,23 @@ mod tests {
         let topics = |names: &[&str]| {
             Some(names.iter().map(|name| TopicName::new(name).unwrap()).collect::<Vec<_>>())
         };
-        let begun = ImportCheckpoint::new(data.path(), &file, topics(&["b", "a", "b"]));
+        let begun = ImportCheckpoint::new(data.path(), &file, topics(&["b", "a", "b"]), false);
         begun.reached(&Position { line: 1, offset: 4, text_offset: None }, 0);
-        assert!(ImportCheckpoint::new(data.path(), &file, topics(&["a", "b"])).read().is_ok());
+        assert!(
+            ImportCheckpoint::new(data.path(), &file, topics(&["a", "b"]), false).read().is_ok()
+        );
         for other in [None, topics(&[]), topics(&["a"])] {
-            let other = ImportCheckpoint::new(data.path(), &file, other);
+            let other = ImportCheckpoint::new(data.path(), &file, other, false);
             let refused = other.read().unwrap_err();
             assert!(refused.contains(r#"with --topic "a" --topic "b""#), "{refused}");
             assert!(other.advice().contains("Import the file again"));
         }
+        let budgeted = ImportCheckpoint::new(data.path(), &file, topics(&["a", "b"]), true);
+        assert!(budgeted.read().unwrap_err().contains("without --budget"));
         begun.forget();
-        let nowhere = ImportCheckpoint::new(data.path(), &file, topics(&[]));
+        let nowhere = ImportCheckpoint::new(data.path(), &file, topics(&[]), false);
         nowhere.reached(&Position { line: 1, offset: 4, text_offset: None }, 0);
-        let refused = ImportCheckpoint::new(data.path(), &file, None).read().unwrap_err();
+        let refused = ImportCheckpoint::new(data.path(), &file, None, false).read().unwrap_err();
         assert!(refused.contains("with --no-topics"), "{refused}");
     }
 }

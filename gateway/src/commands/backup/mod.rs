@@ -252,6 +252,13 @@ impl Command for Restore {
                     database.display()
                 );
             }
+            let file = before.join("events.jsonl");
+            let (file, data_dir) = (file.display(), before.parent().unwrap_or(before).display());
+            text += &format!(
+                "to get back its events that are newer than the backup, run (with your --config, if any):\n  \
+                 nostr-gateway --data-dir \"{folder}\" export --output \"{file}\"\n  \
+                 nostr-gateway --data-dir \"{data_dir}\" import --budget \"{file}\"\n"
+            );
         }
         if self.new_identity {
             text += "the gateway gets a new endpoint id, and a new key for relays that ask for one\n\

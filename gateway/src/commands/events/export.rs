@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{Listed, STEP_BYTES, filter, marks::Marks, require_topic};
 use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, Needs, topic},
-    pipeline::{Audience, EventReader, LogEntry, StoreError},
+    pipeline::{Audience, EventReader, LogEntry, Placement, StoreError},
     protocol::{Event, TopicName},
     store::{SeqSet, Store},
 };
@@ -59,7 +59,7 @@ impl Command for Export {
                 "`search` and `limit` cannot be used in an export filter",
             ));
         }
-        let (store, marks) = (&*gateway.store, Marks::load(gateway).await?);
+        let (store, marks) = (&*gateway.store, Marks::load(gateway, self.topic.clone()).await?);
         let until = *store.head().borrow();
         // An event that is added to another topic later has another entry in the log.
         let is_in_scope = |entry: &LogEntry| {
@@ -81,8 +81,7 @@ impl Command for Export {
                     read.insert(entry.seq);
                 }
                 let wanted = page.entries.iter().filter(is_wanted);
-                let wanted =
-                    wanted.map(|entry| (&*entry.event, entry.reach.audience == Audience::Public));
+                let wanted = wanted.map(|entry| (&*entry.event, public_placement(entry)));
                 let wanted = Vec::from_iter(wanted);
                 let lines = readable_lines(&marks, store, &wanted).await?;
                 unmarked += (wanted.len() - lines.len()) as u64;
@@ -109,21 +108,29 @@ impl Command for Export {
     }
 }
 
+/// The placement of a public event, as far as its log entry shows it.
+fn public_placement(entry: &LogEntry) -> Option<Placement> {
+    (entry.reach.audience == Audience::Public)
+        .then(|| Placement::new(Audience::Public, Vec::from_iter(entry.topic.clone())))
+}
+
 /// The lines of the events whose audience can be read. Without its mark, an import would publish an event.
 async fn readable_lines(
     marks: &Marks,
     store: &Store,
-    events: &[(&Event, bool)],
+    events: &[(&Event, Option<Placement>)],
 ) -> Result<Vec<Arc<str>>, StoreError> {
-    match marks.lines(store, events.to_vec()).await {
+    match marks.lines(store, events).await {
         Err(error) if error.is_damage() => {}
         lines => return lines,
     }
     let mut lines = Vec::new();
-    for event in events {
-        match marks.lines(store, vec![*event]).await {
+    for one @ (event, logged) in events {
+        match marks.lines(store, std::slice::from_ref(one)).await {
             Ok(line) => lines.extend(line),
-            Err(error) if error.is_damage() => {}
+            Err(error) if error.is_damage() => {
+                lines.extend(logged.as_ref().map(|logged| marks.line(event, logged, None, false)));
+            }
             Err(error) => return Err(error),
         }
     }

@@ -10,13 +10,13 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::marks::Marks;
+use super::marks::{Destination, Marks};
 use crate::{
     app::GatewayCore,
     clock::unix_now,
     commands::{Audited, Command, CommandError, Context, Needs},
     pipeline::{
-        Audience, Candidate, Ingest, Origin, Outcome, Target,
+        Audience, Candidate, Origin, Outcome, Target,
         refusals::{Cause, Grounds, Subject},
     },
     protocol::{Event, Prefix, Reason, TopicName, limits::MAX_EVENT_BYTES},
@@ -31,6 +31,8 @@ pub const IMPORT_LINE: usize = 2 * MAX_EVENT_BYTES;
 const MAX_IN_FLIGHT: usize = 2_048;
 /// Refused events that are reported with line number and reason.
 const MAX_REPORTED: usize = 10;
+/// Topics that are reported as not joined; a file can name any number.
+const MAX_NOT_JOINED: usize = 100;
 
 /// Imports events as if a client had published them: deletions, bans and plugins apply.
 #[derive(Clone, Serialize, Deserialize)]
@@ -41,8 +43,11 @@ pub struct Import {
     pub events: String,
     /// The line number of the first event, for messages.
     pub first: u64,
-    /// Topics for the events, instead of those that routing assigns.
+    /// Topics for the events, instead of the public ones of their marks or of routing.
     pub topics: Option<Vec<TopicName>>,
+    /// New events count for the budgets. A gateway of an earlier version refuses the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub budget: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -55,6 +60,7 @@ pub struct Imported {
     pub expired: u64,
     /// New events of private topics that this gateway does not have.
     pub isolated: u64,
+    pub not_joined: NotJoined,
     pub refused: u64,
     /// Refused events that may be accepted later, because a plugin or the store failed.
     pub undecided: u64,
@@ -62,6 +68,24 @@ pub struct Imported {
     pub reasons: BTreeMap<String, u64>,
     /// The first refusals, with their line numbers.
     pub lines: Vec<(u64, String)>,
+}
+
+/// Public events that were in topics that this gateway does not have.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct NotJoined {
+    pub events: u64,
+    pub topics: BTreeMap<String, u64>,
+}
+
+impl NotJoined {
+    pub fn add(&mut self, events: u64, topics: impl IntoIterator<Item = (String, u64)>) {
+        self.events += events;
+        for (name, count) in topics {
+            if self.topics.len() < MAX_NOT_JOINED || self.topics.contains_key(&name) {
+                *self.topics.entry(name).or_default() += count;
+            }
+        }
+    }
 }
 
 impl Command for Import {
@@ -73,11 +97,14 @@ impl Command for Import {
 
     async fn run(&self, gateway: &Context) -> Result<Imported, CommandError> {
         self.topics.iter().flatten().try_for_each(|name| gateway.require_joined(name))?;
-        Ok(import(self, gateway.core()?, &Marks::load(gateway).await?).await)
+        Ok(import(self, gateway.core()?, &Marks::load(gateway, None).await?).await)
     }
 
     fn audit(&self, reply: Option<&Imported>) -> Audited {
         let mut details = json!({ "first_line": self.first, "topics": self.topics });
+        if self.budget {
+            details["budget"] = true.into();
+        }
         if let Some(Imported { added, known, refused, .. }) = reply {
             [details["added"], details["known"], details["refused"]] =
                 [added, known, refused].map(|n| json!(n));
@@ -88,7 +115,6 @@ impl Command for Import {
 
 async fn import(command: &Import, core: &GatewayCore, marks: &Marks) -> Imported {
     let (ingest, mut imported) = (&core.ingest, Imported::default());
-    let target = command.topics.clone().map_or(Target::ROUTED, Target::Topics);
     let mut lines = (command.first..).zip(command.events.lines());
     let mut in_flight = FuturesUnordered::new();
     let mut repeats = Repeats::default();
@@ -97,22 +123,38 @@ async fn import(command: &Import, core: &GatewayCore, marks: &Marks) -> Imported
         while in_flight.len() < MAX_IN_FLIGHT
             && let Some((number, line)) = lines.next()
         {
-            match Event::parse(line.trim()) {
+            let parsed =
+                Event::parse(line.trim()).map_err(|error| error.to_string()).and_then(|event| {
+                    let to = marks.read(
+                        line.trim(),
+                        &event,
+                        command.topics.as_deref(),
+                        &core.routing,
+                    )?;
+                    Ok((event, to))
+                });
+            match parsed {
                 _ if line.trim().is_empty() => {}
-                Ok(event) if event.is_expired(unix_now()) => {
+                Ok((event, _)) if event.is_expired(unix_now()) => {
                     imported.expired += 1;
                     let reason = Reason::invalid("the event has expired (NIP-40)");
                     let grounds = Grounds::unverified(Cause::Retention, reason);
                     ingest.refusals().record(Subject::of(&event, &Origin::Import), grounds);
                 }
-                Ok(event) => {
-                    let target = marks.target(line, &event, &target, &core.private);
+                Ok((event, Destination { target, former_pool, not_joined })) => {
                     if repeats.is_repeat(number, &event, &target) {
                         continue;
                     }
                     let is_isolated = matches!(&target, Target::Marked(marked) if marked.audience == Audience::Isolated);
                     let candidate = Candidate { event, origin: Origin::Import, target };
-                    in_flight.push(submit(ingest, (number, is_isolated), candidate));
+                    in_flight.push(async move {
+                        let outcome = if command.budget {
+                            ingest.submit_under_budget(candidate, former_pool).await
+                        } else {
+                            ingest.submit(candidate).await
+                        };
+                        (number, is_isolated, not_joined, outcome)
+                    });
                 }
                 Err(error) => {
                     let grounds = Grounds::malformed(&format!("line {number}: {error}"));
@@ -121,8 +163,13 @@ async fn import(command: &Import, core: &GatewayCore, marks: &Marks) -> Imported
                 }
             }
         }
-        let Some(((number, is_isolated), outcome)) = in_flight.next().await else { break };
+        let Some((number, is_isolated, not_joined, outcome)) = in_flight.next().await else {
+            break;
+        };
         imported.isolated += u64::from(is_isolated && matches!(outcome, Outcome::Stored(_)));
+        if !not_joined.is_empty() && outcome.refusal().is_none() {
+            imported.not_joined.add(1, not_joined.iter().map(|name| (name.to_string(), 1)));
+        }
         imported.record(number, &outcome);
         repeats.outcomes.insert(number, outcome);
     }
@@ -157,10 +204,6 @@ impl Repeats {
         }
         first.is_some()
     }
-}
-
-async fn submit<T>(ingest: &Ingest, label: T, candidate: Candidate) -> (T, Outcome) {
-    (label, ingest.submit(candidate).await)
 }
 
 impl Imported {

@@ -1,33 +1,76 @@
-//! Keeps the audience of events in files: `export` and `scan` add fields for it, and `import` reads them.
-//! Other programs ignore these fields.
+//! Keeps the audience, topics and budget of events in files: `export` and `scan` add fields for them, and
+//! `import` reads them. Most other programs ignore these fields.
+//!
+//! The marks of ordinary public events have the form `"NAME=VALUE":null`, because go-nostr, and so nak, fails on
+//! an unknown field with any other value.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 
 use crate::{
     commands::Gateway,
     pipeline::{
-        Audience, EventReader, LocalReason, Placement, PrivateTopics, StoreError, Target,
-        TopicStore,
+        Audience, EventReader, LocalReason, Placement, PrivateTopics, Routing, StoreError, Target,
+        TopicStore, budget::Pool,
     },
     protocol::{
         Event, TopicName, hex, kinds,
         private::epochs::Epochs,
         references::{self, Reference},
     },
+    store::Store,
 };
 
 pub(super) struct Marks {
     /// The public key of each private topic's admin: two admins may use the same name. A topic that is only in
     /// the configuration has none.
     admins: BTreeMap<TopicName, String>,
-    /// See [`crate::store::Store::has_private_events`].
+    private: PrivateTopics,
+    /// The only topic that is listed. Its public events then name no other private topic.
+    only: Option<TopicName>,
+    /// See [`Store::has_private_events`].
     has_private_events: bool,
 }
 
+/// The marks of a line.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Fields {
+    private: Value,
+    relayed: Value,
+    local: Value,
+    public: Value,
+    #[serde(flatten)]
+    others: BTreeMap<String, IgnoredAny>,
+}
+
+impl Fields {
+    /// The value of the mark `"NAME=VALUE":null`.
+    fn value_of(&self, name: &str) -> Result<Option<&str>, String> {
+        let mut values =
+            self.others.keys().filter_map(|key| key.strip_prefix(name)?.strip_prefix('='));
+        match (values.next(), values.next()) {
+            (value, None) => Ok(value),
+            _ => Err(format!("`{name}` is repeated")),
+        }
+    }
+}
+
+/// Where an imported line goes.
+pub(super) struct Destination {
+    pub target: Target,
+    pub former_pool: Option<Pool>,
+    /// The topics of a public event that this gateway does not have.
+    pub not_joined: BTreeSet<TopicName>,
+}
+
 impl Marks {
-    pub async fn load(gateway: &Gateway) -> Result<Self, StoreError> {
+    pub async fn load(gateway: &Gateway, only: Option<TopicName>) -> Result<Self, StoreError> {
         let saved = match gateway.store.joined_topics().private().await {
             // Without their admins, private events enter no topic.
             Err(error) if error.is_damage() => {
@@ -42,15 +85,17 @@ impl Marks {
         });
         Ok(Self {
             admins: admins.collect(),
+            private: gateway.private.clone(),
+            only,
             has_private_events: gateway.store.has_private_events(),
         })
     }
 
-    /// The events as lines. Each comes with whether it is known to be public.
+    /// The events as lines. Each comes with its placement in the event log, if that is known and public.
     pub async fn lines(
         &self,
-        reader: &dyn EventReader,
-        events: Vec<(&Event, bool)>,
+        store: &Store,
+        events: &[(&Event, Option<Placement>)],
     ) -> Result<Vec<Arc<str>>, StoreError> {
         let answered = |event: &Event| {
             let named = if self.has_private_events {
@@ -63,85 +108,150 @@ impl Marks {
                 Reference::Address(_) => None,
             })
         };
-        let own = events.iter().filter(|(_, is_public)| !is_public).map(|(event, _)| event.id);
-        let ids: Vec<_> = own.chain(events.iter().flat_map(|(event, _)| answered(event))).collect();
-        let placements =
-            if ids.is_empty() { Default::default() } else { reader.restricted(ids).await? };
-        let is_private =
-            |id| placements.get(&id).is_some_and(|to| to.audience == Audience::Private);
-        let line = |(event, is_public): (&Event, bool)| {
-            let mark = match placements.get(&event.id).filter(|_| !is_public) {
-                Some(placement) => self.mark(event, placement),
-                // Without a mark, `import` would not share it.
-                None => (is_local_by_nature(event) || answered(event).any(is_private))
-                    .then(|| r#""public":true"#.to_owned()),
+        let own: Vec<_> = events.iter().map(|(event, _)| event.id).collect();
+        let named: Vec<_> = events.iter().flat_map(|(event, _)| answered(event)).collect();
+        let placements = store.placements(own).await?;
+        let named =
+            if named.is_empty() { Default::default() } else { store.restricted(named).await? };
+        let is_private = |id| named.get(&id).is_some_and(|to| to.audience == Audience::Private);
+        let isolated = Placement::private(Vec::new());
+        let lines = events.iter().map(|(event, logged)| {
+            let (placement, pool) = match placements.get(&event.id) {
+                Some((placement, pool)) => (placement, *pool),
+                None => (logged.as_ref().unwrap_or(&isolated), None),
             };
-            match (mark, event.json().strip_suffix('}')) {
-                (Some(mark), Some(fields)) => format!("{fields},{mark}}}").into(),
-                _ => event.json().clone(),
-            }
-        };
-        Ok(events.into_iter().map(line).collect())
+            self.line(event, placement, pool, answered(event).any(is_private))
+        });
+        Ok(lines.collect())
     }
 
-    fn mark(&self, event: &Event, placement: &Placement) -> Option<String> {
-        match placement.audience {
+    pub fn line(
+        &self,
+        event: &Event,
+        placement: &Placement,
+        pool: Option<Pool>,
+        answers_private: bool,
+    ) -> Arc<str> {
+        let with_admin =
+            |name: &TopicName| json!({ "topic": name, "admin": self.admins.get(name) });
+        let audience = match placement.audience {
+            Audience::Public => {
+                let topics = Value::from_iter(placement.topics.iter().filter_map(|name| {
+                    if self.admins.contains_key(name) || self.private.contains(name) {
+                        self.only.as_ref().is_none_or(|only| only == name).then(|| with_admin(name))
+                    } else {
+                        Some(json!(name))
+                    }
+                }));
+                // Without it, `import --topic` and version 0.2.0 would not share the event.
+                let public = if answers_private || is_local_by_nature(event) {
+                    r#","public":true"#
+                } else {
+                    ""
+                };
+                format!(",{}:null{public}", Value::from(format!("gateway_topics={topics}")))
+            }
             // A held event is about to be shared. For the others, the event itself shows the audience.
-            Audience::Public | Audience::Local(LocalReason::Held | LocalReason::Barred) => None,
-            Audience::Parties if kinds::barred_for_good(event).is_some() => None,
+            Audience::Local(LocalReason::Held | LocalReason::Barred) => String::new(),
+            Audience::Parties if kinds::barred_for_good(event).is_some() => String::new(),
             Audience::Local(reason) if reason != LocalReason::Waiting => {
-                Some(r#""local":true"#.to_owned())
+                r#","local":true"#.to_owned()
             }
             Audience::Local(_) | Audience::Parties | Audience::Private | Audience::Isolated => {
-                let topic = |name| json!({ "topic": name, "admin": self.admins.get(name) });
-                let topics = Value::from_iter(placement.topics.iter().map(topic));
+                let topics = Value::from_iter(placement.topics.iter().map(with_admin));
                 let relayed = if placement.is_from_relay { r#","relayed":true"# } else { "" };
-                Some(format!(r#""private":{topics}{relayed}"#))
+                format!(r#","private":{topics}{relayed}"#)
             }
+        };
+        let budget = pool.map(|pool| format!(r#","gateway_budget={}":null"#, pool.name()));
+        match event.json().strip_suffix('}') {
+            Some(fields) => format!("{fields}{audience}{}}}", budget.unwrap_or_default()).into(),
+            None => event.json().clone(),
         }
     }
 
-    /// The target of an imported line, also if another program has formatted it. `usual` is that of the command.
-    pub fn target(
+    /// Reads the marks of a line, also if another program has formatted it. `named` are the command's topics.
+    ///
+    /// # Errors
+    /// With the reason if a mark is malformed.
+    pub fn read(
         &self,
         line: &str,
         event: &Event,
-        usual: &Target,
-        private: &PrivateTopics,
-    ) -> Target {
-        let has_mark =
-            ["\"local\"", "\"private\"", "\"public\""].iter().any(|mark| line.contains(mark));
-        let fields: Value =
-            has_mark.then(|| serde_json::from_str(line).ok()).flatten().unwrap_or_default();
+        named: Option<&[TopicName]>,
+        routing: &Routing,
+    ) -> Result<Destination, String> {
+        let names = ["\"gateway_", "\"local\"", "\"private\"", "\"public\""];
+        let fields: Fields = if names.iter().any(|name| line.contains(name)) {
+            serde_json::from_str(line)
+                .map_err(|_| "a field for the audience or topics is repeated or unreadable")?
+        } else {
+            Fields::default()
+        };
+        let former_pool = fields
+            .value_of("gateway_budget")?
+            .map(|name| {
+                Pool::ALL
+                    .into_iter()
+                    .find(|pool| pool.name() == name)
+                    .ok_or("`gateway_budget` names no budget")
+            })
+            .transpose()?;
+        let listed = fields.value_of("gateway_topics")?.map(serde_json::from_str::<Vec<Value>>);
+        let (mut topics, mut not_joined) = (BTreeSet::new(), BTreeSet::new());
+        let usual = || named.map_or(Target::ROUTED, |named| Target::Topics(named.to_vec()));
+        let is_no_topics = named.is_some_and(|named| named.is_empty());
         // Any other value is a mark that this version cannot read, so the event enters no topic.
-        if !matches!(fields["private"], Value::Null | Value::Bool(false)) {
-            let named = fields["private"].as_array().into_iter().flatten();
-            let topics = named.filter_map(|mark| {
-                let name = TopicName::new(mark["topic"].as_str()?).ok()?;
-                let is_same = self.admins.get(&name).map(String::as_str) == mark["admin"].as_str();
-                (is_same && private.contains(&name)).then_some(name)
-            });
-            let is_from_relay = fields["relayed"] == true;
-            return Target::Marked(Placement {
-                is_from_relay,
-                ..Placement::private(topics.collect())
-            });
-        }
-        let public = |topics| Target::Marked(Placement::new(Audience::Public, topics));
-        let named = if let Target::Topics(topics) = usual { Some(topics) } else { None };
-        match named {
+        let target = if !matches!(fields.private, Value::Null | Value::Bool(false)) {
+            let marks = fields.private.as_array().into_iter().flatten();
+            let private =
+                Placement::private(marks.filter_map(|mark| self.private_topic(mark)).collect());
+            Target::Marked(Placement { is_from_relay: fields.relayed == true, ..private })
+        } else if fields.local == true
+            && (named.is_none() || is_no_topics || is_local_by_nature(event))
+        {
             // Naming a topic shares copies and old events, but no drafts and no events of groups.
-            _ if fields["local"] == true
-                && (named.is_none_or(Vec::is_empty) || is_local_by_nature(event)) =>
-            {
-                Target::FETCHED
+            Target::FETCHED
+        } else if let (None, Some(listed)) = (named, &listed) {
+            let odd =
+                |why: &str| format!("`gateway_topics`: {why}; --topic or --no-topics overrides it");
+            for mark in listed.as_ref().map_err(|_| odd("not a list"))? {
+                let name = mark
+                    .get("topic")
+                    .unwrap_or(mark)
+                    .as_str()
+                    .ok_or_else(|| odd("an entry has no name"))?;
+                let name = TopicName::new(name).map_err(|error| odd(&error.to_string()))?;
+                // A public and a private topic of one name are different topics.
+                let is_joined = if mark.is_string() {
+                    routing.joined.contains(name.as_str()) && !self.private.contains(&name)
+                } else {
+                    self.private_topic(mark).is_some()
+                };
+                if is_joined { &mut topics } else { &mut not_joined }.insert(name);
             }
-            None if fields["public"] == true => public(Vec::new()),
-            Some(topics) if fields["public"] == true && !topics.is_empty() => {
-                public(topics.clone())
+            Target::Restored(Vec::from_iter(topics))
+        } else {
+            // The command's topics replace only the public ones.
+            let marks = listed.iter().flatten().flatten();
+            topics.extend(marks.filter_map(|mark| self.private_topic(mark)));
+            let named = named.unwrap_or_default().to_vec();
+            if !topics.is_empty() {
+                Target::Restored(topics.into_iter().chain(named).collect())
+            } else if fields.public == true && !is_no_topics {
+                Target::Marked(Placement::new(Audience::Public, named))
+            } else {
+                usual()
             }
-            _ => usual.clone(),
-        }
+        };
+        Ok(Destination { target, former_pool, not_joined })
+    }
+
+    /// The private topic of this gateway that has the name and the admin of a mark.
+    fn private_topic(&self, mark: &Value) -> Option<TopicName> {
+        let name = TopicName::new(mark["topic"].as_str()?).ok()?;
+        let is_same = self.admins.get(&name).map(String::as_str) == mark["admin"].as_str();
+        (is_same && self.private.contains(&name)).then_some(name)
     }
 }
 

@@ -22,7 +22,9 @@ use super::{CommandError, Context, Entry, entry, key_or_peer::peer_id};
 use crate::protocol::{EventId, Filter, TopicName};
 
 pub const ALL: &[Entry] = &[
-    entry::<Import>("`events`: one per line, `first`: number of the first line [`topics`]"),
+    entry::<Import>(
+        "`events`: one per line, `first`: number of the first line [`topics`, `budget`: true]",
+    ),
     entry::<Export>("[`filter`: JSON as a string, `topic`]"),
     entry::<Scan>("`filter`: JSON as a string [`topic`, `count`: true, with it `peer`]"),
     entry::<Delete>("`filter`: JSON as a string [`topic`, `peer`]"),

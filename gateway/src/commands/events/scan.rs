@@ -78,7 +78,7 @@ impl Command for Scan {
             let ids = delivered_by(gateway, peer, &self.filter, self.topic.as_ref()).await?;
             return Ok(Scanned::Count(ids.len() as u64));
         }
-        let marks = Marks::load(gateway).await?;
+        let marks = Marks::load(gateway, self.topic.clone()).await?;
         let steps = gateway.begin(self);
         if matches.is_search() {
             wait_for_index(&gateway.store, &steps).await?;
@@ -99,9 +99,10 @@ impl Command for Scan {
             let mut events = Vec::new();
             while let Some(event) = page.next() {
                 bytes += event.json().len();
-                events.push((event, false));
+                events.push((event, None));
                 if bytes >= STEP_BYTES || page.peek().is_none() {
-                    let lines = marks.lines(&*gateway.store, std::mem::take(&mut events)).await?;
+                    let lines = marks.lines(&gateway.store, &events).await?;
+                    events.clear();
                     steps.send(Listed { events: Some(lines), ..Listed::default() }).await;
                     bytes = 0;
                 }

@@ -85,11 +85,9 @@ impl Difference {
             (Why::Failed, Some(_)) => &format!("failed in {plugin}"),
             (Why::Failed, None) => "failed",
             (Why::Refused, Some("plugin")) => &format!("refused by {plugin}"),
-            (Why::Refused, Some("review")) => {
-                &format!("held for review by {plugin} or refused there")
-            }
+            (Why::Refused, Some("review")) => &format!("held by {plugin} or refused in review"),
             (Why::Refused, rule) => &format!("refused by a {}", rule.unwrap_or("rule")),
-            (Why::OverBudget, _) => "over budget or a retention limit",
+            (Why::OverBudget, _) => "expired, evicted or over budget",
             (Why::Removed, _) => "removed by the operator",
             (Why::Obsolete, _) => "deleted or replaced only here",
             (Why::Pending, _) => "not fetched yet",

@@ -1,6 +1,9 @@
 //! The command `topic sync`: retries refused events, reconciles with all neighbors, and compares the result.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
 
 use clap::Args;
 use parking_lot::Mutex;
@@ -17,7 +20,7 @@ use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, format::ago},
     gossip::{FollowCoverage, SyncProgress},
     page::Role,
-    pipeline::{DiscardReason, EventReader},
+    pipeline::{DiscardReason, EventReader, EventWriter},
     plural::pluralize,
     protocol::TopicName,
 };
@@ -67,13 +70,24 @@ pub struct Compared {
     approximate: bool,
     /// Numbers of neighbors.
     not_compared: usize,
-    /// See [`EventReader::version`].
+    /// The [`State`] has changed since.
+    outdated: bool,
     #[serde(skip)]
-    version: u64,
+    state: State,
 }
 
 /// The last comparison of each joined topic.
 pub type Comparisons = Mutex<HashMap<TopicName, Compared>>;
+
+/// The topic's [version](EventReader::version), refused deliveries and neighbors.
+type State = (u64, u64, BTreeSet<String>);
+
+fn state(gateway: &Context, topic: &TopicName) -> State {
+    let neighbors = status(gateway, topic).into_iter().flat_map(|topic| topic.neighbors);
+    let deliveries = gateway.store.budgets().deliveries().into_iter();
+    let refused = deliveries.filter(|((name, _), _)| name == topic).map(|(_, all)| all.refused);
+    (gateway.store.version(topic), refused.sum(), neighbors.map(|neighbor| neighbor.id).collect())
+}
 
 fn neighbors(count: usize) -> String {
     pluralize(count as u64, "neighbor", "neighbors")
@@ -85,12 +99,22 @@ impl Compared {
         topic: &TopicName,
         progress: &SyncProgress,
     ) -> Result<Self, CommandError> {
-        let version = gateway.store.version(topic);
+        let state = state(gateway, topic);
         let found = gateway.gossip()?.membership().compare(topic).await;
         let missing = Vec::from_iter(found.missing_here);
         let (mut tally, others) = gateway.store.explain_missing(topic.clone(), missing).await?;
         let unsent = others.iter().filter(|id| found.unsent.contains(id)).count();
         *tally.entry((DiscardReason::Refused, None)).or_default() += unsent;
+        // Followed authors have no window, so a recorded rule is the better reason.
+        let mut outside = found.outside_window.len();
+        let old =
+            gateway.store.explain_missing(topic.clone(), Vec::from_iter(found.outside_window));
+        for (cause, events) in old.await?.0 {
+            if cause.0 != DiscardReason::EvictedStranger {
+                *tally.entry(cause).or_default() += events;
+                outside -= events;
+            }
+        }
         let mut differences = Differences::of(tally);
         let of_others = match progress {
             SyncProgress { over_budget: 1.., .. } => Why::OverBudget,
@@ -99,10 +123,18 @@ impl Compared {
         };
         differences.add(of_others, others.len() - unsent);
         differences.add(Why::MissingThere, found.missing_there.len());
-        differences.add(Why::OutsideWindow, found.outside_window.len());
+        differences.add(Why::OutsideWindow, outside);
         let (approximate, not_compared) = (found.is_cut, found.not_compared);
         let in_sync = differences.0.is_empty() && found.compared > 0 && not_compared == 0;
-        Ok(Self { at: unix_now(), in_sync, differences, approximate, not_compared, version })
+        Ok(Self {
+            at: unix_now(),
+            in_sync,
+            differences,
+            approximate,
+            not_compared,
+            outdated: false,
+            state,
+        })
     }
 
     fn differences_text(&self) -> Option<String> {
@@ -119,10 +151,12 @@ impl Compared {
 impl Agreement {
     pub async fn of(gateway: &Context, topic: &TopicName) -> Result<Self, CommandError> {
         let comparison = gateway.running()?.comparisons.lock().get(topic).cloned();
+        let comparison = comparison
+            .map(|last| Compared { outdated: last.state != state(gateway, topic), ..last });
         let mut left_out = Differences::of(gateway.store.tally_discarded(topic).await?);
         left_out.0.retain(|one| one.why != Why::Obsolete);
         let last = comparison.as_ref().and_then(|last| {
-            let is_equal = last.in_sync && last.version == gateway.store.version(topic);
+            let is_equal = last.in_sync && !last.outdated;
             let parts = [
                 is_equal.then(|| "in sync".to_owned()),
                 last.differences_text(),
@@ -174,7 +208,7 @@ impl Synchronized {
         if failed > 0 {
             problems.push(format!("it failed with {}; see the gateway's log", neighbors(failed)));
         }
-        if over_budget > 0 {
+        if over_budget > 0 && !self.agreement.comparison.as_ref().is_some_and(|last| last.in_sync) {
             problems.push(format!(
                 "events were left out with {}, because one side is over its budget or its disk is nearly \
                  full; see `nostr-gateway status`, budget.strangers_bytes and [[topic_budget]]",
@@ -272,7 +306,9 @@ impl Command for TopicSync {
         };
         let notes = [
             not_compared,
-            agreement.left_out_text().filter(|_| last.not_compared > 0),
+            agreement
+                .left_out_text()
+                .filter(|_| last.not_compared > 0 && last.differences.0.is_empty()),
             result.since.map(left_out),
             agreement.follows_text(),
             gossip_only,

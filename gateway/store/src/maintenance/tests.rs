@@ -2,6 +2,7 @@
 
 mod budgets;
 mod dry_run;
+mod retries;
 
 use std::{
     sync::Arc,

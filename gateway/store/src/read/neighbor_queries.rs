@@ -15,7 +15,7 @@ use super::{
     private_names::{self, PrivateNames, Verdicts},
     updates,
 };
-use crate::{Store, audience, discarded, event_rows, query, versions};
+use crate::{Store, audience, discarded, event_rows, query, versions, write::tombstones};
 
 /// Log entries, and rows of the authors' history, that are read for one page.
 const MAX_LOG_ENTRIES: u64 = 10_000;
@@ -209,7 +209,8 @@ fn row_of(connection: &Connection, reference: &Reference) -> rusqlite::Result<Op
     }
 }
 
-/// The event in this row, if it is public and in one of the topics.
+/// The event in this row, if it is public and in one of the topics, or a request to delete or to vanish that
+/// a neighbor has served as public.
 pub(super) fn listed(
     connection: &Connection,
     row: i64,
@@ -221,7 +222,9 @@ pub(super) fn listed(
         .optional()?;
     let Some((value, kind, created_at, id)) = found else { return Ok(None) };
     if audience::decode(value, kind) != Audience::Public {
-        return Ok(None);
+        let is_found_request =
+            tombstones::is_lasting(kind) && audience::found_in(connection, row)?.is_some();
+        return Ok(is_found_request.then_some(Listed { id: EventId(id), topics: Vec::new() }));
     }
     let all = event_rows::topics_of(connection, (created_at, row))?;
     let topics: Vec<_> = all.into_iter().filter(|topic| topics.contains(topic)).collect();

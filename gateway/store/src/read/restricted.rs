@@ -1,19 +1,39 @@
-//! Questions about events that are not public.
+//! Questions about the audience of stored events.
 
 use std::{collections::HashMap, sync::Arc};
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_pipeline::{Audience, Placement, StoreError, Viewer, WriterId};
+use nostr_gateway_pipeline::{Audience, Placement, StoreError, Viewer, WriterId, budget::Pool};
 use nostr_gateway_protocol::{EventId, Filter, PublicKey, kinds};
 use rusqlite::params;
 
-use crate::{Store, audience, event_rows};
+use crate::{Store, accounts, audience, event_rows};
 
 /// Limits of [`Store::has_hidden_personal`]: rows for each kind and author, and such pairs.
 const MAX_ROWS: i64 = 200;
 const MAX_PAIRS: usize = 50;
 
 impl Store {
+    /// The placement of each of these events that is stored, and its pool unless it is kept.
+    ///
+    /// # Errors
+    /// When the database fails.
+    pub async fn placements(
+        &self,
+        ids: Vec<EventId>,
+    ) -> Result<HashMap<EventId, (Placement, Option<Pool>)>, StoreError> {
+        self.query(move |connection| {
+            let (snapshot, mut found) = (connection.unchecked_transaction()?, HashMap::new());
+            for id in ids {
+                let Some(row) = event_rows::row_of(&snapshot, &id)? else { continue };
+                let pool = accounts::of_row(&snapshot, row)?.map(|account| account.pool);
+                found.insert(id, (audience::placement_of(&snapshot, row)?, pool));
+            }
+            Ok(found)
+        })
+        .await
+    }
+
     /// See [`nostr_gateway_pipeline::EventReader::restricted`].
     pub(crate) fn find_restricted(
         &self,

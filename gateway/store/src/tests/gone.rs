@@ -53,6 +53,12 @@ async fn removed_events_are_recorded_as_discarded() {
     let late = two.verified(33, 1, &[], "too late");
     assert_eq!(write(&store, &late, &["x"]).await, WriteOutcome::Vanished);
     assert_eq!(ids(&store, TopicPart::Requests).await, sorted(vec![&deletion, &vanish]));
+    // Removed events that are obsolete count only after a neighbor has sent them.
+    assert_eq!(ids(&store, TopicPart::Profiles).await, sorted(vec![&older, &new]));
+    assert_eq!(ids(&store, TopicPart::Rest).await, sorted(vec![&banned, &late]));
+    for event in [&old, &deleted, &forgotten] {
+        write(&store, event, &["x"]).await;
+    }
     assert_eq!(ids(&store, TopicPart::Profiles).await, sorted(vec![&older, &old, &new]));
     let rest = sorted(vec![&deleted, &banned, &forgotten, &late]);
     assert_eq!(ids(&store, TopicPart::Rest).await, rest);
@@ -92,7 +98,7 @@ async fn events_of_a_formerly_private_topic_stay_hidden() {
     flush(&store).await;
     let all = vec![then.id, profile.id, newer.id, refused.id];
     assert_eq!(ids(&store, TopicPart::Rest).await, [then.id, refused.id]);
-    assert_eq!(ids(&store, TopicPart::Profiles).await, [profile.id, newer.id]);
+    assert_eq!(ids(&store, TopicPart::Profiles).await, [newer.id]);
     assert_eq!(store.fetch(topic("x"), all.clone()).await.unwrap().len(), 2);
     assert_eq!(store.discarded_ids(topic("x"), all.clone()).await.unwrap().len(), 2);
     let reader = viewer(&[], true, &private);
@@ -329,6 +335,8 @@ async fn each_topic_has_its_own_version() {
     write(&store, &new, &["y"]).await;
     changes(&store, [true, true, false, false], "it left one topic and entered another");
     assert_eq!(write(&store, &old, &["x"]).await, WriteOutcome::Superseded);
+    changes(&store, X, "a neighbor has offered it, so it is no longer wanted");
+    write(&store, &old, &["x"]).await;
     changes(&store, NONE, "it is already discarded");
     let older = author.verified(5, 0, &[], "older");
     write(&store, &older, &["x"]).await;

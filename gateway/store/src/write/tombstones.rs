@@ -35,6 +35,7 @@ pub(crate) fn find(
     let created_at = event.created_at.cast_signed();
     if vanished.may_contain(prefix(&event.pubkey.0))
         && vanished_until(connection, &event.pubkey)?.is_some_and(|until| created_at <= until)
+        && !is_lost_request(connection, event)?
     {
         return Ok(Some(Tombstone::Vanished));
     }
@@ -85,6 +86,14 @@ pub(crate) fn covers(
 /// Whether deletion requests do not apply to this kind.
 pub(crate) const fn is_lasting(kind: u16) -> bool {
     matches!(kind, kinds::DELETION | kinds::VANISH)
+}
+
+/// Whether it is the last request to vanish of its author, and was removed, as by a ban.
+fn is_lost_request(connection: &Connection, event: &Event) -> rusqlite::Result<bool> {
+    let sql = "SELECT 1 FROM vanished WHERE pubkey = ?1 AND until = ?2 AND NOT EXISTS (SELECT 1 FROM events \
+         WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) AND kind = 62 AND created_at = ?2)";
+    let request = (event.pubkey.0, event.created_at.cast_signed());
+    Ok(event.kind == kinds::VANISH && connection.prepare_cached(sql)?.exists(request)?)
 }
 
 fn vanished_until(connection: &Connection, key: &PublicKey) -> rusqlite::Result<Option<i64>> {

@@ -1,5 +1,7 @@
 //! Tests of classes, accounts and eviction. The store checks no signatures, so the events have none.
 
+mod tombstones;
+
 use nostr_gateway_pipeline::{
     Audience, Origin, PeerId, Placement, Write,
     budget::{self, Account, BudgetConfig, Class, DISCARDED_ID_COST, TopicBudgetConfig},

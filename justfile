@@ -45,6 +45,11 @@ scenarios *FILTER:
 faults ROUNDS="200":
     FAULT_ROUNDS={{ROUNDS}} cargo test --workspace --test faults -- --include-ignored --nocapture
 
+# Random operations and faults on five gateways: `just history --seeds 1-30 --jobs 4`. Needs root
+history *FLAGS="--seeds 1-30":
+    cargo build --locked
+    tests/history/run {{FLAGS}}
+
 # Not `--cfg fuzzing`: dependencies react to it, and noq-proto then needs another feature.
 # Looks for inputs that break a parser: `just fuzz event 600`. Needs cargo-fuzz
 fuzz PARSER SECONDS="60":

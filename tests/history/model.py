@@ -1,0 +1,84 @@
+"""The model: what makes an event obsolete, where it may be, and what a gateway may refuse. It has no I/O."""
+
+from dataclasses import dataclass, field
+from typing import Any, Optional
+
+PROFILE, NOTE, FOLLOWS, DELETION, VANISH, ARTICLE = 0, 1, 3, 5, 62, 30023
+REQUESTS = (DELETION, VANISH)
+PUBLIC_TOPICS, PRIVATE_TOPIC = {"global", "cats"}, "family"
+DAY = 86400
+# The default of budget.history_days, less a day in which either result is right.
+WINDOW = 29 * DAY
+
+
+class Event:
+    """A signed event, with what its author intended and was told."""
+
+    def __init__(self, signed: dict[str, Any], author: str, origin: str, topic: str):
+        self.signed, self.author, self.origin, self.topics = signed, author, origin, {topic}
+        self.id, self.kind, self.created_at = signed["id"], signed["kind"], signed["created_at"]
+        has_versions = self.kind in (PROFILE, FOLLOWS, ARTICLE)
+        self.address = f"{self.kind}:{signed['pubkey']}:{''.join(self.tags('d'))}" if has_versions else None
+        self.private = topic == PRIVATE_TOPIC
+        self.acknowledged = self.warned = False
+        # The targets of a request that its gateway stored when it was sent.
+        self.known_targets: set[Event] = set()
+
+    def tags(self, name: str) -> list[str]:
+        return [tag[1] for tag in self.signed["tags"] if tag[0] == name]
+
+    def __str__(self) -> str:
+        return f"{self.id[:8]} (kind {self.kind} by {self.author})"
+
+
+def obsoletes(new: Event, old: Event) -> bool:
+    """Whether a gateway that has `new` must drop `old`."""
+    if new.author != old.author or old.kind in REQUESTS:
+        return False
+    if new.kind == VANISH:
+        return old.created_at <= new.created_at
+    if new.kind == DELETION:
+        return old.id in new.tags("e") or (old.address in new.tags("a") and old.created_at <= new.created_at)
+    covers = old.private or not new.private
+    return covers and new.address is not None and new.address == old.address and old.created_at < new.created_at
+
+
+def may_be_gone(event: Event, events: list[Event]) -> bool:
+    """Whether any gateway may have dropped it, even if its successor has been lost since."""
+    later = [new for new in events if new.acknowledged and new.author == event.author and new is not event]
+    return any(obsoletes(new, event) or (new.kind == VANISH and event.created_at <= new.created_at) for new in later)
+
+
+def allowed_topics(event: Event, events: list[Event]) -> set[str]:
+    """The topics that its author chose, and those into which it may follow what it makes obsolete."""
+    if event.private:
+        return {PRIVATE_TOPIC}
+    # A request to vanish follows all events of its author, also later ones.
+    targets = [old for old in events if obsoletes(event, old) or (event.kind == VANISH and old.author == event.author)]
+    targets += [old for old in events if any(obsoletes(target, old) for target in targets)]
+    # A request also enters the topic in which a copy of its target was looked up.
+    routed = PUBLIC_TOPICS if event.kind in REQUESTS and targets else set()
+    return event.topics.union(routed, *(old.topics for old in targets))
+
+
+@dataclass
+class Rules:
+    """An operator's present decisions. A restore brings back those of the backup."""
+
+    banned: set[str] = field(default_factory=set)
+    deleted: set[str] = field(default_factory=set)
+    hidden: set[str] = field(default_factory=set)
+    policy: Optional[str] = None
+    web_of_trust: bool = False
+
+    def __str__(self) -> str:
+        return f"bans {sorted(self.banned)}, plugin {self.policy}, web-of-trust {self.web_of_trust}"
+
+    def may_refuse(self, event: Event, is_followed: bool) -> bool:
+        return (
+            event.author in self.banned
+            or event.id in self.deleted
+            or self.policy == "fail"
+            or (self.policy == "refuse" and "spam" in event.signed["content"])
+            or (self.web_of_trust and not is_followed and event.kind in (NOTE, ARTICLE))
+        )

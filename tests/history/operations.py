@@ -1,0 +1,400 @@
+"""What users and operators do, and the faults. To add an operation, write a function with `@operation(weight)`.
+
+An operation gets a running gateway. Its choices depend only on the dice and on earlier choices, never on a gateway's
+answers, so that a seed always has the same operations. It records in the model what the checks must know.
+"""
+
+import json
+import shutil
+import signal
+import sys
+import time
+from copy import deepcopy
+from pathlib import Path
+from random import Random
+from typing import Callable, Optional
+
+from gateways import Gateway, Key, separate
+from model import ARTICLE, DAY, DELETION, FOLLOWS, NOTE, PRIVATE_TOPIC, PROFILE, VANISH, Event
+from world import AUTHORS, GUESTS, World
+
+STEP_INTERVAL = 0.15
+# Events on `/` wait two seconds for a private copy.
+SHARING_DELAY = 3
+
+Operation = Callable[[World, Gateway, Random], None]
+OPERATIONS: dict[str, tuple[Operation, float]] = {}
+
+
+def operation(weight: float) -> Callable[[Operation], Operation]:
+    def register(function: Operation) -> Operation:
+        OPERATIONS[function.__name__] = function, weight
+        return function
+
+    return register
+
+
+def begin(world: World) -> None:
+    dice = Random(world.seed)
+    separate([], [])
+    for gateway in world.all:
+        world.start(gateway)
+        if gateway is world.admin:
+            gateway.run("topic", "create", PRIVATE_TOPIC, "--private")
+            gateway.joined.add(PRIVATE_TOPIC)
+            world.invite = gateway.run("topic", "invite", PRIVATE_TOPIC).strip()
+        rejoin(world, gateway, dice)
+    world.await_neighbors()
+    for gateway in world.gateways:
+        follow(world, gateway, dice)
+        backup(world, gateway, dice)
+
+
+def perform(world: World, step: int, without: list[str]) -> None:
+    dice, ends_at = Random(f"{world.seed}/{step}"), time.monotonic() + STEP_INTERVAL
+    gateway = dice.choice(world.gateways)
+    functions, weights = zip(*OPERATIONS.values())
+    function = dice.choices(functions, weights)[0]
+    if gateway.state != "up":
+        if dice.random() < 0.25:
+            revive(world, gateway)
+    elif function.__name__ not in without:
+        function(world, gateway, dice)
+    time.sleep(max(0, ends_at - time.monotonic()))
+
+
+def heal(world: World) -> None:
+    """Ends all faults. Bans and plugins that refuse stay."""
+    dice = Random(f"{world.seed}/heal")
+    reconnect(world, world.admin, dice)
+    for gateway in world.gateways:
+        revive(world, gateway)
+        rejoin(world, gateway, dice)
+        if gateway.rules.policy == "fail":
+            end_policy(world, gateway, dice)
+    time.sleep(SHARING_DELAY)
+    world.await_neighbors()
+
+
+# Users
+
+
+def any_author(at: Gateway, dice: Random) -> str:
+    return dice.choice([at.owner, dice.choice(GUESTS)])
+
+
+def any_event(world: World, dice: Random, fits: Callable[[Event], object] = lambda _: True) -> Optional[Event]:
+    """Chooses a note, article or profile; often the latest, which may still be in flight."""
+    events = [event for event in world.events if event.kind in (NOTE, ARTICLE, PROFILE) and fits(event)]
+    return dice.choice(events[-1:] if dice.random() < 0.25 else events) if events else None
+
+
+@operation(20)
+def note(world: World, at: Gateway, dice: Random) -> None:
+    topic, age = dice.choice([None, *sorted(at.joined)]), dice.choice([0, 0, 0, 7200, 9 * DAY, 45 * DAY])
+    # A large event is announced and fetched.
+    tags = [["alt", "long " * 1500]] if dice.random() < 0.2 else []
+    world.publish(at, any_author(at, dice), NOTE, topic, tags, dice.choice(["ham", "spam"]), age)
+
+
+@operation(6)
+def profile(world: World, at: Gateway, dice: Random) -> None:
+    topic = dice.choice([None, *sorted(at.joined)])
+    event = world.publish(at, any_author(at, dice), PROFILE, topic)
+    # A refused profile would become private by its second copy.
+    if topic and PRIVATE_TOPIC in at.joined and dice.random() < 0.3 and not at.rules.may_refuse(event, False):
+        event.topics.add(PRIVATE_TOPIC)
+        world.send(at, event, PRIVATE_TOPIC)
+
+
+@operation(12)
+def article(world: World, at: Gateway, dice: Random) -> None:
+    """Writes or edits an article. It names a topic, because on `/` the audience depends on the stored versions."""
+    topic, text = dice.choice(sorted(at.joined)), dice.choice(["ham", "ham", "spam"])
+    world.publish(at, any_author(at, dice), ARTICLE, topic, [["d", dice.choice("xy")]], text)
+
+
+@operation(14)
+def delete(world: World, at: Gateway, dice: Random) -> None:
+    """Deletes one or two events, wherever they were written."""
+    author, is_member = any_author(at, dice), PRIVATE_TOPIC in at.topics
+    chosen = [any_event(world, dice, lambda e: e.author == author and (is_member or not e.private)) for _ in range(2)]
+    targets = [event for event in chosen[: dice.choice([1, 1, 2])] if event]
+    tags = [
+        [name, target.id if name == "e" else target.address]
+        for target in targets
+        for name in (dice.choice(["e", "a", "ea"]) if target.kind == ARTICLE else "e")
+    ]
+    if targets:
+        before = at.export()
+        request = world.publish(at, author, DELETION, None, tags)
+        request.known_targets = {target for target in targets if target.id in before}
+        # A gateway can keep only those ids private that it knows.
+        request.private = any(target.private and target.id in request.tags("e") for target in request.known_targets)
+
+
+@operation(2)
+def delete_foreign(world: World, at: Gateway, dice: Random) -> None:
+    author = dice.choice(GUESTS)
+    if target := any_event(world, dice, lambda event: event.author != author):
+        world.publish(at, author, DELETION, at.topics[0], [["e", target.id]])
+
+
+@operation(0.5)
+def vanish(world: World, at: Gateway, dice: Random) -> None:
+    world.publish(at, dice.choice(GUESTS), VANISH, None, [["relay", "ALL_RELAYS"]])
+
+
+@operation(5)
+def follow(world: World, at: Gateway, dice: Random) -> None:
+    """Follows an author, or unfollows one."""
+    world.follows[at.owner] ^= {dice.choice([author for author in AUTHORS if author != at.owner])}
+    publish_follows(world, at)
+
+
+def publish_follows(world: World, at: Gateway, *more: Key) -> None:
+    names = sorted(world.follows[at.owner])
+    keys = [*(world.keys[name] for name in names), *more]
+    world.publish(at, at.owner, FOLLOWS, at.topics[0], [["p", key.public] for key in keys])
+    world.log(f"{at.owner} follows {names}", at)
+
+
+@operation(8)
+def look_up(world: World, at: Gateway, dice: Random) -> None:
+    if event := any_event(world, dice, lambda e: not e.private and (at.evicted_kinds or not e.topics & at.joined)):
+        address = {"kinds": [event.kind], "authors": [event.signed["pubkey"]]}
+        if event.kind == ARTICLE:
+            address["#d"] = event.tags("d")
+        at.query(address if event.address and dice.random() < 0.5 else {"ids": [event.id]})
+        world.log(f"a client asks for {event}", at, [event])
+
+
+@operation(1)
+def evict(world: World, _: Gateway, dice: Random) -> None:
+    """Fills the small gateway with notes. Then a client asks it for what its operator has hidden."""
+    if (at := world.small).state == "up":
+        for number in range(13):
+            event = world.publish(at, dice.choice(GUESTS), NOTE, at.topics[0])
+            if number < 3:
+                hide_event(world, at, event)
+        time.sleep(1.5)
+        at.query({"ids": [world.events[-1].id, *at.rules.hidden]}, listen=1)
+        world.log("filled; a client asks for the hidden events", at)
+
+
+# Operators
+
+
+@operation(2)
+def ban(world: World, at: Gateway, dice: Random) -> None:
+    author = dice.choice([author for author in AUTHORS if author != at.owner])
+    at.run("ban", "--key", world.keys[author].public)
+    at.rules.banned.add(author)
+    at.dropped |= {event.id for event in world.events if event.author == author}
+    world.log(f"ban {author}", at)
+
+
+@operation(5)
+def unban(world: World, at: Gateway, _: Random) -> None:
+    for author in sorted(at.rules.banned):
+        at.run("unban", "--key", world.keys[author].public)
+        world.log(f"unban {author}", at)
+    at.rules.banned.clear()
+
+
+@operation(5)
+def hide(world: World, at: Gateway, dice: Random) -> None:
+    if event := any_event(world, dice, lambda event: event.author != at.owner and event.topics & at.joined):
+        hide_event(world, at, event)
+
+
+def hide_event(world: World, at: Gateway, event: Event) -> None:
+    # This fails if the event is not stored.
+    if (code := at.attempt("hide", event.id).returncode) == 0:
+        at.rules.hidden.add(event.id)
+    world.log(f"hide {event}: exit code {code}", at, [event])
+
+
+@operation(1.5)
+def operator_delete(world: World, at: Gateway, dice: Random) -> None:
+    if event := any_event(world, dice, lambda event: event.topics & at.joined):
+        at.run("delete", json.dumps({"ids": [event.id]}), "--yes")
+        at.rules.deleted.add(event.id)
+        at.dropped.add(event.id)
+        world.log(f"the operator deletes {event}", at, [event])
+
+
+def set_policy(at: Gateway, mode: Optional[str]) -> None:
+    """Changes what policy.py does, without a change that the gateway could notice."""
+    at.rules.policy = mode
+    (at.home / "mode.new").write_text(mode or "accept")
+    (at.home / "mode.new").replace(at.home / "mode")
+
+
+@operation(2)
+def add_policy(world: World, at: Gateway, dice: Random) -> None:
+    if at.rules.policy not in (None, "accept"):
+        return
+    if not at.rules.policy:
+        (folder := at.home / "policy").mkdir(exist_ok=True)
+        shutil.copy(Path(__file__).with_name("policy.py"), folder)
+        program = json.dumps([sys.executable, "policy.py", str(at.home / "mode")])
+        manifest = f'id = "policy"\nversion = "1.0.0"\nworld = "event-filter"\nprogram = {program}\n'
+        (folder / "plugin.toml").write_text(manifest)
+        set_policy(at, "accept")
+        at.run("plugin", "add", folder, "--grant", "program")
+    set_policy(at, dice.choice(["refuse", "fail"]))
+    world.log(f"the plugin begins to {at.rules.policy}", at)
+
+
+@operation(6)
+def end_policy(world: World, at: Gateway, dice: Random) -> None:
+    if at.rules.policy and dice.random() < 0.5:
+        at.run("plugin", "remove", "policy")
+        set_policy(at, None)
+        world.log("the plugin is removed", at)
+    elif at.rules.policy:
+        at.deferred |= {event.id for event in world.events if at.rules.may_refuse(event, True)}
+        set_policy(at, "accept")
+        at.run("plugin", "enable", "policy")
+        world.log("the plugin accepts again", at)
+
+
+@operation(1)
+def web_of_trust(world: World, at: Gateway, _: Random) -> None:
+    at.rules.web_of_trust = not at.rules.web_of_trust
+    command = ["add", "web-of-trust", "--grant", "lookup"] if at.rules.web_of_trust else ["remove", "web-of-trust"]
+    at.run("plugin", *command)
+    world.log(" ".join(command[:2]), at)
+
+
+@operation(3)
+def leave(world: World, at: Gateway, dice: Random) -> None:
+    if topics := sorted(at.joined - {at.topics[0], PRIVATE_TOPIC if at is world.admin else ""}):
+        at.run("topic", "leave", topic := dice.choice(topics))
+        at.joined.remove(topic)
+        world.log(f"leave {topic}", at)
+
+
+@operation(6)
+def rejoin(world: World, at: Gateway, _: Random) -> None:
+    for topic in sorted(set(at.topics) - at.joined):
+        at.run("topic", "join", world.invite if topic == PRIVATE_TOPIC else topic)
+        at.joined.add(topic)
+        world.log(f"join {topic}", at)
+
+
+@operation(2)
+def backup(world: World, at: Gateway, dice: Random) -> None:
+    rejoin(world, at, dice)
+    (at.home / "backup").unlink(missing_ok=True)
+    at.run("backup", at.home / "backup")
+    at.rules_of_backup = deepcopy(at.rules)
+    world.log("backup", at)
+
+
+@operation(1)
+def restore(world: World, at: Gateway, dice: Random) -> None:
+    rejoin(world, at, dice)
+    world.save_metrics(at)
+    for folder in at.data.glob("before-restore*"):
+        shutil.rmtree(folder)
+    at.rules = deepcopy(at.rules_of_backup)
+    set_policy(at, at.rules.policy)
+    at.run("restore", at.home / "backup", "--force")
+    at.dropped |= {event.id for event in world.events}
+    world.log(f"restore, with {at.rules}", at)
+
+
+@operation(1)
+def restore_and_import(world: World, at: Gateway, dice: Random) -> None:
+    """Follows the manual, which loses no event that the restored rules accept."""
+    time.sleep(SHARING_DELAY)
+    dropped = set(at.dropped)
+    restore(world, at, dice)
+    lines = at.run("export", data=next(at.data.glob("before-restore*")))
+    import_lines(world, at, lines, *(["--budget"] if "--budget" in at.run("import", "--help") else []))
+    at.dropped = dropped | {event.id for event in world.events if at.rules.may_refuse(event, False)}
+
+
+@operation(1)
+def export_and_import(world: World, at: Gateway, dice: Random) -> None:
+    """Takes a file to another gateway. One with private events goes only to a member."""
+    to = dice.choice([gateway for gateway in world.gateways if gateway is not at])
+    if to.state == "up":
+        time.sleep(SHARING_DELAY)
+        events = at.export(*([] if PRIVATE_TOPIC in to.joined else ["--topic", at.topics[0]]))
+        world.log(f"gets the export of {at}", to)
+        import_lines(world, to, "\n".join(map(json.dumps, events.values())))
+
+
+def import_lines(world: World, at: Gateway, lines: str, *flags: str) -> None:
+    (file := at.home / "events.jsonl").write_text(lines)
+    done = at.attempt("import", file, "--skip-undecided", *flags)
+    # Exit code 1 means that some events were refused.
+    assert done.returncode in (0, 1), done.stderr
+    world.log(f"import: {' '.join(done.stdout.split())[:100]}", at)
+
+
+# Faults
+
+
+@operation(1.5)
+def kill(world: World, at: Gateway, dice: Random) -> None:
+    dice.choice([note, article, delete])(world, at, dice)
+    world.stop(at, signal.SIGKILL)
+    world.log("killed", at)
+
+
+@operation(1)
+def stop(world: World, at: Gateway, _: Random) -> None:
+    world.stop(at, signal.SIGTERM)
+    world.log("stopped", at)
+
+
+@operation(1)
+def freeze(world: World, at: Gateway, _: Random) -> None:
+    at.process.send_signal(signal.SIGSTOP)
+    at.state = "frozen"
+    world.log("frozen", at)
+
+
+def revive(world: World, at: Gateway) -> None:
+    if at.state == "down":
+        world.start(at)
+        world.log("started", at)
+    elif at.state == "frozen":
+        at.process.send_signal(signal.SIGCONT)
+        at.state = "up"
+        world.log("thawed", at)
+
+
+@operation(1.5)
+def partition(world: World, _: Gateway, dice: Random) -> None:
+    side = dice.sample(world.gateways, dice.randint(1, 2))
+    separate(side, [gateway for gateway in world.all if gateway not in side])
+    world.is_partitioned = True
+    world.log(f"a partition cuts off {' and '.join(map(str, side))}")
+
+
+@operation(3)
+def reconnect(world: World, _at: Gateway, _: Random) -> None:
+    if world.is_partitioned:
+        separate([], [])
+        world.is_partitioned = False
+        world.log("the partition ends")
+
+
+@operation(0.8)
+def days_pass(world: World, _: Gateway, dice: Random) -> None:
+    """Restarts the gateways with a later clock. One that is down stays down."""
+    days, running = dice.choice([2, 35]), [gateway for gateway in world.all if gateway.state != "down"]
+    for gateway in running:
+        revive(world, gateway)
+    for gateway in running:
+        world.stop(gateway, signal.SIGTERM)
+    for gateway in world.all:
+        gateway.days += days
+    for gateway in running:
+        world.start(gateway)
+    world.log(f"{days} days have passed")

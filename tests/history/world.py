@@ -1,0 +1,114 @@
+"""The gateways and authors of one seed, and the record of what they did."""
+
+import signal
+import time
+from pathlib import Path
+from typing import Optional, Sequence
+
+from gateways import Gateway, Key, wait_until
+from model import DELETION, NOTE, PRIVATE_TOPIC, Event, may_be_gone, obsoletes
+
+# Name, owner and topics. The first is the admin of the private topic, and the last has little room.
+GATEWAYS = [
+    ("desktop", "alice", ["global", "cats", PRIVATE_TOPIC]),
+    ("laptop", "bob", ["global", PRIVATE_TOPIC]),
+    ("server", "carol", ["cats", "global", PRIVATE_TOPIC]),
+    ("phone", "alice", ["cats"]),
+    ("small", "dave", ["global"]),
+]
+GUESTS = ["gina", "hugo", "iris"]
+AUTHORS = ["alice", "bob", "carol", "dave", *GUESTS]
+
+
+class World:
+    def __init__(self, seed: int, folder: Path, binary: str, old: Optional[str]):
+        self.seed, self.folder = seed, folder
+        self.keys = {name: Key(f"{seed}/{name}") for name in AUTHORS}
+        self.gateways = [Gateway(number, *plan, binary, folder) for number, plan in enumerate(GATEWAYS)]
+        # An earlier release is only a neighbor: no operation chooses it, and the model does not apply to it.
+        self.old = [Gateway(len(GATEWAYS), "old", "bob", ["global", PRIVATE_TOPIC], old, folder)] if old else []
+        self.all = self.gateways + self.old
+        self.admin, self.small = self.gateways[0], self.gateways[-1]
+        self.small.evicted_kinds = [NOTE, DELETION]
+        self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = 12 }}]"
+        self.invite, self.is_partitioned = "", False
+        self.events: list[Event] = []
+        self.follows: dict[str, set[str]] = {gateway.owner: set() for gateway in self.gateways}
+        self.last_created_at = dict.fromkeys(AUTHORS, 0)
+        self.counted_violations: list[str] = []
+        self.lines: list[tuple[str, Optional[Gateway], Sequence[Event]]] = []
+
+    def log(self, text: str, gateway: Optional[Gateway] = None, events: Sequence[Event] = ()) -> None:
+        line = f"{time.strftime('%T', time.gmtime())} {gateway or 'all'}: {text}"
+        self.lines.append((line, gateway, events))
+        with (self.folder / "history.log").open("a") as file:
+            print(line, file=file)
+
+    def history(self, event: Optional[Event], gateways: Sequence[Gateway]) -> list[str]:
+        """Returns what happened to the event, its versions, requests and targets, its origin and these gateways."""
+        if not event:
+            return []
+        related = {event, *(other for other in self.events if obsoletes(other, event) or obsoletes(event, other))}
+        related |= {other for other in self.events if event.address and other.address == event.address}
+        first = next(number for number, (_, _, events) in enumerate(self.lines) if related.intersection(events))
+        return [
+            line
+            for line, at, events in self.lines[first:]
+            if (related.intersection(events) if events else not at or at in gateways or at.name == event.origin)
+        ]
+
+    def start(self, gateway: Gateway) -> None:
+        gateway.settings["relay.owners"] = self.keys[gateway.owner].public
+        if peers := [f"{peer.id}@127.0.0.1:{peer.udp_port}" for peer in self.all if peer.id and peer is not gateway]:
+            gateway.settings["discovery.peers"] = ",".join(peers)
+        gateway.start()
+
+    def stop(self, gateway: Gateway, how: signal.Signals) -> None:
+        self.save_metrics(gateway)
+        gateway.stop(how)
+
+    def save_metrics(self, gateway: Gateway) -> None:
+        """Saves the counters that a restart would reset."""
+        self.counted_violations += [f"{gateway} counts {line}" for line in gateway.counted_violations()]
+
+    def await_neighbors(self) -> None:
+        def is_connected() -> bool:
+            neighbors = {gateway.id: gateway.neighbors() for gateway in self.all}
+            for topic in self.admin.topics:
+                members, reached = {gateway.id for gateway in self.all if topic in gateway.topics}, {self.admin.id}
+                for _ in members:
+                    reached |= {b for a in reached for b in neighbors[a][topic] if a in neighbors[b].get(topic, ())}
+                if reached != members:
+                    return False
+            return True
+
+        wait_until(is_connected, "the members of each topic are connected", 1)
+        self.log("connected")
+
+    def publish(
+        self, at: Gateway, author: str, kind: int, topic: Optional[str], tags: object = (), text: str = "", age: int = 0
+    ) -> Event:
+        """Publishes a new event at the topic's URL, or on `/`. Without an age, it is its author's newest."""
+        if not age:
+            self.last_created_at[author] = max(self.last_created_at[author] + 1, at.now())
+        created_at = at.now() - age if age else self.last_created_at[author]
+        signed = self.keys[author].sign(kind, created_at, tags, f'{{"name":"{text} {len(self.events)}"}}')
+        event = Event(signed, author, at.name, topic or at.topics[0])
+        self.events.append(event)
+        self.send(at, event, topic)
+        return event
+
+    def send(self, at: Gateway, event: Event, topic: Optional[str]) -> None:
+        login = None if topic or event.author == at.owner else self.keys[event.author]
+        accepted, remark = at.publish(event.signed, topic, login)
+        event.acknowledged |= accepted
+        event.warned |= "does not reach all copies" in remark
+        tags = [
+            f"{name}={value[:8] if name == 'e' else value.split(':')[-1]}"
+            for name in "ead"
+            for value in event.tags(name)
+        ]
+        details = " ".join([event.signed["content"], *tags, f"{max(0, at.now() - event.created_at) // 3600} h old"])
+        self.log(f"{event} {details} to {topic or '/'}: OK {accepted} {remark}", at, [event])
+        may_refuse = at.rules.may_refuse(event, False) or event.kind in at.evicted_kinds
+        assert accepted or may_refuse or may_be_gone(event, self.events), f"{at} refused {event}: {remark}"

@@ -30,8 +30,10 @@ static GATEWAY: nostr_gateway_tests::GatewayBinary = nostr_gateway_tests::gatewa
 /// A gateway in the topic `town` that keeps the newest [`MAX_REACTIONS`] events of kind 7.
 fn gateway(binary: &str, name: &str) -> GatewayBuilder {
     let reactions = format!("[[retention]]\nkinds = [7]\nmax_events = {MAX_REACTIONS}");
+    // Old events on `/` would be local copies, which retention removes first, whatever their age.
+    let builder = GatewayBuilder::new(binary, name).topics(&["town"]).share_all();
     // The harness's log level logs each event, which would take more time than the event itself.
-    GatewayBuilder::new(binary, name).topics(&["town"]).table(&reactions).env("RUST_LOG", "info")
+    builder.table(&reactions).env("RUST_LOG", "info")
 }
 
 /// Creates the random choices of a test. Prints the seed that repeats them.

@@ -76,6 +76,11 @@ impl TopicPart {
     }
 }
 
+/// Requests to delete and to vanish.
+pub const fn is_request(kind: u16) -> bool {
+    matches!(kind, DELETION | VANISH)
+}
+
 /// Whether events of this kind authenticate to a single server. They must never be stored or shared.
 pub const fn is_authentication(kind: u16) -> bool {
     matches!(kind, AUTH | HTTP_AUTH)

@@ -20,6 +20,7 @@
 //! [`private`] has the invites, rosters, epochs and encryption of private topics.
 
 pub mod client_message;
+pub mod context;
 pub mod event;
 pub mod filter;
 pub mod frame;

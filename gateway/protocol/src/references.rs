@@ -12,7 +12,7 @@ pub enum Reference {
 }
 
 impl Reference {
-    fn from_text(text: &str) -> Option<Self> {
+    pub(crate) fn from_text(text: &str) -> Option<Self> {
         EventId::from_text(text)
             .map(Self::Id)
             .or_else(|| Address::from_text(text).map(Self::Address))
@@ -25,15 +25,22 @@ const MIN_WORD_BYTES: usize = 63;
 /// The references in tags (NIP-10, NIP-18, NIP-22, NIP-25) and in the content: mentions (NIP-27), links to
 /// web clients, and the ids of embedded events.
 pub fn of(event: &Event) -> BTreeSet<Reference> {
-    let tagged = event.tags.iter().filter_map(|tag| match tag.as_slice() {
+    tagged(event).chain(words(event)).filter_map(Reference::from_text).collect()
+}
+
+pub(crate) fn tagged(event: &Event) -> impl Iterator<Item = &str> {
+    event.tags.iter().filter_map(|tag| match tag.as_slice() {
         [name, value, ..] if matches!(name.as_str(), "e" | "E" | "q" | "a" | "A") => {
             Some(value.as_str())
         }
         _ => None,
-    });
+    })
+}
+
+/// The words of the content that are long enough to name an event.
+pub(crate) fn words(event: &Event) -> impl Iterator<Item = &str> {
     let words = event.content.split(|c: char| !c.is_ascii_alphanumeric());
-    let mentioned = words.filter(|word| word.len() >= MIN_WORD_BYTES);
-    tagged.chain(mentioned).filter_map(Reference::from_text).collect()
+    words.filter(|word| word.len() >= MIN_WORD_BYTES)
 }
 
 #[cfg(test)]

@@ -66,6 +66,8 @@ struct PeerState {
     work: LeakyBucket,
     /// Taken out while a page is read. After a failure it is lost, and the neighbor starts again.
     feed: Option<AuthorFeed>,
+    /// The topics of which the last page was read.
+    topics: Vec<TopicName>,
 }
 
 impl Responder {
@@ -146,7 +148,7 @@ impl Responder {
             let all: HashSet<_> = topics.iter().flat_map(|entry| entry.state.neighbors()).collect();
             self.peers.lock().retain(|other, _| all.contains(other));
         }
-        let new = || PeerState { work: LeakyBucket::new(now), feed: None };
+        let new = || PeerState { work: LeakyBucket::new(now), feed: None, topics: Vec::new() };
         let used = self.peers.lock().entry(peer).or_insert_with(new).work.drain(WORK_RATE, now);
         let for_work = Duration::from_secs_f64((used - WORK_BURST).max(0.0) / WORK_RATE);
         for_work.max(self.trust.throttle_delay(peer, TransferDirection::Out))
@@ -179,7 +181,17 @@ impl Responder {
     ) -> Result<(Status, Vec<Listed>), WireError> {
         let (saved, of_others) = {
             let mut peers = self.peers.lock();
-            let saved = peers.get_mut(&peer).and_then(|state| state.feed.take());
+            let saved = peers.get_mut(&peer).and_then(|state| {
+                let before = std::mem::replace(&mut state.topics, topics.clone());
+                let mut feed = state.feed.take()?;
+                // The listing has passed the stored events of a topic that was not joined then.
+                if topics.iter().any(|topic| !before.contains(topic)) {
+                    feed.history.retain(|(author, _)| !feed.authors.contains(author));
+                    feed.history.extend(feed.authors.iter().map(|author| (*author, u64::MAX)));
+                    feed.position = None;
+                }
+                Some(feed)
+            });
             let feeds = peers.values().filter_map(|state| state.feed.as_ref());
             (saved, feeds.map(size).sum::<usize>())
         };

@@ -234,6 +234,17 @@ impl Ingest {
         self.submit_with(candidate, None, Some(admitted)).await.0
     }
 
+    /// Like [`Self::submit_explained`]. `is_copy` means that the stream does not keep the event: context, a timeline,
+    /// or a request that its filter does not select. The budget of the author's class applies, in every topic.
+    pub async fn submit_from_relay(
+        &self,
+        candidate: Candidate,
+        is_copy: bool,
+    ) -> (Outcome, Option<Remark>) {
+        let admitted = is_copy.then(|| self.budgets.admit_copy(&candidate, &self.routing.private));
+        self.submit_with(candidate, None, admitted).await
+    }
+
     async fn submit_with(
         &self,
         candidate: Candidate,

@@ -46,6 +46,7 @@ mod audience;
 pub mod audit;
 pub mod budget;
 pub mod config;
+pub mod context;
 mod decision;
 mod event_metrics;
 pub mod follow_store;
@@ -54,6 +55,7 @@ mod in_flight;
 mod ingest;
 pub mod joined_topics;
 mod kv;
+mod log_tail;
 mod lookup;
 pub mod metrics;
 pub mod moderation;
@@ -95,6 +97,7 @@ pub use joined_topics::{
     JoinSource, JoinedTopics, SavedPrivateTopic, SavedTopic, TopicStore, Visit, VisitHandler,
 };
 pub use kv::{KvChange, KvPair, KvStore};
+pub use log_tail::LogTail;
 pub use lookup::{AuthorStats, Lookup, LookupBudget, LookupError};
 pub use moderation::{Moderation, ModerationStore};
 pub use origin::{Origin, PeerId};

@@ -27,6 +27,11 @@ pub(super) struct WayIn {
 }
 
 impl WayIn {
+    /// Whether a stream brings the event without keeping it: see [`crate::Ingest::submit_from_relay`].
+    pub(super) const fn is_copy(&self) -> bool {
+        self.keeps_account && matches!(self.origin, Origin::Upstream { .. })
+    }
+
     /// The topic that delivered the event, unless a neighbor has found it outside that topic.
     pub(super) fn source_topic(&self) -> Option<&TopicName> {
         let is_found = matches!(self.target, Target::Found(_));
@@ -53,6 +58,8 @@ pub struct Related {
     pub has_unknown_target: bool,
     /// The private events that it names.
     pub answered: Vec<Placement>,
+    /// For a client's event on `/`: the joined public topics of the events whose context it is.
+    pub context_of: Vec<TopicName>,
 }
 
 /// What plugins have said about the topics of an event.
@@ -329,10 +336,14 @@ impl Placing<'_> {
             let audience = if topics.is_empty() { Audience::Parties } else { Audience::Private };
             return Placement::new(audience, topics);
         }
+        if way.is_copy() && self.is_request() {
+            return self.as_copied_request();
+        }
         let local = self.local_reason();
         // Plugins choose among topics only where the sender has not chosen a private one.
         let is_fixed = self.names_private_topics() && !self.is_from_relay()
-            || matches!(way.target, Target::Shared(_) | Target::Restored(_));
+            || matches!(way.target, Target::Shared(_) | Target::Restored(_))
+            || way.is_copy() && way.target == Target::FETCHED;
         let mut topics = match &self.plugins.route {
             Some(route) if !is_fixed => routing.joined_among(route),
             _ if self.is_resolved() && matches!(way.target, Target::Routed(_)) => Vec::new(),
@@ -354,6 +365,10 @@ impl Placing<'_> {
         // Requests follow their targets. So does a new version, unless it is only for private topics.
         if !way.target.is_decided() && (is_request || !is_for_private && !is_barred) {
             extend(&mut topics, self.followed_topics().into_iter().filter(is_allowed));
+        }
+        // A plugin that routes an event to no topic keeps it out of all.
+        if !is_for_private && self.plugins.route.as_ref().is_none_or(|route| !route.is_empty()) {
+            extend(&mut topics, related.context_of.iter().filter(|t| is_allowed(t)).cloned());
         }
         if is_request && !is_for_private && !way.target.is_decided() && self.client().is_some() {
             extend(
@@ -472,6 +487,6 @@ impl Placing<'_> {
     }
 
     fn is_request(&self) -> bool {
-        matches!(self.event.kind, kinds::DELETION | kinds::VANISH)
+        kinds::is_request(self.event.kind)
     }
 }

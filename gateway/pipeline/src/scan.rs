@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_protocol::client_message::Completeness;
+use nostr_gateway_protocol::{Event, client_message::Completeness};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
@@ -152,6 +152,19 @@ impl Scan {
         let (sender, scan) = Self::new();
         sender.fail(error);
         scan
+    }
+
+    /// Reads all events, for a query of the gateway itself.
+    pub async fn collect<T>(mut self, convert: impl Fn(Event) -> T) -> Result<Vec<T>, StoreError> {
+        let mut all = Vec::new();
+        loop {
+            match self.next().await.ok_or(StoreError::Closed)? {
+                ScanItem::Events(events) => all
+                    .extend(events.iter().filter_map(|json| Event::parse(json).ok()).map(&convert)),
+                ScanItem::End { .. } => return Ok(all),
+                ScanItem::Failed(error) => return Err(error),
+            }
+        }
     }
 
     /// The next item; `None` after the last one.

@@ -1,11 +1,14 @@
 //! Traits and types between the pipeline and the store. Sibling modules never import one another.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{
     Event, EventId, Filter, PublicKey, TopicName, VerifiedEvent, hyperloglog::HyperLogLog,
-    kinds::TopicPart,
+    kinds::TopicPart, references::Reference,
 };
 use tokio::sync::watch;
 
@@ -17,6 +20,7 @@ use super::{
     review::{PendingReview, Queued},
     scan::Scan,
 };
+use crate::context::ByReference;
 
 /// Sequence number in the store's event log: assigned at commit, increasing, never reused. 0 is before the
 /// first.
@@ -173,6 +177,12 @@ pub trait EventWriter: Send + Sync + 'static {
         Ok(Related::default())
     }
 
+    /// The topics of the public events whose context this event is.
+    fn context_topics(&self, event: &Event) -> Result<BTreeSet<TopicName>, StoreError> {
+        let _ = event;
+        Ok(BTreeSet::new())
+    }
+
     /// A stored request or version that makes this event obsolete, and whose audience allows the topic. `None`
     /// if the topic has one already.
     fn successor(&self, event: &Event, topic: &TopicName) -> Result<Option<Event>, StoreError> {
@@ -293,6 +303,24 @@ pub trait EventReader: Send + Sync + 'static {
         topic: TopicName,
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<Vec<Arc<Event>>, StoreError>>;
+
+    /// The stored events with these ids and addresses, whatever their audience.
+    fn referenced(
+        &self,
+        names: BTreeSet<Reference>,
+    ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
+        drop(names);
+        Box::pin(async { Ok(ByReference::default()) })
+    }
+
+    /// The newest stored answers to these events, whatever their audience. It may include notes that only mention them.
+    fn answers(
+        &self,
+        targets: BTreeSet<Reference>,
+    ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
+        drop(targets);
+        Box::pin(async { Ok(ByReference::default()) })
+    }
 
     /// The given ids that are not in the topic.
     fn missing(

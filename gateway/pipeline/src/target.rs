@@ -20,7 +20,8 @@ pub enum Target {
     Restored(Vec<TopicName>),
     /// The operator's command `share`.
     Shared(TopicName),
-    /// A stored request or version, for a topic that has delivered an event that it makes obsolete.
+    /// A stored request or version, for a topic that has delivered an event that it makes obsolete. Also a stored
+    /// profile, for a topic that has its author's note.
     Successor(TopicName),
     /// Its deferred sharing is due: it enters the topics that the policy chose when it was stored.
     Released(Vec<TopicName>),

@@ -97,6 +97,14 @@ pub trait UpstreamStore: Send + Sync + 'static {
         receipts: Vec<Receipt>,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
+    /// Adds bytes to what a quota has used on this day, and returns the sum. Other days are deleted.
+    fn add_to_quota(
+        &self,
+        name: String,
+        day: u64,
+        bytes: u64,
+    ) -> BoxFuture<'_, Result<u64, StoreError>>;
+
     /// Loads the dropped events of a stream, newest first.
     fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>>;
 

@@ -1,4 +1,4 @@
-//! Reloads the configuration while the gateway runs. Changes to streams, joined topics and routes take effect
+//! Reloads the configuration while the gateway runs. Changes to streams, joined topics, routes and the outbox take effect
 //! at once, all others after a restart. An invalid configuration changes nothing.
 //!
 //! The file is polled twice a second. File system notifications do not work on network mounts, nor with the
@@ -20,6 +20,7 @@ use crate::{
     clock::unix_now,
     config::{self, Config, Loaded, Sources, needing_restart, stream_warning},
     gossip::Membership,
+    owners::OwnerService,
     pipeline::{PrivateTopics, Routes, Routing, StoreError},
     protocol::TopicName,
     tasks,
@@ -51,6 +52,7 @@ pub(super) struct Reloading {
     pub topics: Arc<Membership>,
     pub routing: Arc<Routing>,
     pub streams: Arc<Streams>,
+    pub owners: Arc<OwnerService>,
 }
 
 /// The state of the configuration, for `status`.
@@ -266,6 +268,8 @@ impl Reloading {
         self.streams.private_later(later.clone());
         let applied = self.streams.apply(&next.upstream).await;
         if applied.is_ok() {
+            self.owners.configure_outbox(&next.outbox);
+            running.outbox.clone_from(&next.outbox);
             // Some of these topics become private only after a restart. Until then a public topic may have
             // the same name, and events meant for the private one must not be routed there.
             let is_early = routed_topics(next).any(|topic| later.contains(topic));

@@ -61,7 +61,7 @@ impl App {
         let gossip = startup.start_gossip().await?;
         let streams = startup.start_streams().await?;
         let owners = startup.start_owners(&gossip, &streams).await?;
-        let reload = startup.watch_config(sources, &gossip, &streams);
+        let reload = startup.watch_config(sources, &gossip, &streams, &owners);
         let banner = startup.banner(&ports, &gossip)?;
 
         let (restores, restore_requests) = RestoreService::new();
@@ -246,23 +246,25 @@ impl<'a> Startup<'a> {
     ) -> anyhow::Result<Arc<OwnerService>> {
         let Self { config, secrets, own_urls, local, upstreams, .. } = self;
         let discovery = &config.discovery;
-        OwnerService::start(OwnerSetup {
-            configured: config.relay.owners.clone(),
-            from: config.topics.from,
-            store_protected: config.relay.store_protected,
-            inbox: config.inbox.clone(),
-            outbox: config.outbox.clone(),
-            endpoint: config.endpoint.clone(),
-            discovers: discovery.dht || discovery.mdns || !discovery.peers.is_empty(),
-            own_urls: own_urls.clone(),
-            store: local.store.clone(),
-            routing: local.routing.clone(),
-            gossip: gossip.clone(),
-            streams: streams.clone(),
-            secrets: secrets.clone(),
-            relays: local.sync_services(),
-            tasks: upstreams.clone(),
-        })
+        OwnerService::start(
+            OwnerSetup {
+                configured: config.relay.owners.clone(),
+                from: config.topics.from,
+                store_protected: config.relay.store_protected,
+                inbox: config.inbox.clone(),
+                endpoint: config.endpoint.clone(),
+                discovers: discovery.dht || discovery.mdns || !discovery.peers.is_empty(),
+                own_urls: own_urls.clone(),
+                store: local.store.clone(),
+                routing: local.routing.clone(),
+                gossip: gossip.clone(),
+                streams: streams.clone(),
+                secrets: secrets.clone(),
+                relays: local.sync_services(),
+                tasks: upstreams.clone(),
+            },
+            config.outbox.clone(),
+        )
         .await
         .context("cannot load the state of the owners")
     }
@@ -272,9 +274,11 @@ impl<'a> Startup<'a> {
         sources: Sources,
         gossip: &Gossip,
         streams: &Arc<Streams>,
+        owners: &Arc<OwnerService>,
     ) -> Arc<Reload> {
         let Self { local, upstreams, .. } = self;
         let parts = Reloading {
+            owners: owners.clone(),
             topics: gossip.membership().clone(),
             routing: local.routing.clone(),
             streams: streams.clone(),

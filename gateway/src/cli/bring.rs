@@ -9,7 +9,7 @@ use crate::{
         Command,
         owner::{OwnerAdd, bring::parts},
         sync::RelaySync,
-        topic,
+        timeline, topic,
     },
     protocol::{TopicName, normal_url},
 };
@@ -58,5 +58,7 @@ pub(super) fn run(args: BringArgs, global: &GlobalArgs) -> Outcome {
             }
         }
     }
-    outcome.and(output.print(json!({ "npub": key.npub(), "results": results }), String::new))
+    outcome.and(output.print(json!({ "npub": key.npub(), "results": results }), || {
+        format!("{} {}\n", timeline::HINT, key.npub())
+    }))
 }

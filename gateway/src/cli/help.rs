@@ -6,7 +6,7 @@ use clap::Command;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Gateway", &["run", "status", "open", "doctor", "config", "autostart"]),
     ("Network", &["peers", "topic", "upstream", "sync"]),
-    ("Your events", &["where", "share", "owner", "inbox", "lists", "phone"]),
+    ("Your events", &["timeline", "where", "share", "owner", "inbox", "lists", "phone"]),
     ("Moderation", &["plugin", "review", "refused", "hide", "unhide", "hidden"]),
     ("Bans and access", &["ban", "unban", "banned", "allow", "unallow"]),
     ("Stored data", &["import", "export", "scan", "delete", "retention"]),

@@ -45,6 +45,7 @@ mod session;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod topic;
 mod upstream;
 
@@ -142,6 +143,9 @@ enum Command {
     Inbox(owner::InboxCommand),
     /// Show and restore previous versions of your follow list and other lists
     Lists(owner::ListsArgs),
+    /// Keep a local, searchable copy of your timeline
+    #[command(subcommand)]
+    Timeline(timeline::TimelineCommand),
     /// Add, remove, show, pause and resume streams from and to other relays
     #[command(subcommand)]
     Upstream(upstream::UpstreamCommand),
@@ -307,7 +311,7 @@ pub enum ConfigCommand {
     Unset(config_set::KeyArgs),
     /// Reload the configuration in the running gateway and show the result
     ///
-    /// This also happens on SIGHUP, and automatically when the file changes. [[upstream]], [[route]],
+    /// This also happens on SIGHUP, and automatically when the file changes. [[upstream]], [[route]], [outbox],
     /// topics.join, topics.default and topics.tagged_also_default take effect at once, everything else after
     /// a restart. A configuration that was read from a pipe cannot be reloaded.
     Reload(Output),
@@ -411,6 +415,7 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
         Command::Phone(command) => phone::run(command, global),
         Command::Inbox(command) => owner::inbox(command, global),
         Command::Lists(args) => owner::lists(args, global),
+        Command::Timeline(command) => timeline::run(command, global),
         Command::Upstream(command) => upstream::run(command, global),
         Command::Plugin(command) => plugin::run(command, global),
         Command::Review(command) => review::run(command, global),

@@ -24,6 +24,7 @@ pub mod status;
 pub mod sync;
 #[cfg(test)]
 mod tests;
+pub mod timeline;
 pub mod times;
 pub mod topic;
 pub mod upstream;
@@ -45,6 +46,7 @@ pub(crate) const GROUPS: &[&[Entry]] = &[
     owner::ALL,
     phone::ALL,
     upstream::ALL,
+    timeline::ALL,
     plugin::ALL,
     events::ALL,
     review::ALL,

@@ -185,6 +185,8 @@ mod tests {
             topics: Vec::new(),
             history: Some(crate::upstream::config::History::All),
             plugins: Some(Vec::new()),
+            context: false,
+            local: false,
             auth: false,
             rates: Default::default(),
             max_relays: 1,

@@ -130,6 +130,20 @@ impl ConfigFile {
         Err(EditError::Invalid(why.to_owned()))
     }
 
+    /// Sets keys of an `[[upstream]]`, and keeps its other keys.
+    pub fn change_stream(&mut self, name: &str, keys: &[(&str, Value)]) -> Result<(), EditError> {
+        let streams = self.toml.get(&["upstream"]).unwrap_or_default();
+        let old = streams.as_array().into_iter().flatten().find(|stream| stream["name"] == name);
+        let mut all = keys.to_vec();
+        for (key, value) in old.and_then(Value::as_object).into_iter().flatten() {
+            if key != "name" && keys.iter().all(|(changed, _)| changed != key) {
+                all.push((key, value.clone()));
+            }
+        }
+        self.remove_stream(name)?;
+        self.add_stream(name, &all)
+    }
+
     /// Removes an `[[upstream]]`. Returns whether there was one with this name.
     ///
     /// # Errors

@@ -253,9 +253,10 @@ fn the_shown_configuration_reads_back_unchanged() {
     let shown = show(&loaded);
     let again = User::with_file(&shown).load();
     assert_eq!(again.config, loaded.config, "{shown}");
-    // The comments are aligned, except after the one long line.
+    // The comments are aligned, except after the two long lines.
     let before = |line: &str| line.rfind("  # ").map(|end| line[..end].chars().count());
-    let lines = shown.lines().filter(|line| !line.starts_with("description"));
+    let lines =
+        shown.lines().filter(|line| !line.starts_with("description") && !line.starts_with("rates"));
     let columns: std::collections::BTreeSet<usize> = lines.filter_map(before).collect();
     assert_eq!(columns.len(), 1, "{shown}");
     let lines = user.relative(&shown);

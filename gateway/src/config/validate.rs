@@ -96,7 +96,7 @@ impl Config {
 
 /// The warning for a stream whose events enter no topic.
 pub fn stream_warning(stream: &UpstreamConfig) -> Option<String> {
-    (stream.direction.is_down() && stream.topics.is_empty()).then(|| {
+    (stream.direction.is_down() && stream.topics.is_empty() && !stream.local).then(|| {
         format!(
             "the events of the stream {} enter no topic, so other gateways do not get them; to share \
              them, give it a topic",
@@ -306,6 +306,9 @@ fn upstreams(config: &Config, problems: &mut Vec<Problem>) {
                 "plugins",
                 "empty; leave it out for all plugins, or name at least one".to_owned(),
             );
+        }
+        if upstream.local && (upstream.direction.is_up() || !upstream.topics.is_empty()) {
+            report("local", "only for a stream that is \"down\" and has no topics".to_owned());
         }
         if upstream.direction.is_up() {
             check_publishing(config, upstream, &mut report);

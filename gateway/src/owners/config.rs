@@ -16,7 +16,7 @@ section! {
 }
 
 section! {
-    /// Delivery of the owners' events to other relays.
+    /// Delivery of the owners' events to other relays. Changes take effect without a restart.
     #[derive(Eq)]
     OutboxConfig ["outbox"] {
         /// Send what owners publish on `/` to their write relays, and to the read relays of the users they

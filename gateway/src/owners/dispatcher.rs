@@ -140,7 +140,7 @@ impl OwnerService {
         let (result, max_backoff) = match to.channel {
             _ if events.is_empty() => return Ok(()),
             Channel::Inbox => (self.send_to_inbox(&to, &events).await, MAX_INBOX_BACKOFF_S),
-            _ if !self.setup.outbox.enabled => {
+            _ if !self.outbox().config.enabled => {
                 (Err("outbox.enabled is off".into()), MAX_RELAY_BACKOFF_S)
             }
             Channel::Outbox => (self.choose_relays(&to, &events).await, MAX_RELAY_BACKOFF_S),

@@ -111,7 +111,7 @@ impl OwnerService {
         if !history.identifier.is_empty() {
             filter.tags.push((b'd', vec![history.identifier.clone()]));
         }
-        let relays_checked = self.fetch(owner, &filter).await?;
+        let relays_checked = self.fetch(owner, &filter).await?.contains(&true);
         let newest = store.current_version(owner, old.kind, &history.identifier).await?;
         let event = lists::restored(&old, newest.as_ref().unwrap_or(&old), exact, unix_now());
         let write_relays = self.relays_of(owner, "write").await?;

@@ -9,6 +9,7 @@ mod inboxes;
 mod lists;
 mod messages;
 mod outbox;
+mod profiles;
 mod publish;
 mod relay_lists;
 mod relay_updates;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::CancellationToken;
 use url::Url;
 
 use crate::{
@@ -44,7 +46,6 @@ pub struct OwnerSetup {
     pub from: SharedAuthors,
     pub store_protected: bool,
     pub inbox: InboxConfig,
-    pub outbox: OutboxConfig,
     pub endpoint: EndpointConfig,
     /// Whether the gateway searches for peers.
     pub discovers: bool,
@@ -61,7 +62,7 @@ pub struct OwnerSetup {
 /// The running service.
 pub struct OwnerService {
     setup: OwnerSetup,
-    pool: Arc<RelayPool>,
+    outbox: Mutex<Arc<Outbox>>,
     clients: Mutex<clients::KnownClients>,
     stats: Mutex<report::SharingStats>,
     /// Its lock also serializes changes of owners.
@@ -87,12 +88,25 @@ pub enum OwnerError {
     Secrets(#[from] SecretError),
 }
 
-/// URLs from lists must not lead into the local network, unlike those of the configuration.
-fn relay_pool(setup: &OwnerSetup) -> RelayPool {
-    let mut options = setup.relays.options.clone();
-    options.only_global = !setup.outbox.allow_private_relays;
-    let configured = relay_lists::discover_relays(&setup.outbox);
-    RelayPool::new(options, configured.iter().filter_map(|url| Url::parse(url).ok()).collect())
+/// The settings of the outbox, and its connections. A reload replaces both.
+pub struct Outbox {
+    pub config: OutboxConfig,
+    pool: Arc<RelayPool>,
+    token: CancellationToken,
+}
+
+impl Outbox {
+    /// URLs from lists must not lead into the local network, unlike those of the configuration.
+    fn new(setup: &OwnerSetup, config: OutboxConfig) -> Arc<Self> {
+        let mut options = setup.relays.options.clone();
+        options.only_global = !config.allow_private_relays;
+        let configured = relay_lists::discover_relays(&config);
+        let pool = RelayPool::new(
+            options,
+            configured.iter().filter_map(|url| Url::parse(url).ok()).collect(),
+        );
+        Arc::new(Self { config, pool: Arc::new(pool), token: setup.tasks.token().child_token() })
+    }
 }
 
 impl OwnerService {
@@ -100,9 +114,9 @@ impl OwnerService {
     ///
     /// # Errors
     /// When the database or the secrets cannot be read.
-    pub async fn start(setup: OwnerSetup) -> Result<Arc<Self>, OwnerError> {
+    pub async fn start(setup: OwnerSetup, outbox: OutboxConfig) -> Result<Arc<Self>, OwnerError> {
         let service = Arc::new(Self {
-            pool: Arc::new(relay_pool(&setup)),
+            outbox: Mutex::new(Outbox::new(&setup, outbox)),
             clients: Mutex::new(clients::KnownClients::new(setup.store.client_facts().await?)),
             stats: Mutex::default(),
             inboxes: inboxes::load(&setup).await?.into(),
@@ -115,12 +129,31 @@ impl OwnerService {
         let tasks = &service.setup.tasks;
         tasks.spawn("held events", service.clone().release_loop());
         tasks.spawn("deliveries", service.clone().dispatch_loop());
-        tasks.spawn("outbox connections", service.pool.clone().run(tasks.token().clone()));
+        tasks.spawn("profiles", service.clone().profile_loop());
         tasks.spawn("inboxes", service.clone().inbox_loop());
-        if service.setup.outbox.enabled {
-            tasks.spawn("outbox updates", service.clone().update_loop());
-        }
+        service.start_outbox();
         Ok(service)
+    }
+
+    pub fn outbox(&self) -> Arc<Outbox> {
+        self.outbox.lock().clone()
+    }
+
+    /// Applies changed settings. Deliveries in flight fail, and are repeated.
+    pub fn configure_outbox(self: &Arc<Self>, config: &OutboxConfig) {
+        if self.outbox().config != *config {
+            let new = Outbox::new(&self.setup, config.clone());
+            std::mem::replace(&mut *self.outbox.lock(), new).token.cancel();
+            self.start_outbox();
+        }
+    }
+
+    fn start_outbox(self: &Arc<Self>) {
+        let (tasks, Outbox { config, pool, token }) = (&self.setup.tasks, &*self.outbox());
+        tasks.spawn("outbox connections", pool.clone().run(token.clone()));
+        if config.enabled {
+            tasks.spawn("outbox updates", self.clone().update_loop(token.clone()));
+        }
     }
 
     /// Adds an owner. Returns whether it was one already.

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, LocalReason, Origin, StoreError, WayOut, Withheld},
-    protocol::{Event, EventId, Prefix, PublicKey, Reason, VerifiedEvent, kinds},
+    pipeline::{Audience, EventReader, LocalReason, Origin, StoreError, WayOut, Withheld},
+    protocol::{Event, EventId, Prefix, PublicKey, Reason, VerifiedEvent, context, kinds},
     store::owners::{
         deferred_sharing::LocatedEvent,
         deliveries::{Channel, Destination},
@@ -64,7 +64,7 @@ impl OwnerService {
         author: PublicKey,
         known_relays: BTreeSet<String>,
     ) -> Result<(), Reason> {
-        if !self.setup.outbox.enabled {
+        if !self.outbox().config.enabled {
             return Ok(());
         }
         // The stored event decides: plugins may have made it private, and duplicates are not verified.
@@ -93,7 +93,7 @@ impl OwnerService {
         request: &Event,
     ) -> Result<BTreeSet<String>, StoreError> {
         let (store, author) = (&self.setup.store, request.pubkey);
-        let applies = self.setup.outbox.enabled
+        let applies = self.outbox().config.enabled
             && request.asks_all_relays_to_vanish()
             && store.owners().contains(&author)
             && VerifiedEvent::verify(request.clone()).is_ok();
@@ -104,7 +104,7 @@ impl OwnerService {
         urls.extend(self.relays_of(author, "write").await?);
         urls.extend(self.relays_of(author, "read").await?);
         if !urls.is_empty() {
-            urls.extend(discover_relays(&self.setup.outbox));
+            urls.extend(discover_relays(&self.outbox().config));
         }
         Ok(urls)
     }
@@ -127,8 +127,8 @@ impl OwnerService {
         if urls.is_empty() {
             return Err(NO_RELAY_LIST.into());
         }
-        urls.extend(discover_relays(&self.setup.outbox));
-        Ok(self.queue_for(urls.into_iter().map(|url| (id, url)).collect(), None).await?)
+        urls.extend(discover_relays(&self.outbox().config));
+        Ok(self.queue_for(urls.into_iter().map(|url| (id, url)).collect(), &[]).await?)
     }
 
     /// Queues events of one author for their relays.
@@ -170,20 +170,28 @@ impl OwnerService {
         if own.is_empty() {
             return Err(NO_RELAY_LIST.into());
         }
-        let list = store.locate(list.id).await?.filter(|list| barred(list).is_none());
+        let mut profile = Vec::new();
+        for version in
+            store.referenced(context::profile(author).into()).await?.0.into_values().flatten()
+        {
+            profile.extend(
+                store.locate(version.id).await?.filter(|version| barred(version).is_none()),
+            );
+        }
         // These do not wait for the lists of others.
         let (mut deliveries, mut mentioned) = (Vec::new(), BTreeSet::new());
         for event in events {
             deliveries.extend(own.iter().map(|url| (event.id, url.clone())));
             if event.kind == RELAY_LIST {
-                let directories = discover_relays(&self.setup.outbox);
+                let directories = discover_relays(&self.outbox().config);
                 deliveries.extend(directories.into_iter().map(|url| (event.id, url)));
             }
             mentioned.extend(mentions(event));
         }
-        self.queue_for(deliveries, list.as_ref()).await?;
-        let is_fetched =
-            mentioned.is_empty() || self.fetch(author, &lists_of(mentioned, RELAY_LIST)).await?;
+        self.queue_for(deliveries, &profile).await?;
+        // A relay that has not answered may be the only one with a list.
+        let is_fetched = mentioned.is_empty()
+            || !self.fetch(author, &lists_of(mentioned, RELAY_LIST)).await?.contains(&false);
         let (mut deliveries, mut finishing) = (Vec::new(), Vec::new());
         for event in events {
             let (mut urls, mut is_complete) = (BTreeSet::new(), true);
@@ -197,7 +205,7 @@ impl OwnerService {
                 finishing.push(self.finish(event.id, outbox, None));
             }
         }
-        self.queue_for(deliveries, list.as_ref()).await?;
+        self.queue_for(deliveries, &profile).await?;
         // Together, so that they share a commit.
         if try_join_all(finishing).await?.len() < events.len() {
             return Err("cannot look up the relays of mentioned users".into());
@@ -205,16 +213,16 @@ impl OwnerService {
         Ok(())
     }
 
-    /// Queues events for relays, and their author's relay list for the same ones (NIP-65).
+    /// Queues events for relays, and their author's profile and relay list for the same ones (NIP-65).
     pub(super) async fn queue_for(
         &self,
         mut deliveries: Vec<(EventId, String)>,
-        list: Option<&LocatedEvent>,
+        profile: &[LocatedEvent],
     ) -> Result<(), StoreError> {
         if deliveries.is_empty() {
             return Ok(());
         }
-        if let Some(list) = list {
+        for list in profile {
             let mut urls = BTreeSet::from_iter(deliveries.iter().map(|(_, url)| url.clone()));
             if let Origin::Upstream { url, .. } = Origin::of_log_name(&list.origin) {
                 urls.remove(&*url);
@@ -232,7 +240,7 @@ impl OwnerService {
         events: &[LocatedEvent],
     ) -> Result<(), Retry> {
         let url = Url::parse(&to.target)?;
-        let relay = self.pool.connect(&url).await.map_err(|unavailable| Retry {
+        let relay = self.outbox().pool.connect(&url).await.map_err(|unavailable| Retry {
             min_delay: unavailable.retry_after,
             ..Retry::from(unavailable.error)
         })?;

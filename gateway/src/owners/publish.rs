@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
+use nostr_gateway_sys::tasks;
 use tokio::time::sleep;
 
 use super::{
@@ -14,8 +15,8 @@ use super::{
 use crate::{
     clock::unix_now,
     pipeline::{
-        Candidate, ClientApp, LocalReason, Origin, Outcome, PublishResult, RelayHost, Remark,
-        RootPublisher, SharingRule, Target, Viewer, WayOut,
+        Candidate, ClientApp, EventWriter, LocalReason, Origin, Outcome, PublishResult, RelayHost,
+        Remark, RootPublisher, SharingRule, Target, Viewer, WayOut,
         config::SharedAuthors,
         owners::{MAX_FRESH_AGE_S, explained},
         refusals::{Cause, Grounds, Subject},
@@ -93,7 +94,8 @@ impl OwnerService {
         if waits && evidence.is_ephemeral {
             Box::pin(sleep(EPHEMERAL_WAIT)).await;
         }
-        let has_no_way_out = self.has_no_way_out(&event, evidence, now);
+        let has_no_way_out = self.has_no_way_out(&event, evidence, now)
+            && !Box::pin(self.answers_in_topic(&event)).await;
         let target =
             Target::Routed(SharingRule { local, client: app.id, waits, refusal_of_protected });
         let known_relays = if kind == kinds::VANISH {
@@ -146,7 +148,7 @@ impl OwnerService {
     /// Whether the gateway has public topics, but neither they nor any relay would get a shared event. New
     /// versions and requests follow other events, and plugins may route.
     fn has_no_way_out(&self, event: &Event, evidence: Evidence, now: u64) -> bool {
-        let OwnerSetup { routing, from, streams, outbox, .. } = &self.setup;
+        let OwnerSetup { routing, from, streams, .. } = &self.setup;
         !routing.has_default()
             && *from != SharedAuthors::All
             && !routing.joined.all().is_empty()
@@ -154,7 +156,16 @@ impl OwnerService {
             && !matches!(event.kind, kinds::DELETION | kinds::VANISH)
             && routing.route(event, now).is_empty()
             && !streams.sends_events()
-            && !(outbox.enabled && evidence.is_owner)
+            && !(self.outbox().config.enabled && evidence.is_owner)
+    }
+
+    /// Whether an event enters a topic as an answer.
+    async fn answers_in_topic(&self, event: &Event) -> bool {
+        let (store, event) = (self.setup.store.clone(), event.clone());
+        let topics = tasks::blocking(move || store.context_topics(&event)).await;
+        topics.is_ok_and(|topics| {
+            topics.iter().flatten().any(|topic| self.setup.routing.joined.contains(topic.as_str()))
+        })
     }
 
     /// Refuses an event outside of the pipeline, and records that.

@@ -51,20 +51,20 @@ impl OwnerService {
 
     pub(super) fn relays_in(&self, list: &Event, mark: &str) -> Vec<String> {
         let rules = AddressRules {
-            private: self.setup.outbox.allow_private_relays,
-            hidden: self.setup.outbox.allow_onion_relays,
+            private: self.outbox().config.allow_private_relays,
+            hidden: self.outbox().config.allow_onion_relays,
             own: self.setup.own_urls.clone(),
         };
         lists::relays_marked(list, mark, &rules).relays.iter().map(ToString::to_string).collect()
     }
 
-    /// Stores the lists that [`Self::look_up`] finds, as local events. Returns whether any relay answered.
+    /// Stores the lists that [`Self::look_up`] finds, as local events. Returns for each relay whether it answered.
     pub(super) async fn fetch(
         &self,
         owner: PublicKey,
         filter: &Filter,
-    ) -> Result<bool, StoreError> {
-        let mut is_fetched = false;
+    ) -> Result<Vec<bool>, StoreError> {
+        let mut answered = Vec::new();
         for Lookup { url, events, is_complete } in self.look_up(owner, filter).await? {
             let origin = Origin::Upstream { stream: SYNC_NAME.into(), url: url.into() };
             let mut submissions = Vec::new();
@@ -72,9 +72,9 @@ impl OwnerService {
                 submissions.push(self.submit(event, origin.clone(), Target::FETCHED));
             }
             let outcomes = join_all(submissions).await;
-            is_fetched |= is_complete && outcomes.iter().all(|outcome| outcome.is_settled());
+            answered.push(is_complete && outcomes.iter().all(|outcome| outcome.is_settled()));
         }
-        Ok(is_fetched)
+        Ok(answered)
     }
 
     /// Queries the owner's write relays and `outbox.discover`.
@@ -83,7 +83,7 @@ impl OwnerService {
         owner: PublicKey,
         filter: &Filter,
     ) -> Result<Vec<Lookup>, StoreError> {
-        let mut urls = discover_relays(&self.setup.outbox);
+        let mut urls = discover_relays(&self.outbox().config);
         urls.extend(self.relays_of(owner, "write").await?);
         let mut lookups = Vec::new();
         for url in urls {
@@ -95,7 +95,7 @@ impl OwnerService {
     async fn look_up_at(&self, url: String, filter: &Filter) -> Lookup {
         let mut lookup = Lookup { url, events: Vec::new(), is_complete: false };
         let Ok(url) = Url::parse(&lookup.url) else { return lookup };
-        let Ok(relay) = self.pool.connect(&url).await else { return lookup };
+        let Ok(relay) = self.outbox().pool.connect(&url).await else { return lookup };
         let authors = filter.authors.as_deref().unwrap_or_default();
         for authors in authors.chunks(relay.limits().ids_per_request().min(MAX_AUTHORS)) {
             let part = Filter { authors: Some(authors.to_vec()), ..filter.clone() };

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::{OwnerService, dispatcher::STORE_RETRY_DELAY};
 use crate::{
@@ -17,14 +18,14 @@ const PAGE: usize = 500;
 const MAX_UNSAVED: Seq = 1_000;
 
 impl OwnerService {
-    pub(super) async fn update_loop(self: Arc<Self>) {
+    pub(super) async fn update_loop(self: Arc<Self>, token: CancellationToken) {
         let rounds = async {
             // The store logs why it fails.
             while self.follow_log().await.is_err() {
                 sleep(STORE_RETRY_DELAY).await;
             }
         };
-        self.setup.tasks.token().run_until_cancelled(rounds).await;
+        token.run_until_cancelled(rounds).await;
     }
 
     async fn follow_log(&self) -> Result<(), StoreError> {
@@ -69,6 +70,6 @@ impl OwnerService {
             urls.retain(|url| url.trim_end_matches('/') != source.trim_end_matches('/'));
         }
         let deliveries = urls.into_iter().map(|url| (event.id, url)).collect();
-        self.queue_for(deliveries, None).await
+        self.queue_for(deliveries, &[]).await
     }
 }

@@ -17,6 +17,7 @@ use crate::{
         client_facts::ClientFact,
         deliveries::{Channel, Delivery, DeliveryState},
     },
+    upstream::StreamVerdict,
 };
 
 /// How long the status warns about a list that has shrunk.
@@ -77,6 +78,9 @@ pub struct EventLocation {
     pub local: Option<WhyLocal>,
     pub topics: Vec<TopicReach>,
     pub deliveries: Vec<DeliveryStatus>,
+    /// The relays of streams whose answer is not among the deliveries.
+    #[serde(default)]
+    pub streams: Vec<StreamVerdict>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -195,7 +199,10 @@ impl OwnerService {
             _ => Some(("no_topic", "neither routes nor plugins put it into a topic")),
         };
         let is_copy = matches!(audience, Audience::Local(reason) if reason != LocalReason::Barred);
+        let mut streams = self.setup.streams.explain(&stored.event).await?;
+        streams.retain(|stream| deliveries.iter().all(|sent| sent.to.target != stream.url));
         Ok(EventLocation {
+            streams,
             id,
             kind: stored.event.kind,
             author: stored.event.pubkey.npub(),

@@ -64,18 +64,26 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::HashMap, path::PathBuf, sync::Arc, thread::JoinHandle};
+use std::{
+    collections::{BTreeSet, HashMap},
+    path::PathBuf,
+    sync::Arc,
+    thread::JoinHandle,
+};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Budgets, Count, EventReader, EventWriter, IdSet, LogEntry, Origin, Placement, Presence,
     PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds, Viewer, Write,
     budget::{Class, Pool},
+    context::ByReference,
     metrics::Metrics,
     retry::Discard,
     review::{PendingReview, Queued},
 };
-use nostr_gateway_protocol::{Event, EventId, Filter, TopicName, VerifiedEvent, kinds::TopicPart};
+use nostr_gateway_protocol::{
+    Event, EventId, Filter, TopicName, VerifiedEvent, kinds::TopicPart, references::Reference,
+};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -331,6 +339,12 @@ impl EventWriter for Store {
         self.related_to(event, origin).inspect_err(|error| self.note_failure(error))
     }
 
+    fn context_topics(&self, event: &Event) -> Result<BTreeSet<TopicName>, StoreError> {
+        self.readers.with_own_connection(|connection| {
+            read::context::topics(connection, &self.memory, event)
+        })
+    }
+
     fn successor(&self, event: &Event, topic: &TopicName) -> Result<Option<Event>, StoreError> {
         self.readers.with_own_connection(|connection| {
             let snapshot = connection.unchecked_transaction()?;
@@ -448,6 +462,22 @@ impl EventReader for Store {
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<Vec<Arc<Event>>, StoreError>> {
         self.fetch_by_id(topic, ids)
+    }
+
+    fn referenced(
+        &self,
+        names: BTreeSet<Reference>,
+    ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
+        self.find_context(names, read::context::named_rows)
+    }
+
+    fn answers(
+        &self,
+        targets: BTreeSet<Reference>,
+    ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
+        self.find_context(targets, |connection, _, target| {
+            read::context::answer_rows(connection, target)
+        })
     }
 
     fn missing(

@@ -4,6 +4,7 @@ use std::{fmt, path::PathBuf, str::FromStr};
 
 use nostr_gateway_pipeline::{
     section,
+    settings::MAX_BYTES,
     settings::checks::{self, require},
 };
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName};
@@ -68,6 +69,13 @@ section! {
         /// relay that is new in the stream; `"none"` if not set.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         history: Option<History>, Text(checks::word::<History>);
+        /// Also transfer the context of the events: profiles, what they answer or quote, and their answers.
+        #[serde(default)]
+        context: bool, Switch;
+        /// Store the events as local copies, within the budgets. Down only, without `topics`. With `follow`
+        /// this is a timeline, which also has all events of these keys, and their mentions.
+        #[serde(default)]
+        local: bool, Switch;
         /// Only these plugins, at least one, check the stream's events. If not set, all plugins whose scope
         /// includes these events.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -118,7 +126,7 @@ auth = true
 rates = { up_events_per_s = 20 }
 
 [[upstream]]
-name = "timeline"
+name = "friends"
 follow = ["npub180cvv07tjdrrgpa0j7j7tmnyl2yr6yr7l8j4s3evf6u64th6gkwsyjh6w6"]
 topics = ["global"]
 history = "7d"
@@ -152,6 +160,10 @@ const fn default_relays_per_author() -> usize {
 }
 
 impl UpstreamConfig {
+    pub const fn is_timeline(&self) -> bool {
+        self.local && !self.follow.is_empty()
+    }
+
     /// How far back the backfill goes; everything by default.
     pub fn history_down(&self) -> History {
         self.history.unwrap_or(History::All)
@@ -276,6 +288,8 @@ section! {
         down_events_per_s: u32 = 0, Number(0, 1_000_000);
         /// Events per second that are sent to each relay; 0 is unlimited.
         up_events_per_s: u32 = 0, Number(0, 1_000_000);
+        /// Bytes of context per day, with all indexes: from all relays, and to each; 0 is unlimited.
+        context_bytes_per_day: u64 = 250_000_000, Number(0, MAX_BYTES);
     }
 }
 

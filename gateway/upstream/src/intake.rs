@@ -12,9 +12,11 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
-    Candidate, Ingest, Origin, Outcome, PrivateTopics, Target, metrics::Metrics,
+    Candidate, Ingest, Origin, Outcome, PrivateTopics, Target,
+    budget::{self, Class},
+    metrics::Metrics,
 };
-use nostr_gateway_protocol::{Event, EventId, TopicName, kinds};
+use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, compute_id, kinds};
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
 use tokio::{
@@ -23,6 +25,10 @@ use tokio::{
 };
 
 use super::{refused_events::RefusedEvents, seen::SeenEvents};
+use crate::{
+    context::{Note, RelayContext},
+    relay_query::RelayQuery,
+};
 
 /// Events of one request in flight.
 const MAX_IN_FLIGHT: usize = 512;
@@ -136,6 +142,9 @@ pub(super) struct IntakeSource {
     pub topics: Vec<TopicName>,
     /// Where its events go: to these topics, or as routing decides.
     pub target: Target,
+    /// The queries of a stream; `None` for a one-time sync.
+    pub demand: Option<watch::Receiver<RelayQuery>>,
+    pub context: Option<Arc<RelayContext>>,
     pub seen: SeenEvents,
     pub taken: IntakeStats,
     /// Called with the outcome of each event.
@@ -176,16 +185,22 @@ pub(super) struct IntakeBatch<'s> {
     in_flight: FuturesUnordered<BoxFuture<'s, (u64, IntakeResult)>>,
     /// Results that were not collected yet.
     settled: Vec<(u64, IntakeResult)>,
+    is_context: bool,
 }
 
 impl<'s> IntakeBatch<'s> {
     pub fn new(source: &'s IntakeSource) -> Self {
-        Self { source, in_flight: FuturesUnordered::new(), settled: Vec::new() }
+        Self { source, in_flight: FuturesUnordered::new(), settled: Vec::new(), is_context: false }
+    }
+
+    /// For events that were requested as context.
+    pub fn of_context(source: &'s IntakeSource) -> Self {
+        Self { is_context: true, ..Self::new(source) }
     }
 
     /// Submits an event; waits while too many are in flight.
     pub async fn send(&mut self, event: Event, mark: u64) {
-        let source = self.source;
+        let Self { source, is_context, .. } = *self;
         if source.is_refused(&event.id) {
             self.settled.push((mark, IntakeResult::Done));
             return;
@@ -210,7 +225,7 @@ impl<'s> IntakeBatch<'s> {
         };
         self.in_flight.push(Box::pin(async move {
             let _permit = permit;
-            (mark, source.submit(event).await)
+            (mark, source.submit(event, is_context).await)
         }));
         // The submission starts when it is first polled.
         if let Some(Some(settled)) = self.in_flight.next().now_or_never() {
@@ -270,7 +285,31 @@ impl IntakeSource {
         !self.topics.iter().any(|topic| self.private.contains(topic))
     }
 
-    async fn submit(&self, event: Event) -> IntakeResult {
+    pub fn class_of(&self, author: &PublicKey) -> Class {
+        self.intake.ingest.budgets().class_of(author)
+    }
+
+    async fn submit(&self, event: Event, is_context: bool) -> IntakeResult {
+        let demands = |test: fn(&RelayQuery, &Event) -> bool| {
+            self.demand.as_ref().is_none_or(|demand| test(&demand.borrow(), &event))
+        };
+        if let Some(context) = self.context.as_ref().filter(|_| event.kind == kinds::DELETION)
+            && !demands(RelayQuery::is_affected_by)
+            && !context.has_target(&event).await
+        {
+            return IntakeResult::Done;
+        }
+        let is_request = kinds::is_request(event.kind) && !self.topics.is_empty();
+        let is_own = !(is_context || is_request) || demands(RelayQuery::selects);
+        let is_copy = !is_own || self.demand.is_some() && self.target == Target::FETCHED;
+        // The pipeline does not verify a duplicate.
+        let note = self
+            .context
+            .as_ref()
+            .filter(|_| is_own && compute_id(&event) == event.id)
+            .map(|_| Note::of(&event));
+        let cost = (is_context && !is_own).then(|| budget::cost(&event));
+
         let origin = Origin::Upstream { stream: self.stream.clone(), url: self.url.clone() };
         let target = self.target.clone();
         let (id, created_at) = (event.id, event.created_at);
@@ -282,13 +321,26 @@ impl IntakeSource {
                 .send_modify(|at| *at = Some(at.map_or(created_at, |at| at.min(created_at))));
         }
         let rules = self.intake.ingest.rules_version();
-        let submitted = self.intake.ingest.submit_explained(Candidate { event, origin, target });
+        let submitted =
+            self.intake.ingest.submit_from_relay(Candidate { event, origin, target }, is_copy);
         #[cfg(test)]
         let submitted = crate::tests::in_no_time(Box::pin(submitted));
         let (outcome, remark) = submitted.await;
+        match (&self.context, &outcome, note, cost) {
+            (Some(context), Outcome::Stored(_) | Outcome::AddedToTopic(_), _, Some(cost)) => {
+                context.record_stored(cost)
+            }
+            (
+                Some(context),
+                Outcome::Stored(_) | Outcome::AddedToTopic(_) | Outcome::Duplicate,
+                Some(note),
+                _,
+            ) => context.add_note(note),
+            _ => {}
+        }
         self.taken.count(&outcome);
         (self.observer)(&outcome);
-        if can_skip_repeat(&outcome, is_hidden || remark.is_some(), is_early) {
+        if can_skip_repeat(&outcome, is_hidden || remark.is_some() && !is_copy, is_early) {
             self.refusals.insert(rules, &self.url, &id);
         }
         settled(&outcome, created_at)

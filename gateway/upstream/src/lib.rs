@@ -18,12 +18,14 @@
 //!    If the connection ends instead, [`Losses`](losses::Losses) decides when to give it up. The saved cursor
 //!    passes the note only when it and all earlier events are done or dropped.
 //!
+//! [`context`] brings the profiles, parents and answers of the notes.
 //! [`follow`] chooses the relays of a stream that follows people. [`one_time_sync`] uses the same client,
 //! intake and policy, but saves no progress. The owners' outbox sends through [`client::pool`].
 
 mod backfill;
 pub mod client;
 pub mod config;
+mod context;
 mod egress_policy;
 pub mod follow;
 mod intake;
@@ -47,7 +49,8 @@ pub use egress_policy::EgressPolicy;
 pub use follow::{Exception, FollowStatus};
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
-pub use publish::{ok_message, outcomes as publish_outcomes};
+pub use publish::{StreamVerdict, ok_message, outcomes as publish_outcomes};
+pub use relay_status::RelayState;
 pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};
 pub use streams::{Applied, StartStreams, StreamError, StreamReport, Streams};
 // The helpers that are shared with the scenarios expect these in the crate root.

@@ -1,16 +1,21 @@
 //! Queries to a relay: filters, each with its own backfill cursor.
 
-use nostr_gateway_pipeline::upstream_store::QueryPartId;
-use nostr_gateway_protocol::{Event, Filter, stream_filter};
+use nostr_gateway_pipeline::{owners::MAX_FRESH_AGE_S, upstream_store::QueryPartId};
+use nostr_gateway_protocol::{Event, Filter, context, kinds, stream_filter};
+use nostr_gateway_sys::clock::unix_now;
 use sha2::{Digest, Sha256};
 
 use super::config::History;
+use crate::client::RemoteLimits;
 
 /// How far back deletion and vanish requests are fetched if the filter names no authors: a public relay has
 /// very many. What older requests deleted is no longer on that relay.
 const DELETION_LOOKBACK_S: u64 = 30 * 86_400;
-/// Makes the cursor of these requests differ from that of the query they belong to.
-const OF_REQUESTS: QueryPartId = 0x7265_7175_6573_7473;
+/// Filters per subscription, for a relay that does not announce a limit.
+const FILTERS: usize = 10;
+/// Makes the cursor of these requests differ from that of the query they belong to. Alone, it is the id of
+/// [`QueryPart::requests_for_context`].
+pub const OF_REQUESTS: QueryPartId = 0x7265_7175_6573_7473;
 
 /// All queries to one relay of a stream. They can change at any time, without a new connection.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -53,6 +58,26 @@ impl QueryPart {
         std::iter::once(events).chain(requests).collect()
     }
 
+    /// The requests that may delete context, from now on. Anyone can be its author.
+    pub fn requests_for_context() -> Self {
+        let filter =
+            Filter { kinds: Some(vec![kinds::DELETION, kinds::VANISH]), ..Filter::default() };
+        Self {
+            filter,
+            concerning: Some(Filter::default()),
+            history: History::None,
+            part: OF_REQUESTS,
+        }
+    }
+
+    /// Whether its events can have context.
+    pub fn has_posts(&self) -> bool {
+        self.filter
+            .kinds
+            .as_ref()
+            .is_none_or(|kinds| kinds.iter().any(|kind| context::has_context(*kind)))
+    }
+
     /// Whether to accept an event that was received for this query.
     pub fn accepts(&self, event: &Event) -> bool {
         self.filter.matches(event)
@@ -64,6 +89,23 @@ impl QueryPart {
 }
 
 impl RelayQuery {
+    /// Whether the event is certainly one of the stream's own. Only the relay can tell that for a search.
+    pub fn selects(&self, event: &Event) -> bool {
+        self.wanted.iter().any(|QueryPart { filter, concerning, history, .. }| {
+            concerning.is_none()
+                && filter.matches(event)
+                && filter.words().is_none()
+                && (kinds::is_request(event.kind)
+                    || event.created_at.saturating_add(MAX_FRESH_AGE_S)
+                        >= history.since(unix_now()))
+        })
+    }
+
+    /// Whether a request may delete one of the stream's own events, even if that is not stored yet.
+    pub fn is_affected_by(&self, request: &Event) -> bool {
+        self.wanted.iter().any(|wanted| wanted.part != OF_REQUESTS && wanted.accepts(request))
+    }
+
     /// Whether any query accepts the event.
     pub fn accepts(&self, event: &Event) -> bool {
         self.wanted.iter().any(|wanted| wanted.accepts(event))
@@ -83,6 +125,30 @@ pub(super) fn split_to_fit(filter: &Filter, max_bytes: usize) -> Option<Vec<Filt
         open.extend([second, first]);
     }
     Some(fitting)
+}
+
+/// Groups filters into as few subscriptions as the relay's limits allow.
+pub(super) fn grouped<T>(
+    all: Vec<T>,
+    filter_of: fn(&T) -> &Filter,
+    limits: &RemoteLimits,
+) -> Vec<Vec<T>> {
+    let max_filters = limits.max_filters.unwrap_or(FILTERS);
+    let (mut groups, mut bytes): (Vec<Vec<T>>, _) = (Vec::new(), 0);
+    for item in all {
+        let length = length(filter_of(&item)) + "\"limit\":1,,".len();
+        match groups.last_mut() {
+            Some(group) if group.len() < max_filters && bytes + length <= limits.filter_bytes() => {
+                bytes += length;
+                group.push(item);
+            }
+            _ => {
+                bytes = length;
+                groups.push(vec![item]);
+            }
+        }
+    }
+    groups
 }
 
 /// Identifies a filter, across restarts and versions. Ignores `limit`: it does not change what a relay has.

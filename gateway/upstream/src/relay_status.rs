@@ -16,6 +16,7 @@ use super::{
     client::{RelayClient, RelayClientStats},
     intake::IntakeStats,
 };
+use crate::context::ContextStatus;
 
 /// The newest seconds of which the relay returns only part of the events. Each is logged once.
 const MAX_INCOMPLETE_SECONDS: usize = 10;
@@ -85,6 +86,8 @@ pub struct RelayStatus {
     pub known: u64,
     pub refused: BTreeMap<Cow<'static, str>, u64>,
     pub catch_up: CatchUpStatus,
+    /// `None` for a stream without context.
+    pub context: Option<ContextStatus>,
     /// Useless messages from the relay, and bytes, over all connections.
     pub mismatched: u64,
     pub unasked: u64,
@@ -297,6 +300,7 @@ impl RelayStatusTracker {
             known: of(&taken.known),
             refused: taken.refused().into_iter().map(|(why, count)| (why.into(), count)).collect(),
             catch_up: now.catch_up.clone(),
+            context: None,
             mismatched: stats.mismatched,
             unasked: stats.unasked,
             malformed: stats.malformed,

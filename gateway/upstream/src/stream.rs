@@ -26,6 +26,7 @@ use super::{
     relay_query::{QueryPart, RelayQuery, fingerprint},
     relay_status::RelayStatus,
 };
+use crate::context::{DailyQuota, StreamContext};
 
 /// How often to retry when the secret store fails.
 const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -59,6 +60,7 @@ pub struct Stream {
     follow: Option<Arc<Follow>>,
     /// Events of its relays that the current rules refuse.
     refusals: Arc<RefusedEvents>,
+    context: Option<Arc<StreamContext>>,
     state: Mutex<State>,
 }
 
@@ -163,7 +165,17 @@ impl Stream {
         let follow = (!config.follow.is_empty()).then(Follow::new);
         let started_at = (*setup.reader.head().borrow(), unix_now());
         let (refusals, state) = (Arc::new(RefusedEvents::new()), Mutex::default());
-        Arc::new(Self { config, setup: setup.clone(), started_at, follow, refusals, state })
+        let context = (config.context && config.direction.is_down())
+            .then(|| StreamContext::new(&config, setup));
+        Arc::new(Self {
+            config,
+            setup: setup.clone(),
+            started_at,
+            follow,
+            refusals,
+            context,
+            state,
+        })
     }
 
     pub fn name(&self) -> &str {
@@ -206,6 +218,12 @@ impl Stream {
             self.state().key = key.public_key().to_bech32().ok();
             options.auth = Some(key);
         }
+        if let Some(context) = self.context.clone() {
+            let token = tasks.token().clone();
+            tasks.spawn("upstream context", async move {
+                token.run_until_cancelled(context.follow_log()).await;
+            });
+        }
         if let Some(follow) = &self.follow {
             let keys = self.config.follow.len();
             tracing::info!(stream = self.config.name, keys, "stream started; following authors");
@@ -241,28 +259,25 @@ impl Stream {
         }
     }
 
-    fn follows(&self, options: RelayClientOptions, tasks: &Tasks) -> StartFollow {
-        let Self { config, setup, .. } = self;
+    fn follows(self: &Arc<Self>, options: RelayClientOptions, tasks: &Tasks) -> StartFollow {
+        let Self { config, setup, .. } = &**self;
         let rules = AddressRules {
             private: config.allow_private_relays,
             hidden: config.allow_onion_relays,
             own: setup.own_urls.clone(),
         };
         let open = {
-            let (config, setup, tasks) = (config.clone(), setup.clone(), tasks.clone());
-            let refusals = self.refusals.clone();
+            let (stream, tasks) = (self.clone(), tasks.clone());
             move |url: &Arc<str>, demand, trust| {
                 let mut options = options.clone();
                 options.only_global = trust == Trust::Stranger;
-                let refusals = refusals.clone();
-                relay(&config, &setup, refusals, url.clone(), demand, options, &tasks)
+                relay(&stream, url.clone(), demand, options, &tasks)
             }
         };
         StartFollow {
             config: config.clone(),
             rules,
             reader: setup.reader.clone(),
-            private: setup.private.clone(),
             follow_store: setup.follows.clone(),
             open: Box::new(open),
             tasks: tasks.clone(),
@@ -278,21 +293,14 @@ impl Stream {
         let Self { config, setup, .. } = self;
         // Never `None`: the configuration was checked.
         let url: Arc<str> = normal_url(url)?.into();
-        let stream: Arc<str> = config.name.as_str().into();
         let (demand, demanded) = watch::channel(demand(config));
-        let refusals = self.refusals.clone();
-        let relay = relay(config, setup, refusals, url.clone(), demanded, options.clone(), tasks);
+        let relay = relay(self, url.clone(), demanded, options.clone(), tasks);
         let up = config.direction.is_up().then(|| {
             let status = SharedUpStatus::default();
             let seen = relay.clone();
             let up = RelayPublisherConfig {
-                choice: PublishSelection {
-                    stream,
-                    url,
-                    filter: config.filter.clone(),
-                    topics: config.topics.clone(),
-                    private: setup.private.clone(),
-                },
+                context: config.context.then(|| DailyQuota::new(config, &url, setup.store.clone())),
+                choice: PublishSelection::new(config, url, setup.private.clone()),
                 history: config.history_up(),
                 started_at: self.started_at,
                 per_second: config.rates.up_events_per_s,
@@ -326,9 +334,7 @@ impl ConfiguredRelay {
 
 /// Creates a relay of a stream. The caller runs it.
 fn relay(
-    config: &UpstreamConfig,
-    setup: &StreamSetup,
-    refusals: Arc<RefusedEvents>,
+    Stream { config, setup, refusals, context, .. }: &Stream,
     url: Arc<str>,
     demand: watch::Receiver<RelayQuery>,
     options: RelayClientOptions,
@@ -336,11 +342,13 @@ fn relay(
 ) -> Arc<UpstreamRelay> {
     UpstreamRelay::new(StartRelay {
         stream: config.name.as_str().into(),
+        context: context.as_ref().map(|context| context.add_relay(url.clone(), demand.clone())),
         url,
         topics: config.topics.clone(),
+        local: config.local,
         demand,
         up: config.direction.is_up(),
-        refusals,
+        refusals: refusals.clone(),
         private: setup.private.clone(),
         options,
         intake: setup.intake.clone(),
@@ -356,10 +364,11 @@ fn demand(config: &UpstreamConfig) -> RelayQuery {
     // A relay may have hidden its history from a stream without `auth`.
     let has_own_cursor = config.auth && config.history_down() != History::None;
     let part = fingerprint(&config.filter) ^ if has_own_cursor { AUTHENTICATED } else { 0 };
-    let wanted = if config.direction.is_down() {
+    let mut wanted = if config.direction.is_down() {
         QueryPart::with_requests(&config.filter, config.history_down(), part)
     } else {
         Vec::new()
     };
+    wanted.extend((config.context && !wanted.is_empty()).then(QueryPart::requests_for_context));
     RelayQuery { wanted, events_per_s: config.rates.down_events_per_s }
 }

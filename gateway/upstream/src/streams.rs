@@ -8,7 +8,7 @@ use nostr_gateway_pipeline::{
     UpstreamStore,
     metrics::{Metrics, StreamLabels},
 };
-use nostr_gateway_protocol::{TopicName, normal_url};
+use nostr_gateway_protocol::{Event, TopicName, normal_url};
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,7 @@ use super::{
     publish,
     stream::{Stream, StreamSetup, StreamStatus},
 };
+use crate::StreamVerdict;
 
 /// How often to check what keeps streams from running.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -263,8 +264,7 @@ impl Streams {
 
     /// All streams, in the order of the configuration.
     pub fn status(&self) -> Vec<StreamReport> {
-        let head = self.head();
-        self.entries().iter().map(|entry| entry.report(head)).collect()
+        self.all().into_iter().map(|(_, report)| report).collect()
     }
 
     /// Whether any stream goes to its relays, even if it is paused.
@@ -276,6 +276,21 @@ impl Streams {
     pub fn show(&self, name: &str) -> Option<(Arc<UpstreamConfig>, StreamReport)> {
         let head = self.head();
         self.with(name, |entry| (entry.config.clone(), entry.report(head)))
+    }
+
+    /// What each stream does with a stored event.
+    pub async fn explain(&self, event: &Event) -> Result<Vec<StreamVerdict>, StoreError> {
+        let mut verdicts = Vec::new();
+        for (config, report) in self.all() {
+            verdicts.extend(publish::explain(&config, &report, &self.start.setup, event).await?);
+        }
+        Ok(verdicts)
+    }
+
+    /// All streams with their configurations.
+    pub fn all(&self) -> Vec<(Arc<UpstreamConfig>, StreamReport)> {
+        let head = self.head();
+        self.entries().iter().map(|entry| (entry.config.clone(), entry.report(head))).collect()
     }
 
     /// The latest events of a stream that its relays did not accept, newest first.

@@ -86,6 +86,9 @@ pub struct Habits {
     pub max_message: Option<usize>,
     /// A REQ that follows the last one sooner is closed with `rate-limited:`.
     pub req_interval: Duration,
+    /// A REQ is closed if a list in a filter is longer, or if this many subscriptions are open.
+    pub max_values: Option<usize>,
+    pub max_subscriptions: Option<usize>,
 }
 
 /// The answer to a request for the NIP-11 document.

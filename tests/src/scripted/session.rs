@@ -148,6 +148,16 @@ impl Session {
         }
         self.next_req_at = Instant::now() + script.habits.req_interval;
         let filters = &message.as_array().map_or(&[][..], Vec::as_slice)[2..];
+        let lists = filters
+            .iter()
+            .filter_map(Value::as_object)
+            .flatten()
+            .filter_map(|(_, value)| value.as_array());
+        if script.habits.max_values.is_some_and(|max| lists.map(Vec::len).max() > Some(max))
+            || script.habits.max_subscriptions.is_some_and(|max| self.subscriptions.len() >= max)
+        {
+            return self.send_json(&json!(["CLOSED", name, "ERROR: bad req"])).await;
+        }
         let filters: Result<Vec<Filter>, _> =
             filters.iter().map(|filter| Filter::from_json(filter.to_string())).collect();
         let Ok(filters) = filters else {

@@ -76,6 +76,7 @@ struct RequestSlots {
     fetches: Semaphore,
     takes: Semaphore,
     queries: Semaphore,
+    context: Semaphore,
 }
 
 /// Counts the stream frames that the connection has sent and received.
@@ -87,7 +88,7 @@ fn streamed(connection: &Connection) -> u64 {
 impl Default for RequestSlots {
     fn default() -> Self {
         let places = || Semaphore::new(REQUESTS_PER_CONNECTION);
-        Self { fetches: places(), takes: places(), queries: places() }
+        Self { fetches: places(), takes: places(), queries: places(), context: Semaphore::new(1) }
     }
 }
 
@@ -265,6 +266,13 @@ impl Shared {
             }
             return Ok(Served::Yes);
         }
+        if kind == wire::CONTEXT {
+            if let (Some(responder), Ok(_permit)) = (&self.responder, from.1.context.try_acquire())
+            {
+                responder.send_context(from.0, &*self.reader, send, receive).await?;
+            }
+            return Ok(Served::Yes);
+        }
         let is_joined = self.joined.contains(topic.as_str());
         self.request(from, kind, &topic, is_joined, send, receive).await?;
         Ok(Served::Yes)
@@ -305,7 +313,9 @@ impl Shared {
         let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
             .await
             .map_err(|_| timeout_error())??;
-        if matches!(kind, wire::PRIVATE | wire::QUERY | wire::UPDATES) || topic != *name {
+        if matches!(kind, wire::PRIVATE | wire::QUERY | wire::UPDATES | wire::CONTEXT)
+            || topic != *name
+        {
             return Err(WireError::Malformed("the topic is not that of the stream"));
         }
         if !private_topic.is_confirmed() {

@@ -31,6 +31,8 @@ pub const QUERY: u8 = 0x05;
 pub const COMPARE: u8 = 0x06;
 /// Request type: send notices of obsolete events, for as long as the stream is open (`query/updates/`).
 pub const UPDATES: u8 = 0x07;
+/// Request type: list old events on a want list, for as long as the stream is open (`query/context/`).
+pub const CONTEXT: u8 = 0x08;
 /// Streams of private topics begin with the length of a message, whose first byte is always 0.
 pub const PRIVATE: u8 = 0x00;
 
@@ -114,7 +116,10 @@ pub fn encode_request(request: &Request, longest: Option<usize>) -> Vec<u8> {
 /// Reads the type of a request.
 pub async fn read_type(stream: &mut (impl AsyncRead + Unpin)) -> Result<u8, WireError> {
     match stream.read_u8().await? {
-        kind @ (FETCH | RECONCILE | HINT | TAKE | QUERY | COMPARE | UPDATES | PRIVATE) => Ok(kind),
+        kind
+        @ (FETCH | RECONCILE | HINT | TAKE | QUERY | COMPARE | UPDATES | CONTEXT | PRIVATE) => {
+            Ok(kind)
+        }
         other => Err(WireError::Type(other)),
     }
 }

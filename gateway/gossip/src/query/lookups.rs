@@ -13,7 +13,7 @@ use nostr_gateway_pipeline::{
     PrivateTopics, QueryClient,
     neighbor_queries::{Askable, MAX_LISTED, NeighborLookup, QueryStore},
 };
-use nostr_gateway_protocol::{Event, references::Reference};
+use nostr_gateway_protocol::{Event, context, references::Reference};
 use nostr_gateway_sys::{leaky_bucket::LeakyBucket, recent_set::RecentSet};
 use tokio::{sync::mpsc, time::Instant};
 
@@ -136,18 +136,8 @@ async fn look_up(neighbor: &Neighbor, wanted: &[Reference]) -> Result<(), WireEr
     if listed.len() > wanted.len() {
         return Err(WireError::TooMany);
     }
-    let is_asked = |event: &Event| wanted.iter().any(|reference| names(reference, event));
+    let is_asked = |event: &Event| context::names(event).any(|name| wanted.contains(&name));
     neighbor.fetch_lacking(&listed, Purpose::Lookup, &is_asked).await
-}
-
-fn names(reference: &Reference, event: &Event) -> bool {
-    match reference {
-        Reference::Id(id) => *id == event.id,
-        Reference::Address(at) => {
-            (at.author, at.kind) == (event.pubkey, event.kind)
-                && event.identifier() == Some(&at.identifier[..])
-        }
-    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! Queries use the gossip connection, and only with peers that serve requests there: version 0.1.0 does not,
 //! and would count them as violations. `docs/spec/protocol.md` has the wire format.
 
+mod context;
 mod follows;
 mod lookups;
 mod members;
@@ -162,6 +163,7 @@ fn spawn(neighbor: Neighbor, members: Arc<Members>, tasks: &Tasks) -> NeighborHa
             () = token.cancelled() => {}
             () = follows::run(&neighbor, &members) => {}
             () = updates::receiver::run(&neighbor) => {}
+            () = context::receiver::run(&neighbor) => {}
             () = lookups::run(&neighbor, wanted) => {}
         }
     });

@@ -97,6 +97,8 @@ pub struct Requester {
     pub(super) sync: Arc<SyncContext>,
     pub(super) updates: Mutex<Received>,
     pub(super) indirect: Mutex<IndirectPass>,
+    /// Log entries that were read again for want lists.
+    pub(super) lookback: Mutex<LeakyBucket>,
     pub(super) wanted: watch::Sender<Wanted>,
     trust: Arc<PeerReputation>,
     max_event_bytes: usize,
@@ -115,6 +117,7 @@ impl Requester {
             registry,
             ingest: sync.start.ingest.clone(),
             indirect: Mutex::default(),
+            lookback: Mutex::new(LeakyBucket::new(Instant::now())),
             updates: Mutex::default(),
             trust: sync.start.trust.clone(),
             max_event_bytes: sync.start.max_event_bytes,

@@ -5,7 +5,7 @@ use nostr_gateway_pipeline::{
     updates::Subject,
 };
 use nostr_gateway_protocol::{
-    EventId, PublicKey, TopicName, nip19::Address, references::Reference,
+    EventId, PublicKey, TopicName, context::Want, nip19::Address, references::Reference,
 };
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -118,19 +118,7 @@ impl Query {
             Self::LookUp(wanted) => {
                 bytes.push(LOOK_UP);
                 put_count(&mut bytes, wanted.len());
-                for reference in wanted {
-                    match reference {
-                        Reference::Id(id) => {
-                            bytes.push(0);
-                            bytes.extend(id.0);
-                        }
-                        Reference::Address(at) => {
-                            bytes.push(1);
-                            bytes.extend(at.author.0);
-                            put_address(&mut bytes, at.kind, &at.identifier);
-                        }
-                    }
-                }
+                wanted.iter().for_each(|reference| put_reference(&mut bytes, reference));
             }
             Self::Check(subjects) => {
                 bytes.push(CHECK);
@@ -176,6 +164,39 @@ impl Query {
                 ids: wire::read_ids(stream, MAX_IDS).await?,
             }),
             _ => Err(WireError::Malformed("the type of a query")),
+        }
+    }
+}
+
+pub fn encode_wants(wants: &[Want]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put_count(&mut bytes, wants.len());
+    for want in wants {
+        bytes.push(matches!(want, Want::Answers(_)).into());
+        put_reference(&mut bytes, want.reference());
+    }
+    bytes
+}
+
+pub async fn read_wants(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<Want>, WireError> {
+    let mut wants = Vec::new();
+    for _ in 0..read_count(stream, MAX_LISTED).await? {
+        let want = if stream.read_u8().await? == 0 { Want::Event } else { Want::Answers };
+        wants.push(want(read_reference(stream).await?));
+    }
+    Ok(wants)
+}
+
+fn put_reference(bytes: &mut Vec<u8>, reference: &Reference) {
+    match reference {
+        Reference::Id(id) => {
+            bytes.push(0);
+            bytes.extend(id.0);
+        }
+        Reference::Address(at) => {
+            bytes.push(1);
+            bytes.extend(at.author.0);
+            put_address(bytes, at.kind, &at.identifier);
         }
     }
 }

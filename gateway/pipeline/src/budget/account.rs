@@ -21,7 +21,7 @@ pub enum Class {
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
 pub enum Pool {
-    /// What peers deliver of strangers in public topics.
+    /// What peers deliver of strangers in public topics, and the copies of streams.
     Strangers = 0,
     /// What peers, caches and web pages deliver of known authors.
     Known = 1,
@@ -67,7 +67,7 @@ pub struct Account {
     pub topic: Option<TopicName>,
     pub peer: Option<PeerId>,
     /// The id of a cache or a web page. For messages, whose senders are anonymous, the hour of arrival:
-    /// a flood then displaces only what arrives with it. Otherwise 0.
+    /// a flood then displaces only what arrives with it. 1 for the requests that streams copy. Otherwise 0.
     pub key: i64,
 }
 

@@ -17,7 +17,7 @@ const MIN_FULL_SIZE_DISK: u64 = 20 * GB;
 section! {
     /// What peers in public topics, caches and web pages may store, in bytes with all indexes; 0 is unlimited.
     /// On a disk of less than 20 GB, the defaults shrink in proportion. Events of owners, local programs, private
-    /// topics, imports and streams never count.
+    /// topics, imports and streams never count, except context and timelines.
     BudgetConfig ["budget"] {
         /// Bytes of strangers' events from peers, in all topics together: on disk, and also per day.
         /// Strangers are authors who are neither owners nor known. A quarter of the bytes may arrive at once.

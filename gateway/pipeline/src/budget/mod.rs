@@ -213,6 +213,29 @@ impl Budgets {
         Admission { account: refusal.map_or(Ok(account), Err), delivery }
     }
 
+    /// Decides who pays for a stream's copy. Requests count in no topic, because most of them enter none.
+    pub(crate) fn admit_copy(
+        &self,
+        Candidate { event, target, .. }: &Candidate,
+        private: &PrivateTopics,
+    ) -> Admission {
+        let topic = match target {
+            Target::Topics(topics) if !kinds::is_request(event.kind) => {
+                topics.iter().find(|topic| !private.contains(topic)).cloned()
+            }
+            _ => None,
+        };
+        let key = kinds::is_request(event.kind).into();
+        let account = Account { pool: Pool::Strangers, topic, peer: None, key };
+        let account = match account.for_class(self.class_of(&event.pubkey)) {
+            Some(_) if !self.has_disk_for_peers(true) && !kinds::is_request(event.kind) => {
+                Err((Cause::Budget, Reason::new(Prefix::RateLimited, LOW_DISK)))
+            }
+            account => Ok(account),
+        };
+        Admission { account, delivery: None }
+    }
+
     fn prepay(
         &self,
         event: &Event,

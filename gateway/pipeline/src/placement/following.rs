@@ -48,6 +48,21 @@ impl Placing<'_> {
             && !self.related.affected.iter().any(is_elsewhere)
     }
 
+    /// Places a relay's request that no stream selects. It only follows its targets. Without any, it stays here
+    /// until one of them appears.
+    pub(super) fn as_copied_request(&self) -> Placement {
+        let mut topics = self.followed_topics();
+        if self.related.affected.iter().any(|target| target.audience == Audience::Public) {
+            return Placement::new(Audience::Public, topics);
+        }
+        topics.retain(|topic| self.routing.private.contains(topic));
+        if topics.is_empty() && !self.names_private_topics() {
+            let reason = self.routing.local_reason(self.event).unwrap_or(LocalReason::Fetched);
+            return Placement::new(Audience::Local(reason), topics);
+        }
+        Placement::private(topics)
+    }
+
     /// Places a stored event in the topic that has delivered what it makes obsolete.
     pub(super) fn as_successor(&self) -> Placement {
         let topics = self.allowed(self.way.topics.clone());

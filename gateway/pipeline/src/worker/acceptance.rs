@@ -90,8 +90,15 @@ fn deliver(deciding: PendingDecision, shared: &Shared) {
 }
 
 /// Takes an event of a private topic out of the budgets, also if a public topic has delivered it before.
+/// The copies of a stream stay in them.
 fn exempt_private_from_budgets(deciding: &mut PendingDecision, shared: &Shared) {
     let PendingDecision { event, way, related, placed, account, .. } = deciding;
+    if way.is_copy() {
+        // The tombstone for an event of a topic must last as long as that event would have.
+        let deletes = kinds::is_request(event.kind) && !related.obsoleted.is_empty();
+        account.take_if(|_| deletes && !placed.placement.topics.is_empty());
+        return;
+    }
     let is_private = placed.placement.audience == Audience::Private;
     if is_private {
         *account = None;

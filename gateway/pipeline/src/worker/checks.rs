@@ -91,7 +91,7 @@ pub(super) fn check(
     let obstacle = match obstacle {
         // `obsolete::refuse` acts on these, so they need a valid signature.
         Some((Obstacle::Deleted, _))
-            if way.source_topic().is_some() || event.identifier().is_some() =>
+            if obsolete::topic_of(way).is_some() || event.identifier().is_some() =>
         {
             Some(Obstacle::Deleted)
         }
@@ -104,6 +104,10 @@ pub(super) fn check(
     let event = verify(event, verifier)?;
     let mut related = shared.writer.related(&event, &way.origin).map_err(read_failure)?;
     related.present = related.present.or(recent);
+    if viewer.is_some() && matches!(way.target, Target::Routed(_)) && !kinds::is_request(event.kind)
+    {
+        related.context_of = context_topics(&event, way, shared).map_err(read_failure)?;
+    }
     // A private event that is not stored may still be known, from its review or from before its removal.
     if let (Presence::Unknown, Some(viewer), Some(present)) = (presence, viewer, &related.present) {
         conceal_presence |= !viewer.may_read_placed(&event, present);
@@ -136,6 +140,7 @@ fn stored_presence(
         }
         (Presence::Unknown, Some(account))
             if !matches!(way.target, Target::Found(_))
+                && !way.is_copy()
                 && writer.is_past_cutoff(event, &way.topics, account.pool) =>
         {
             presence = Presence::PastRetention;
@@ -149,6 +154,19 @@ fn stored_presence(
         return Ok(Presence::Unknown);
     }
     Ok(presence)
+}
+
+/// See [`Related::context_of`]. Asks the store only if there is a topic that routing has not chosen.
+fn context_topics(
+    event: &Event,
+    way: &WayIn,
+    shared: &Shared,
+) -> Result<Vec<TopicName>, StoreError> {
+    let joined = shared.routing.joined.all();
+    if joined.iter().all(|topic| way.topics.contains(topic)) {
+        return Ok(Vec::new());
+    }
+    Ok(shared.writer.context_topics(event)?.into_iter().filter(|t| joined.contains(t)).collect())
 }
 
 /// Whether everyone may know that the event is stored.

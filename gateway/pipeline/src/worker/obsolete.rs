@@ -9,8 +9,8 @@ use super::{
     store_answers::{Disclosure, written},
 };
 use crate::{
-    DiscardReason, Presence, StoreError, WriteOutcome, answer::Answer, placement::WayIn,
-    retry::Discard,
+    DiscardReason, Origin, Presence, StoreError, Target, WriteOutcome, answer::Answer,
+    placement::WayIn, retry::Discard,
 };
 
 /// A stored event to submit for the topic that has delivered an obsolete one.
@@ -19,6 +19,14 @@ pub(crate) struct Successor {
     pub topic: TopicName,
     /// Records the obsolete event as discarded. Until then, members offer it again.
     pub on_settled: Box<dyn FnOnce() + Send + Sync>,
+}
+
+/// The topic that has delivered an event, or the first one that a stream brings it for.
+pub(super) fn topic_of(way: &WayIn) -> Option<&TopicName> {
+    match (&way.origin, &way.target) {
+        (Origin::Upstream { .. }, Target::Topics(topics)) => topics.first(),
+        _ => way.source_topic(),
+    }
 }
 
 /// Refuses an obsolete event; `None` if the event goes on to the policy.
@@ -38,7 +46,9 @@ pub(super) fn refuse(
     if outcome == WriteOutcome::Deleted && event.identifier().is_some() {
         shared.writer.delete_older_versions(event, &placed.placement)?;
     }
-    let topic = way.source_topic();
+    // A newer version need not match the filter of a stream, but it is context, too.
+    let is_version = outcome == WriteOutcome::Superseded && !way.is_copy();
+    let topic = if is_version { way.source_topic() } else { topic_of(way) };
     let successor = topic.map(|topic| shared.writer.successor(event, topic)).transpose()?.flatten();
     // The store decides whether the newer version covers this one.
     if outcome == WriteOutcome::Superseded && successor.is_none() {

@@ -108,6 +108,8 @@ pub fn after(
         && !is_deliberate
         && !is_for_private;
     let is_public = known.is_some_and(|known| known.level == Public);
+    let target = answered.filter(|to| to.level == Public && matches!(way, Root(..)));
+    let inherited = PUBLIC.into_iter().filter(|t| target.is_some_and(|to| to.topics.contains(t)));
     let answered = answered.filter(|to| to.level == Private && !to.is_from_relay && !is_public);
     let (level, topics): (_, BTreeSet<_>) = match answered {
         _ if kind == Message => (Parties, named.into_iter().collect()),
@@ -123,7 +125,7 @@ pub fn after(
         _ if named.is_none() && (kind != Note || matches!(way, Root(_, true) | Found(_))) => {
             (Local, [].into())
         }
-        _ => (Public, [named.unwrap_or("town")].into()),
+        _ => (Public, inherited.chain([named.unwrap_or("town")]).collect()),
     };
     let is_from_relay = matches!(way, Stream(_));
     let Some(mut known) = known.cloned() else {

@@ -6,13 +6,10 @@ use serde_json::{Value, json};
 use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, sync::RelaySync},
     page::Role,
-    protocol::{PublicKey, TopicName, normal_url},
+    protocol::{PublicKey, TopicName, context::MENTION_KINDS, normal_url},
     upstream::one_time_sync::SyncCounts,
 };
 
-/// Notes, reposts, reactions, comments, zaps, highlights and articles. The contact lists of followers also
-/// have a `p` tag, and are large.
-const MENTION_KINDS: [u16; 8] = [1, 6, 7, 16, 1_111, 9_735, 9_802, 30_023];
 /// Profile, notes, follows, deletions, reposts, reactions, comments, relay lists and articles.
 const SHARED_KINDS: [u16; 11] = [0, 1, 3, 5, 6, 7, 16, 1_111, 10_002, 10_050, 30_023];
 const MAX_RELAYS: usize = 10;

@@ -34,7 +34,7 @@ pub const ALL: &[Entry] = &[
     entry::<lists::RestoreList>("`name`, `exact`: true or false [`owner`, `version`]"),
 ];
 
-const KEY_HELP: &str = "The public key: npub1… or 64 hex digits";
+pub const KEY_HELP: &str = "The public key: npub1… or 64 hex digits";
 
 /// Parses a public key. Unlike clap's own errors, this one does not repeat the text, which may be an nsec.
 #[derive(Clone)]
@@ -133,6 +133,10 @@ impl Command for OwnerAdd {
 
     fn text(&self, Added { npub, already }: &Added) -> String {
         format!("{npub} is {} an owner\n", if *already { "already" } else { "now" })
+    }
+
+    fn advice(&self, Added { npub, .. }: &Added) -> Option<String> {
+        Some(format!("{} {npub}", super::timeline::HINT))
     }
 }
 

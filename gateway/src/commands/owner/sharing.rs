@@ -9,6 +9,7 @@ use crate::{
     owners::{DeliveryStatus, EventLocation, SharingStatus, TopicReach},
     page::Role,
     plural::pluralize,
+    upstream::StreamVerdict,
 };
 
 #[derive(Clone, Args, Serialize, Deserialize)]
@@ -65,6 +66,13 @@ fn destinations(event: &EventLocation) -> Vec<String> {
         });
     let deliveries = event.deliveries.iter().map(delivery);
     let mut lines: Vec<_> = local.into_iter().chain(topics).chain(deliveries).collect();
+    for StreamVerdict { name, url, not_sent } in &event.streams {
+        let state =
+            not_sent.as_ref().map_or("selected; no refusal is recorded".to_owned(), |why| {
+                format!("not sent: {why}")
+            });
+        lines.push(format!("stream {name}, {url}: {state}"));
+    }
     if lines.is_empty() {
         lines.push("in no topic; streams may send it, but no answer is recorded".to_owned());
     }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use nostr_gateway_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use url::Url;
@@ -17,6 +18,7 @@ use crate::{
     },
     config::{ConfigFile, Sources, stream_warning},
     page::Role,
+    pipeline::budget::BudgetConfig,
     protocol::{Filter, PublicKey, TopicName, normal_url},
     upstream::{
         self, StreamError, UpstreamConfig,
@@ -57,6 +59,10 @@ pub struct UpstreamAdd {
     /// Only events that match this NIP-01 filter, e.g. '{"authors":["…"]}'
     #[arg(long, value_name = "JSON", conflicts_with = "kinds")]
     filter: Option<String>,
+    /// Also transfer the context of these events: profiles, what they answer or quote, and their answers
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    context: bool,
     /// Authenticate with the gateway's key (NIP-42)
     #[arg(long)]
     #[serde(default)]
@@ -121,8 +127,13 @@ impl UpstreamAdd {
                 && other.filter == filter
         };
         if let Some(same) = file.load()?.config.upstream.iter().find(is_same) {
+            let advice = if self.context && !same.context {
+                ", but without context; remove it first"
+            } else {
+                ""
+            };
             return Err(CommandError::refused(format!(
-                "the stream {} does that already",
+                "the stream {} does that already{advice}",
                 same.name
             )));
         }
@@ -143,6 +154,7 @@ impl UpstreamAdd {
         keys.extend((!self.topics.is_empty()).then(|| ("topics", json!(self.topics))));
         keys.extend((filter != Filter::default()).then(|| ("filter", json!(filter))));
         keys.extend(self.history.map(|history| ("history", json!(history))));
+        keys.extend(self.context.then_some(("context", json!(true))));
         keys.extend(self.auth.then_some(("auth", json!(true))));
         file.add_stream(&name, &keys)?;
         if let Some(problem) = relay.problem.as_deref().filter(|_| !self.force) {
@@ -154,6 +166,8 @@ impl UpstreamAdd {
         let streams = file.load()?.config.upstream;
         let added = streams.iter().find(|stream| stream.name == name);
         let mut warnings = Vec::from_iter(added.and_then(stream_warning));
+        let has_public_topic = self.topics.iter().any(|topic| !private.contains(topic));
+        warnings.extend(added.into_iter().flat_map(|stream| omissions(stream, has_public_topic)));
         if let Some(why) = relay.refusal.as_deref().filter(|_| self.direction.is_down()) {
             let advice = if self.auth { "" } else { "; it may need --auth" };
             warnings.push(format!("the relay refused a request: {}{advice}", escaped(why)));
@@ -161,6 +175,23 @@ impl UpstreamAdd {
         file.save()?;
         Ok(StreamAdded { name, file: file.path().to_owned(), joined, relay, warnings, running })
     }
+}
+
+/// What the readers of a stream will miss.
+fn omissions(stream: &UpstreamConfig, has_public_topic: bool) -> Vec<String> {
+    let (mut warnings, now) = (Vec::new(), unix_now());
+    let since = stream.history_down().since(now).max(stream.filter.since.unwrap_or(0));
+    let is_narrow = stream.filter != Filter::default() || !stream.follow.is_empty();
+    if !stream.context && (is_narrow || since > 0 && stream.direction.is_down()) {
+        warnings.push("without --context, profiles, parent notes, replies and reactions are missing unless the \
+             filter and the history select them".to_owned());
+    }
+    let days = BudgetConfig::default().history_days;
+    if has_public_topic && stream.direction.is_down() && since < now.saturating_sub(days * 86_400) {
+        warnings.push(format!("by default, members take only the last {days} days of this history (budget.history_days), \
+             and older events only as context or from people they follow"));
+    }
+    warnings
 }
 
 impl Command for UpstreamAdd {

@@ -7,7 +7,7 @@ use crate::{
     clock::unix_now,
     commands::format::{ago, duration, fields, joined, plain, table},
     plural::pluralize,
-    upstream::{ConfiguredRelayStatus, StreamReport},
+    upstream::{ConfiguredRelayStatus, RelayState, StreamReport},
 };
 
 /// Maximum length of a relay's problem in a table.
@@ -54,7 +54,8 @@ fn problem(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> Option
     let up = up.as_ref().and_then(|up| Some(format!("{}: {}", up.state, up.reason.as_ref()?)));
     let problem = up.or_else(|| Some(format!("{}: {}", plain(down.state), down.error.as_ref()?)));
     let incomplete = down.catch_up.crowded_at.map(|_| "incomplete".to_owned());
-    let problem = problem.or(incomplete)?;
+    let context = || Some(format!("without context: {}", down.context.as_ref()?.problem.as_ref()?));
+    let problem = problem.or(incomplete).or_else(context)?;
     Some(match problem.char_indices().nth(MAX_PROBLEM_CHARS) {
         Some((end, _)) => format!("{}…", &problem[..end]),
         None => problem,
@@ -123,6 +124,18 @@ fn relay_lines(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> St
         rows.push(("incomplete", what));
     }
     rows.extend(backfill.trouble.clone().map(|problem| ("problem", problem)));
+    if let Some(context) = &down.context {
+        let state = match (context.complete && down.state == RelayState::Live, context.polling) {
+            (false, _) => "incomplete",
+            (true, true) => "complete, polling",
+            (true, false) => "complete, live",
+        };
+        let state = with_reason(state, context.problem.as_deref());
+        rows.push((
+            "context",
+            format!("{state}; {} new, {} over the limit per note", context.new, context.over_limit),
+        ));
+    }
     let mut invalid = vec![
         ("mismatched", down.mismatched),
         ("unasked", down.unasked),

@@ -110,15 +110,7 @@ fn answered(
         }
     }
     for reference in references::of(event) {
-        let row = match &reference {
-            Reference::Id(id) if memory.ids.may_contain(prefix(&id.0)) => {
-                event_rows::row_of(connection, id)?
-            }
-            Reference::Id(_) => None,
-            Reference::Address(at) => {
-                versions::rows(connection, &at.author, at.kind, &at.identifier)?.first().copied()
-            }
-        };
+        let row = super::context::named_rows(connection, memory, &reference)?.first().copied();
         match (row, reference) {
             (Some(row), _) if audience::of_row(connection, row)?.is_private() => {
                 answered.push(audience::placement_of(connection, row)?);

@@ -1,6 +1,6 @@
 //! Finds the successor of an obsolete event: a stored request that deletes it, or a newer version.
 
-use nostr_gateway_pipeline::Audience;
+use nostr_gateway_pipeline::{Audience, LocalReason};
 use nostr_gateway_protocol::{Event, TopicName, kinds};
 use rusqlite::{Connection, params};
 
@@ -43,6 +43,9 @@ pub(crate) fn find(
         }
         let may_enter = match placement.audience {
             Audience::Public => true,
+            Audience::Local(LocalReason::Fetched) if placement.is_from_relay => {
+                kinds::is_request(event.kind)
+            }
             Audience::Local(_) => audience::found_in(connection, row)?.is_some(),
             Audience::Private | Audience::Parties | Audience::Isolated => {
                 is_private && reveals_nothing(connection, &event, obsolete, topic)?

@@ -199,6 +199,27 @@ impl UpstreamStore for UpstreamTables {
         Box::pin(async move { saved.await.map(drop) })
     }
 
+    fn add_to_quota(
+        &self,
+        name: String,
+        day: u64,
+        bytes: u64,
+    ) -> BoxFuture<'_, Result<u64, StoreError>> {
+        Box::pin(self.0.change(move |connection, _| {
+            let today = format!("quota/{day}/");
+            connection.execute(
+                "DELETE FROM state WHERE name GLOB 'quota/*' AND name NOT GLOB ?1 || '*'",
+                [&today],
+            )?;
+            connection.query_row(
+                "INSERT INTO state (name, value) VALUES (?1 || ?2, ?3) \
+                 ON CONFLICT DO UPDATE SET value = value + ?3 RETURNING value",
+                (&today, &name, number(bytes)),
+                |row| row.get::<_, i64>(0).map(|sum| sum as usize),
+            )
+        }))
+    }
+
     fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>> {
         Box::pin(self.read_dropped(stream))
     }

@@ -20,7 +20,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    EventReader, Span, StoreError,
+    EventReader, Span, StoreError, Target,
     upstream_store::{QueryPartId, StreamRelay, UpstreamStore},
 };
 use nostr_gateway_sys::clock::unix_now;
@@ -31,7 +31,8 @@ pub(super) use coverage::{Coverage, Pending};
 pub(super) use fetch::{Delivery, request_ids};
 pub(super) use listing::Listing;
 pub(super) use paging::{Pager, fitting};
-pub(super) use query::is_rate_limit;
+pub(super) use probes::MIN_CAP;
+pub(super) use query::{is_rate_limit, query};
 pub(super) use reconcile::Reconciler;
 use reconcile::{Purpose, ReconcileOutcome};
 
@@ -60,6 +61,8 @@ pub(super) enum BackfillError {
     Misbehaved(String),
     #[error("could not store {0} of the events; see the log")]
     NotTaken(usize),
+    #[error("{}", crate::context::DailyQuota::REACHED)]
+    OverQuota,
     #[error("NIP-77 reconciliation failed: {0}")]
     Compare(String),
     /// The relay refuses a reconciliation only for now.
@@ -191,9 +194,10 @@ impl<'a> Backfill<'a> {
         purpose: Purpose,
     ) -> Result<ReconcileOutcome, BackfillError> {
         let is_simple = wanted.concerning.is_none() && wanted.filter.search.is_none();
-        // Relays must learn nothing about a private topic, not even its ids.
+        // Relays must learn nothing about a private topic or local events, not even their ids.
         let is_possible = is_simple
             && self.source.is_public()
+            && self.source.target != Target::FETCHED
             && self.client.limits().negentropy
             && self.backfill.may_reconcile();
         if !is_possible {

@@ -26,7 +26,7 @@ const PROBE_BYTES: usize = 150;
 
 /// How a relay answered a query.
 #[derive(Debug, Default)]
-pub(super) struct Reply {
+pub(crate) struct Reply {
     /// The relay announced that it has no more events (NIP-67).
     pub is_complete: bool,
     /// Why there was no EOSE: the relay fell silent, took too long, or sent far more than was requested.
@@ -51,7 +51,7 @@ pub(crate) fn is_rate_limit(why: &str) -> bool {
 
 /// Sends filters in as few requests as possible, and submits the events that `takes` accepts with this mark.
 /// An event may come more than once. Filters that the relay forbids are left out, unless it forbids all.
-pub(super) async fn query(
+pub(crate) async fn query(
     client: &RelayClient,
     intake_batch: &mut IntakeBatch<'_>,
     mark: u64,

@@ -16,7 +16,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Follow, StartFollow, Trust,
+    Follow, FollowStatus, StartFollow, Trust,
     author_lists::{AuthorLists, ListChange},
     list_reader::ListReader,
     plan::{AuthorAssignment, Limits, Plan, PlanInput, RelayHealth},
@@ -26,7 +26,7 @@ use super::{
     replan::ReplanSchedule,
     status::StatusInput,
 };
-use crate::{relay::UpstreamRelay, relay_query::RelayQuery};
+use crate::{RelayState, relay::UpstreamRelay, relay_query::RelayQuery};
 
 /// How often the state of the relays is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -88,7 +88,7 @@ impl FollowActor {
             ..Limits::default()
         };
         Self {
-            source: ListReader::new(start.reader.clone(), start.private.clone()),
+            source: ListReader::new(start.reader.clone(), !config.local),
             author_lists: AuthorLists::new(&config.follow, start.rules.clone()),
             healths: Healths::default(),
             grades: BTreeMap::new(),
@@ -147,12 +147,18 @@ impl FollowActor {
                 let read = self.source.read_all(&mut self.author_lists).await;
                 self.handle_list_change(read).await;
             }
-            if self.schedule.is_due(self.now(), self.author_lists.without_relays().next().is_some())
-            {
+            if self.schedule.is_due(self.now(), self.expects_lists()) {
                 self.make_plan().await;
                 self.apply_plan().await;
             }
         }
+    }
+
+    /// Whether relay lists are missing, and none of the relays in `discover` has sent all that it has.
+    fn expects_lists(&self) -> bool {
+        let mut searched = self.discovery.iter().filter_map(|relay| self.open.get(relay));
+        !searched.any(|open| *open.relay.state().borrow() == RelayState::Live)
+            && self.author_lists.without_relays().next().is_some()
     }
 
     /// Restores which authors were requested from which relay before the restart.
@@ -288,13 +294,20 @@ impl FollowActor {
             let notes = self.plan.asked_at(relay);
             let follows = needs_follows || !notes.is_disjoint(&roots);
             let lists = &(&notes | &unknown) - &roots;
-            planned_queries.insert(relay.clone(), PlannedQuery { notes, lists, follows });
+            planned_queries
+                .insert(relay.clone(), PlannedQuery { notes, lists, follows, own: false });
         }
         for relay in &self.discovery {
             let planned_query: &mut PlannedQuery =
                 planned_queries.entry(relay.clone()).or_default();
             planned_query.follows = true;
             planned_query.lists = self.author_lists.authors() - &roots;
+        }
+        for relay in
+            self.author_lists.own_relays().chain(&self.fallback).filter(|_| self.start.config.local)
+        {
+            let planned_query = planned_queries.entry(relay.clone()).or_default();
+            (planned_query.own, planned_query.follows) = (true, true);
         }
         planned_queries
     }
@@ -395,6 +408,9 @@ impl FollowActor {
             discovery: &self.discovery,
             now: self.now(),
         };
-        self.follow.show_status(looking.status());
+        self.follow.show_status(FollowStatus {
+            planning: self.schedule.has_changes(),
+            ..looking.status()
+        });
     }
 }

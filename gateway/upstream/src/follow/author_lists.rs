@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{Event, EventId, PublicKey};
 use super::{
     lists::{self, FOLLOWS, ListedRelays, RELAY_LIST},
     plan::KnownRelayList,
-    relay_address::{AddressRefusal, AddressRules},
+    relay_address::{AddressRefusal, AddressRules, RelayAddress},
 };
 
 /// Maximum number of authors of one stream. If there are more, those on the lists of the first keys are used,
@@ -59,6 +59,8 @@ pub struct AuthorLists {
     rules: AddressRules,
     follows: BTreeMap<PublicKey, (Version, Vec<PublicKey>)>,
     relays: BTreeMap<PublicKey, (Version, ListedRelays)>,
+    /// The read and write relays of the keys themselves.
+    own_relays: BTreeMap<PublicKey, Vec<RelayAddress>>,
     authors: BTreeSet<PublicKey>,
     /// Number of authors beyond the maximum.
     too_many: usize,
@@ -71,6 +73,7 @@ impl AuthorLists {
             rules,
             follows: BTreeMap::new(),
             relays: BTreeMap::new(),
+            own_relays: BTreeMap::new(),
             authors: BTreeSet::new(),
             too_many: 0,
         };
@@ -86,6 +89,10 @@ impl AuthorLists {
     /// The followed authors, including the keys themselves.
     pub fn authors(&self) -> &BTreeSet<PublicKey> {
         &self.authors
+    }
+
+    pub fn own_relays(&self) -> impl Iterator<Item = &RelayAddress> {
+        self.own_relays.values().flatten()
     }
 
     pub fn too_many(&self) -> usize {
@@ -145,7 +152,12 @@ impl AuthorLists {
         }
         let relays = lists::write_relays(event, &self.rules);
         let before = self.relays.insert(event.pubkey, (version, relays.clone()));
-        let same = before.is_some_and(|(_, before)| before.relays == relays.relays);
+        let mut same = before.is_some_and(|(_, before)| before.relays == relays.relays);
+        if self.roots.contains(&event.pubkey) {
+            let own =
+                [relays.relays, lists::relays_marked(event, "read", &self.rules).relays].concat();
+            same &= self.own_relays.insert(event.pubkey, own.clone()) == Some(own);
+        }
         if same { ListChange::Nothing } else { ListChange::Relays }
     }
 
@@ -161,6 +173,7 @@ impl AuthorLists {
                 change = ListChange::Authors;
             }
             if kind == RELAY_LIST && self.relays.remove(&author).is_some() {
+                self.own_relays.remove(&author);
                 change = ListChange::Relays;
             }
         }

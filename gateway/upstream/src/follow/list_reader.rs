@@ -3,10 +3,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use nostr_gateway_pipeline::{
-    EventReader, PrivateTopics, Role, ScanItem, Scope, Seq, StoreError, Viewer,
-};
-use nostr_gateway_protocol::{Event, Filter, PublicKey, kinds};
+use nostr_gateway_pipeline::{Audience, EventReader, LocalReason, LogEntry, Seq, StoreError};
+use nostr_gateway_protocol::{PublicKey, kinds, nip19::Address, references::Reference};
 
 use super::{
     author_lists::{AuthorLists, ListChange},
@@ -20,16 +18,22 @@ const ENTRIES: usize = 512;
 
 pub(super) struct ListReader {
     reader: Arc<dyn EventReader>,
-    private: PrivateTopics,
+    /// A stream may use lists in private topics, because they are the operator's own. A timeline does not.
+    uses_private: bool,
     /// The log was read up to here.
     seq: Seq,
 }
 
 impl ListReader {
     /// Starts at the current head of the log.
-    pub fn new(reader: Arc<dyn EventReader>, private: PrivateTopics) -> Self {
+    pub fn new(reader: Arc<dyn EventReader>, uses_private: bool) -> Self {
         let seq = *reader.head().borrow();
-        Self { reader, private, seq }
+        Self { reader, uses_private, seq }
+    }
+
+    fn may_use(&self, audience: Audience) -> bool {
+        self.uses_private
+            || !audience.is_private() && audience != Audience::Local(LocalReason::Waiting)
     }
 
     /// Reads all lists that `author_lists` needs.
@@ -66,27 +70,17 @@ impl ListReader {
         let mut change = ListChange::Nothing;
         for authors in authors.chunks(AUTHORS_PER_SCAN) {
             let mut missing: BTreeSet<PublicKey> = authors.iter().copied().collect();
-            let filter = Filter {
-                kinds: Some(vec![kind]),
-                authors: Some(missing.iter().copied().collect()),
-                limit: Some(authors.len() as u64 + 1),
-                ..Filter::default()
+            let address = |author: &PublicKey| {
+                Reference::Address(Address { kind, author: *author, identifier: String::new() })
             };
-            // Includes lists in private topics, because they are the operator's own.
-            let viewer = Arc::new(Viewer::new(Role::Program, BTreeSet::new(), &self.private));
-            let mut scan = self.reader.scan(vec![filter], Scope::All, viewer);
-            let given_up =
-                || StoreError::Other("reading lists from the store was interrupted".to_owned());
-            loop {
-                match scan.next().await.ok_or_else(given_up)? {
-                    ScanItem::Events(events) => {
-                        for event in events.iter().filter_map(|json| Event::parse(json).ok()) {
-                            missing.remove(&event.pubkey);
-                            change = change.and(author_lists.take(&event));
-                        }
-                    }
-                    ScanItem::End { .. } => break,
-                    ScanItem::Failed(error) => return Err(error),
+            let stored = self.reader.referenced(authors.iter().map(address).collect()).await?;
+            for versions in stored.0.values() {
+                if let Some(list) = versions.iter().find(|list| {
+                    list.placement.is_from_relay || self.may_use(list.placement.audience)
+                }) && let Some(event) = list.read(&*self.reader).await?
+                {
+                    missing.remove(&event.pubkey);
+                    change = change.and(author_lists.take(&event));
                 }
             }
             change = change.and(author_lists.forget(kind, missing));
@@ -124,7 +118,7 @@ impl ListReader {
                 break;
             };
             self.seq = last.seq;
-            for event in entries.iter().map(|entry| &entry.event) {
+            for LogEntry { event, reach, .. } in &entries {
                 match event.kind {
                     // It may have deleted a list.
                     kinds::DELETION | kinds::VANISH
@@ -132,7 +126,10 @@ impl ListReader {
                     {
                         again.insert(event.pubkey);
                     }
-                    _ => change = change.and(author_lists.take(event)),
+                    _ if self.may_use(reach.audience) => {
+                        change = change.and(author_lists.take(event))
+                    }
+                    _ => {}
                 }
             }
         }

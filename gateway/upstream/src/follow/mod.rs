@@ -18,7 +18,7 @@ mod status;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use nostr_gateway_pipeline::{EventReader, FollowStore, PrivateTopics};
+use nostr_gateway_pipeline::{EventReader, FollowStore};
 use nostr_gateway_sys::tasks::Tasks;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -69,7 +69,6 @@ pub struct StartFollow {
     /// Which relays from lists may be used.
     pub rules: AddressRules,
     pub reader: Arc<dyn EventReader>,
-    pub private: PrivateTopics,
     pub follow_store: Arc<dyn FollowStore>,
     pub open: OpenRelay,
     /// Group for the tasks of the relays.

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{SavedGroup, upstream_store::QueryPartId};
-use nostr_gateway_protocol::{Filter, PublicKey};
+use nostr_gateway_protocol::{
+    Filter, PublicKey,
+    context::{MENTION_KINDS, PROFILE_KINDS},
+};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -24,6 +27,8 @@ pub struct PlannedQuery {
     pub lists: BTreeSet<PublicKey>,
     /// Whether the lists of the followed keys are wanted.
     pub follows: bool,
+    /// Whether all events of these keys are wanted, and their mentions.
+    pub own: bool,
 }
 
 /// The authors that are requested from one relay.
@@ -32,6 +37,7 @@ pub struct RelayAuthors {
     notes: Vec<Group>,
     lists: Vec<Group>,
     follows: bool,
+    own: bool,
 }
 
 impl RelayAuthors {
@@ -44,7 +50,7 @@ impl RelayAuthors {
     /// Updates the groups. Returns whether they changed; they must then be saved before anything is
     /// requested, because cursors apply to the authors on disk.
     pub fn regroup(&mut self, wish: &PlannedQuery, now: u64) -> bool {
-        self.follows = wish.follows;
+        (self.follows, self.own) = (wish.follows, wish.own);
         let notes = groups::regroup(&mut self.notes, &wish.notes, now);
         let lists = groups::regroup(&mut self.lists, &wish.lists, now);
         notes || lists
@@ -85,6 +91,7 @@ impl RelayAuthors {
             history: History::All,
             part,
         };
+        let mut own = Vec::new();
         if self.follows {
             let mut roots = config.follow.clone();
             roots.sort_unstable();
@@ -92,11 +99,34 @@ impl RelayAuthors {
             let mut hash = Sha256::new();
             roots.iter().for_each(|root| hash.update(root.0));
             let id = first_eight(&hash.finalize().into());
-            wanted.push(lists(&[FOLLOWS, RELAY_LIST], roots, part(b"follows", 0, id)));
+            wanted.push(lists(
+                &[FOLLOWS, RELAY_LIST],
+                roots.clone(),
+                part(b"follows", config.local.into(), id),
+            ));
+            if self.own {
+                let tags = vec![(b'p', roots.iter().map(ToString::to_string).collect())];
+                let mentions =
+                    Filter { kinds: Some(MENTION_KINDS.into()), tags, ..Filter::default() };
+                own = [Filter { authors: Some(roots), ..Filter::default() }, mentions]
+                    .map(|filter| QueryPart {
+                        part: fingerprint(&filter),
+                        filter,
+                        concerning: None,
+                        history: History::All,
+                    })
+                    .into();
+            }
         }
         for group in &self.lists {
             let authors = group.authors.iter().copied().collect();
-            wanted.push(lists(&[RELAY_LIST], authors, part(b"lists", 0, group.id)));
+            let kinds: &[u16] = if config.context { &PROFILE_KINDS } else { &[RELAY_LIST] };
+            wanted.push(lists(kinds, authors, part(b"lists", config.context.into(), group.id)));
+        }
+        // Last, because years of them must not delay the lists.
+        wanted.extend(own);
+        if config.context && wanted.iter().any(QueryPart::has_posts) {
+            wanted.push(QueryPart::requests_for_context());
         }
         RelayQuery { wanted, events_per_s: config.rates.down_events_per_s }
     }
@@ -147,7 +177,12 @@ mod tests {
     #[test]
     fn the_history_of_the_stream_limits_notes_but_not_lists() {
         let mut asked = RelayAuthors::default();
-        let wish = PlannedQuery { notes: keys(&[2, 3]), lists: keys(&[2, 3, 4]), follows: true };
+        let wish = PlannedQuery {
+            notes: keys(&[2, 3]),
+            lists: keys(&[2, 3, 4]),
+            follows: true,
+            own: false,
+        };
         assert!(asked.regroup(&wish, 1));
         assert!(!asked.regroup(&wish, 2));
         let demand = asked.demand(&config(r#"{"kinds":[1],"limit":9}"#));

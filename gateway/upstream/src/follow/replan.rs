@@ -39,6 +39,10 @@ impl ReplanSchedule {
         Self { changes, waits_for_lists, paid, next_read: REREAD_INTERVAL }
     }
 
+    pub const fn has_changes(&self) -> bool {
+        self.changes.is_some()
+    }
+
     pub fn changed(&mut self, now: Duration) {
         let first = self.changes.map_or(now, |(first, _)| first);
         self.changes = Some((first, now));

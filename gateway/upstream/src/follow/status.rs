@@ -37,6 +37,8 @@ pub struct FollowStatus {
     pub nowhere: usize,
     /// Followed authors beyond the maximum.
     pub too_many: usize,
+    /// Lists or relays have changed, and the choice of relays will follow.
+    pub planning: bool,
     /// Keys whose contact list was not found yet.
     pub without_follows: Vec<PublicKey>,
     pub relays: Vec<FollowedRelay>,
@@ -137,6 +139,7 @@ impl StatusInput<'_> {
             stood_in: count(&|place| !place.stand_ins.is_empty()),
             nowhere: count(&|place| !place.homes.iter().chain(&place.stand_ins).any(is_reachable)),
             too_many: author_lists.too_many(),
+            planning: false,
             without_follows: author_lists.without_follows().take(MAX_NAMED).copied().collect(),
             relays: self.relays(&away),
             exceptions: self.exceptions(&away),

@@ -272,6 +272,8 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
             None if wanted.local => Target::FETCHED,
             None => Target::ROUTED,
         },
+        demand: None,
+        context: None,
         seen: SeenEvents::new(0),
         taken: Default::default(),
         observer: Box::new(move |outcome| counts.record(outcome)),

@@ -1,7 +1,9 @@
 //! Publishes events to one relay of a stream. Reads the event log from a saved position, so that events
 //! written while the relay was away are delivered later. Ephemeral events are sent only while connected.
 
+mod answers;
 mod delivery;
+mod explain;
 mod low_watermark;
 pub mod ok_message;
 mod queue;
@@ -32,7 +34,9 @@ use super::{
     config::History,
     egress_policy::EgressPolicy,
 };
+use crate::context::DailyQuota;
 use delivery::{SendOutcome, Sending};
+pub use explain::{StreamVerdict, explain};
 use ok_message::PublishRefusal;
 use queue::{PublishPause, PublishQueue, QueueAction, QueuedEvent};
 use rewind::{CLOCK_CHECK_INTERVAL, rewound};
@@ -55,6 +59,8 @@ const MAX_EPHEMERAL_IN_FLIGHT: usize = 64;
 /// What publishing to a relay needs.
 pub struct RelayPublisherConfig {
     pub choice: PublishSelection,
+    /// The limit for answers and profiles; `None` if they are not sent.
+    pub context: Option<DailyQuota>,
     pub history: History,
     /// Head of the event log, and Unix seconds, when the stream started. Events stored later are sent, even
     /// if it takes a moment to save the relay's first position.
@@ -265,9 +271,13 @@ impl RelayPublisher {
                 tracing::warn!(%error, "cannot read the event log");
             })?;
             let (now, unix) = (Instant::now(), unix_now());
-            for entry in &entries {
-                if self.start.choice.wants(entry, &self.cursor, unix) {
-                    self.publish_queue.take(entry, now);
+            if self.start.context.is_some() && !entries.is_empty() {
+                self.take_with_context(&entries).await?;
+            } else {
+                for entry in &entries {
+                    if self.start.choice.wants(entry, &self.cursor, unix) {
+                        self.publish_queue.take(entry, now);
+                    }
                 }
             }
             // An empty answer means that all events up to the head were removed.
@@ -284,7 +294,7 @@ impl RelayPublisher {
         loop {
             let due = self.rate_limit.next(now);
             if due > now {
-                return Step::Until((self.publish_queue.watermark().len() > 0).then_some(due));
+                return Step::Until(self.publish_queue.has_events().then_some(due));
             }
             match self.publish_queue.next(now) {
                 QueueAction::Send(queued_event) if (self.start.seen)(&queued_event.event.id) => {
@@ -398,7 +408,7 @@ impl RelayPublisher {
             Some(PublishPause::RateLimited { .. }) => ("slower", None),
             Some(PublishPause::Paused { reason, .. }) => ("paused", Some(reason.clone())),
             Some(PublishPause::Hindered { reason, .. }) => ("waiting", Some(reason.clone())),
-            None if watermark.len() == 0 && unread == 0 => ("idle", None),
+            None if !self.publish_queue.has_events() && unread == 0 => ("idle", None),
             None => ("sending", None),
         };
         let now = PublishStatus {

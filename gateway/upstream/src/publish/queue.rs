@@ -5,6 +5,7 @@ mod losses;
 
 use std::{
     collections::{BTreeMap, HashSet, VecDeque, btree_map::Entry},
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -27,8 +28,10 @@ const MAX_BYTES: usize = 8 << 20;
 /// Events in flight.
 const MAX_UNDER_WAY: usize = 64;
 /// Delay for events from topics: another gateway of the topic may send them to the relay, which then sends
-/// them to us.
-const TOPIC_EVENT_DELAY: Duration = Duration::from_secs(1);
+/// them to us. It is random, so that one gateway is first.
+const TOPIC_EVENT_DELAY: Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2_300);
+/// How long one choice of it is used. Two gateways may have chosen nearly the same.
+const DELAY_INTERVAL: Duration = Duration::from_secs(1);
 /// Delays before an event is sent again after an error of the relay.
 const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(60)];
@@ -195,6 +198,10 @@ pub struct PublishQueue {
     /// The length of the shortest large event that was dropped for ending the connection.
     fatal_len: usize,
     recent: Recent,
+    /// The delay for events from topics, and when it was chosen.
+    delay: Option<(Duration, Instant)>,
+    /// When the last of them is due. A shorter delay must not change their order.
+    last_due: Option<Instant>,
     pub sent: PublishCounts,
 }
 
@@ -245,6 +252,8 @@ impl PublishQueue {
             hindered_rests: 0,
             fatal_len: usize::MAX,
             recent: Recent::default(),
+            delay: None,
+            last_due: None,
             sent: PublishCounts::default(),
         }
     }
@@ -262,16 +271,35 @@ impl PublishQueue {
         self.watermark.len() < MAX_WAITING && self.bytes < MAX_BYTES
     }
 
-    /// Queues an event of the log.
-    pub fn take(&mut self, entry: &LogEntry, now: Instant) {
-        let due = if is_from_swarm(&entry.origin) { now + TOPIC_EVENT_DELAY } else { now };
+    pub const fn has_events(&self) -> bool {
+        self.bytes > 0
+    }
+
+    /// Queues an event of the log, and returns whether it is new. One that was read before does not move the
+    /// watermark back.
+    pub fn take(&mut self, entry: &LogEntry, now: Instant) -> bool {
         // The event is in several topics and was queued before.
-        if !self.recent.add(entry.event.id) {
-            return;
+        let is_earlier = entry.seq <= self.watermark.read();
+        let is_queued = is_earlier
+            && (self.in_flight.contains_key(&entry.seq)
+                || self.waiting.values().any(|other| other.seq == entry.seq));
+        if is_queued || !self.recent.add(entry.event.id) {
+            return false;
         }
-        self.watermark.open(entry.seq, now);
+        let mut due = now;
+        if is_from_swarm(&entry.origin) {
+            self.delay.take_if(|(_, chosen_at)| now >= *chosen_at + DELAY_INTERVAL);
+            let (delay, _) =
+                self.delay.get_or_insert_with(|| (rand::random_range(TOPIC_EVENT_DELAY), now));
+            due = self.last_due.unwrap_or(now).max(now + *delay);
+            self.last_due = Some(due);
+        }
+        if !is_earlier {
+            self.watermark.open(entry.seq, now);
+        }
         self.bytes += entry.event.json().len();
         self.waiting.insert((due, entry.seq), QueuedEvent::of(entry, now));
+        true
     }
 
     /// Everything up to here was read, and queued if it is to be sent.

@@ -9,6 +9,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, Filter, TopicName, stream_filter};
 
 use super::queue::QueuedEvent;
+use crate::UpstreamConfig;
 
 /// Which events a stream sends to one of its relays.
 pub struct PublishSelection {
@@ -21,12 +22,26 @@ pub struct PublishSelection {
 }
 
 impl PublishSelection {
+    pub fn new(config: &UpstreamConfig, url: Arc<str>, private: PrivateTopics) -> Self {
+        let (filter, topics) = (config.filter.clone(), config.topics.clone());
+        Self { stream: config.name.as_str().into(), url, filter, topics, private }
+    }
+
+    pub fn is_from_relay(&self, origin: &str) -> bool {
+        is_from_relay(origin, &self.stream, &self.url)
+    }
+
     /// Whether this log entry is a reason to send its event. An event in several topics may have several such
     /// entries. `now` is in Unix seconds.
     pub fn wants(&self, entry: &LogEntry, from: &PublishCursor, now: u64) -> bool {
+        self.may_send(entry, from, now) && stream_filter::belongs_to(&self.filter, &entry.event)
+    }
+
+    /// The same, whatever the filter says.
+    pub fn may_send(&self, entry: &LogEntry, from: &PublishCursor, now: u64) -> bool {
         // Events stored before the stream started are selected by their creation time.
         (entry.seq > from.started_at || entry.event.created_at >= from.since)
-            && !is_from_relay(&entry.origin, &self.stream, &self.url)
+            && !self.is_from_relay(&entry.origin)
             && self.selects(&entry.event, &entry.reach, entry.topic.as_slice(), now)
     }
 
@@ -34,7 +49,9 @@ impl PublishSelection {
     pub fn wants_ephemeral(&self, ephemeral: &EphemeralEvent, now: u64) -> bool {
         let is_theirs =
             matches!(&ephemeral.origin, Origin::Upstream { url, .. } if *url == self.url);
-        !is_theirs && self.selects(&ephemeral.event, &ephemeral.reach, &ephemeral.topics, now)
+        !is_theirs
+            && self.selects(&ephemeral.event, &ephemeral.reach, &ephemeral.topics, now)
+            && self.filter.matches(&ephemeral.event)
     }
 
     /// Whether a selected event may no longer be sent.
@@ -58,7 +75,6 @@ impl PublishSelection {
         is_new
             && !reach.hidden.applies(!self.topics.is_empty())
             && reach.audience.barred_from(WayOut::Relay, event, now).is_none()
-            && stream_filter::belongs_to(&self.filter, event)
     }
 }
 

@@ -133,6 +133,10 @@ impl UpstreamRelay {
             match fetched {
                 Ok(()) => {
                     done.insert(next.part);
+                    if let Some(context) = self.source.context.as_ref().filter(|_| next.has_posts())
+                    {
+                        context.mark_backfilled(next.part);
+                    }
                     if signals.not_live().contains(&next.part) {
                         // Counted from the end, so that a sole subscription is live in between.
                         poll_at = Instant::now() + POLL_INTERVAL;

@@ -25,11 +25,9 @@ use crate::{
     client::{Item, RelayClient, RelayClientError, Request},
     config::History,
     intake::IntakeBatch,
-    relay_query::{self, RelayQuery},
+    relay_query::{self, RelayQuery, grouped},
 };
 
-/// Filters per subscription, for a relay that does not announce a limit.
-const FILTERS: usize = 10;
 /// Subscriptions, for a relay that does not announce a limit; the backfill uses one more.
 const SUBSCRIPTIONS: usize = 6;
 /// How often the progress of live events is saved on a lasting connection.
@@ -305,19 +303,24 @@ impl LiveSubscriptions<'_> {
             .filter(|filter| !self.open.iter().any(|open| open.filters.contains(filter)))
             .cloned()
             .collect();
-        let most_filters = limits.max_filters.unwrap_or(FILTERS);
         let allowed = match limits.max_subscriptions {
             // One is for the backfill.
             Some(max) => (max - 1).clamp(1, SUBSCRIPTIONS),
             None => SUBSCRIPTIONS,
         };
-        let mut groups = grouped(missing, most_filters, bytes);
+        // A relay may refuse the requests of all authors, and would close the other filters with them.
+        let grouped = |all: Vec<(QueryPartId, Filter)>| {
+            let (own, broad) =
+                all.into_iter().partition(|(part, _)| *part != relay_query::OF_REQUESTS);
+            [own, broad].map(|all| grouped(all, |(_, filter)| filter, limits)).concat()
+        };
+        let mut groups = grouped(missing);
         if self.open.len() + groups.len() > allowed && !self.open.is_empty() {
             // Regrouped, they may need fewer subscriptions. Events that are missed meanwhile are fetched.
             let open = std::mem::take(&mut self.open);
             self.signals.missed(open.iter().flat_map(|open| &open.filters).map(|(part, _)| *part));
             drop(open);
-            groups = grouped(filters, most_filters, bytes);
+            groups = grouped(filters);
         }
         let left_out: HashSet<QueryPartId> = groups
             .iter()
@@ -440,30 +443,6 @@ fn all_live<'a>(
     parts.into_iter().filter_map(|(part, since)| Some((part, since?))).collect()
 }
 
-/// Groups filters into as few subscriptions as the relay's limits allow.
-fn grouped(
-    filters: Vec<(QueryPartId, Filter)>,
-    most_filters: usize,
-    most_bytes: usize,
-) -> Vec<Vec<(QueryPartId, Filter)>> {
-    let mut groups: Vec<Vec<(QueryPartId, Filter)>> = Vec::new();
-    let mut bytes = 0;
-    for filter in filters {
-        let length = relay_query::length(&filter.1) + "\"limit\":1,,".len();
-        match groups.last_mut() {
-            Some(group) if group.len() < most_filters && bytes + length <= most_bytes => {
-                bytes += length;
-                group.push(filter);
-            }
-            _ => {
-                bytes = length;
-                groups.push(vec![filter]);
-            }
-        }
-    }
-    groups
-}
-
 #[cfg(test)]
 mod tests {
     use nostr_gateway_protocol::PublicKey;
@@ -491,6 +470,15 @@ mod tests {
         let filter = |n: u8, authors: u8| {
             let authors = Some((0..authors).map(|author| PublicKey([author; 32])).collect());
             (u64::from(n), Filter { authors, kinds: Some(vec![n.into()]), ..Filter::default() })
+        };
+        let grouped = |all: Vec<(QueryPartId, Filter)>, filters, bytes| {
+            let (max_filters, max_message_length) = (Some(filters), Some(bytes));
+            let limits = crate::client::RemoteLimits {
+                max_filters,
+                max_message_length,
+                ..Default::default()
+            };
+            grouped(all, |(_, filter)| filter, &limits)
         };
         let small: Vec<_> = (0..25).map(|n| filter(n, 1)).collect();
         let sizes =

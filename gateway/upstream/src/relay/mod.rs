@@ -9,6 +9,7 @@ mod signals;
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::OptionFuture;
 use nostr_gateway_pipeline::{
     EventReader, PrivateTopics, Target,
     metrics::Metrics,
@@ -33,6 +34,7 @@ use super::{
     relay_status::{RelayState, RelayStatus, RelayStatusTracker},
     seen::SeenEvents,
 };
+use crate::context::RelayContext;
 use backoff::{AttemptOutcome, ReconnectBackoff};
 use signals::Signals;
 
@@ -50,6 +52,9 @@ pub struct StartRelay {
     pub url: Arc<str>,
     /// Topics that receive its events.
     pub topics: Vec<TopicName>,
+    /// Its events are local copies.
+    pub local: bool,
+    pub context: Option<Arc<RelayContext>>,
     /// Changes take effect at once. Without a sender, it stays as it is.
     pub demand: watch::Receiver<RelayQuery>,
     /// Whether events are sent to it, too; then the events it sent are remembered ([`UpstreamRelay::seen`]).
@@ -67,12 +72,12 @@ pub struct StartRelay {
 
 /// A relay of a stream, shared by its task and status requests.
 pub struct UpstreamRelay {
-    source: IntakeSource,
-    backfill: BackfillState,
+    pub(crate) source: IntakeSource,
+    pub(crate) backfill: BackfillState,
     status_tracker: RelayStatusTracker,
     demand: watch::Receiver<RelayQuery>,
-    options: RelayClientOptions,
-    tasks: Tasks,
+    pub(crate) options: RelayClientOptions,
+    pub(crate) tasks: Tasks,
     metrics: Arc<Metrics>,
     /// Limits learned by an earlier connection, and when.
     limits: Mutex<Option<(Instant, RemoteLimits)>>,
@@ -84,6 +89,8 @@ impl UpstreamRelay {
             stream,
             url,
             topics,
+            local,
+            context,
             demand,
             up,
             refusals,
@@ -103,7 +110,9 @@ impl UpstreamRelay {
                 intake,
                 stream,
                 url,
-                target: Target::Topics(topics.clone()),
+                target: if local { Target::FETCHED } else { Target::Topics(topics.clone()) },
+                demand: Some(demand.clone()),
+                context,
                 topics,
                 seen,
                 taken: Default::default(),
@@ -138,7 +147,8 @@ impl UpstreamRelay {
     }
 
     pub fn status(&self) -> RelayStatus {
-        self.status_tracker.status(&self.source.url, &self.source.taken)
+        let context = self.source.context.as_ref().map(|context| context.status());
+        RelayStatus { context, ..self.status_tracker.status(&self.source.url, &self.source.taken) }
     }
 
     /// Records that a `sync` has fetched everything the relay has since this time, in Unix seconds.
@@ -264,11 +274,16 @@ impl UpstreamRelay {
         self.status_tracker.connected(client);
         let signals = Signals::default();
         signals.set_fetched_at(unix_now());
+        self.source.context.iter().for_each(|context| context.reset());
+        let context = OptionFuture::from(
+            self.source.context.as_ref().map(|context| context.run(self, client)),
+        );
         let why = tokio::select! {
             why = client.closed() => why,
             why = self.live(client, &signals) => why,
             why = self.run_backfill(client, &signals, backfill_delay) => why,
             never = self.fetch_early_events(&signals) => match never {},
+            Some(never) = context => match never {},
         };
         client.close();
         self.status_tracker.lost(client);

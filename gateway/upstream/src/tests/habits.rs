@@ -8,7 +8,9 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
 use super::{
-    Gateway, Relay, events, new_notes, notes,
+    Gateway, Relay,
+    context::{Thread, answer, bridge, complete},
+    events, new_notes, notes,
     scripted::{Auth, Habits, Script},
     stream,
     sync::{down, sync_as, up},
@@ -88,6 +90,47 @@ async fn streams_are_complete_with_every_habit() {
             gateway.wait_for_relay(name, |relay| relay["catch_up"]["completed_at"].is_u64()).await;
         assert!(status["catch_up"]["crowded_at"].is_null(), "{name}: {status}");
         assert_eq!(gateway.ids(name, json!({})).await, events::ids(&history.0), "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn context_is_complete_and_live_with_every_habit() {
+    let mut scripts = scripts();
+    // Context does not use NIP-77.
+    scripts.retain(|(name, _)| name.starts_with("paging"));
+    let with = |habits| Script { habits, ..Script::default() };
+    scripts.extend(
+        [
+            ("values", with(Habits { max_values: Some(10), ..Habits::default() })),
+            ("short", with(Habits { max_message: Some(4_000), ..Habits::default() })),
+            ("three", with(Habits { max_subscriptions: Some(3), ..Habits::default() })),
+            ("sole", Script::default().limits(json!({"max_subscriptions": 1}))),
+            (
+                "narrow",
+                Script::default().limits(
+                    json!({"max_subscriptions": 2, "max_filters": 1, "max_message_length": 2_000}),
+                ),
+            ),
+        ]
+        .map(|(name, script)| (name.to_owned(), script)),
+    );
+    let names: Vec<&str> = scripts.iter().map(|(name, _)| name.as_str()).collect();
+    let gateway = Gateway::with_topics(&names).await;
+    let threads = Vec::from_iter((0..40).map(|n| Thread::new(10_000 + n)));
+    let mut wanted = Vec::from_iter(threads.iter().flat_map(Thread::wanted));
+    let fan = Keys::generate();
+    wanted.extend((0..60).map(|n| answer(&fan, 7, &threads[0].note, 5_000 + n)));
+    let all =
+        Vec::from_iter(wanted.iter().chain(threads.iter().flat_map(|t| &t.unrelated)).cloned());
+    for (name, script) in &scripts {
+        let relay = Relay::new(script.clone(), &all);
+        gateway.apply(&[bridge(&relay, json!({"topics": [name], "auth": true}))]).await;
+        let status = complete(&gateway).await;
+        assert!(gateway.ids(name, json!({})).await == events::ids(&wanted), "{name}: {status}");
+        assert_eq!(status["context"]["polling"], name == "sole", "{name}");
+        let late = answer(&fan, 1, &threads[39].note, 0);
+        relay.publish(&late);
+        gateway.has_exactly(name, &[&wanted[..], &[late]].concat()).await;
     }
 }
 

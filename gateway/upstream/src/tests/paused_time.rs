@@ -5,7 +5,7 @@
 
 use std::{
     cell::RefCell,
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     future::poll_fn,
     sync::{
         Arc, Weak,
@@ -18,9 +18,11 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Count, DroppedEvent, EventReader, FollowStore, IdSet, LogEntry, Placement, PublishCursor,
     Receipt, SavedGroup, Scan, ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds,
-    UpstreamStore, Viewer, upstream_store::QueryPartId,
+    UpstreamStore, Viewer, context::ByReference, upstream_store::QueryPartId,
 };
-use nostr_gateway_protocol::{Event, EventId, Filter, TopicName, kinds::TopicPart};
+use nostr_gateway_protocol::{
+    Event, EventId, Filter, TopicName, kinds::TopicPart, references::Reference,
+};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::watch, task::spawn_blocking};
 
@@ -93,6 +95,8 @@ impl<T: EventReader> EventReader for Instantaneous<T> {
         ids(filter: Filter, scope: Scope, viewer: Arc<Viewer>, max: usize) -> IdSet;
         fetch(topic: TopicName, ids: Vec<EventId>) -> Vec<Arc<Event>>;
         missing(topic: TopicName, ids: Vec<EventId>) -> Vec<EventId>;
+        referenced(names: BTreeSet<Reference>) -> ByReference;
+        answers(targets: BTreeSet<Reference>) -> ByReference;
         operator_deleted_ids(ids: Vec<EventId>) -> Vec<EventId>;
         origins(ids: Vec<EventId>) -> HashMap<EventId, Arc<str>>;
         restricted(ids: Vec<EventId>) -> HashMap<EventId, Placement>;
@@ -145,6 +149,7 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
         save_publish_cursor(key: StreamRelay, at: PublishCursor, dropped: Vec<DroppedEvent>) -> ();
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
         dropped(stream: Arc<str>) -> Vec<DroppedEvent>;
+        add_to_quota(name: String, day: u64, bytes: u64) -> u64;
         paused() -> Vec<(String, u64)>;
         pause(stream: Arc<str>, since: Option<u64>) -> ();
     }

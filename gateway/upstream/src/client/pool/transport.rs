@@ -106,6 +106,11 @@ fn normalized(text: &str) -> String {
         Some(RelayMessage::Ok { id, accepted, message }) => {
             serde_json::json!(["OK", id.to_string(), accepted, sanitize(&message)]).to_string()
         }
+        // nostr-sdk takes a refusal without a known prefix for the end of the stored events.
+        Some(RelayMessage::Closed { subscription, reason }) => {
+            serde_json::json!(["CLOSED", subscription, format!("error: {}", sanitize(&reason))])
+                .to_string()
+        }
         _ => text.to_owned(),
     }
 }

@@ -65,9 +65,9 @@ fn events_from_topics_are_delayed() {
     publish_queue.read_to(2);
     assert_eq!(sent(&mut publish_queue, now), [2]);
     assert!(
-        matches!(publish_queue.next(now), QueueAction::At(at) if at == now + TOPIC_EVENT_DELAY)
+        matches!(publish_queue.next(now), QueueAction::At(at) if TOPIC_EVENT_DELAY.contains(&(at - now)))
     );
-    assert_eq!(sent(&mut publish_queue, now + TOPIC_EVENT_DELAY), [1]);
+    assert_eq!(sent(&mut publish_queue, now + TOPIC_EVENT_DELAY.end), [1]);
 }
 
 #[test]

@@ -1,0 +1,50 @@
+//! What the store tells about the context of events: see [`nostr_gateway_protocol::context`].
+
+use std::{collections::HashMap, sync::Arc};
+
+use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, references::Reference};
+
+use crate::{Audience, EventReader, Placement, Seq, StoreError};
+
+/// Stored events for each reference.
+#[derive(Debug, Default)]
+pub struct ByReference(pub HashMap<Reference, Vec<Referenced>>);
+
+impl ByReference {
+    /// Newest first.
+    pub fn of(&self, reference: &Reference) -> &[Referenced] {
+        self.0.get(reference).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Referenced> {
+        self.0.values().flatten()
+    }
+}
+
+/// A stored event, without its text.
+#[derive(Debug)]
+pub struct Referenced {
+    /// Of its first log entry.
+    pub seq: Seq,
+    pub id: EventId,
+    pub author: PublicKey,
+    pub kind: u16,
+    pub created_at: u64,
+    pub placement: Placement,
+    /// See [`crate::LogEntry::origin`].
+    pub origin: String,
+}
+
+impl Referenced {
+    /// Whether it is public, and in one of these topics if there are any.
+    pub fn is_public_in(&self, topics: &[TopicName]) -> bool {
+        self.placement.audience == Audience::Public
+            && (topics.is_empty() || topics.iter().any(|t| self.placement.topics.contains(t)))
+    }
+
+    /// Reads the event; `None` if it was removed since.
+    pub async fn read(&self, reader: &dyn EventReader) -> Result<Option<Arc<Event>>, StoreError> {
+        let entry = reader.log_after(self.seq - 1, 1).await?.pop();
+        Ok(entry.filter(|entry| entry.seq == self.seq).map(|entry| entry.event))
+    }
+}

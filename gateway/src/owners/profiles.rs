@@ -1,0 +1,45 @@
+//! Adds an author's public profile and relay list to the topics that their client posts in.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::OwnerService;
+use crate::{
+    pipeline::{EventReader, LogEntry, LogTail, Origin, StoreError, Target},
+    protocol::context,
+};
+
+impl OwnerService {
+    pub(super) async fn profile_loop(self: Arc<Self>) {
+        let (mut log, token) = (LogTail::new(&*self.setup.store), self.setup.tasks.token());
+        while let Some(entries) = token.run_until_cancelled(log.read()).await {
+            // The author's next note tries again.
+            if let Some(Err(error)) = token.run_until_cancelled(self.add_profiles(entries)).await {
+                tracing::debug!(%error, "cannot add profiles to topics");
+            }
+        }
+    }
+
+    async fn add_profiles(&self, entries: Vec<LogEntry>) -> Result<(), StoreError> {
+        let (store, mut authors) = (&*self.setup.store, BTreeSet::new());
+        for LogEntry { event, topic, origin, .. } in entries {
+            if &*origin == "client" && context::has_context(event.kind) {
+                authors.extend(topic.map(|topic| (event.pubkey, topic)));
+            }
+        }
+        let addresses = authors.iter().flat_map(|(author, _)| context::profile(*author));
+        let stored = store.referenced(addresses.collect()).await?;
+        for (author, topic) in authors {
+            for address in context::profile(author) {
+                let versions = stored.of(&address);
+                if !versions.iter().any(|version| version.placement.topics.contains(&topic))
+                    && let Some(public) = versions.iter().find(|version| version.is_public_in(&[]))
+                    && let Some(event) = public.read(store).await?
+                {
+                    let target = Target::Successor(topic.clone());
+                    self.submit(Arc::unwrap_or_clone(event), Origin::Import, target).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Limits the bytes of context in one day (UTC), also across restarts.
+
+use std::sync::Arc;
+
+use nostr_gateway_pipeline::{StoreError, UpstreamStore};
+use nostr_gateway_sys::clock::unix_now;
+use parking_lot::Mutex;
+
+use crate::UpstreamConfig;
+
+/// A restart loses less than this share of the count.
+const UNSAVED_SHARE: u64 = 100;
+
+pub struct DailyQuota {
+    name: String,
+    max: u64,
+    store: Arc<dyn UpstreamStore>,
+    used: Mutex<Used>,
+}
+
+#[derive(Default, Clone, Copy)]
+struct Used {
+    day: u64,
+    saved: u64,
+    unsaved: u64,
+}
+
+impl DailyQuota {
+    pub const REACHED: &str =
+        "the daily limit for context is reached (rates.context_bytes_per_day)";
+
+    /// The quota for sending to `url`, or for receiving if that is empty.
+    pub fn new(config: &UpstreamConfig, url: &str, store: Arc<dyn UpstreamStore>) -> Self {
+        let max =
+            Some(config.rates.context_bytes_per_day).filter(|max| *max > 0).unwrap_or(u64::MAX);
+        Self { name: format!("{}/{url}", config.name), max, store, used: Mutex::default() }
+    }
+
+    pub const fn max(&self) -> u64 {
+        self.max
+    }
+
+    pub fn charge(&self, bytes: u64) {
+        self.used.lock().unsaved += bytes;
+    }
+
+    /// What is left today. Loads and saves the count when that is due.
+    pub async fn left(&self) -> Result<u64, StoreError> {
+        let (day, before) = (unix_now() / 86_400, *self.used.lock());
+        if before.day != day || before.unsaved > self.max / UNSAVED_SHARE {
+            let bytes = {
+                let mut used = self.used.lock();
+                used.saved += used.unsaved;
+                std::mem::take(&mut used.unsaved)
+            };
+            let saved = self.store.add_to_quota(self.name.clone(), day, bytes).await?;
+            let mut used = self.used.lock();
+            (used.day, used.saved) = (day, saved);
+        }
+        let used = self.used.lock();
+        Ok(self.max.saturating_sub(used.saved + used.unsaved))
+    }
+}

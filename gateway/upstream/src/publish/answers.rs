@@ -1,0 +1,226 @@
+//! Selects what a stream with `context` sends beside the events of its filter: the answers to its events, and
+//! the profiles of their authors.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use nostr_gateway_pipeline::{
+    Audience, DroppedEvent, EventReader, LogEntry, PublishCursor, Reach, Role, Scope, Seq,
+    StoreError, Viewer, budget, context::Referenced,
+};
+use nostr_gateway_protocol::{
+    Event, Filter, PublicKey,
+    context::{self, MAX_ANSWERS, PROFILE_KINDS},
+    kinds,
+    references::Reference,
+};
+use nostr_gateway_sys::clock::unix_now;
+use tokio::time::Instant;
+
+use super::{PublishSelection, RelayPublisher, RelayPublisherConfig};
+use crate::context::DailyQuota;
+
+/// The events of an author that show whether the relay needs their profile.
+const MAX_AUTHOR_EVENTS: u64 = 100;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Relation {
+    Unrelated,
+    /// It answers a note that has [`MAX_ANSWERS`] earlier ones of its kind from members.
+    OverLimit,
+    Context,
+}
+
+/// Decides about one page of the log.
+pub struct AnswerSelection<'s> {
+    choice: &'s PublishSelection,
+    reader: &'s dyn EventReader,
+    /// The answers of members; `None` if the target is not an event of the stream.
+    targets: HashMap<Reference, Option<Vec<Referenced>>>,
+}
+
+impl<'s> AnswerSelection<'s> {
+    pub fn new(choice: &'s PublishSelection, reader: &'s dyn EventReader) -> Self {
+        Self { choice, reader, targets: HashMap::new() }
+    }
+
+    /// How an event that the filter does not select belongs to the stream.
+    pub async fn relation(&mut self, event: &Event, seq: Seq) -> Result<Relation, StoreError> {
+        // Its targets are deleted by now, and may have been sent.
+        if kinds::is_request(event.kind) {
+            return Ok(Relation::Context);
+        }
+        if !PROFILE_KINDS.contains(&event.kind) {
+            return self.relation_of_answer(event, seq).await;
+        }
+        let mut scopes = Vec::from_iter(self.choice.topics.iter().cloned().map(Scope::Topic));
+        scopes.extend(scopes.is_empty().then_some(Scope::All));
+        for scope in scopes {
+            let (authors, limit) = (Some(vec![event.pubkey]), Some(MAX_AUTHOR_EVENTS));
+            let viewer = Arc::new(Viewer::from(Role::Relay { gets_local: false }));
+            let scan = self.reader.scan(
+                vec![Filter { authors, limit, ..Filter::default() }],
+                scope,
+                viewer,
+            );
+            let mut posts = scan.collect(|event| event).await?;
+            posts.retain(|own| context::has_context(own.kind));
+            for own in posts {
+                if self.choice.filter.matches(&own)
+                    || self.relation_of_answer(&own, seq).await? == Relation::Context
+                {
+                    return Ok(Relation::Context);
+                }
+            }
+        }
+        Ok(Relation::Unrelated)
+    }
+
+    async fn relation_of_answer(
+        &mut self,
+        event: &Event,
+        seq: Seq,
+    ) -> Result<Relation, StoreError> {
+        let mut relation = Relation::Unrelated;
+        for target in context::answered(event) {
+            if !self.targets.contains_key(&target) {
+                let answers = self.answers_to(&target).await?;
+                self.targets.insert(target.clone(), answers);
+            }
+            let Some(answers) = &self.targets[&target] else { continue };
+            if answers.iter().filter(|other| other.kind == event.kind && other.seq < seq).count()
+                < MAX_ANSWERS
+            {
+                return Ok(Relation::Context);
+            }
+            relation = Relation::OverLimit;
+        }
+        Ok(relation)
+    }
+
+    async fn answers_to(&self, target: &Reference) -> Result<Option<Vec<Referenced>>, StoreError> {
+        let (Self { choice, reader, .. }, names) = (self, BTreeSet::from([target.clone()]));
+        let stored = reader.referenced(names.clone()).await?;
+        let Some(note) = stored.of(target).iter().find(|note| note.is_public_in(&choice.topics))
+        else {
+            return Ok(None);
+        };
+        if !choice.is_from_relay(&note.origin)
+            && !note.read(*reader).await?.is_some_and(|note| choice.filter.matches(&note))
+        {
+            return Ok(None);
+        }
+        let mut answers = reader.answers(names).await?.0.remove(target).unwrap_or_default();
+        answers.retain(|answer| self.is_of_member(answer));
+        Ok(Some(answers))
+    }
+
+    fn is_of_member(&self, event: &Referenced) -> bool {
+        event.is_public_in(&self.choice.topics) && !self.choice.is_from_relay(&event.origin)
+    }
+
+    /// The answers that were stored before the notes in this page. They were unrelated then.
+    pub async fn early_answers(
+        &mut self,
+        page: &[LogEntry],
+        from: &PublishCursor,
+    ) -> Result<Vec<LogEntry>, StoreError> {
+        let Self { choice, reader, .. } = *self;
+        let notes = page.iter().filter(|entry| {
+            choice.filter.matches(&entry.event) || choice.is_from_relay(&entry.origin)
+        });
+        let answers =
+            reader.answers(notes.flat_map(|entry| context::names(&entry.event)).collect()).await?;
+        let mut early = Vec::new();
+        for answer in Vec::from_iter(answers.all().filter(|answer| answer.seq < page[0].seq)) {
+            if (answer.seq > from.started_at || answer.created_at >= from.since)
+                && let Some(entry) = self.entry_of(answer).await?
+                && !choice.filter.matches(&entry.event)
+                && self.relation_of_answer(&entry.event, entry.seq).await? == Relation::Context
+            {
+                early.push(entry);
+            }
+        }
+        Ok(early)
+    }
+
+    /// The profiles of these events' authors that were stored before `seq`.
+    pub async fn profiles(
+        &self,
+        authors: BTreeSet<PublicKey>,
+        seq: Seq,
+    ) -> Result<Vec<LogEntry>, StoreError> {
+        let stored = self
+            .reader
+            .referenced(authors.into_iter().flat_map(context::profile).collect())
+            .await?;
+        let mut profiles = Vec::new();
+        for profile in Vec::from_iter(stored.all().filter(|profile| profile.seq < seq)) {
+            profiles.extend(self.entry_of(profile).await?);
+        }
+        Ok(profiles)
+    }
+
+    /// The first log entry of an event that may be sent, with a topic of the stream.
+    pub async fn entry_of(&self, event: &Referenced) -> Result<Option<LogEntry>, StoreError> {
+        if !self.is_of_member(event) {
+            return Ok(None);
+        }
+        let topic =
+            self.choice.topics.iter().find(|topic| event.placement.topics.contains(topic)).cloned();
+        // A scan leaves out what is hidden in that topic.
+        let filter = Filter { ids: Some(vec![event.id]), limit: Some(1), ..Filter::default() };
+        let (scope, viewer) =
+            (topic.clone().map_or(Scope::All, Scope::Topic), Role::Relay { gets_local: false });
+        let found = self
+            .reader
+            .scan(vec![filter], scope, Arc::new(viewer.into()))
+            .collect(Arc::new)
+            .await?
+            .pop();
+        let (seq, reach, origin) =
+            (event.seq, Reach::first(Audience::Public), event.origin.as_str().into());
+        Ok(found.map(|event| LogEntry { seq, event, topic, reach, origin }))
+    }
+}
+
+impl RelayPublisher {
+    /// Queues a page of the log, with its context. Changes nothing before the last wait.
+    pub(super) async fn take_with_context(&mut self, page: &[LogEntry]) -> Result<(), StoreError> {
+        let RelayPublisherConfig { choice, reader, seen, context: Some(quota), .. } = &self.start
+        else {
+            return Ok(());
+        };
+        let (mut selection, now) = (AnswerSelection::new(choice, &**reader), unix_now());
+        let mut entries = selection.early_answers(page, &self.cursor).await?;
+        for entry in page {
+            if choice.wants(entry, &self.cursor, now)
+                || choice.may_send(entry, &self.cursor, now)
+                    && selection.relation(&entry.event, entry.seq).await? == Relation::Context
+            {
+                entries.push(entry.clone());
+            }
+        }
+        entries.retain(|entry| !seen(&entry.event.id));
+        let posts = entries.iter().filter(|entry| context::has_context(entry.event.kind));
+        let profiles = selection
+            .profiles(posts.map(|entry| entry.event.pubkey).collect(), page[0].seq)
+            .await?;
+        let mut left = quota.left().await?;
+        for entry in profiles.iter().chain(&entries) {
+            // A deletion must reach what was sent.
+            let is_free =
+                choice.filter.matches(&entry.event) || kinds::is_request(entry.event.kind);
+            if !is_free && left == 0 {
+                let (url, reason) = (choice.url.clone(), DailyQuota::REACHED.to_owned());
+                self.dropped.push(DroppedEvent { url, id: entry.event.id, at: now, reason });
+            } else if self.publish_queue.take(entry, Instant::now()) && !is_free {
+                left = left.saturating_sub(budget::cost(&entry.event));
+                quota.charge(budget::cost(&entry.event));
+            }
+        }
+        Ok(())
+    }
+}

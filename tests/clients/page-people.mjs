@@ -220,7 +220,11 @@ await check("stream forms", async () => {
     await press(page, "Add a stream");
     await dialog.getByLabel("Relay", { exact: true }).fill(otherRelay);
     await dialog.getByLabel("Topic").selectOption("many");
+    await dialog.getByLabel("Events").selectOption("all");
+    const added = page.waitForResponse((response) => response.request().postData()?.includes("upstream_add"));
     await press(dialog, "Add");
+    assert.equal((await added).request().postDataJSON().context, true);
+    await sees(dialog, "older events only as context");
     await sees(page, "1 of 1 connected");
     await page.keyboard.press("Escape");
     await publishAt(otherRelay, bob, { content: "over the bridge" });

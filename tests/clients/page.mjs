@@ -313,7 +313,7 @@ await check("phone", async () => {
     await view.getByRole("img", { name: "QR code of wss://relay.example.org" }).waitFor();
     const npub = npubEncode(getPublicKey(mine));
     await view.getByLabel("The npub that your phone uses").fill(npub);
-    await press(view, "Turn on");
+    await press(view, /^Turn on$/);
     await view.getByText("Only these keys are served").getByTitle(npub).waitFor();
     const { urls } = JSON.parse(await gateway.run("phone", "status", "--json"));
     const { data, width, height } = PNG.sync.read(await view.getByRole("img", { name: "QR code of ws://" }).screenshot());
@@ -322,7 +322,7 @@ await check("phone", async () => {
     await gateway.run("owner", "remove", npub);
     await sees(view, "No key is served");
     await press(view, "Turn off");
-    await sees(view, "Turn on");
+    await sees(view, /^Turn on$/);
     assert.equal(JSON.parse(await gateway.run("phone", "status", "--json")).on, false);
     await view.close();
     await gateway.stop();
@@ -357,7 +357,7 @@ await check("foreign page", async () => {
 });
 
 await check("layout", async () => {
-    const views = ["start", "overview", "topics", "topics/global", "activity", "owners", "refused", "moderation", "plugins"];
+    const views = ["start", "overview", "timeline", "topics", "topics/global", "activity", "owners", "refused", "moderation", "plugins"];
     for (const view of views) {
         await page.goto(`${first.page}#/${view}`);
         await page.waitForResponse(/overview/);

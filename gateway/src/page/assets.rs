@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = embedded![
     "start.js",
     "streams.js",
     "style.css",
+    "timeline.js",
     "topic.js",
     "topics.js",
     "widgets.js",

@@ -1,4 +1,4 @@
-// Writes notes and replies. The browser's extension signs them (NIP-07), and they go to one topic only.
+// Writes notes and replies. The browser's extension signs them (NIP-07), and they go to one topic, or to "/".
 import { mentionedIn } from "./content.js";
 import { h } from "./dom.js";
 import { isHex } from "./keys.js";
@@ -45,7 +45,8 @@ function tagsFor(content, parent) {
 /** @type {(place: Place, posted: (event: NostrEvent) => unknown, parent?: NostrEvent) => HTMLElement} */
 export function composer(place, posted, parent) {
     const text = h("textarea", { name: "content", rows: 2, required: true, dir: "auto", "aria-label": parent ? "Your reply" : "Your note", placeholder: parent ? "Write a reply" : "Write a note" });
-    const audience = [place.isPrivate ? "Only the members of " : "Public, in ", h("bdi", {}, place.topic), place.isPrivate ? " get it." : "."];
+    const audience = !place.topic ? "Public, in your default topics. The outbox, if on, sends it to relays."
+        : [place.isPrivate ? "Only the members of " : "Public, in ", h("bdi", {}, place.topic), place.isPrivate ? " get it." : "."];
     const hint = muted(audience, !window.nostr && " To sign it, you need a browser extension (NIP-07), such as nos2x or Alby.");
     const element = form([text, hint], parent ? "Send reply" : "Post", async ({ content }) => {
         if (!content) throw new Error("The note is empty.");

@@ -1,4 +1,5 @@
-// The notes of a topic with their replies and reactions, its threads, and the form for a new note.
+// The notes of a topic or the timeline with their replies and reactions, its threads, and the form for a new note.
+import { ownerCommand } from "./api.js";
 import { composer, threadOf } from "./compose.js";
 import { excerpt } from "./content.js";
 import { fill, h, replaceIfChanged } from "./dom.js";
@@ -8,12 +9,28 @@ import { askToModerate } from "./moderate.js";
 import { noteItem } from "./notes.js";
 import { mention } from "./people.js";
 import { Relay, watcher } from "./relay.js";
-import { button, dialog, muted, notice, stack } from "./widgets.js";
+import { badge, button, dialog, muted, notice, row, stack, topicLink } from "./widgets.js";
 
 const MAX_THREAD_NOTES = 300;
 const MAX_INDENT = 3;
 const MAX_COUNTED = 100;
 const REREAD_MS = 5000;
+const HELD_RETRY_MS = 1000;
+
+/**
+ * Returns a label unless the note may be answered in public. At "/", the page also gets private notes, and only the gateway can tell.
+ * @type {(id: string) => Promise<Child>}
+ */
+async function restriction(id) {
+    /** @type {Whereabouts | undefined} */
+    const found = await ownerCommand("where", { id }).catch(() => {});
+    if (!found) return badge("May be private", "warn");
+    const { audience, local, topics } = found;
+    // Its client may still send it to a private topic.
+    if (local?.reason === "held") return new Promise((resolve) => setTimeout(() => resolve(restriction(id)), HELD_RETRY_MS));
+    const isOpen = audience === "public" || (audience === "local" && local?.reason !== "group");
+    return !isOpen && row(badge("Private", "warn"), topics.map(({ name }) => topicLink(name)));
+}
 
 /**
  * Shows how many different values the answers to a note have, up to a limit.
@@ -43,12 +60,12 @@ function counter(relay, kind, read) {
 const counted = (count, one, many = `${one}s`) => (count < MAX_COUNTED ? plural(count, one, many) : `${MAX_COUNTED}+ ${many}`);
 
 /**
- * A note with the others of its thread. All come from the topic, so a reply never answers a note of another audience.
+ * A note with the others of its thread. In a topic all come from there, so a reply never answers a note of another audience.
  * @type {(place: Place, id: string, isReplying?: boolean) => Promise<void>}
  */
 async function openThread(place, id, isReplying) {
     const [chosen] = await place.relay.query({ ids: [id] });
-    if (!chosen) throw new Error("This note is not in this topic, or it is hidden.");
+    if (!chosen) throw new Error("This note is not here, or it is hidden.");
     const root = threadOf(chosen).root ?? id;
     const list = h("ol", { class: "notes" });
     const remark = muted();
@@ -87,7 +104,7 @@ async function openThread(place, id, isReplying) {
             return [element, ...below(event.id, depth + 1)];
         });
         replaceIfChanged(list, below("", 0));
-        fill(remark, !notes.has(root) && "The first note is not in this topic, or it is hidden. ", notes.size >= MAX_THREAD_NOTES && `Only the newest ${MAX_THREAD_NOTES} replies are shown.`);
+        fill(remark, !notes.has(root) && "The first note is not here, or it is hidden. ", notes.size >= MAX_THREAD_NOTES && `Only the newest ${MAX_THREAD_NOTES} replies are shown.`);
     }
 
     async function read() {
@@ -109,17 +126,23 @@ async function openThread(place, id, isReplying) {
 }
 
 /** @type {(place: Place, event: NostrEvent, ...controls: Child[]) => HTMLElement} */
-const actions = (place, event, ...controls) => h("div", { class: "actions" }, controls,
-    place.isOperator && button("Moderate", () => askToModerate(place, event), { about: cut(event.content, 30), style: "quiet last" }));
+function actions(place, event, ...controls) {
+    const element = h("div", { class: "actions" });
+    controls.push(place.isOperator && button("Moderate", () => askToModerate(place, event), { about: cut(event.content, 30), style: "quiet last" }));
+    // The style sheet hides the note while this is empty.
+    if (place.topic) fill(element, controls);
+    else restriction(event.id).then((label) => fill(element, label || controls));
+    return element;
+}
 
-/** @type {(context: Context, topic: Topic) => HTMLElement} */
-export function conversation({ overview, signal }, { name, private: isPrivate }) {
+/** @type {(context: Context, topic: {name?: string, private: boolean}, filters?: () => object[]) => {element: HTMLElement, read: () => void}} */
+export function conversation({ overview, signal }, { name, private: isPrivate }, filters) {
     const relay = new Relay(name, signal);
     /** @type {Place} */
     const place = { relay, topic: name, isPrivate, isOperator: overview.role === "operator" };
     const countReplies = counter(relay, 1, (event) => ({ notes: Object.values(threadOf(event)), value: event.id }));
     // Clients send their reactions to "/", from where they enter other topics.
-    const everywhere = new Relay(undefined, signal);
+    const everywhere = name ? new Relay(undefined, signal) : relay;
     const countReactions = counter(everywhere, 7, ({ tags, pubkey, content }) =>
         ({ notes: content === "-" ? [] : [tags.filter(([tag]) => tag === "e").at(-1)?.[1]], value: pubkey }));
     /** @type {Map<string, HTMLElement[]>} The lines that wait for the note that they quote. */
@@ -131,9 +154,10 @@ export function conversation({ overview, signal }, { name, private: isPrivate })
         if (quotes.size === 0) queueMicrotask(() => {
             const lines = new Map(quotes);
             quotes.clear();
-            relay.query({ ids: [...lines.keys()] }).then((parents) => {
-                for (const parent of parents) for (const waiting of lines.get(parent.id) ?? []) fill(waiting, "Reply to ", mention(parent.pubkey), ": ", excerpt(parent.content));
-            }, () => {});
+            relay.query({ ids: [...lines.keys()] }).then((parents) => parents.forEach(async ({ id, pubkey, content }) => {
+                const isRestricted = !name && await restriction(id);
+                for (const waiting of lines.get(id) ?? []) fill(waiting, "Reply to ", isRestricted ? "a private note" : [mention(pubkey), ": ", excerpt(content)]);
+            }), () => {});
         });
         quotes.set(id, [...(quotes.get(id) ?? []), line]);
         return line;
@@ -150,7 +174,7 @@ export function conversation({ overview, signal }, { name, private: isPrivate })
         const reply = button("Reply", () => openThread(place, event.id, true), { about: cut(event.content, 30), style: "quiet" });
         return noteItem(event, { above: parent && quote(parent), below: actions(place, event, reply, thread, reactions), openNote: (id) => openThread(place, id) });
     }
-    const notes = feed(relay, signal, { item, hasSearch: true });
+    const notes = feed(relay, signal, { filters, item, hasSearch: true });
     const offer = stack();
 
     /**
@@ -167,5 +191,5 @@ export function conversation({ overview, signal }, { name, private: isPrivate })
         notes.showNewest();
         offerProfile(pubkey).catch(() => {});
     }
-    return stack(composer(place, posted), offer, notes.element);
+    return { element: stack(composer(place, posted), offer, notes.element), read: notes.read };
 }

@@ -20,10 +20,10 @@ const REREAD_MS = 5000;
  * Notes read over the websocket. The event "moderated" on the document makes it read them again.
  * @param {import("./relay.js").Relay} relay
  * @param {AbortSignal} signal
- * @param {{authors?: string[], item?: (event: NostrEvent) => HTMLElement, hasSearch?: boolean}} options
- * @returns {{element: HTMLElement, showNewest: () => void}}
+ * @param {{filters?: () => object[], item?: (event: NostrEvent) => HTMLElement, hasSearch?: boolean}} options
+ * @returns {{element: HTMLElement, read: () => void, showNewest: () => void}}
  */
-export function feed(relay, signal, { authors, item = noteItem, hasSearch } = {}) {
+export function feed(relay, signal, { filters = () => [{}], item = noteItem, hasSearch } = {}) {
     const list = h("ol", { class: "notes" });
     /** @type {Map<string, {event: NostrEvent, element?: HTMLElement}>} In the order of arrival, which for a search is its rank. */
     const notes = new Map();
@@ -63,7 +63,8 @@ export function feed(relay, signal, { authors, item = noteItem, hasSearch } = {}
         const { until, skipped } = pages[pages.length - 1];
         /** @type {Set<string> | undefined} What the relay does not send again is gone. */
         let stale = new Set(notes.keys());
-        end = relay.subscribe(search ? { kinds: [1], authors, search, limit: FOUND_NOTES } : { kinds: [1], authors, until, limit: PAGE_NOTES + 1 + skipped.size }, {
+        const range = search ? { search, limit: FOUND_NOTES } : { until, limit: PAGE_NOTES + 1 + skipped.size };
+        end = relay.subscribe(filters().map((filter) => ({ kinds: [1], ...filter, ...range })), {
             event(event) {
                 stale?.delete(event.id);
                 if (!notes.has(event.id) && !skipped.has(event.id)) notes.set(event.id, { event });
@@ -109,5 +110,5 @@ export function feed(relay, signal, { authors, item = noteItem, hasSearch } = {}
     document.addEventListener("visibilitychange", () => read(true), { signal });
     document.addEventListener("moderated", () => read(), { signal });
     read();
-    return { element, showNewest: () => (finder.reset(), turnTo(pages.slice(0, 1))) };
+    return { element, read: () => read(true), showNewest: () => (finder.reset(), turnTo(pages.slice(0, 1))) };
 }

@@ -10,6 +10,7 @@ import { plugins } from "./plugins.js";
 import { refused } from "./refused.js";
 import { siteRequest } from "./sites.js";
 import { start } from "./start.js";
+import { timeline } from "./timeline.js";
 import { topic } from "./topic.js";
 import { topics } from "./topics.js";
 import { button, code, messageOf, notice, signInNotice } from "./widgets.js";
@@ -22,6 +23,7 @@ const TIMEOUT_MS = 10_000;
 const VIEWS = [
     { path: "start", name: "Start", open: start },
     { path: "overview", name: "Overview", open: overviewView },
+    { path: "timeline", name: "Timeline", open: timeline, needsSession: "read your timeline" },
     { path: "topics", name: "Topics", open: (context) => (context.argument ? topic : topics)(context) },
     { path: "activity", name: "Activity", open: activity },
     { path: "owners", name: "Owners", open: owners, needsSession: "see where your notes went, or restore a list" },

@@ -107,6 +107,6 @@ export async function askToModerate(place, note) {
         option("hide", "Hide this note", "It stays stored, but this gateway's clients do not see it."),
         option("mute", "Mute the author", "Their notes are hidden. Unless you publish it, this uses the plugin blocklist, which also refuses their new events."),
         option("ban", "Ban the author", "Their events are deleted here, and new ones are refused."),
-        publishing,
+        !!place.topic && publishing,
     ]);
 }

@@ -137,7 +137,7 @@ function ownNotes(context, authors) {
         if (lookups++ < AUTOMATIC_LOOKUPS || event.created_at >= context.overview.now) look().catch((error) => fill(places, messageOf(error)));
         return noteItem(event, { below: [places, h("div", { class: "actions" }, button("Where is it now?", look, { about: cut(event.content, 30), style: "quiet" }))] });
     }
-    return feed(new Relay(undefined, context.signal), context.signal, { authors, item }).element;
+    return feed(new Relay(undefined, context.signal), context.signal, { filters: () => [{ authors }], item }).element;
 }
 
 /** @type {(context: Context) => View} */

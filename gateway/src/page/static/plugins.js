@@ -2,7 +2,6 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { number } from "./format.js";
-import { fieldsOf } from "./schema.js";
 import { badge, button, card, checkbox, code, confirm, dialog, link, messageOf, muted, p, row, signInNotice, spread, table, toast } from "./widgets.js";
 
 /** @type {Record<string, [string, string]>} */
@@ -26,6 +25,8 @@ async function editSettings(id, refresh) {
         dialog(`Settings of ${id}`, p("The page cannot change a program, or a plugin without a schema. Use ", code(`nostr-gateway plugin config ${id}`), "."));
         return;
     }
+    // Loaded on demand, to keep a first visit small.
+    const { fieldsOf } = await import("./schema.js");
     const { elements, changes } = fieldsOf(schema, values, hidden);
     confirm(`Settings of ${id}`, muted("They apply at once, to new events."), "Save", async () => {
         const changed = changes();

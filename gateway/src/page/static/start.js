@@ -1,4 +1,4 @@
-// The view for the first minute: the URL, where it goes, a test note, the owner, a phone.
+// The view for the first minute: the timeline, the URL, where it goes, a test note, the owner, a phone.
 import { base, clientUrl, ownerCommand, request } from "./api.js";
 import { addOwnerForm } from "./bring.js";
 import { fill, h, region } from "./dom.js";
@@ -8,6 +8,7 @@ import { unfetched } from "./owners.js";
 import { person } from "./people.js";
 import { phone } from "./phone.js";
 import { Relay, allowAuthentication } from "./relay.js";
+import { timelineCard } from "./timeline.js";
 import { card, choices, columns, copyable, facts, form, link, muted, notice, p, signInNotice, stack, topicLink } from "./widgets.js";
 
 /** @type {[string, string][]} */
@@ -27,7 +28,8 @@ export function start(context) {
     const isLoopback = LOOPBACK.test(base.hostname);
     const owners = region((/** @type {Owner[]} */ all) => all.length
         ? [all.map(({ pubkey }) => p(person(pubkey))), all.filter((owner) => owner.unfetched_messages > 0).map(unfetched), p(link("owners", "See where your notes went"))]
-        : [p("Nobody yet. An owner's notes are shared at once and kept forever, and so are old versions of their follow list."), addOwnerForm(context)]);
+        : [p("You can also become an owner without a timeline. An owner's notes are shared at once and kept forever, and so are old versions of their follow list."), addOwnerForm(context)]);
+    const timeline = overview.role === "operator" ? timelineCard(context) : undefined;
     const test = testNote(context);
     const phones = phone(overview, isLoopback);
     const phoneCard = card("On your phone", phones.content);
@@ -41,10 +43,10 @@ export function start(context) {
             base.hostname === "localhost"
                 ? notice("", "Use ", h("a", { href: clientUrl().replace("ws", "http") }, "127.0.0.1"), " instead of localhost, here and in your client. Clients take localhost for a cache, so the gateway does not share what they write there.")
                 : description && p(description),
-            columns(connect, stack(
-                test.element,
-                overview.role !== "visitor" && card("Owner", overview.role === "operator" ? owners.element : signInNotice("see and choose the owner")),
-                overview.role === "visitor" && phoneCard)),
+            overview.role === "local" && signInNotice("turn on your timeline, or choose the owner"),
+            timeline
+                ? columns(stack(timeline.element, card("Owner", owners.element)), stack(connect, test.element))
+                : columns(connect, stack(test.element, overview.role === "visitor" && phoneCard)),
             overview.role !== "visitor" && columns(stack(
                 card("A second machine", p("Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, open the topic under ", link("topics", "Topics"), ", and give the other gateway its link.")),
                 card("A private conversation", p("Create a private topic under ", link("topics", "Topics"), ", and give your friend an invite. You can both write on this page, with a browser extension that signs."))),
@@ -54,6 +56,7 @@ export function start(context) {
         async update({ status }) {
             test.offer(status?.topics.map((topic) => topic.name) ?? []);
             if (overview.role === "operator") owners.show((await ownerCommand("list")).owners);
+            await timeline?.update();
             await phones.update();
         },
     };

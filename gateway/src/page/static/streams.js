@@ -2,7 +2,7 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { number, sum } from "./format.js";
-import { badge, button, card, confirm, dialog, field, messageOf, muted, notice, row, select, signInNotice, table, toast } from "./widgets.js";
+import { badge, button, card, checkbox, confirm, dialog, field, messageOf, muted, notice, row, select, signInNotice, table, toast } from "./widgets.js";
 
 /** @type {Record<string, string>} */
 const DIRECTIONS = { down: "receives", up: "sends", both: "receives and sends" };
@@ -38,9 +38,9 @@ function askToAdd(topics, refresh) {
         else toast(`Added ${name}.`);
         await refresh();
     }
-    confirm("Add a stream", "A stream copies events between another relay and this gateway. That relay learns your IP address. Without a topic, received events stay on this gateway, and all public ones are sent.", "Add", async ({ url, direction, topic, history, kinds }) => {
+    confirm("Add a stream", "A stream copies events between another relay and this gateway. That relay learns your IP address. Without a topic, received events stay on this gateway, and all public ones are sent.", "Add", async ({ url, direction, topic, history, kinds, context }) => {
         if (!/^[\d\s,]*$/.test(kinds)) throw new Error("Kinds are numbers, like 0, 1, 7.");
-        const request = { url: relayUrl(url), direction, topics: topic ? [topic] : [], history, kinds: kinds.match(/\d+/g)?.map(Number) };
+        const request = { url: relayUrl(url), direction, topics: topic ? [topic] : [], history, context: !!context, kinds: kinds.match(/\d+/g)?.map(Number) };
         await add(request).catch((error) => {
             if (!error.message.startsWith("cannot connect")) throw error;
             confirm("The relay does not answer", `${messageOf(error).replace(/; check the URL.*/, "")}.`, "Add it anyway", () => add({ ...request, force: true }));
@@ -51,6 +51,7 @@ function askToAdd(topics, refresh) {
         select("Topic", "topic", [["", "None"], ...topics.filter((topic) => !topic.private).map(({ name }) => [name, name])]),
         select("Events", "history", HISTORIES),
         field("Kinds (optional)", "kinds", { placeholder: "all; or 0, 1, 7" }),
+        checkbox("With profiles and replies", "context", { checked: true }),
     ]);
 }
 

@@ -90,7 +90,7 @@ export function topic(context) {
         content: [
             h("div", { class: "heading" }, row(state.element, members.element), isOperator && actions.element),
             h("div", { class: "with-side" },
-                card("Notes", conversation(context, joined)),
+                card("Notes", conversation(context, joined).element),
                 stack(
                     !isOperator && signInNotice("invite others, moderate or leave"),
                     card("Neighbors", picture.element, peers.element, search.element),

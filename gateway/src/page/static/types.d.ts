@@ -59,14 +59,18 @@ interface Owner {
 }
 interface ListVersion { version: number; created_at: number; entries: number }
 interface ListHistory { name: string; entries: number | null; shrunk_from: ListVersion | null; versions: ListVersion[] }
+interface Timeline {
+    state: string; keys: string[]; index_relays: string[]; outbox: boolean; problems: string[];
+    authors: number; relays: number; complete: number; new: number;
+}
 interface Whereabouts {
-    local: { text: string } | null;
+    audience: string; local: { reason: string; text: string } | null;
     topics: { name: string; neighbors: number; received: number; unknown: number }[];
     deliveries: { by: string; to: string; state: string; detail: string | null }[];
 }
 
-/** The topic in which the user reads and writes. */
-interface Place { relay: import("./relay.js").Relay; topic: string; isPrivate: boolean; isOperator: boolean }
+/** The topic in which the user reads and writes; none in the timeline. */
+interface Place { relay: import("./relay.js").Relay; topic?: string; isPrivate: boolean; isOperator: boolean }
 
 /** What a view gets when it is opened. */
 interface Context {

@@ -4,7 +4,22 @@ import time
 from typing import Callable, Iterator, NamedTuple, Optional, Sequence, TypeVar
 
 from gateways import Gateway, Key
-from model import NOTE, PRIVATE_TOPIC, PUBLIC_TOPICS, REQUESTS, WINDOW, Event, allowed_topics, may_be_gone, obsoletes
+from model import (
+    ANSWERS,
+    LIVE_WINDOW,
+    NOTE,
+    POSTS,
+    PRIVATE_TOPIC,
+    PUBLIC_TOPICS,
+    RELAY,
+    REQUESTS,
+    WINDOW,
+    Event,
+    allowed_topics,
+    may_be_gone,
+    obsoletes,
+    profiles,
+)
 from operations import publish_follows
 from world import World
 
@@ -24,7 +39,7 @@ class Snapshot:
     def __init__(self, world: World, earlier: Optional["Snapshot"] = None):
         self.world, self.earlier = world, earlier or self
         by_id = {event.id: event for event in world.events}
-        self.stored = {at: {by_id[id]: line for id, line in at.export().items()} for at in world.all}
+        self.stored = {at: {by_id[id]: line for id, line in at.export().items()} for at in [*world.all, world.relay]}
         self.inside = {(at, t): {by_id[id] for id in at.export("--topic", t)} for at in world.all for t in at.topics}
         self.neighbors = {at: at.neighbors() for at in world.all}
         self.current = [event for event in world.events if not may_be_gone(event, world.events)]
@@ -45,6 +60,11 @@ class Snapshot:
     def may_lack(self, at: Gateway, event: Event) -> bool:
         return self.may_refuse(at, event) or may_evict(at, event)
 
+    def may_skip(self, at: Gateway, event: Event) -> bool:
+        """Whether a stream or the routing of context may have left it out."""
+        is_excluded = event.id in at.refused or event.id in at.rules.hidden
+        return event not in self.current or is_excluded or self.may_lack(at, event)
+
 
 def may_evict(at: Gateway, event: Event) -> bool:
     return event.kind in at.evicted_kinds and event.author != at.owner
@@ -53,7 +73,7 @@ def may_evict(at: Gateway, event: Event) -> bool:
 def leaked(now: Snapshot) -> Iterator[Violation]:
     """No outsider has a private event, or its id in any file, unless a user has named that id in public."""
     named = {id for event in now.world.events if not event.private for id in event.tags("e")}
-    for at in now.world.gateways:
+    for at in [*now.world.gateways, now.world.relay]:
         if PRIVATE_TOPIC not in at.topics:
             files = b"".join(file.read_bytes() for file in [at.log, *at.data.glob("*.db"), *at.data.glob("*.db-wal")])
             for event in (event for event in now.world.events if event.private):
@@ -143,6 +163,66 @@ def incomplete(now: Snapshot) -> Iterator[Violation]:
                         break
 
 
+def unrouted(now: Snapshot) -> Iterator[Violation]:
+    """An answer on `/` enters the topics of its target, and a public profile those of the answer."""
+    for at in now.world.gateways:
+        for context, event, topic in at.due_context:
+            is_due = event in now.inside[at, topic] and not now.may_skip(at, event) and not now.may_skip(at, context)
+            if is_due and context not in now.inside[at, topic]:
+                yield Violation(f"{context} has not followed {event} into {topic} at {at}", context, [at])
+
+
+def without_context(now: Snapshot) -> Iterator[Violation]:
+    """A member has the profiles and the parent of a recent post at any age, if a neighbor in the topic has them."""
+    for at in now.world.gateways:
+        for peer, topic in now.links(at):
+            missing = (now.inside[peer, topic] - now.inside[at, topic]).intersection(now.current)
+            for post in (e for e in now.inside[at, topic] if e.kind in POSTS and e.created_at > at.now() - WINDOW):
+                for event in missing & {post.parent, *profiles(post, now.current)}:
+                    if not now.may_lack(at, event) and event.id not in peer.rules.hidden:
+                        yield Violation(f"{at} has {post} in {topic} without {event} of {peer}", event, [at, peer])
+
+
+def unbridged(now: Snapshot) -> Iterator[Violation]:
+    """Selected notes, their context and its deletions cross the bridge, in both directions."""
+    at, relay = now.world.bridge, now.world.relay
+    inside, outside = now.inside[at, now.world.bridged_topic], set(now.stored[relay])
+    events = [event for event in now.current if event in inside | outside and not now.may_skip(at, event)]
+    notes = {event for event in events if event.selected}
+    posts = notes | {note.parent for note in notes if note.parent and note.parent in events}
+    for event in events:
+        if event.parent and event.parent in notes:
+            is_live = event.created_at < event.parent.created_at + LIVE_WINDOW
+            posts |= {event} if (is_live if event.origin == RELAY else event in inside) else set()
+    for event in posts.union(*(profiles(post, events) for post in posts)):
+        if event not in (inside if event.origin == RELAY else outside):
+            yield Violation(f"{event} has not crossed the bridge", event, [at])
+    for request in (event for event in events if event.kind in REQUESTS and event.created_at > at.now() - WINDOW):
+        for old in inside if request.origin == RELAY else outside:
+            if obsoletes(request, old):
+                yield Violation(f"{request} has not crossed the bridge to delete {old}", old, [at])
+
+
+def oversent(now: Snapshot) -> Iterator[Violation]:
+    """The relay gets only the bridged topic's requests, its answers to the relay's events, and their profiles."""
+    world = now.world
+    events = [event for event in world.events if world.bridged_topic in allowed_topics(event, world.events)]
+    answers = {event for event in events if event.parent and event.parent.origin == RELAY}
+    allowed = answers.union(*(profiles(answer, events) for answer in answers))
+    for event in now.stored[world.relay]:
+        if event.origin != RELAY and event not in (events if event.kind in REQUESTS else allowed):
+            yield Violation(f"the relay has the unrelated {event}", event, [world.bridge])
+
+
+def incomplete_timeline(now: Snapshot) -> Iterator[Violation]:
+    """A timeline has the recent posts of followed users of the relay, with their profiles."""
+    for at in (at for at in now.world.gateways if at.has_timeline):
+        events = [e for e in now.current if e.origin == RELAY and now.follows(at, e) and not now.may_skip(at, e)]
+        posts = {event for event in events if event.kind in ANSWERS and event.created_at > at.now() - WINDOW}
+        for event in posts.union(*(profiles(post, events) for post in posts)).difference(now.stored[at]):
+            yield Violation(f"the timeline of {at} lacks {event}", event, [at])
+
+
 def untrue_status(world: World) -> Iterator[Violation]:
     """Runs `topic sync` everywhere. It may say "in sync" only if no difference lasts from before it until after it."""
     before, claims = Snapshot(world), []
@@ -169,8 +249,8 @@ def misbehaved(world: World) -> Iterator[Violation]:
     yield from map(Violation, world.counted_violations)
 
 
-ALWAYS = [leaked, misplaced, unhidden]
-EVENTUALLY = [lost, obsolete, diverged, incomplete]
+ALWAYS = [leaked, misplaced, unhidden, oversent]
+EVENTUALLY = [lost, obsolete, diverged, incomplete, unrouted, without_context, unbridged, incomplete_timeline]
 Findings = dict[str, list[Violation]]
 Subject = TypeVar("Subject")
 

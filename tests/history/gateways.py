@@ -14,7 +14,7 @@ from typing import Any, Callable, Optional
 from urllib.request import ProxyHandler, build_opener
 
 import client
-from model import DAY, Rules
+from model import DAY, Event, Rules
 
 TIMEOUT = 120
 
@@ -57,6 +57,11 @@ class Gateway:
         self.dropped: set[str] = set()
         # Ids that may be waiting for a retry with backoff, and are due only after `topic sync`.
         self.deferred: set[str] = set()
+        # Ids that its rules may have refused at any time. A stream need not read them again.
+        self.refused: set[str] = set()
+        # Context that must be in a topic here while the event that it belongs to is: context, event and topic.
+        self.due_context: list[tuple[Event, Event, str]] = []
+        self.has_timeline = False
         self.shown_while_hidden: set[str] = set()
         self.settings = {
             "relay.listen": f"127.0.0.1:{self.port}",

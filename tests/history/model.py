@@ -4,11 +4,17 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 PROFILE, NOTE, FOLLOWS, DELETION, VANISH, ARTICLE = 0, 1, 3, 5, 62, 30023
-REQUESTS = (DELETION, VANISH)
+REACTION, COMMENT, RELAY_LIST = 7, 1111, 10002
+REQUESTS, PROFILES, ANSWERS = (DELETION, VANISH), (PROFILE, RELAY_LIST), (NOTE, REACTION, COMMENT)
+POSTS = (*ANSWERS, ARTICLE)
+# The name of the outside relay and of its only topic, and the hashtag that the bridge selects.
+RELAY, HASHTAG = "relay", "bridged"
 PUBLIC_TOPICS, PRIVATE_TOPIC = {"global", "cats"}, "family"
 DAY = 86400
 # The default of budget.history_days, less a day in which either result is right.
 WINDOW = 29 * DAY
+# The same for the week in which a bridge reads the answers to a note.
+LIVE_WINDOW = 6 * DAY
 
 
 class Event:
@@ -17,12 +23,16 @@ class Event:
     def __init__(self, signed: dict[str, Any], author: str, origin: str, topic: str):
         self.signed, self.author, self.origin, self.topics = signed, author, origin, {topic}
         self.id, self.kind, self.created_at = signed["id"], signed["kind"], signed["created_at"]
-        has_versions = self.kind in (PROFILE, FOLLOWS, ARTICLE)
+        has_versions = self.kind in (*PROFILES, FOLLOWS, ARTICLE)
         self.address = f"{self.kind}:{signed['pubkey']}:{''.join(self.tags('d'))}" if has_versions else None
         self.private = topic == PRIVATE_TOPIC
         self.acknowledged = self.warned = False
         # The targets of a request that its gateway stored when it was sent.
         self.known_targets: set[Event] = set()
+        # The topics that an answer or a profile on `/` may enter as context.
+        self.inherited_topics: set[str] = set()
+        self.parent: Optional[Event] = None
+        self.selected = origin == RELAY and HASHTAG in self.tags("t")
 
     def tags(self, name: str) -> list[str]:
         return [tag[1] for tag in self.signed["tags"] if tag[0] == name]
@@ -49,16 +59,28 @@ def may_be_gone(event: Event, events: list[Event]) -> bool:
     return any(obsoletes(new, event) or (new.kind == VANISH and event.created_at <= new.created_at) for new in later)
 
 
+def profiles(post: Event, events: list[Event]) -> list[Event]:
+    return [event for event in events if event.kind in PROFILES and event.author == post.author and not event.private]
+
+
+def own_topics(event: Event, events: list[Event]) -> set[str]:
+    """The topics that its author chose. A public profile may also follow its author's events."""
+    if event.kind not in PROFILES or event.private:
+        return event.topics | event.inherited_topics
+    posts = [post for post in events if post.author == event.author and post.kind in POSTS]
+    return event.topics.union(event.inherited_topics, *(own_topics(post, events) for post in posts))
+
+
 def allowed_topics(event: Event, events: list[Event]) -> set[str]:
-    """The topics that its author chose, and those into which it may follow what it makes obsolete."""
+    """Its own topics, and those into which it may follow what it makes obsolete."""
     if event.private:
         return {PRIVATE_TOPIC}
     # A request to vanish follows all events of its author, also later ones.
     targets = [old for old in events if obsoletes(event, old) or (event.kind == VANISH and old.author == event.author)]
     targets += [old for old in events if any(obsoletes(target, old) for target in targets)]
     # A request also enters the topic in which a copy of its target was looked up.
-    routed = PUBLIC_TOPICS if event.kind in REQUESTS and targets else set()
-    return event.topics.union(routed, *(old.topics for old in targets))
+    routed = PUBLIC_TOPICS if event.kind in REQUESTS and targets and event.origin != RELAY else set()
+    return routed.union(*(own_topics(other, events) for other in [event, *targets]))
 
 
 @dataclass
@@ -80,5 +102,5 @@ class Rules:
             or event.id in self.deleted
             or self.policy == "fail"
             or (self.policy == "refuse" and "spam" in event.signed["content"])
-            or (self.web_of_trust and not is_followed and event.kind in (NOTE, ARTICLE))
+            or (self.web_of_trust and not is_followed and event.kind in POSTS)
         )

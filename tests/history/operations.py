@@ -14,9 +14,26 @@ from pathlib import Path
 from random import Random
 from typing import Callable, Optional
 
-from gateways import Gateway, Key, separate
-from model import ARTICLE, DAY, DELETION, FOLLOWS, NOTE, PRIVATE_TOPIC, PROFILE, VANISH, Event
-from world import AUTHORS, GUESTS, World
+from gateways import Gateway, Key, separate, wait_until
+from model import (
+    ANSWERS,
+    ARTICLE,
+    DAY,
+    DELETION,
+    FOLLOWS,
+    HASHTAG,
+    NOTE,
+    PRIVATE_TOPIC,
+    PROFILE,
+    PUBLIC_TOPICS,
+    RELAY,
+    RELAY_LIST,
+    VANISH,
+    Event,
+    allowed_topics,
+    profiles,
+)
+from world import AUTHORS, BYSTANDER, GUESTS, POSTERS, RELAY_USERS, REPLIERS, World
 
 STEP_INTERVAL = 0.15
 # Events on `/` wait two seconds for a private copy.
@@ -45,6 +62,7 @@ def begin(world: World) -> None:
             world.invite = gateway.run("topic", "invite", PRIVATE_TOPIC).strip()
         rejoin(world, gateway, dice)
     world.await_neighbors()
+    add_bridge(world, dice)
     for gateway in world.gateways:
         follow(world, gateway, dice)
         backup(world, gateway, dice)
@@ -60,7 +78,13 @@ def perform(world: World, step: int, without: list[str]) -> None:
             revive(world, gateway)
     elif function.__name__ not in without:
         function(world, gateway, dice)
+    record_refusals(world)
     time.sleep(max(0, ends_at - time.monotonic()))
+
+
+def record_refusals(world: World) -> None:
+    for at in world.gateways:
+        at.refused |= {event.id for event in world.events if at.rules.may_refuse(event, False)}
 
 
 def heal(world: World) -> None:
@@ -72,6 +96,8 @@ def heal(world: World) -> None:
         rejoin(world, gateway, dice)
         if gateway.rules.policy == "fail":
             end_policy(world, gateway, dice)
+    converse(world, dice)
+    record_refusals(world)
     time.sleep(SHARING_DELAY)
     world.await_neighbors()
 
@@ -84,8 +110,8 @@ def any_author(at: Gateway, dice: Random) -> str:
 
 
 def any_event(world: World, dice: Random, fits: Callable[[Event], object] = lambda _: True) -> Optional[Event]:
-    """Chooses a note, article or profile; often the latest, which may still be in flight."""
-    events = [event for event in world.events if event.kind in (NOTE, ARTICLE, PROFILE) and fits(event)]
+    """Chooses a post or a profile; often the latest, which may still be in flight."""
+    events = [event for event in world.events if event.kind in (*ANSWERS, ARTICLE, PROFILE) and fits(event)]
     return dice.choice(events[-1:] if dice.random() < 0.25 else events) if events else None
 
 
@@ -101,6 +127,9 @@ def note(world: World, at: Gateway, dice: Random) -> None:
 def profile(world: World, at: Gateway, dice: Random) -> None:
     topic = dice.choice([None, *sorted(at.joined)])
     event = world.publish(at, any_author(at, dice), PROFILE, topic)
+    if not topic:
+        written = [allowed_topics(other, world.events) for other in world.events if other.author == event.author]
+        event.inherited_topics = set().union(*written) & at.joined & PUBLIC_TOPICS
     # A refused profile would become private by its second copy.
     if topic and PRIVATE_TOPIC in at.joined and dice.random() < 0.3 and not at.rules.may_refuse(event, False):
         event.topics.add(PRIVATE_TOPIC)
@@ -112,6 +141,29 @@ def article(world: World, at: Gateway, dice: Random) -> None:
     """Writes or edits an article. It names a topic, because on `/` the audience depends on the stored versions."""
     topic, text = dice.choice(sorted(at.joined)), dice.choice(["ham", "ham", "spam"])
     world.publish(at, any_author(at, dice), ARTICLE, topic, [["d", dice.choice("xy")]], text)
+
+
+@operation(10)
+def answer(world: World, at: Gateway, dice: Random) -> None:
+    """Answers a public note, mostly one that the bridge selects."""
+    selected = dice.random() < 0.75
+    if parent := any_event(world, dice, lambda e: e.kind == NOTE and not e.private and e.selected == selected):
+        topic = dice.choice([None, dice.choice(sorted(at.joined))])
+        publish_answer(world, at, any_author(at, dice), dice.choice(ANSWERS), topic, parent)
+
+
+def publish_answer(world: World, at: Gateway, author: str, kind: int, topic: Optional[str], parent: Event) -> None:
+    before = {name: at.export("--topic", name) for name in at.joined & PUBLIC_TOPICS}
+    # Only its audience keeps a private answer from the relay.
+    tags = [["e", parent.id], *([["t", HASHTAG]] if topic == PRIVATE_TOPIC else [])]
+    event = world.publish(at, author, kind, topic, tags)
+    event.parent = parent
+    if not topic:
+        event.inherited_topics = allowed_topics(parent, world.events) & at.joined
+        at.due_context += [(event, parent, name) for name, ids in before.items() if parent.id in ids]
+    for version in profiles(event, world.events):
+        if any(version.id in ids for ids in before.values()):
+            at.due_context += [(version, event, name) for name in at.joined]
 
 
 @operation(14)
@@ -180,6 +232,88 @@ def evict(world: World, _: Gateway, dice: Random) -> None:
         time.sleep(1.5)
         at.query({"ids": [world.events[-1].id, *at.rules.hidden]}, listen=1)
         world.log("filled; a client asks for the hidden events", at)
+
+
+# The outside relay
+
+
+def add_bridge(world: World, dice: Random) -> None:
+    """Starts the relay with events for the backfill, and bridges it."""
+    world.relay.start()
+    for author in RELAY_USERS:
+        publish_outside(world, author, PROFILE, age=90 * DAY)
+    for author in (POSTERS[0], BYSTANDER):
+        publish_outside(world, author, RELAY_LIST, [["r", world.relay.url(RELAY)]], 90 * DAY)
+    for function in (relay_note, relay_answer, relay_unrelated):
+        function(world, world.bridge, dice)
+    flags = ["--context", "--direction=both", "--topic", world.bridged_topic, "--filter", json.dumps({"#t": [HASHTAG]})]
+    world.bridge.run("upstream", "add", world.relay.url(RELAY), *flags)
+    world.log(f"bridges the relay and {world.bridged_topic}", world.bridge)
+
+
+def converse(world: World, dice: Random) -> None:
+    """Adds a thread without faults. The member's profile and answer begin outside the bridged topic."""
+    at = next(gateway for gateway in world.gateways if world.bridged_topic in gateway.topics[1:])
+    world.publish(at, at.owner, PROFILE, at.topics[0])
+    parent = publish_outside(world, dice.choice(POSTERS), NOTE, [["t", HASHTAG]], is_bridged=True)
+    if not any(gateway.rules.may_refuse(parent, False) for gateway in world.gateways):
+        wait_until(lambda: parent.id in at.export("--topic", world.bridged_topic), f"{at} has {parent}", 1)
+    for topic in (None, PRIVATE_TOPIC):
+        publish_answer(world, at, at.owner, NOTE, topic, parent)
+    publish_outside(world, dice.choice(REPLIERS), NOTE, [["e", parent.id]], is_bridged=True).parent = parent
+
+
+def publish_outside(
+    world: World, author: str, kind: int, tags: object = (), age: int = 0, is_bridged: bool = False
+) -> Event:
+    event = world.publish(world.relay, author, kind, RELAY, tags, age=age)
+    event.topics = {world.bridged_topic} if is_bridged else set()
+    return event
+
+
+@operation(5)
+def relay_note(world: World, _: Gateway, dice: Random) -> None:
+    """Posts a selected note in an old thread. Its parent is context, but the parent's parent is not."""
+    root = publish_outside(world, BYSTANDER, NOTE, age=70 * DAY)
+    parent = publish_outside(world, dice.choice(REPLIERS), NOTE, [["e", root.id]], 60 * DAY, is_bridged=True)
+    tags = [["t", HASHTAG], ["e", parent.id]]
+    publish_outside(world, dice.choice(POSTERS), NOTE, tags, is_bridged=True).parent = parent
+
+
+@operation(5)
+def relay_answer(world: World, _: Gateway, dice: Random) -> None:
+    if parent := any_event(world, dice, lambda event: event.selected):
+        author, kind = dice.choice(REPLIERS), dice.choice(ANSWERS)
+        publish_outside(world, author, kind, [["e", parent.id]], is_bridged=True).parent = parent
+
+
+@operation(3)
+def relay_delete(world: World, _: Gateway, dice: Random) -> None:
+    if target := any_event(world, dice, lambda e: e.origin == RELAY and e.kind in ANSWERS and e.topics):
+        publish_outside(world, target.author, DELETION, [["e", target.id]])
+
+
+@operation(3)
+def relay_unrelated(world: World, _: Gateway, dice: Random) -> None:
+    """Posts a note that only timelines read, and may delete such a note."""
+    publish_outside(world, dice.choice([BYSTANDER, POSTERS[0]]), NOTE)
+    if dice.random() < 0.5 and (target := any_event(world, dice, lambda e: e.kind == NOTE and not e.topics)):
+        publish_outside(world, target.author, DELETION, [["e", target.id]])
+
+
+@operation(3)
+def timeline(world: World, at: Gateway, dice: Random) -> None:
+    """Turns the owner's timeline on or off."""
+    at.has_timeline = not at.has_timeline
+    if at.has_timeline:
+        world.follows[at.owner] |= {BYSTANDER, dice.choice(POSTERS)}
+        publish_follows(world, at)
+        flags = dice.choice([[], ["--allow-private-relays"]])
+        command = ["on", world.keys[at.owner].public, "--relay", world.relay.url(RELAY), *flags]
+    else:
+        command = ["off"]
+    at.run("timeline", *command)
+    world.log(f"timeline {' '.join(command)}", at)
 
 
 # Operators
@@ -273,6 +407,7 @@ def leave(world: World, at: Gateway, dice: Random) -> None:
     if topics := sorted(at.joined - {at.topics[0], PRIVATE_TOPIC if at is world.admin else ""}):
         at.run("topic", "leave", topic := dice.choice(topics))
         at.joined.remove(topic)
+        at.due_context = [due for due in at.due_context if due[2] != topic]
         world.log(f"leave {topic}", at)
 
 
@@ -302,6 +437,7 @@ def restore(world: World, at: Gateway, dice: Random) -> None:
     at.rules = deepcopy(at.rules_of_backup)
     set_policy(at, at.rules.policy)
     at.run("restore", at.home / "backup", "--force")
+    at.due_context.clear()
     at.dropped |= {event.id for event in world.events}
     world.log(f"restore, with {at.rules}", at)
 
@@ -393,8 +529,10 @@ def days_pass(world: World, _: Gateway, dice: Random) -> None:
         revive(world, gateway)
     for gateway in running:
         world.stop(gateway, signal.SIGTERM)
-    for gateway in world.all:
+    world.relay.stop(signal.SIGTERM)
+    for gateway in [*world.all, world.relay]:
         gateway.days += days
+    world.relay.start()
     for gateway in running:
         world.start(gateway)
     world.log(f"{days} days have passed")

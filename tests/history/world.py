@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Optional, Sequence
 
 from gateways import Gateway, Key, wait_until
-from model import DELETION, NOTE, PRIVATE_TOPIC, Event, may_be_gone, obsoletes
+from model import DELETION, NOTE, PRIVATE_TOPIC, PROFILE, RELAY, Event, may_be_gone, obsoletes
 
 # Name, owner and topics. The first is the admin of the private topic, and the last has little room.
 GATEWAYS = [
@@ -18,23 +18,29 @@ GATEWAYS = [
 ]
 GUESTS = ["gina", "hugo", "iris"]
 AUTHORS = ["alice", "bob", "carol", "dave", *GUESTS]
+# Users of the outside relay. The bridge has no reason to bring anything of the bystander.
+POSTERS, REPLIERS, BYSTANDER = ["pam", "pete", "pia"], ["ray", "rita", "ron"], "ben"
+RELAY_USERS = [*POSTERS, *REPLIERS, BYSTANDER]
 
 
 class World:
     def __init__(self, seed: int, folder: Path, binary: str, old: Optional[str]):
         self.seed, self.folder = seed, folder
-        self.keys = {name: Key(f"{seed}/{name}") for name in AUTHORS}
+        self.keys = {name: Key(f"{seed}/{name}") for name in AUTHORS + RELAY_USERS}
         self.gateways = [Gateway(number, *plan, binary, folder) for number, plan in enumerate(GATEWAYS)]
         # An earlier release is only a neighbor: no operation chooses it, and the model does not apply to it.
         self.old = [Gateway(len(GATEWAYS), "old", "bob", ["global", PRIVATE_TOPIC], old, folder)] if old else []
         self.all = self.gateways + self.old
         self.admin, self.small = self.gateways[0], self.gateways[-1]
+        self.relay = Gateway(len(GATEWAYS) + 1, RELAY, "", [RELAY], binary, folder)
+        self.bridge = self.gateways[2] if seed % 2 else self.admin
+        self.bridged_topic = self.bridge.topics[0]
         self.small.evicted_kinds = [NOTE, DELETION]
         self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = 12 }}]"
         self.invite, self.is_partitioned = "", False
         self.events: list[Event] = []
         self.follows: dict[str, set[str]] = {gateway.owner: set() for gateway in self.gateways}
-        self.last_created_at = dict.fromkeys(AUTHORS, 0)
+        self.last_created_at = dict.fromkeys(self.keys, 0)
         self.counted_violations: list[str] = []
         self.lines: list[tuple[str, Optional[Gateway], Sequence[Event]]] = []
 
@@ -50,6 +56,7 @@ class World:
             return []
         related = {event, *(other for other in self.events if obsoletes(other, event) or obsoletes(event, other))}
         related |= {other for other in self.events if event.address and other.address == event.address}
+        related |= {other for other in self.events if other is event.parent or other.parent is event}
         first = next(number for number, (_, _, events) in enumerate(self.lines) if related.intersection(events))
         return [
             line
@@ -66,6 +73,8 @@ class World:
     def stop(self, gateway: Gateway, how: signal.Signals) -> None:
         self.save_metrics(gateway)
         gateway.stop(how)
+        # A profile follows a note only after the OK.
+        gateway.due_context = [due for due in gateway.due_context if due[0].kind != PROFILE]
 
     def save_metrics(self, gateway: Gateway) -> None:
         """Saves the counters that a restart would reset."""

@@ -140,6 +140,12 @@ const LIBRARIES: &[Library] = &[
         configure: identity,
     },
     Library {
+        name: "page-timeline",
+        program: Program::Node("page-timeline.mjs"),
+        required: &[&["timeline", "private notes", "off and many follows"]],
+        configure: identity,
+    },
+    Library {
         name: "page-people",
         program: Program::Node("page-people.mjs"),
         required: &[&[

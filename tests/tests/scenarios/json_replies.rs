@@ -39,7 +39,7 @@ unban $KEY; unban 192.0.2.0/24; export --topic family; export --topic town --out
 import $PASS.jsonl --topic town; plugin check data/plugins/blocklist
 plugin test data/plugins/blocklist --events $PASS.jsonl; plugin new $PASS
 plugin add rate-limit --grant kv; plugin disable rate-limit; plugin enable rate-limit
-plugin apply blocklist --dry-run; hidden
+plugin apply blocklist --dry-run; hidden; timeline status; timeline on $OWNER --relay $RELAY; timeline off
 plugin remove rate-limit; backup $PASS.backup"#;
 const RESTARTING: &str = "restore $PASS.backup --force";
 const STOPPED: &str = "plugin list; plugin show blocklist; plugin add rate-limit --grant kv

@@ -24,6 +24,7 @@ mod bridge_up;
 mod budgets;
 mod client_quirks;
 mod control;
+mod conversations;
 mod count;
 mod deletion;
 mod discovery;

@@ -31,31 +31,31 @@ async fn neighbor(of: &Gateway, topics: &[&str]) -> Gateway {
     gateway
 }
 
-async fn create_den(gateway: &Gateway) {
+pub async fn create_den(gateway: &Gateway) {
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
 }
 
-fn deletion(author: &Keys, target: &Event) -> Event {
+pub fn deletion(author: &Keys, target: &Event) -> Event {
     events::event(author, 5, "", &[&["e", &target.id.to_hex()]], events::now())
 }
 
-fn profile(author: &Keys, age_s: u64) -> Event {
+pub fn profile(author: &Keys, age_s: u64) -> Event {
     events::event(author, 0, "{}", &[], events::now() - age_s)
 }
 
 /// Publishes an event that must be accepted, and returns the text of the OK.
-async fn send(url: &str, event: &Event) -> String {
+pub async fn send(url: &str, event: &Event) -> String {
     let (is_accepted, text) = RawClient::connect(url).await.publish(event).await;
     assert!(is_accepted, "{text}");
     text
 }
 
 /// A count causes no lookup.
-async fn has(url: &str, event: &Event) -> bool {
+pub async fn has(url: &str, event: &Event) -> bool {
     RawClient::connect(url).await.count(&[json!({"ids": [event.id.to_hex()]})]).await == 1
 }
 
-async fn wait_for(gateway: &Gateway, present: &[&Event], absent: &[&Event]) {
+pub async fn wait_for(gateway: &Gateway, present: &[&Event], absent: &[&Event]) {
     for (all, is_stored) in [(present, true), (absent, false)] {
         for event in all {
             let what = format!("stored is {is_stored}: {}", events::json(event));

@@ -1,6 +1,7 @@
 //! Measures streams between relays and a gateway.
 
 mod backfill;
+mod conversations;
 mod follow;
 
 use std::time::Duration;
@@ -31,6 +32,8 @@ pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
         named("live", live(setup)),
         named("restarts", restarts(setup)),
         named("follow", follow::rows(setup)),
+        named("context", conversations::context(setup)),
+        named("timeline", conversations::timeline(setup)),
     ]
 }
 

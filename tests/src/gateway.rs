@@ -428,6 +428,13 @@ impl Gateway {
         self.builder.command(arguments).await
     }
 
+    /// Like [`Self::command`], but keeps what earlier commands have changed in the configuration file.
+    pub async fn command_after_edit(&self, arguments: &[&str]) -> CommandResult {
+        self.builder
+            .wait_for_exit(Child::spawn(arguments.join(" "), self.builder.program(arguments)))
+            .await
+    }
+
     pub async fn add_owner(&self, owner: &Keys) {
         self.command(&["owner", "add", &owner.public_key().to_hex()]).await.assert_success();
     }

@@ -166,7 +166,7 @@ async fn the_bridging_guide_works_as_written() {
             Block::Shell(script) => said.push_str(&machine.does(script).await),
             Block::Configuration(text) => {
                 machine.configure(text);
-                for stream in ["articles", "timeline"] {
+                for stream in ["articles", "friends"] {
                     if machine.running.is_some() && text.contains(stream) {
                         counts_soon(&machine, stream).await;
                     }
@@ -175,14 +175,14 @@ async fn the_bridging_guide_works_as_written() {
         }
     }
     // The test relay has no contact list for the key of the example, so the stream is still looking for it.
-    poll_until("the timeline stream starts", FLOW, async || {
-        let shown = machine.does("nostr-gateway upstream show timeline").await;
+    poll_until("the friends stream starts", FLOW, async || {
+        let shown = machine.does("nostr-gateway upstream show friends").await;
         shown.contains("no contact list found yet").then_some(())
     })
     .await;
     machine.end().await;
     assert_eq!(runs, 2, "{blocks:#?}");
-    for wanted in ["127.0.0.1", "articles", "paused", "resumed", "town", "timeline"] {
+    for wanted in ["127.0.0.1", "articles", "paused", "resumed", "town", "friends"] {
         assert!(said.contains(wanted), "{wanted}: {said}");
     }
 }

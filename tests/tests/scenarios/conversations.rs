@@ -39,7 +39,7 @@ async fn relay_gets(relay: &ScriptedRelay, event: &Event) {
 
 async fn settled_timeline(gateway: &Gateway) -> Value {
     poll_until("the timeline is live", SOON, async || {
-        Some(gateway.command(&["timeline", "status", "--json"]).await.json())
+        Some(gateway.command_after_edit(&["timeline", "status", "--json"]).await.json())
             .filter(|status| status["state"] == "live")
     })
     .await
@@ -100,7 +100,7 @@ async fn old_context_passes_members_and_their_answers_go_back() {
         "--filter",
         &filter,
     ];
-    let added = bridge.command(&add).await;
+    let added = bridge.command_after_edit(&add).await;
     assert!(added.stderr.contains("members take only the last 30 days"), "{added:?}");
     topic_has(&near, "town", &[&note, &parent, &names[0], &names[1]]).await;
 
@@ -111,7 +111,7 @@ async fn old_context_passes_members_and_their_answers_go_back() {
     relay_gets(&relay, &reply).await;
     relay_gets(&relay, &names[2]).await;
     wait_for(&bridge, &[&chat], &[]).await;
-    let text = bridge.command(&["where", &chat.id.to_hex()]).await.stdout;
+    let text = bridge.command_after_edit(&["where", &chat.id.to_hex()]).await.stdout;
     assert!(
         text.contains("not sent: it does not match the filter, and answers no event"),
         "{text}"
@@ -154,7 +154,7 @@ async fn the_timeline_is_complete_local_and_follows_the_list() {
         "--outbox",
         "--allow-private-relays",
     ];
-    gateway.command(&on[..5]).await.assert_success();
+    gateway.command_after_edit(&on[..5]).await.assert_success();
     let problems = settled_timeline(&gateway).await["problems"].to_string();
     assert!(
         problems.contains("found no follow list") && problems.contains("private addresses"),
@@ -162,7 +162,7 @@ async fn the_timeline_is_complete_local_and_follows_the_list() {
     );
     assert_eq!(own.counts().connections, 0);
 
-    gateway.command(&on).await.assert_success();
+    gateway.command_after_edit(&on).await.assert_success();
     assert_eq!(settled_timeline(&gateway).await["problems"], json!([]));
     for (event, is_stored) in [
         (&mine, true),
@@ -183,6 +183,9 @@ async fn the_timeline_is_complete_local_and_follows_the_list() {
     send(&gateway.url(), &reply).await;
     relay_gets(&theirs, &reply).await;
     topic_has(&gateway, "town", &[&reply]).await;
-    gateway.command(&["timeline", "off"]).await.assert_success();
-    assert_eq!(gateway.command(&["timeline", "status", "--json"]).await.json()["state"], "off");
+    gateway.command_after_edit(&["timeline", "off"]).await.assert_success();
+    assert_eq!(
+        gateway.command_after_edit(&["timeline", "status", "--json"]).await.json()["state"],
+        "off"
+    );
 }

@@ -88,7 +88,11 @@ async fn run(gateway: &Gateway, command: &str, pass: &str) -> String {
     }
     let mut arguments: Vec<&str> = command.split(' ').collect();
     arguments.extend((pass == "json").then_some("--json"));
-    let result = gateway.command(&arguments).await;
+    let result = if command == "timeline off" {
+        gateway.command_after_edit(&arguments).await
+    } else {
+        gateway.command(&arguments).await
+    };
     assert_eq!(result.code, Some(0), "{command}: {result:?}");
     let reply = if result.stdout.is_empty() { result.stderr } else { result.stdout };
     assert!(!reply.is_empty(), "{command} printed nothing");

@@ -15,7 +15,19 @@ async fn an_added_stream_runs_at_once_in_a_new_topic() {
     let notes = [events::note(&Keys::generate(), "from the relay")];
     let relay = ReferenceRelay::start(&notes).await;
     let gateway = GatewayBuilder::new(GATEWAY, "A").table("# mine\n").start().await;
-    let add = ["upstream", "add", &relay.url(), "--topic", "town", "--name", "new", "--json"];
+    let add = [
+        "upstream",
+        "add",
+        &relay.url(),
+        "--topic",
+        "town",
+        "--name",
+        "new",
+        "--history",
+        "30d",
+        "--context",
+        "--json",
+    ];
     let added = gateway.command(&add).await.json();
     assert_eq!(
         json!([added["running"], added["joined"], added["relay"]["has_events"], added["warnings"]]),

@@ -188,6 +188,6 @@ pub async fn timeline(setup: &Setup) -> Vec<Row> {
 }
 
 async fn is_complete(gateway: &Gateway) -> bool {
-    let status = gateway.command(&["timeline", "status", "--json"]).await.json();
+    let status = gateway.command_after_edit(&["timeline", "status", "--json"]).await.json();
     status["state"] == "live" && status["complete"] == status["relays"]
 }

@@ -108,7 +108,9 @@ pub fn after(
         && !is_deliberate
         && !is_for_private;
     let is_public = known.is_some_and(|known| known.level == Public);
-    let target = answered.filter(|to| to.level == Public && matches!(way, Root(..)));
+    let is_duplicate = known.is_some_and(|known| known.topics.contains("town"));
+    let target =
+        answered.filter(|to| to.level == Public && !is_duplicate && matches!(way, Root(..)));
     let inherited = PUBLIC.into_iter().filter(|t| target.is_some_and(|to| to.topics.contains(t)));
     let answered = answered.filter(|to| to.level == Private && !to.is_from_relay && !is_public);
     let (level, topics): (_, BTreeSet<_>) = match answered {

@@ -8,6 +8,7 @@ x-gateway-environment: &gateway-environment
   # The ports are published on the host's loopback alone, see below.
   NOSTR_GATEWAY_ACCESS__READ: 'open'
   NOSTR_GATEWAY_ACCESS__WRITE: 'open'
+  NOSTR_GATEWAY_ACCESS__OPEN_DRAFTS: 'true'
   NOSTR_GATEWAY_ENDPOINT__BIND: '0.0.0.0:4868'
   NOSTR_GATEWAY_ENDPOINT__IROH_RELAYS: 'http://172.30.77.4:3340'
   NOSTR_GATEWAY_ENDPOINT__PKARR_RELAY: 'http://172.30.77.3:8080'
@@ -98,6 +99,7 @@ services:
       - '127.0.0.1:${GATEWAY_A_PORT:-4869}:4869'
     volumes:
       - gateway-a:/var/lib/nostr-gateway
+      - gateway-a-config:/etc/nostr-gateway
     networks:
       clients: {}
       swarm:
@@ -109,6 +111,7 @@ services:
       - '127.0.0.1:${GATEWAY_B_PORT:-4879}:4869'
     volumes:
       - gateway-b:/var/lib/nostr-gateway
+      - gateway-b-config:/etc/nostr-gateway
     networks:
       clients: {}
       swarm:
@@ -169,4 +172,6 @@ volumes:
   pkarr-cache:
   prometheus:
   gateway-a:
+  gateway-a-config:
   gateway-b:
+  gateway-b-config:

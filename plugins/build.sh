@@ -8,7 +8,7 @@
 # 3 this machine cannot build them (or, with --check, cannot build them reproducibly).
 set -euo pipefail
 
-plugins=(blocklist moderators rate-limit web-of-trust topic-router rotate-by-age fixtures fixtures-hiding fixtures-store fixtures-topics)
+plugins=(blocklist moderators nip05 rate-limit spam web-of-trust topic-router rotate-by-age fixtures fixtures-hiding fixtures-jobs fixtures-store fixtures-topics)
 target=wasm32-unknown-unknown
 # The committed components come from this compiler, with the standard library built from source.
 committed_by=1.95.0

@@ -12,12 +12,30 @@ permissions:
 env:
   RUSTUP_TOOLCHAIN: 1.95.0
   CARGO_INCREMENTAL: "0"
+  # Rust's default. C code would otherwise be compiled for the runner's version.
+  MACOSX_DEPLOYMENT_TARGET: "11.0"
 
 defaults:
   run:
     shell: bash
 
 jobs:
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Install tools
+        run: |
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+          cargo install --locked cargo-audit@0.23.0
+      - name: Check the gateway and the plugins for known vulnerabilities
+        run: |
+          cargo audit --file Cargo.lock
+          cargo audit --file plugins/Cargo.lock
+
   build:
     name: ${{ matrix.name }}
     runs-on: ${{ matrix.runner }}
@@ -26,16 +44,15 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          # The oldest Ubuntu, because packages need a C library as new as that of the build.
-          - { name: linux-x86_64, runner: ubuntu-22.04 }
-          - { name: linux-aarch64, runner: ubuntu-22.04-arm }
-          - { name: macos-aarch64, runner: macos-15 }
-          - { name: windows-x86_64, runner: windows-2022 }
+          - { name: linux-x86_64, runner: ubuntu-24.04 }
+          - { name: linux-aarch64, runner: ubuntu-24.04-arm }
+          - { name: macos-aarch64, runner: macos-26 }
+          - { name: windows-x86_64, runner: windows-2025 }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
       - name: Install tools
@@ -54,7 +71,16 @@ jobs:
         if: runner.os != 'Linux'
         run: cargo test --locked --package nostr-gateway-sys --package nostr-gateway-protocol
 
+      # Packages need a C library as new as that of the build. Ubuntu 22.04 has glibc 2.35.
+      - name: Build on Ubuntu 22.04
+        if: runner.os == 'Linux'
+        run: |
+          docker run --rm --user "$(id -u):$(id -g)" --volume "$PWD:/src" --workdir /src \
+            --volume "$(rustc --print sysroot):/rust:ro" --env PATH=/rust/bin:/usr/bin:/bin \
+            --env CARGO_HOME=/tmp/cargo --env CARGO_INCREMENTAL docker.io/library/buildpack-deps:jammy \
+            cargo build --locked --profile dist --package nostr-gateway
       - name: Build
+        if: runner.os != 'Linux'
         run: cargo build --locked --profile dist --package nostr-gateway
       - name: Run the main job
         run: python tests/packaging/main_job.py -- "$GITHUB_WORKSPACE/target/dist/nostr-gateway"
@@ -79,7 +105,7 @@ jobs:
             cp target/dist/nostr-gateway config/packaging/launchd/*.plist "$name"
             tar -czf "target/package/$name.tar.gz" "$name"
           fi
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.name }}
           path: target/package/*
@@ -87,12 +113,12 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: build
+    needs: [advisories, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           merge-multiple: true
       - name: Create a draft release

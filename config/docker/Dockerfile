@@ -36,6 +36,7 @@ RUN cp --parents --dereference /etc/ssl/certs/ca-certificates.crt /bin/busybox \
     && printf 'root:x:0:0::/:/bin/sh\ngateway:x:999:999::/var/lib/nostr-gateway:/bin/sh\n' >etc/passwd \
     && printf 'root:x:0:\ngateway:x:999:\n' >etc/group \
     && install -d -m 1777 tmp \
+    && install -d -o 999 -g 999 etc/nostr-gateway \
     && install -d -m 700 -o 999 -g 999 var/lib/nostr-gateway var/lib/pkarr-relay
 
 FROM scratch AS base
@@ -64,7 +65,8 @@ ENTRYPOINT ["iroh-relay", "--config-path", "/etc/iroh-relay.toml"]
 FROM base AS gateway
 COPY --from=build /out/share /usr/local/share/nostr-gateway
 COPY --from=build /out/nostr-gateway /usr/local/bin/
-COPY config/docker/config.toml /etc/nostr-gateway/config.toml
+# `config set` replaces the file, so the user owns it and its folder. A new volume there inherits both.
+COPY --chown=999:999 config/docker/config.toml /etc/nostr-gateway/config.toml
 # Variables, not flags, so that they also apply to `docker exec NAME nostr-gateway status`.
 ENV NOSTR_GATEWAY_CONFIG=/etc/nostr-gateway/config.toml NOSTR_GATEWAY_DATA_DIR=/var/lib/nostr-gateway
 # With a read-only root file system, SQLite puts its temporary files into the working directory.

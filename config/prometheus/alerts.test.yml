@@ -89,6 +89,8 @@ tests:
       - { series: 'nostr_gateway_topic_state{job="nostr-gateway", instance="bad", topic="a", state="failed"}', values: "1x30" }
       - { series: 'nostr_gateway_topic_state{job="nostr-gateway", instance="good", topic="a", state="failed"}', values: "0x30" }
       - { series: 'nostr_gateway_topic_state{job="nostr-gateway", instance="good", topic="a", state="alone"}', values: "1x30" }
+      - { series: 'nostr_gateway_topic_paused{job="nostr-gateway", instance="bad", topic="a"}', values: "1x30" }
+      - { series: 'nostr_gateway_topic_paused{job="nostr-gateway", instance="brief", topic="a"}', values: "0x22 1x3 0x3" }
       - { series: 'nostr_gateway_neighbors{job="nostr-gateway", instance="bad", topic="a"}', values: "2 0x30" }
       - { series: 'nostr_gateway_neighbors{job="nostr-gateway", instance="good", topic="a"}', values: "0x30" }
       - { series: 'nostr_gateway_topic_delay_seconds_bucket{job="nostr-gateway", instance="bad", path="live", le="10.0"}', values: "0+1x30" }
@@ -107,6 +109,7 @@ tests:
         expr: *firing
         exp_samples:
           - { labels: '{alertname="NostrGatewayTopicFailed", instance="bad"}', value: 1 }
+          - { labels: '{alertname="NostrGatewayTopicPaused", instance="bad"}', value: 1 }
           - { labels: '{alertname="NostrGatewayNeighborsLost", instance="bad"}', value: 1 }
           - { labels: '{alertname="NostrGatewayTopicSlow", instance="bad"}', value: 1 }
 

@@ -76,6 +76,15 @@ groups:
           summary: "{{ $labels.instance }} cannot join the topic {{ $labels.topic }}."
           description: "`nostr-gateway topic show` gives the reason."
 
+      # After a start, members usually confirm the roster within seconds.
+      - alert: NostrGatewayTopicPaused
+        expr: nostr_gateway_topic_paused{job="nostr-gateway"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has paused sending in the private topic {{ $labels.topic }}."
+          description: "`nostr-gateway topic members` gives the reason; `topic confirm` goes on with the members shown."
+
       # A topic without other members is not a problem.
       - alert: NostrGatewayNeighborsLost
         expr: |

@@ -54,8 +54,10 @@ impl App {
     /// Prints the addresses and state of all parts to stdout. The last line is `ready`.
     pub fn announce(&self) {
         let banner = self.banner.to_string();
-        // A closed stdout must not stop the gateway.
-        let _ = std::io::stdout().lock().write_all(crate::terminal::escape(&banner).as_bytes());
+        // A closed or paused stdout must not stop the gateway.
+        let _ = crate::tasks::thread("banner", move || {
+            _ = std::io::stdout().write_all(crate::terminal::escape(&banner).as_bytes())
+        });
     }
 
     /// The port of the relay.

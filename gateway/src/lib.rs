@@ -28,6 +28,7 @@ pub mod cli;
 #[allow(rustdoc::all, reason = "its comments are help texts")]
 pub mod commands;
 pub mod config;
+mod log_queue;
 pub mod owners;
 pub mod page;
 #[cfg(test)]

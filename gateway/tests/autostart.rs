@@ -31,3 +31,20 @@ fn the_unit_has_absolute_paths_and_needs_a_valid_configuration() {
 
     assert!(autostart("off") && !unit.is_symlink());
 }
+
+#[test]
+fn the_unit_keeps_a_link_and_a_lost_proxy_is_named() {
+    let home = tempfile::tempdir().unwrap();
+    let link = home.path().join("gateway");
+    std::os::unix::fs::symlink(PROGRAM, &link).unwrap();
+    let mut command = Command::new("gateway");
+    command
+        .env_clear()
+        .envs([("HOME", home.path()), ("PATH", home.path())])
+        .env("all_proxy", "socks://proxy");
+    let said = command.args(["--data-dir", "data", "autostart", "on"]).output().unwrap().stderr;
+    assert!(String::from_utf8_lossy(&said).contains("all_proxy may not be set at login"));
+    let unit =
+        fs::read_to_string(home.path().join(".config/systemd/user/nostr-gateway.service")).unwrap();
+    assert!(unit.contains(&format!("ExecStart={link:?}")), "{unit}");
+}

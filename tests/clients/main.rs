@@ -24,7 +24,7 @@ use nostr_gateway_tests::{
     Child, Gateway, GatewayBuilder,
     tls::{self, Certificate},
 };
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
 
 /// The gateway binary, built from this tree together with this program.
 static GATEWAY: nostr_gateway_tests::GatewayBinary = nostr_gateway_tests::gateway_binary!();
@@ -44,6 +44,10 @@ const MODERATOR: &str = "npub1nzwqkakt2cuhrlwfhme3asrvx4s0xfyadm57tkpu2a39t9hqta
 
 /// Timeout for the program of one library.
 const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Libraries that run at once. Seven of them start a browser and several gateways. All together overload two cores,
+/// so that a page needs longer to load than its timeout.
+static RUNNING: Semaphore = Semaphore::const_new(3);
 
 /// A client library with its test program and the required checks.
 struct Library {
@@ -108,6 +112,8 @@ const LIBRARIES: &[Library] = &[
         program: Program::Node("https.mjs"),
         required: &[&["wss", "ws on loopback", "ws on another machine"]],
         configure: |builder| {
+            // The page connects by a host name, which needs access rules.
+            let builder = builder.open_access();
             Certificate::generate().install(builder).set("tls", "listen", r#"["127.0.0.1:0"]"#)
         },
     },
@@ -146,6 +152,24 @@ const LIBRARIES: &[Library] = &[
         configure: identity,
     },
     Library {
+        name: "page-members",
+        program: Program::Node("page-members.mjs"),
+        required: &[&["members and guests"]],
+        configure: identity,
+    },
+    Library {
+        name: "page-files",
+        program: Program::Node("page-files.mjs"),
+        required: &[&[
+            "drafts and delivery",
+            "pictures without metadata",
+            "kinds, reactions and unread notes",
+            "a file is never a page",
+            "delete",
+        ]],
+        configure: identity,
+    },
+    Library {
         name: "page-people",
         program: Program::Node("page-people.mjs"),
         required: &[&[
@@ -159,6 +183,7 @@ const LIBRARIES: &[Library] = &[
             "hide and mute",
             "report as a moderator",
             "plugin forms",
+            "plugin shadow mode, log and rollback",
             "stream forms",
             "numbers agree",
         ]],
@@ -260,6 +285,7 @@ async fn main() -> ExitCode {
 
 /// Runs the program of one library. Returns the number of passed checks and of all checks.
 async fn run(library: &'static Library) -> (usize, usize) {
+    let _permit = RUNNING.acquire().await.unwrap();
     // Restarts keep the port, so that clients can reconnect.
     let gateway = GatewayBuilder::new(GATEWAY, library.name).topics(&[TOPIC]);
     let gateway = (library.configure)(gateway).start().await;

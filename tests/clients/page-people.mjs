@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { neventEncode, nprofileEncode, npubEncode } from "nostr-tools/nip19";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
 import { now, refusal, url as otherRelay } from "./harness.mjs";
-import { Gateway, assertLayout, browser, checker, go, note, press, publishAt, sees, stored, tab } from "./page-setup.mjs";
+import { Gateway, assertLayout, browser, checker, go, invite, note, press, publishAt, sees, stored, tab } from "./page-setup.mjs";
 
 const [ada, bob, eve, spammer] = Array.from({ length: 4 }, generateSecretKey);
 const npub = (key) => npubEncode(getPublicKey(key));
@@ -50,11 +50,10 @@ await check("private conversation", async () => {
     await page.getByLabel("Moderator's public key").fill(npub(ada));
     await press(page, "Add moderator");
     await page.getByRole("button", { name: "Remove: moderator" }).waitFor();
-    await press(page, "Invite one gateway");
-    const invite = await dialog.locator(".copy code").textContent();
+    const invitation = await invite(page, "Bob");
     await press(dialog, "Close");
     await go(friend, "Topics");
-    await friend.getByLabel("Name, link or invite").fill(invite);
+    await friend.getByLabel("Name, link or invite").fill(invitation);
     await press(friend, "Join");
     await friend.getByRole("dialog").getByTitle(npub(ada)).waitFor();
     await press(friend, "Choose them");
@@ -78,10 +77,10 @@ await check("private conversation", async () => {
 });
 
 await check("name a neighbor", async () => {
-    await press(page, /^Name: /);
+    await press(page, "Rename: Bob");
     await dialog.getByLabel("Name", { exact: true }).fill("<i>Bob</i>");
     await press(dialog, "Save");
-    await page.getByRole("button", { name: "Rename" }).waitFor();
+    await page.getByRole("button", { name: "Rename: <i>Bob</i>" }).waitFor();
     await go(page, "Overview");
     await sees(page, "<i>Bob</i>");
 });
@@ -213,6 +212,31 @@ await check("plugin forms", async () => {
     await press(dialog, "Save");
     await sees(page, "Saved the settings of rate-limit");
     assert.match(await first.run("plugin", "config", "rate-limit"), /burst"? ?[=:] ?7\b/);
+});
+
+await check("plugin shadow mode, log and rollback", async () => {
+    await go(page, "Plugins");
+    await press(page, "Install: spam");
+    await dialog.getByLabel("Shadow mode").check();
+    await press(dialog, "Install");
+    await page.getByRole("row").filter({ hasText: "spam" }).getByText("shadow mode").waitFor();
+    await first.run("plugin", "add", "blocklist", "--replace");
+    await press(page, "Roll back: blocklist");
+    await sees(page, "blocklist is now at version");
+    await press(page, "Options: blocklist");
+    await dialog.getByLabel(/^shadow/).selectOption({ label: "yes" });
+    const saved = page.waitForRequest((request) => request.postData()?.includes(`"plugin_set"`));
+    await press(dialog, "Save");
+    assert.deepEqual((await saved).postDataJSON().set, { shadow: true });
+    await sees(page, "Saved the options of blocklist");
+    await first.publish(eve, { content: "<b>casino</b>" });
+    await press(page, "Log: blocklist");
+    await sees(dialog, "would reject");
+    await dialog.getByText("Kind 1: <b>casino</b>").click();
+    assert.equal(JSON.parse(await dialog.locator("details[open] code").textContent()).event.pubkey, getPublicKey(eve));
+    await assertLayout(page, "plugin-log");
+    await press(dialog, "Close");
+    await first.run("plugin", "set", "blocklist", "shadow=false");
 });
 
 await check("stream forms", async () => {

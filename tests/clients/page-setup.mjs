@@ -110,6 +110,14 @@ export async function go(page, name) {
     await page.locator(`nav [aria-current]:text("${name}")`).waitFor();
 }
 
+/** Invites a member to the open topic, and returns the invite. Its dialog stays open. */
+export async function invite(page, name) {
+    await press(page, "Invite a member");
+    await page.getByLabel("Their name").fill(name);
+    await press(page, "Create invite");
+    return await page.locator("dialog .copy code").textContent();
+}
+
 /** The note with this text. Replies that quote it do not count. */
 export const note = (within, text) => within.locator(`.note:has(.content:has-text(${JSON.stringify(text)}))`);
 

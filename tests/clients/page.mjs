@@ -12,7 +12,7 @@ import { noteEncode, npubEncode, nsecEncode } from "nostr-tools/nip19";
 import { finalizeEvent, generateSecretKey, getPublicKey } from "nostr-tools/pure";
 import { PNG } from "pngjs";
 import { now, refusal, url as writeRelay } from "./harness.mjs";
-import { Gateway, assertLayout, browser, checker, folder, go, note, press, sees, stored, tab } from "./page-setup.mjs";
+import { Gateway, assertLayout, browser, checker, folder, go, invite, note, press, sees, stored, tab } from "./page-setup.mjs";
 
 const MARKUP = `<img src=x onerror="document.title='run'"><script>alert(1)</script> **b** \u202E ${"w".repeat(300)}`;
 const POLICY = `require("node:readline").createInterface({ input: process.stdin }).on("line", (line) => {
@@ -41,7 +41,7 @@ async function openTopic(name) {
 }
 
 /** Reads the link or invite of the open dialog from its QR code, and joins with it on the second gateway. */
-async function joinByQrCode() {
+async function joinByQrCode(connected) {
     const { data, width, height } = PNG.sync.read(await dialog.getByRole("img").screenshot());
     const text = readQr(data, width, height).data;
     assert.equal(text.toLowerCase(), await dialog.locator(".copy code").textContent());
@@ -52,7 +52,7 @@ async function joinByQrCode() {
     await sees(other, "incomplete link or invite");
     await other.getByLabel("Name, link or invite").fill(text);
     await press(other, "Join");
-    await sees(other, /^direct, /);
+    await sees(other, connected);
 }
 
 await check("first visit", async () => {
@@ -67,7 +67,7 @@ await check("first visit", async () => {
     assert.equal((await stored(`${first.url}/topic/global`, { kinds: [1] })).length, 1);
     const loaded = await page.evaluate(() => performance.getEntries().filter((entry) => entry.transferSize));
     assert.ok(loaded.length > 10 && loaded.every((entry) => entry.name.startsWith(first.page)));
-    assert.ok(loaded.reduce((bytes, entry) => bytes + entry.transferSize, 0) <= 200_000);
+    assert.ok(loaded.reduce((bytes, entry) => bytes + entry.transferSize, 0) <= 240_000);
     await go(page, "Refused");
     await sees(page, "sign in: run nostr-gateway open");
 });
@@ -92,7 +92,7 @@ await check("second machine", async () => {
     other = await tab(profile, await second.run("open", "--print"));
     await openTopic("global");
     await press(page, "Link and QR code");
-    await joinByQrCode();
+    await joinByQrCode(/^direct, /);
     await sees(other, "A test note");
     await page.getByRole("img", { name: "This gateway and 1 neighbor" }).waitFor();
     await go(page, "Topics");
@@ -109,8 +109,8 @@ await check("private topic", async () => {
     await page.getByLabel("Name of the new topic").fill("den");
     await page.getByLabel("Private").check();
     await press(page, "Create");
-    await press(page, "Invite one gateway");
-    await joinByQrCode();
+    await invite(page, "Bob");
+    await joinByQrCode(/^Online/);
     await first.publish(mine, { content: "only for the den" }, "den");
     await sees(page, "only for the den");
     await sees(other, "only for the den");
@@ -320,7 +320,7 @@ await check("phone", async () => {
     assert.equal(readQr(data, width, height).data.toLowerCase(), urls[0]);
     await assertLayout(view, "phone");
     await gateway.run("owner", "remove", npub);
-    await sees(view, "No key is served");
+    await sees(view, "Only guests are served");
     await press(view, "Turn off");
     await sees(view, /^Turn on$/);
     assert.equal(JSON.parse(await gateway.run("phone", "status", "--json")).on, false);
@@ -330,6 +330,7 @@ await check("phone", async () => {
 
 await check("keyboard", async () => {
     await go(page, "Topics");
+    await page.getByRole("table").getByRole("link").last().focus();
     await page.keyboard.press("Tab");
     await page.keyboard.type("typed");
     await page.keyboard.press("Enter");

@@ -6,6 +6,7 @@ from typing import Callable, Iterator, NamedTuple, Optional, Sequence, TypeVar
 from gateways import Gateway, Key
 from model import (
     ANSWERS,
+    DELETION,
     LIVE_WINDOW,
     NOTE,
     POSTS,
@@ -21,9 +22,12 @@ from model import (
     profiles,
 )
 from operations import publish_follows
+from web import FETCH
 from world import World
 
 AGREEMENT_TIMEOUT = 60
+# Files get this much longer, because cleanups and the backoff after a failed dial take a minute.
+FILE_DELAY = 70
 POLL_INTERVAL = 3
 
 
@@ -39,7 +43,10 @@ class Snapshot:
     def __init__(self, world: World, earlier: Optional["Snapshot"] = None):
         self.world, self.earlier = world, earlier or self
         by_id = {event.id: event for event in world.events}
-        self.stored = {at: {by_id[id]: line for id, line in at.export().items()} for at in [*world.all, world.relay]}
+        self.stored = {
+            at: {by_id[id]: line for id, line in at.export().items() if id not in world.drafts}
+            for at in [*world.all, world.relay]
+        }
         self.inside = {(at, t): {by_id[id] for id in at.export("--topic", t)} for at in world.all for t in at.topics}
         self.neighbors = {at: at.neighbors() for at in world.all}
         self.current = [event for event in world.events if not may_be_gone(event, world.events)]
@@ -71,15 +78,60 @@ def may_evict(at: Gateway, event: Event) -> bool:
 
 
 def leaked(now: Snapshot) -> Iterator[Violation]:
-    """No outsider has a private event, or its id in any file, unless a user has named that id in public."""
+    """No outsider has a private event, or its id in any file, unless a user has named that id in public.
+
+    The removed friend is an outsider for what informed members have written.
+    """
     named = {id for event in now.world.events if not event.private for id in event.tags("e")}
-    for at in [*now.world.gateways, now.world.relay]:
+    for at in [*now.world.gateways, now.world.relay, now.world.friend]:
         if PRIVATE_TOPIC not in at.topics:
             files = b"".join(file.read_bytes() for file in [at.log, *at.data.glob("*.db"), *at.data.glob("*.db-wal")])
-            for event in (event for event in now.world.events if event.private):
+            allowed = now.world.open_to_friend if at is now.world.friend else set()
+            known = named | {id for event in now.world.events if event.id in allowed for id in event.tags("e")}
+            for event in (event for event in now.world.events if event.private and event.id not in allowed):
                 has_id = event.id.encode() in files or bytes.fromhex(event.id) in files
-                if event in now.stored[at] or (has_id and event.id not in named):
+                if event in now.stored[at] or (has_id and event.id not in known):
                     yield Violation(f"{at} knows the private {event}", event, [at])
+
+
+def leaked_file(now: Snapshot) -> Iterator[Violation]:
+    """No outsider has or gets a private note's file, although its own notes name the hash."""
+    world = now.world
+    for at in (at for at in [*world.gateways, world.relay, world.friend] if PRIVATE_TOPIC not in at.topics):
+        for digest, note in world.files.items():
+            is_allowed = at is world.friend and note.id in world.open_to_friend
+            if not is_allowed and (at.serves_file(digest) or at.has_file(digest)):
+                yield Violation(f"{at} has the file of the private {note}", note, [at])
+
+
+def missing_file(now: Snapshot) -> Iterator[Violation]:
+    """A member serves the file of its note if a neighbor has both, unless one of them has paused."""
+    members = [at for at in now.world.gateways if PRIVATE_TOPIC in at.topics and not at.membership()["paused"]]
+    for digest, note in now.world.files.items():
+        readers = [at for at in members if note in now.inside[at, PRIVATE_TOPIC] and note in now.current]
+        sources = {at.id for at in readers if at.has_file(digest)}
+        for at in readers:
+            if sources & {at.id, *now.neighbors[at][PRIVATE_TOPIC]} and not at.serves_file(digest):
+                yield Violation(f"{at} does not serve the file of {note}", note, readers)
+
+
+def obsolete_file(now: Snapshot) -> Iterator[Violation]:
+    """A fetched file is deleted with its note. An upload may stay, if its note was refused or deleted at once."""
+    for at in now.world.gateways:
+        for digest, note in now.world.files.items():
+            is_deleted = any(new.kind == DELETION and obsoletes(new, note) for new in now.stored[at])
+            if is_deleted and note.origin != at.name and at.has_file(digest):
+                yield Violation(f"{at} keeps the file of the deleted {note}", note, [at])
+
+
+def leaked_by_plugin(now: Snapshot) -> Iterator[Violation]:
+    """A plugin with HTTP cannot tell its server of a private note or a draft."""
+    paths = set(now.world.web.paths)
+    if "/draft" in paths:
+        yield Violation("the HTTP server knows of a draft")
+    for event in now.world.events:
+        if event.private and event.signed["content"].removeprefix(FETCH) in paths:
+            yield Violation(f"the HTTP server knows of the private {event}", event, [now.world.laptop])
 
 
 def misplaced(now: Snapshot) -> Iterator[Violation]:
@@ -249,8 +301,9 @@ def misbehaved(world: World) -> Iterator[Violation]:
     yield from map(Violation, world.counted_violations)
 
 
-ALWAYS = [leaked, misplaced, unhidden, oversent]
+ALWAYS = [leaked, leaked_file, leaked_by_plugin, misplaced, unhidden, oversent]
 EVENTUALLY = [lost, obsolete, diverged, incomplete, unrouted, without_context, unbridged, incomplete_timeline]
+EVENTUALLY += [missing_file, obsolete_file]
 Findings = dict[str, list[Violation]]
 Subject = TypeVar("Subject")
 
@@ -262,10 +315,11 @@ def evaluate(checks: Sequence[Callable[[Subject], Iterator[Violation]]], subject
 def await_agreement(world: World, earlier: Snapshot) -> Findings:
     deadline, found = time.monotonic() + AGREEMENT_TIMEOUT, {}
     while True:
-        is_last, now = time.monotonic() > deadline, Snapshot(world, earlier)
+        overdue, now = time.monotonic() - deadline, Snapshot(world, earlier)
         found.update(evaluate(ALWAYS, now))
         pending = evaluate(EVENTUALLY, now)
-        if is_last or not pending:
+        only_files = pending.keys() <= {missing_file.__name__, obsolete_file.__name__}
+        if not pending or overdue > (FILE_DELAY if only_files else 0):
             world.log("no agreement" if pending else "agreement")
             for event in {violation.event for some in (found | pending).values() for violation in some}:
                 if event:

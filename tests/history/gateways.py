@@ -6,15 +6,19 @@ import json
 import os
 import select
 import signal
+import sqlite3
 import subprocess
 import time
+from base64 import b64encode
 from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Callable, Optional
 from urllib.request import ProxyHandler, build_opener
 
 import client
-from model import DAY, Event, Rules
+import websocket
+from model import DAY, PRIVATE_TOPIC, Event, Rules
 
 TIMEOUT = 120
 
@@ -24,6 +28,13 @@ def wait_until(condition: Callable[[], object], what: str, interval: float = 0.2
     while not condition():
         assert time.monotonic() < deadline, f"waited {TIMEOUT} s until {what}"
         time.sleep(interval)
+
+
+def exchange(relay: websocket.WebSocket, message: list[object], expected: str) -> list[Any]:
+    relay.send(json.dumps(message))
+    while (reply := json.loads(relay.recv()))[0] != expected:
+        pass
+    return reply
 
 
 class Key:
@@ -47,6 +58,7 @@ class Gateway:
     def __init__(self, number: int, name: str, owner: str, topics: list[str], binary: str, folder: Path):
         self.name, self.owner, self.topics, self.binary = name, owner, topics, binary
         self.port, self.admin_port, self.udp_port = 7000 + number, 7100 + number, 7200 + number
+        self.proxy_port, self.phone_port = 7300 + number, 7400 + number
         self.home = folder / name
         self.home.mkdir()
         self.data, self.log = self.home / "data", self.home / "log"
@@ -62,6 +74,8 @@ class Gateway:
         # Context that must be in a topic here while the event that it belongs to is: context, event and topic.
         self.due_context: list[tuple[Event, Event, str]] = []
         self.has_timeline = False
+        # Whether it has heard of the friend's removal. Only the loss of its data directory may undo that.
+        self.is_informed = False
         self.shown_while_hidden: set[str] = set()
         self.settings = {
             "relay.listen": f"127.0.0.1:{self.port}",
@@ -89,6 +103,13 @@ class Gateway:
     def now(self) -> int:
         return int(time.time()) + self.days * DAY
 
+    def create_earlier_database(self) -> None:
+        """Creates an empty database with the page size of version 0.2.0."""
+        self.data.mkdir(mode=0o700)
+        database = sqlite3.connect(self.data / "gateway.db")
+        database.executescript("PRAGMA page_size = 4096; PRAGMA auto_vacuum = INCREMENTAL; PRAGMA journal_mode = WAL")
+        database.close()
+
     def start(self) -> None:
         command = [self.binary, f"--data-dir={self.data}", "run"]
         with self.log.open("a") as log:
@@ -109,7 +130,8 @@ class Gateway:
         assert self.process.poll() is None, f"{self} has ended:\n{self.log.read_text()[-2000:]}"
 
     def attempt(self, *args: object, data: Optional[Path] = None) -> subprocess.CompletedProcess[str]:
-        self.assert_alive()
+        if self.state != "down":
+            self.assert_alive()
         command = [self.binary, f"--data-dir={data or self.data}", *map(str, args)]
         return subprocess.run(
             command, env=self.environment(), input="", capture_output=True, text=True, timeout=TIMEOUT
@@ -130,40 +152,85 @@ class Gateway:
         topics = json.loads(self.run("topic", "list", "--json"))["topics"]
         return {topic["name"]: {peer["id"] for peer in topic["neighbors"]} for topic in topics}
 
+    def membership(self) -> dict[str, Any]:
+        return json.loads(self.run("topic", "members", PRIVATE_TOPIC, "--json"))
+
+    def members(self) -> set[str]:
+        """Returns the endpoint ids in the private topic; none before the admission."""
+        shown = self.membership()
+        return {member["id"] for member in shown["members"] if shown["is_admitted"]}
+
     def counted_violations(self) -> list[str]:
         with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{self.admin_port}/metrics", None, TIMEOUT) as reply:
             lines = reply.read().decode().splitlines()
         return [line for line in lines if line.startswith("nostr_gateway_lies_total") and float(line.split()[-1])]
+
+    def http(self, method: str, path: str, body: Optional[bytes] = None, **headers: str) -> tuple[int, bytes]:
+        with closing(HTTPConnection("127.0.0.1", self.port, TIMEOUT)) as connection:
+            connection.request(method, path, body, headers)
+            reply = connection.getresponse()
+            return reply.status, reply.read()
+
+    def upload(self, key: Key, body: bytes) -> str:
+        digest = hashlib.sha256(body).hexdigest()
+        token = key.sign(24242, self.now(), [["t", "upload"], ["x", digest], ["expiration", str(self.now() + 600)]])
+        header = f"Nostr {b64encode(json.dumps(token).encode()).decode()}"
+        status, text = self.http("PUT", "/upload", body, Authorization=header)
+        assert status == 200, f"{self} refused an upload: {status} {text!r}"
+        return digest
+
+    def has_file(self, digest: str) -> bool:
+        return (self.data / "files" / digest).exists()
+
+    def serves_file(self, digest: str) -> bool:
+        return hashlib.sha256(self.http("GET", f"/{digest}")[1]).hexdigest() == digest
 
     def url(self, topic: Optional[str]) -> str:
         return f"ws://127.0.0.1:{self.port}/" + (f"topic/{topic}" if topic else "")
 
     def publish(self, signed: dict[str, Any], topic: Optional[str], login: Optional[Key]) -> tuple[bool, str]:
         with closing(client.connect(self.url(topic))) as relay:
-
-            def exchange(message: list[object], expected: str) -> list[Any]:
-                relay.send(json.dumps(message))
-                while (reply := json.loads(relay.recv()))[0] != expected:
-                    pass
-                return reply
-
-            if login:
-                # A request for direct messages brings the challenge of NIP-42.
-                challenge = exchange(["REQ", "messages", {"kinds": [1059]}], "AUTH")[1]
-                proof = login.sign(22242, self.now(), [["relay", self.url(topic)], ["challenge", challenge]])
-                assert exchange(["AUTH", proof], "OK")[2], f"{self} refused to authenticate a client"
-            _, _, accepted, remark = exchange(["EVENT", signed], "OK")
+            assert not login or self.authenticate(relay, self.url(topic), login), f"{self} refused a client's AUTH"
+            _, _, accepted, remark = exchange(relay, ["EVENT", signed], "OK")
             return accepted, remark
+
+    def authenticate(self, relay: websocket.WebSocket, url: str, login: Key) -> bool:
+        # A request for direct messages brings the challenge of NIP-42.
+        challenge = exchange(relay, ["REQ", "messages", {"kinds": [1059]}], "AUTH")[1]
+        proof = login.sign(22242, self.now(), [["relay", url], ["challenge", challenge]])
+        return exchange(relay, ["AUTH", proof], "OK")[2]
+
+    def use_phone(self, topic: str, login: Key, signed: dict[str, Any]) -> tuple[bool, set[str]]:
+        """Publishes at a topic's URL on the phone port. Returns whether that worked, and the ids served there."""
+        url, ids = f"ws://127.0.0.1:{self.phone_port}/topic/{topic}", set()
+        with closing(client.connect(url)) as relay:
+            self.authenticate(relay, url, login)
+            accepted = exchange(relay, ["EVENT", signed], "OK")[2]
+            relay.send(json.dumps(["REQ", "query", {"limit": 5000}]))
+            while (reply := json.loads(relay.recv()))[:2] not in (["EOSE", "query"], ["CLOSED", "query"]):
+                if reply[0] == "EVENT":
+                    ids.add(reply[2]["id"])
+            return accepted, ids
+
+    def request(self, relay: websocket.WebSocket, filter: object) -> set[str]:
+        """Subscribes, and returns the ids of the stored events."""
+        ids = set()
+        relay.send(json.dumps(["REQ", "query", filter]))
+        while (reply := json.loads(relay.recv()))[0] != "EOSE":
+            assert reply[0] != "CLOSED", f"{self}: {reply}"
+            if reply[0] == "EVENT":
+                ids.add(reply[2]["id"])
+        return ids
+
+    def visit(self, port: int, host: str, origin: Optional[str], filter: object) -> set[str]:
+        """Reads like a client behind a plain tunnel, which connects from loopback and adds no header."""
+        with closing(client.connect(f"ws://127.0.0.1:{port}", host, origin)) as relay:
+            return self.request(relay, filter)
 
     def query(self, filter: object, listen: float = 0) -> None:
         """Reads stored events, and new ones until `listen` seconds pass without any. Records the hidden ones."""
-        ids = set()
         with closing(client.connect(self.url(None))) as relay:
-            relay.send(json.dumps(["REQ", "query", filter]))
-            while (reply := json.loads(relay.recv()))[0] != "EOSE":
-                assert reply[0] != "CLOSED", f"{self}: {reply}"
-                if reply[0] == "EVENT":
-                    ids.add(reply[2]["id"])
+            ids = self.request(relay, filter)
             while listen and select.select([relay], [], [], listen)[0]:
                 # The frame may be a ping.
                 if (frame := relay.recv_data(control_frame=True)[1]).startswith(b'["EVENT"'):

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 PROFILE, NOTE, FOLLOWS, DELETION, VANISH, ARTICLE = 0, 1, 3, 5, 62, 30023
-REACTION, COMMENT, RELAY_LIST = 7, 1111, 10002
+REACTION, COMMENT, RELAY_LIST, DRAFT = 7, 1111, 10002, 31234
 REQUESTS, PROFILES, ANSWERS = (DELETION, VANISH), (PROFILE, RELAY_LIST), (NOTE, REACTION, COMMENT)
 POSTS = (*ANSWERS, ARTICLE)
 # The name of the outside relay and of its only topic, and the hashtag that the bridge selects.

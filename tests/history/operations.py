@@ -12,7 +12,7 @@ import time
 from copy import deepcopy
 from pathlib import Path
 from random import Random
-from typing import Callable, Optional
+from typing import Callable, Iterable, Optional
 
 from gateways import Gateway, Key, separate, wait_until
 from model import (
@@ -20,6 +20,7 @@ from model import (
     ARTICLE,
     DAY,
     DELETION,
+    DRAFT,
     FOLLOWS,
     HASHTAG,
     NOTE,
@@ -28,18 +29,24 @@ from model import (
     PUBLIC_TOPICS,
     RELAY,
     RELAY_LIST,
+    REQUESTS,
     VANISH,
     Event,
+    Rules,
     allowed_topics,
+    obsoletes,
     profiles,
 )
-from world import AUTHORS, BYSTANDER, GUESTS, POSTERS, RELAY_USERS, REPLIERS, World
+from web import FETCH
+from world import AUTHORS, BYSTANDER, GUESTS, PHONE_GUEST, PHONE_GUEST_NPUB, POSTERS, RELAY_USERS, REPLIERS, World
 
 STEP_INTERVAL = 0.15
 # Events on `/` wait two seconds for a private copy.
 SHARING_DELAY = 3
 
 Operation = Callable[[World, Gateway, Random], None]
+# Seconds until connections have timed out, and their peers are dialed only in turns.
+LONG_PARTITION = 50
 OPERATIONS: dict[str, tuple[Operation, float]] = {}
 
 
@@ -53,6 +60,8 @@ def operation(weight: float) -> Callable[[Operation], Operation]:
 
 def begin(world: World) -> None:
     dice = Random(world.seed)
+    for gateway in world.gateways[::2]:
+        gateway.create_earlier_database()
     separate([], [])
     for gateway in world.all:
         world.start(gateway)
@@ -60,8 +69,13 @@ def begin(world: World) -> None:
             gateway.run("topic", "create", PRIVATE_TOPIC, "--private")
             gateway.joined.add(PRIVATE_TOPIC)
             world.invite = gateway.run("topic", "invite", PRIVATE_TOPIC).strip()
+            world.admin_key = gateway.run("topic", "export-admin", PRIVATE_TOPIC).strip()
+        elif gateway is world.friend:
+            gateway.run("topic", "join", world.admin.run("topic", "invite", PRIVATE_TOPIC, "--for", gateway).strip())
+            gateway.joined.add(PRIVATE_TOPIC)
         rejoin(world, gateway, dice)
     world.await_neighbors()
+    await_same_members(world, world.friend)
     add_bridge(world, dice)
     for gateway in world.gateways:
         follow(world, gateway, dice)
@@ -90,6 +104,8 @@ def record_refusals(world: World) -> None:
 def heal(world: World) -> None:
     """Ends all faults. Bans and plugins that refuse stay."""
     dice = Random(f"{world.seed}/heal")
+    if world.partitioned_at:
+        time.sleep(max(0, world.partitioned_at + LONG_PARTITION - time.monotonic()))
     reconnect(world, world.admin, dice)
     for gateway in world.gateways:
         revive(world, gateway)
@@ -221,6 +237,29 @@ def look_up(world: World, at: Gateway, dice: Random) -> None:
         world.log(f"a client asks for {event}", at, [event])
 
 
+@operation(3)
+def visit(world: World, at: Gateway, _: Random) -> None:
+    """Reads through a tunnel after the owner has written. Visitors get public notes, but no private note or draft."""
+    public = world.publish(at, at.owner, NOTE, at.topics[0])
+    if PRIVATE_TOPIC in at.joined:
+        world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
+    draft = world.keys[at.owner].sign(DRAFT, at.now(), [["d", str(len(world.drafts))]], f"{FETCH}/draft")
+    world.drafts.add(draft["id"])
+    accepted, remark = at.publish(draft, None, None)
+    assert accepted or at.rules.policy == "fail", f"{at} refused a draft: {remark}"
+    withheld = world.drafts | {event.id for event in world.events if event.private}
+    for port, host, origin in [
+        (at.proxy_port, f"127.0.0.1:{at.proxy_port}", None),
+        (at.proxy_port, f"127.0.0.1:{at.port}", f"http://127.0.0.1:{at.port}"),
+        (at.port, "relay.example.org", None),
+    ]:
+        ids = at.visit(port, host, origin, {"kinds": [NOTE, DRAFT], "limit": 5000})
+        visitor = f"a visitor on port {port} with Host {host} and Origin {origin}"
+        world.log(f"{visitor} reads {len(ids)} events", at, [public])
+        assert not ids & withheld, f"{at}: {visitor} got the private notes or drafts {ids & withheld}"
+        assert public.id in ids or not public.acknowledged, f"{at}: {visitor} did not get the public {public}"
+
+
 @operation(1)
 def evict(world: World, _: Gateway, dice: Random) -> None:
     """Fills the small gateway with notes. Then a client asks it for what its operator has hidden."""
@@ -264,7 +303,7 @@ def converse(world: World, dice: Random) -> None:
 
 
 def publish_outside(
-    world: World, author: str, kind: int, tags: object = (), age: int = 0, is_bridged: bool = False
+    world: World, author: str, kind: int, tags: Iterable = (), age: int = 0, is_bridged: bool = False
 ) -> Event:
     event = world.publish(world.relay, author, kind, RELAY, tags, age=age)
     event.topics = {world.bridged_topic} if is_bridged else set()
@@ -365,18 +404,36 @@ def set_policy(at: Gateway, mode: Optional[str]) -> None:
     (at.home / "mode.new").replace(at.home / "mode")
 
 
+def install_policy(at: Gateway, version: str, mode_file: str, flag: str) -> None:
+    (folder := at.home / "policy").mkdir(exist_ok=True)
+    shutil.copy(Path(__file__).with_name("policy.py"), folder)
+    program = json.dumps([sys.executable, "policy.py", str(at.home / mode_file)])
+    manifest = f'id = "policy"\nversion = "{version}"\nworld = "event-filter"\nprogram = {program}\n'
+    (folder / "plugin.toml").write_text(manifest)
+    at.run("plugin", "add", folder, "--grant", "program", flag)
+
+
+def check_policy(at: Gateway, version: str) -> None:
+    """Checks that this version is installed, with the operator's choices."""
+    shown = json.loads(at.run("plugin", "show", "policy", "--json"))
+    assert (shown["version"], shown["order"], shown["dry_run"]) == (version, 7, False), f"{at}: {shown}"
+
+
 @operation(2)
 def add_policy(world: World, at: Gateway, dice: Random) -> None:
     if at.rules.policy not in (None, "accept"):
         return
     if not at.rules.policy:
-        (folder := at.home / "policy").mkdir(exist_ok=True)
-        shutil.copy(Path(__file__).with_name("policy.py"), folder)
-        program = json.dumps([sys.executable, "policy.py", str(at.home / "mode")])
-        manifest = f'id = "policy"\nversion = "1.0.0"\nworld = "event-filter"\nprogram = {program}\n'
-        (folder / "plugin.toml").write_text(manifest)
         set_policy(at, "accept")
-        at.run("plugin", "add", folder, "--grant", "program")
+        install_policy(at, "1.0.0", "mode", "--shadow")
+        at.run("plugin", "set", "policy", "shadow=false", "order=7")
+    install_policy(at, "1.1.0", "mode", "--replace")
+    check_policy(at, "1.1.0")
+    at.run("plugin", "rollback", "policy")
+    check_policy(at, "1.0.0")
+    # The model leaves this shadow out, because its refusals must have no effect.
+    (at.home / "shadow-mode").write_text("refuse")
+    install_policy(at, "2.0.0", "shadow-mode", "--shadow")
     set_policy(at, dice.choice(["refuse", "fail"]))
     world.log(f"the plugin begins to {at.rules.policy}", at)
 
@@ -384,6 +441,7 @@ def add_policy(world: World, at: Gateway, dice: Random) -> None:
 @operation(6)
 def end_policy(world: World, at: Gateway, dice: Random) -> None:
     if at.rules.policy and dice.random() < 0.5:
+        at.run("plugin", "remove", "policy-shadow")
         at.run("plugin", "remove", "policy")
         set_policy(at, None)
         world.log("the plugin is removed", at)
@@ -436,7 +494,12 @@ def restore(world: World, at: Gateway, dice: Random) -> None:
         shutil.rmtree(folder)
     at.rules = deepcopy(at.rules_of_backup)
     set_policy(at, at.rules.policy)
+    world.is_informed(at)
+    before = at.export()
     at.run("restore", at.home / "backup", "--force")
+    requests, after = [e for e in world.events if e.kind in REQUESTS and e.id in before], at.export()
+    for event in (event for event in world.events if event.id in after):
+        assert not any(obsoletes(request, event) for request in requests), f"{at} has restored the deleted {event}"
     at.due_context.clear()
     at.dropped |= {event.id for event in world.events}
     world.log(f"restore, with {at.rules}", at)
@@ -460,6 +523,8 @@ def export_and_import(world: World, at: Gateway, dice: Random) -> None:
     if to.state == "up":
         time.sleep(SHARING_DELAY)
         events = at.export(*([] if PRIVATE_TOPIC in to.joined else ["--topic", at.topics[0]]))
+        if PRIVATE_TOPIC in to.joined and not world.is_informed(to):
+            world.open_to_friend.update(events)
         world.log(f"gets the export of {at}", to)
         import_lines(world, to, "\n".join(map(json.dumps, events.values())))
 
@@ -470,6 +535,95 @@ def import_lines(world: World, at: Gateway, lines: str, *flags: str) -> None:
     # Exit code 1 means that some events were refused.
     assert done.returncode in (0, 1), done.stderr
     world.log(f"import: {' '.join(done.stdout.split())[:100]}", at)
+
+
+# The private topic
+
+
+@operation(2)
+def remove_member(world: World, _: Gateway, dice: Random) -> None:
+    """Removes the friend by name. The admin may then restore a backup that still lists it."""
+    if (at := world.admin).state == "up" and PRIVATE_TOPIC in world.friend.topics:
+        command = ["confirm", PRIVATE_TOPIC, "--remove"] if at.membership()["paused"] else ["remove", PRIVATE_TOPIC]
+        at.run("topic", *command, world.friend)
+        world.friend.topics.remove(PRIVATE_TOPIC)
+        at.is_informed = True
+        world.invite = at.run("topic", "invite", PRIVATE_TOPIC).strip()
+        world.log("the friend is removed")
+        if dice.random() < 0.5:
+            restore(world, at, dice)
+        world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
+
+
+@operation(2)
+def phone_guest(world: World, at: Gateway, _: Random) -> None:
+    """A guest reads and writes the private topic, no other, and only until `topic disallow`."""
+    if PRIVATE_TOPIC in at.joined:
+        key, event = world.keys[PHONE_GUEST], world.write(at, PHONE_GUEST, NOTE, PRIVATE_TOPIC)
+        at.run("topic", "allow", PRIVATE_TOPIC, PHONE_GUEST_NPUB)
+        event.acknowledged, ids = at.use_phone(PRIVATE_TOPIC, key, event.signed)
+        world.log(f"{event} from a phone, which reads {len(ids)} events: OK {event.acknowledged}", at, [event])
+        assert event.id in ids or at.rules.may_refuse(event, False), f"{at} has not served its guest"
+        inside = {e.id for e in world.events if e.id in ids and PRIVATE_TOPIC in allowed_topics(e, world.events)}
+        assert world.old or ids == inside, f"{at}: the guest got {ids - inside} of other topics"
+        assert at.use_phone(at.topics[0], key, event.signed) == (False, set()), f"{at}: a guest used {at.topics[0]}"
+        at.run("topic", "disallow", PRIVATE_TOPIC, PHONE_GUEST_NPUB)
+        assert at.use_phone(PRIVATE_TOPIC, key, event.signed) == (False, set()), f"{at} has served a revoked guest"
+
+
+def await_same_members(world: World, at: Gateway) -> None:
+    wait_until(lambda: at.members() == world.admin.members(), f"{at} and the admin list the same members")
+
+
+def lose_machine(world: World, at: Gateway, dice: Random) -> None:
+    """Deletes the data directory. A member first learns the admin's removals, which nothing else could bring back."""
+    if at is world.admin:
+        reconnect(world, at, dice)
+        revive(world, world.laptop)
+        rejoin(world, world.laptop, dice)
+        await_same_members(world, world.laptop)
+    world.stop(at, signal.SIGTERM)
+    shutil.rmtree(at.data)
+    at.is_informed = False
+    at.due_context.clear()
+    at.dropped |= {event.id for event in world.events}
+
+
+@operation(1)
+def restore_on_new_machine(world: World, at: Gateway, dice: Random) -> None:
+    key = shutil.copy(at.data / "secrets.key", at.home)
+    lose_machine(world, at, dice)
+    at.data.mkdir(0o700)
+    shutil.copy(key, at.data)
+    at.rules, at.joined = deepcopy(at.rules_of_backup), set(at.topics)
+    set_policy(at, at.rules.policy)
+    at.run("restore", at.home / "backup")
+    world.start(at)
+    world.log(f"restore on a new machine, with {at.rules}", at)
+    if PRIVATE_TOPIC in at.joined:
+        world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
+    if at is world.admin:
+        await_same_members(world, world.laptop)
+
+
+@operation(0.6)
+def recover_admin(world: World, _: Gateway, dice: Random) -> None:
+    """Replaces the admin's machine with one that has only the configuration and the saved admin key."""
+    if (at := world.admin).state == "up":
+        lost_id = at.id
+        lose_machine(world, at, dice)
+        at.rules, at.joined = Rules(), {at.topics[0], PRIVATE_TOPIC}
+        world.start(at)
+        at.run("topic", "import-admin", world.admin_key, "--link", world.laptop.run("topic", "link", "global").strip())
+        assert at.membership()["paused"], f"{at} sends before its operator has confirmed the members"
+        # The pause must keep this from a friend that was removed, whichever member has answered.
+        at.is_informed = PRIVATE_TOPIC not in world.friend.topics
+        world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
+        wait_until(lambda: at.members() - {at.id} == world.laptop.members() - {at.id}, f"{at} has the newest roster")
+        at.run("topic", "confirm", PRIVATE_TOPIC, "--remove", lost_id)
+        world.invite = at.run("topic", "invite", PRIVATE_TOPIC).strip()
+        world.log("a new machine, recovered with the admin key", at)
+        backup(world, at, dice)
 
 
 # Faults
@@ -507,17 +661,17 @@ def revive(world: World, at: Gateway) -> None:
 
 @operation(1.5)
 def partition(world: World, _: Gateway, dice: Random) -> None:
-    side = dice.sample(world.gateways, dice.randint(1, 2))
+    side = dice.sample(world.gateways, dice.randint(1, 2)) + dice.choice([[], [world.friend]])
     separate(side, [gateway for gateway in world.all if gateway not in side])
-    world.is_partitioned = True
+    world.partitioned_at = time.monotonic()
     world.log(f"a partition cuts off {' and '.join(map(str, side))}")
 
 
 @operation(3)
 def reconnect(world: World, _at: Gateway, _: Random) -> None:
-    if world.is_partitioned:
+    if world.partitioned_at:
         separate([], [])
-        world.is_partitioned = False
+        world.partitioned_at = 0
         world.log("the partition ends")
 
 

@@ -3,10 +3,11 @@
 import signal
 import time
 from pathlib import Path
-from typing import Optional, Sequence
+from typing import Iterable, Optional, Sequence
 
 from gateways import Gateway, Key, wait_until
 from model import DELETION, NOTE, PRIVATE_TOPIC, PROFILE, RELAY, Event, may_be_gone, obsoletes
+from web import FETCH, Web
 
 # Name, owner and topics. The first is the admin of the private topic, and the last has little room.
 GATEWAYS = [
@@ -21,24 +22,38 @@ AUTHORS = ["alice", "bob", "carol", "dave", *GUESTS]
 # Users of the outside relay. The bridge has no reason to bring anything of the bystander.
 POSTERS, REPLIERS, BYSTANDER = ["pam", "pete", "pia"], ["ray", "rita", "ron"], "ben"
 RELAY_USERS = [*POSTERS, *REPLIERS, BYSTANDER]
+# The guest of `topic allow`. Its key is the same for all seeds.
+PHONE_GUEST, PHONE_GUEST_NPUB = "guest", "npub1y63agx8chyra2te8c6qhr73gn0c77ktaljp279wylwr53w2lhrwq9gqzzc"
 
 
 class World:
     def __init__(self, seed: int, folder: Path, binary: str, old: Optional[str]):
-        self.seed, self.folder = seed, folder
-        self.keys = {name: Key(f"{seed}/{name}") for name in AUTHORS + RELAY_USERS}
+        self.seed, self.folder, self.web = seed, folder, Web()
+        self.keys = {name: Key(f"{seed}/{name}") for name in AUTHORS + RELAY_USERS} | {PHONE_GUEST: Key(PHONE_GUEST)}
         self.gateways = [Gateway(number, *plan, binary, folder) for number, plan in enumerate(GATEWAYS)]
+        for gateway in self.gateways:
+            gateway.settings["relay.proxy_listen"] = f"127.0.0.1:{gateway.proxy_port}"
+            gateway.settings["relay.phone_listen"] = f"127.0.0.1:{gateway.phone_port}"
+            gateway.settings |= {"access.read": "open", "access.write": "open"}
         # An earlier release is only a neighbor: no operation chooses it, and the model does not apply to it.
         self.old = [Gateway(len(GATEWAYS), "old", "bob", ["global", PRIVATE_TOPIC], old, folder)] if old else []
-        self.all = self.gateways + self.old
-        self.admin, self.small = self.gateways[0], self.gateways[-1]
+        # So is the member that the admin removes. It keeps running, and stays a neighbor in `global`.
+        self.friend = Gateway(len(GATEWAYS) + 2, "friend", "bob", ["global", PRIVATE_TOPIC], binary, folder)
+        # The private events that it may have: all but those that an informed member wrote.
+        self.open_to_friend: set[str] = set()
+        self.all = [*self.gateways, *self.old, self.friend]
+        self.admin, self.laptop, self.small = self.gateways[0], self.gateways[1], self.gateways[-1]
         self.relay = Gateway(len(GATEWAYS) + 1, RELAY, "", [RELAY], binary, folder)
         self.bridge = self.gateways[2] if seed % 2 else self.admin
         self.bridged_topic = self.bridge.topics[0]
         self.small.evicted_kinds = [NOTE, DELETION]
         self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = 12 }}]"
-        self.invite, self.is_partitioned = "", False
+        self.invite, self.admin_key, self.partitioned_at = "", "", 0.0
         self.events: list[Event] = []
+        # Each hash with the one private note that names it.
+        self.files: dict[str, Event] = {}
+        # Ids of drafts. They enter no topic, so the model leaves them out.
+        self.drafts: set[str] = set()
         self.follows: dict[str, set[str]] = {gateway.owner: set() for gateway in self.gateways}
         self.last_created_at = dict.fromkeys(self.keys, 0)
         self.counted_violations: list[str] = []
@@ -86,7 +101,8 @@ class World:
             for topic in self.admin.topics:
                 members, reached = {gateway.id for gateway in self.all if topic in gateway.topics}, {self.admin.id}
                 for _ in members:
-                    reached |= {b for a in reached for b in neighbors[a][topic] if a in neighbors[b].get(topic, ())}
+                    links = [(a, b) for a in reached for b in neighbors[a][topic] if b in neighbors]
+                    reached |= {b for a, b in links if a in neighbors[b].get(topic, ())}
                 if reached != members:
                     return False
             return True
@@ -94,16 +110,44 @@ class World:
         wait_until(is_connected, "the members of each topic are connected", 1)
         self.log("connected")
 
-    def publish(
-        self, at: Gateway, author: str, kind: int, topic: Optional[str], tags: object = (), text: str = "", age: int = 0
+    def is_informed(self, at: Gateway) -> bool:
+        if not at.is_informed and PRIVATE_TOPIC in at.joined and PRIVATE_TOPIC not in self.friend.topics:
+            members = at.members()
+            at.is_informed = bool(members) and self.friend.id not in members
+        return at.is_informed
+
+    def write(
+        self, at: Gateway, author: str, kind: int, topic: Optional[str], tags: Iterable = (), text: str = "", age: int = 0
     ) -> Event:
-        """Publishes a new event at the topic's URL, or on `/`. Without an age, it is its author's newest."""
+        """Signs and records a new event. Without an age, it is its author's newest.
+
+        Most private notes carry a file, and the notes of non-members name the latest of these.
+        """
         if not age:
             self.last_created_at[author] = max(self.last_created_at[author] + 1, at.now())
         created_at = at.now() - age if age else self.last_created_at[author]
-        signed = self.keys[author].sign(kind, created_at, tags, f'{{"name":"{text} {len(self.events)}"}}')
+        name = f"{text}-{len(self.events)}"
+        content = f"{FETCH}/{name}" if kind == NOTE else f'{{"name":"{name}"}}'
+        digest = None
+        if kind == NOTE and topic == PRIVATE_TOPIC and len(self.events) % 3 and author not in at.rules.banned:
+            digest = at.upload(self.keys[author], name.encode() * 5000)
+            tags = [*tags, ["x", digest]]
+        elif kind == NOTE and PRIVATE_TOPIC not in at.topics:
+            tags = [*tags, *(["x", foreign] for foreign in list(self.files)[-2:])]
+        signed = self.keys[author].sign(kind, created_at, tags, content)
         event = Event(signed, author, at.name, topic or at.topics[0])
         self.events.append(event)
+        if digest:
+            self.files[digest] = event
+        if not self.is_informed(at):
+            self.open_to_friend.add(event.id)
+        return event
+
+    def publish(
+        self, at: Gateway, author: str, kind: int, topic: Optional[str], tags: Iterable = (), text: str = "", age: int = 0
+    ) -> Event:
+        """Publishes a new event at the topic's URL, or on `/`."""
+        event = self.write(at, author, kind, topic, tags, text, age)
         self.send(at, event, topic)
         return event
 

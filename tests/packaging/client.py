@@ -59,9 +59,11 @@ def note(text: str, kind: int = 1, tags: object = (), key: Optional[int] = None)
     return {**fields, "id": digest.hex(), "sig": signature.hex()}
 
 
-def connect(url: str) -> websocket.WebSocket:
-    # With an origin, the gateway would take this for a web page.
-    return websocket.create_connection(url, timeout=TIMEOUT, suppress_origin=True, http_no_proxy=["*"])
+def connect(url: str, host: Optional[str] = None, origin: Optional[str] = None) -> websocket.WebSocket:
+    # With an origin, the gateway takes this for a web page.
+    return websocket.create_connection(
+        url, timeout=TIMEOUT, host=host, origin=origin, suppress_origin=not origin, http_no_proxy=["*"]
+    )
 
 
 def publish(url: str, text: str) -> Optional[str]:

@@ -1,5 +1,5 @@
-//! Tests the example plugins in JavaScript and Python in a running gateway, and `plugin new` for these
-//! languages.
+//! Tests the example plugins in JavaScript and Python in a running gateway, and `plugin new` for
+//! TypeScript, which shares all but its source file with JavaScript, and Python.
 //!
 //! `plugins/examples/run` builds the examples with the tools of their languages and runs this program.
 //! Started by `cargo test`, it does nothing.
@@ -47,7 +47,7 @@ async fn main() -> ExitCode {
         let example = examples.join(language);
         async move {
             works(language, &example).await;
-            begins(language, &example).await;
+            begins(if language == "python" { language } else { "ts" }, &example).await;
         }
     }))
     .await;
@@ -133,7 +133,7 @@ async fn begins(language: &str, example: &Path) {
     does(&["plugin", "new", "few-mentions", "--lang", language, "--dir", path]).await;
     // `plugin build` would install the tools if they were missing.
     let tools = match language {
-        "javascript" => "node_modules",
+        "ts" => "node_modules",
         _ => "venv",
     };
     std::os::unix::fs::symlink(example.join(tools), folder.join(tools)).unwrap();
@@ -142,24 +142,22 @@ async fn begins(language: &str, example: &Path) {
     let tested = does(&["plugin", "test", path]).await;
     assert!(tested.contains("\nmatches "), "{tested}");
 
-    // Make it print, and then fail in the same line.
-    let (source, before, fault, message) = match language {
-        "javascript" => (
-            "few-mentions.js",
-            "const mentioned",
-            "console.log('kind', event.kind); missing();",
-            "ReferenceError: missing is not defined",
-        ),
-        _ => (
-            "few_mentions.py",
-            "mentioned =",
-            "print('kind', event.kind); missing();",
-            "NameError: name 'missing' is not defined",
-        ),
+    if language == "ts" {
+        let mut npm = tokio::process::Command::new("npm");
+        assert!(npm.args(["run", "check"]).current_dir(&folder).status().await.unwrap().success());
+    }
+
+    // Replace it with a plugin that uses all of the glue, and fails in one line.
+    let (source, text, message) = match language {
+        "ts" => ("few-mentions.ts", include_str!("features.ts"), "TypeError: Invalid scheme"),
+        _ => ("few_mentions.py", include_str!("features.py"), "ValueError: invalid literal"),
     };
-    let text = fs::read_to_string(folder.join(source)).unwrap();
-    let line = text.lines().position(|line| line.contains(before)).unwrap() + 1;
-    fs::write(folder.join(source), text.replace(before, &format!("{fault} {before}"))).unwrap();
+    let line = text.lines().position(|line| line.contains("Fails here")).unwrap() + 1;
+    fs::write(folder.join(source), text).unwrap();
+    fs::write(folder.join("events.jsonl"), include_str!("features.jsonl")).unwrap();
+    let manifest = fs::read_to_string(folder.join("plugin.toml")).unwrap();
+    let capabilities = r#""jobs", "http", "queries", "private-data""#;
+    fs::write(folder.join("plugin.toml"), manifest.replace("\"facts\"", capabilities)).unwrap();
     does(&["plugin", "build", path]).await;
     let mut failing = builder.spawn_command(&["plugin", "test", path]);
     assert_eq!(failing.exit(COMPILED).await.code(), Some(1));
@@ -168,6 +166,7 @@ async fn begins(language: &str, example: &Path) {
         results.contains(message) && results.contains(&format!("{source}:{line}")),
         "{results}"
     );
-    assert!(log.contains("kind 1"), "{log}");
+    assert!(results.contains("no count"), "{results}");
+    assert!(log.contains("fetched grüß for 1700000000"), "{log}");
     println!("{language}: a new plugin was created, built and tested");
 }

@@ -93,6 +93,11 @@ impl GatewayBuilder {
         self.set("budget", "strangers_bytes", "0").set("budget", "clients_bytes", "0")
     }
 
+    /// Lets clients of proxies and other machines in.
+    pub fn open_access(self) -> Self {
+        self.set("access", "read", "'open'").set("access", "write", "'open'")
+    }
+
     /// Sets a key of the configuration file, replacing an earlier value. `value` is TOML.
     pub fn set(mut self, section: &str, key: &str, value: &str) -> Self {
         self.settings.retain(|(s, k, _)| (s.as_str(), k.as_str()) != (section, key));

@@ -27,6 +27,7 @@ pub mod tls;
 mod tls_proxy;
 pub mod trials;
 mod uplink;
+mod web_server;
 
 pub use child::Child;
 pub use client::{
@@ -42,6 +43,7 @@ pub use realistic_events::realistic_events;
 pub use reference_relay::{ReferenceRelay, free_port};
 pub use scripted::ScriptedRelay;
 pub use tls_proxy::TlsProxy;
+pub use web_server::WebServer;
 
 /// The type of [`gateway_binary!`], for a `static`. It coerces to `&str`.
 pub type GatewayBinary = &'static std::sync::LazyLock<String>;

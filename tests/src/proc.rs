@@ -20,3 +20,9 @@ pub fn cpu_seconds(gateway: &Gateway) -> f64 {
         after.split(' ').skip(11).take(2).map(|field| field.parse::<f64>().unwrap()).sum();
     ticks / rustix::param::clock_ticks_per_second() as f64
 }
+
+/// Bytes that a gateway has caused to be written to disk so far.
+pub fn written_bytes(gateway: &Gateway) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{}/io", gateway.pid())).unwrap();
+    text.lines().find_map(|line| line.strip_prefix("write_bytes: ")).unwrap().parse().unwrap()
+}

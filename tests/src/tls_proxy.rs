@@ -21,19 +21,11 @@ pub struct TlsProxy {
 impl TlsProxy {
     /// Starts a proxy for the relay at this `ws://` URL.
     pub async fn start(relay: &str) -> Self {
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key.into())
-            .unwrap();
+        let (acceptor, certificate) = self_signed("127.0.0.1");
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let acceptor = TlsAcceptor::from(Arc::new(config));
         let task = tokio::spawn(accept(listener, acceptor, crate::counting_proxy::address(relay)));
-        Self { port, certificate: made.cert.pem(), task }
+        Self { port, certificate, task }
     }
 
     pub fn url(&self) -> String {
@@ -50,6 +42,19 @@ impl Drop for TlsProxy {
     fn drop(&mut self) {
         self.task.abort();
     }
+}
+
+/// Returns an acceptor for a host, and its certificate (PEM).
+pub(crate) fn self_signed(host: &str) -> (TlsAcceptor, String) {
+    let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], key.into())
+        .unwrap();
+    (TlsAcceptor::from(Arc::new(config)), made.cert.pem())
 }
 
 async fn accept(listener: TcpListener, acceptor: TlsAcceptor, relay: String) {

@@ -78,6 +78,9 @@ impl Target {
         let wrong = |why: &str| BenchError::Url { url: text.to_owned(), why: why.to_owned() };
         let url = Url::parse(text).map_err(|error| wrong(&error.to_string()))?;
         let host = url.host_str().ok_or_else(|| wrong("it has no host name"))?;
+        if nostr_gateway_protocol::is_onion(host) {
+            return Err(wrong("an .onion name needs a proxy, which bench does not use"));
+        }
         let port = url.port_or_known_default().unwrap_or(80);
         let unreachable = |why: String| BenchError::Unreachable { url: text.to_owned(), why };
         let bare = host.trim_start_matches('[').trim_end_matches(']');

@@ -84,8 +84,9 @@ section! {
         /// Answer such queries from all joined public topics, and tell members this gateway's neighbors.
         answer_neighbors: bool = true, Switch;
         /// Seconds for which the admin's signature on a private topic's members is valid; 0 for ever. After
-        /// that, events are sent only while two other members confirm it.
-        max_roster_age_s: u64 = 259_200, Number(0, CENTURY_S);
+        /// that, events are sent only while two other members confirm it. Unless this is set, topics that
+        /// were joined with version 0.2.0 or earlier have three days.
+        max_roster_age_s: u64 = 2_592_000, Number(0, CENTURY_S);
     }
 }
 
@@ -120,9 +121,9 @@ section! {
         jitter_ms: u64 = 500, Number(0, 60_000);
         /// Timeout of a DHT operation or an attempt to join, in milliseconds.
         timeout_ms: u64 = 5_000, Number(1, 120_000);
-        /// Maximum seconds between two DHT records of this gateway. With too few neighbors it publishes one
+        /// Maximum seconds between two DHT records of this gateway. While it searches for neighbors it publishes one
         /// every minute, and after five minutes without any, one every hour.
-        republish_s: u64 = 300, Number(1, 86_400);
+        republish_s: u64 = 900, Number(1, 86_400);
     }
 }
 

@@ -188,7 +188,8 @@ async fn check_dht(client: impl Future<Output = Option<Result<SharedDht, String>
 /// `running` is how many gateways the running one sees, or why its mDNS does not run.
 async fn check_mdns(on: bool, running: Option<Result<usize, String>>) -> CheckResult {
     const ADVICE: &str = "gateways on the local network are not found without multicast: allow UDP \
-                          to 224.0.0.251, or name them in discovery.peers";
+                          to 224.0.0.251, or name them in discovery.peers. On macOS 15 and later, also allow \
+                          the program in System Settings, Privacy & Security, Local Network";
     if !on {
         return CheckResult::new(MDNS, CheckStatus::NotChecked, "switched off (discovery.mdns)");
     }
@@ -201,6 +202,13 @@ async fn check_mdns(on: bool, running: Option<Result<usize, String>>) -> CheckRe
         None => String::new(),
     };
     match tasks::blocking(test_multicast_loopback).await.and_then(|heard| heard) {
+        // Without the permission, multicast may still work within the machine.
+        Ok(()) if cfg!(target_os = "macos") => CheckResult::new(
+            MDNS,
+            CheckStatus::Ok,
+            format!("multicast works on this machine{seen}"),
+        )
+        .advise(ADVICE),
         Ok(()) => CheckResult::new(
             MDNS,
             CheckStatus::Ok,

@@ -31,6 +31,7 @@ mod discovery;
 pub mod doctor;
 mod error;
 mod fetch;
+mod files;
 #[cfg(any(test, fuzz_checks))]
 mod fuzz;
 pub mod inbox;
@@ -67,7 +68,7 @@ pub use directory::Directory;
 pub use discovery::method::{DiscoveryMethod, FoundBy, MethodStatus};
 pub use error::GossipError;
 pub use net::{connection_tracker::Path as PeerPath, log_filter::HideDroppedEndpoint};
-pub use private::PrivateStatus;
+pub use private::{MemberList, MemberStatus, PrivateStatus, after_restore};
 pub use query::FollowCoverage;
 pub use sync::SyncProgress;
 pub use topics::{
@@ -104,6 +105,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configuration and services for [`Gossip::start`].
 pub struct StartGossip<'a> {
+    /// `sync.max_roster_age_s` is no default, so it also applies to the topics of earlier releases.
+    pub is_roster_age_set: bool,
     pub endpoint: &'a EndpointConfig,
     pub discovery: &'a DiscoveryConfig,
     pub sync: &'a SyncConfig,
@@ -144,6 +147,7 @@ pub struct Gossip {
     dht: Option<DhtHandle>,
     lookup: Option<SharedLookup>,
     members: Option<Arc<query::Members>>,
+    files: Arc<files::FileTransfers>,
     metrics: Arc<Metrics>,
     tasks: Tasks,
     /// The connections, which outlive the topics.
@@ -230,8 +234,11 @@ impl Gossip {
         let network = Tasks::new();
         network.spawn("gossip", stack.gossip.clone().run(server.clone(), network.clone()));
         let directory = DirectoryServer::new(start.listed, registry.clone(), start.reader.clone());
-        tasks
-            .spawn("accept", stack.clone().accept(server, directory, member_server, tasks.clone()));
+        let files =
+            files::FileTransfers::new(stack.clone(), private_registry.clone(), trust.clone());
+        let accepting =
+            stack.clone().accept(server, directory, member_server, files.clone(), tasks.clone());
+        tasks.spawn("accept", accepting);
         tracing::info!(%id, addresses = ?stack.endpoint().bound_sockets(), "endpoint open");
 
         let token = || tasks.token().clone();
@@ -265,6 +272,7 @@ impl Gossip {
             hints,
             max_event_bytes,
             max_roster_age_s: start.sync.max_roster_age_s,
+            is_roster_age_set: start.is_roster_age_set,
             ingest: start.ingest.clone(),
             reader: start.reader.clone(),
             metrics: start.metrics.clone(),
@@ -321,6 +329,7 @@ impl Gossip {
             dht,
             lookup,
             members,
+            files,
             metrics,
             tasks,
             network,
@@ -437,6 +446,13 @@ impl Gossip {
         self.membership.registry.each(|swarm| {
             self.metrics.add_topic(swarm.state.name().as_str(), &[]);
             let now = swarm.state.phase();
+            let labels = nostr_gateway_pipeline::metrics::TopicLabels {
+                topic: swarm.state.name().to_string(),
+            };
+            self.metrics
+                .topic_paused
+                .get_or_create(&labels)
+                .set(swarm.state.pause().is_some().into());
             for phase in TopicPhase::ALL {
                 let labels =
                     PhaseLabels { topic: swarm.state.name().to_string(), state: phase.name() };

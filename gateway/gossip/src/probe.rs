@@ -34,7 +34,7 @@ impl Gossip {
     async fn probe(&self, topic: &TopicState, peer: EndpointId, id: EventId) -> Option<bool> {
         let launcher = &self.membership.launcher;
         let connection = launcher.connections.connect(peer).await.ok()?;
-        let fetch = wire::Request { topic: topic.name().clone(), ids: vec![id] };
+        let fetch = wire::Request { topic: topic.wire_name().clone(), ids: vec![id] };
         let fetch = wire::encode_request(&fetch, Some(launcher.max_event_bytes));
         let response = request::send_request(topic, &connection, &fetch).await.ok()?;
         let mut items =

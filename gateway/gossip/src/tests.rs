@@ -425,6 +425,7 @@ impl Gateway {
             ..EndpointConfig::default()
         };
         let gossip = Gossip::start(StartGossip {
+            is_roster_age_set: false,
             queries: Some(log.clone()),
             endpoint: &endpoint,
             discovery: &discovery,

@@ -45,6 +45,8 @@ pub enum LocalReason {
     Waiting,
     /// A personal event or one of a group that a stream without topics has brought. Only streams pass it on.
     Mirrored,
+    /// A plugin that gets only public events did not accept it when its sharing was due.
+    Filtered,
 }
 
 impl LocalReason {
@@ -59,6 +61,7 @@ impl LocalReason {
             Self::Held | Self::Waiting => "held",
             Self::Fetched | Self::Mirrored => "fetched",
             Self::Group => "group",
+            Self::Filtered => "filtered",
             Self::Barred => "kind",
         }
     }
@@ -81,6 +84,7 @@ impl LocalReason {
             Self::Group => "it has an h tag, so it is for the members of a group (NIP-29)",
             Self::Mirrored => "a stream brought it, and it is personal or for a group",
             Self::Barred => "such events are not shared",
+            Self::Filtered => "a plugin did not accept it for sharing; see `nostr-gateway refused`",
             Self::Waiting => "it waits a moment, in case its client sends it to a private topic",
         }
     }

@@ -2,7 +2,7 @@
 
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName, VerifiedEvent};
 
-use crate::{Origin, Seq, StoreError};
+use crate::{Origin, Seq, StoreError, review::Waiting};
 
 /// One decision to hide an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +41,23 @@ pub struct Effects {
     pub hides: Vec<Hide>,
     /// Called after the commit, and dropped if the event is not stored. Must not block.
     pub on_stored: Option<Box<dyn FnOnce() + Send>>,
+    /// For a held event. Its jobs start when `on_stored` is called or dropped.
+    pub waiting: Waiting,
+}
+
+impl Effects {
+    pub fn extend(&mut self, more: Self) {
+        self.hides.extend(more.hides);
+        self.waiting.jobs.extend(more.waiting.jobs);
+        self.waiting.needs_review |= more.waiting.needs_review;
+        self.on_stored = match (self.on_stored.take(), more.on_stored) {
+            (Some(first), Some(second)) => Some(Box::new(|| {
+                first();
+                second();
+            })),
+            (first, second) => first.or(second),
+        };
+    }
 }
 
 /// The stored events that a plugin evaluates again. The default is all.

@@ -1,6 +1,7 @@
 //! The event pipeline: budgets, limits, duplicate check, signature, policy, store, in this order for every origin.
 
 mod discards;
+mod held;
 
 use std::{
     num::NonZeroUsize,
@@ -11,14 +12,14 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use nostr_gateway_protocol::{Event, EventId, OwnUrls, Prefix, Reason, kinds, limits::Limits};
+use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, kinds, limits::Limits};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, oneshot};
 
 use super::{
-    Audience, Budgets, EphemeralEvent, EventWriter, Moderation, Outcome, PendingReview, Policy,
-    Remark, ReviewQueue, Routing, StoreError, Target, WayOut,
+    Budgets, EphemeralEvent, EventWriter, Moderation, Outcome, Policy, Remark, Routing, Target,
+    WayOut,
     answer::Answer,
     budget::{Account, Admission, Pool},
     event_metrics::{self, Arrival},
@@ -26,7 +27,7 @@ use super::{
     origin::Origin,
     placement::WayIn,
     recent_ephemeral::RecentEphemeral,
-    refusals::{Cause, Grounds, Refusals, Subject},
+    refusals::{Cause, Refusals, Subject},
     worker::{self, Evaluation, Forward, Job, Shared, Successor},
 };
 use crate::metrics::Metrics;
@@ -280,44 +281,6 @@ impl Ingest {
         if self.process(candidate, None, true, None).await.outcome.is_settled() {
             on_settled();
         }
-    }
-
-    /// Stores an event of the review queue without asking the plugins again; `None` if it is not in the queue.
-    pub async fn approve(
-        &self,
-        queue: &dyn ReviewQueue,
-        id: EventId,
-    ) -> Result<Option<Outcome>, StoreError> {
-        let Some(PendingReview { event, origin, placement, .. }) =
-            queue.pending(Some(id)).await?.pop()
-        else {
-            return Ok(None);
-        };
-        if placement.audience == Audience::Private
-            && !self.routing.private.are_all_private(&placement.topics)
-        {
-            let reason = Reason::error("its private topic no longer exists");
-            return Ok(Some(Outcome::Refused(Cause::Routing, reason)));
-        }
-        let target = Target::Approved(placement);
-        // The operator gets the true outcome, also for private events.
-        let origin = Origin::of_log_name(&origin).by_operator();
-        let outcome = self.submit(Candidate { event, origin, target }).await;
-        if outcome.is_settled() {
-            queue.dismiss(id).await?;
-        }
-        Ok(Some(outcome))
-    }
-
-    /// Deletes an event from the review queue. Returns whether it was there.
-    pub async fn reject(&self, queue: &dyn ReviewQueue, id: EventId) -> Result<bool, StoreError> {
-        let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(false) };
-        let is_dismissed = queue.dismiss(id).await?;
-        if is_dismissed {
-            let subject = Subject::of(&held.event, &Origin::of_log_name(&held.origin));
-            self.refusals.record(subject, Grounds::of_review("rejected in review", &held.reason));
-        }
-        Ok(is_dismissed)
     }
 
     async fn process(

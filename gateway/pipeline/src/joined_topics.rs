@@ -192,6 +192,8 @@ pub struct SavedPrivateTopic {
     pub seen: Vec<u8>,
     /// The topic was left. Its events stay private.
     pub is_left: bool,
+    /// JSON with what else is known about the topic and its members.
+    pub details: String,
 }
 
 /// Persists joined topics.

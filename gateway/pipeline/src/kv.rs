@@ -4,6 +4,10 @@ use std::sync::Arc;
 
 use super::StoreError;
 
+/// Follows a plugin's id in the name of what it stores while it gets only public events. Its other data may
+/// have come from private ones.
+pub const PUBLIC_DATA: &str = "@public";
+
 /// A key-value pair of a plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KvPair {

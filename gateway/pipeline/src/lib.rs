@@ -32,7 +32,7 @@
 //!
 //! | An event is | if | Type |
 //! |---|---|---|
-//! | held | it waits outside the store for the operator's review | [`Decision::Hold`] |
+//! | held | it waits outside the store for the operator's review, or for a plugin's job | [`Decision::Hold`] |
 //! | deferred | it is stored, and may be shared in some seconds | [`DeferredSharing`] |
 //! | hidden | it is stored and in its topics, but not shown to clients | [`hiding::Hide`] |
 //!
@@ -49,8 +49,10 @@ pub mod config;
 pub mod context;
 mod decision;
 mod event_metrics;
+pub mod files;
 pub mod follow_store;
 pub mod hiding;
+pub mod http;
 mod in_flight;
 mod ingest;
 pub mod joined_topics;
@@ -96,7 +98,7 @@ pub use ingest::{Candidate, Ingest, StartIngest};
 pub use joined_topics::{
     JoinSource, JoinedTopics, SavedPrivateTopic, SavedTopic, TopicStore, Visit, VisitHandler,
 };
-pub use kv::{KvChange, KvPair, KvStore};
+pub use kv::{KvChange, KvPair, KvStore, PUBLIC_DATA};
 pub use log_tail::LogTail;
 pub use lookup::{AuthorStats, Lookup, LookupBudget, LookupError};
 pub use moderation::{Moderation, ModerationStore};
@@ -105,9 +107,9 @@ pub use owners::{ClientApp, Owners, PublishResult, RelayHost, RootPublisher};
 pub use peer_store::{PeerStore, SavedPeer};
 pub use placement::{DeferredSharing, Related};
 pub use policy::{
-    Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep, PolicyWorker,
-    RotationAnswer, RotationMember, RotationPolicy, RotationQuery, VisitPolicy, Withheld,
-    wait_for_decision,
+    ClientQuery, Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep,
+    PolicyWorker, QueryPolicy, QueryVerb, RotationAnswer, RotationMember, RotationPolicy,
+    RotationQuery, VisitPolicy, Withheld, wait_for_decision,
 };
 pub use private_topics::PrivateTopics;
 pub use remark::Remark;

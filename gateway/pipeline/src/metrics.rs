@@ -202,6 +202,8 @@ metrics! {
     neighbors: Family<TopicLabels, Gauge> = "neighbors";
     /// 1 for the state that a topic is in, 0 for the others
     topic_state: Family<PhaseLabels, Gauge> = "topic_state";
+    /// 1 while a private topic sends nothing, because its members are not confirmed
+    topic_paused: Family<TopicLabels, Gauge> = "topic_paused";
     /// Gossip frames broadcast by topic
     frames_sent: Family<TopicLabels, Counter> = "frames_sent";
     /// Gossip frames received by topic
@@ -241,6 +243,8 @@ metrics! {
     sync_events: Family<CauseLabels, Counter> = "sync_events";
     /// Protocol violations on direct streams. Peers that repeat them are banned for ten minutes
     violations: Family<CauseLabels, Counter> = "lies";
+    /// Log lines that were dropped because the console was blocked
+    log_lines_dropped: Counter = "log_lines_dropped";
     /// Events received from upstream relays
     upstream_events: Counter = "upstream_events";
     /// Connections made to upstream relays

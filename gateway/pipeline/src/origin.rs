@@ -7,11 +7,12 @@ use std::{
 };
 
 use nostr_gateway_protocol::{TopicName, hex};
+use serde::{Deserialize, Serialize};
 
 use super::{Role, Viewer};
 
 /// An iroh endpoint id: the ed25519 public key of another gateway.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PeerId(pub [u8; 32]);
 
 impl PeerId {

@@ -217,6 +217,11 @@ impl Placing<'_> {
             (Some((None, remark)), _) => remark,
             (Some((Some(_), remark)), _) => unusual().or(remark),
             _ if self.is_request() => self.remark_on_request(&placement),
+            (_, Audience::Public | Audience::Local(LocalReason::Held))
+                if self.client().is_some() && crate::files::links_loopback(self.event) =>
+            {
+                Some(Remark::LocalLink)
+            }
             (_, Audience::Local(LocalReason::Held)) => None,
             // Without a default topic, the gateway is a plain relay for its clients.
             (_, Audience::Local(LocalReason::Barred) | Audience::Parties)

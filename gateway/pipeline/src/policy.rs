@@ -1,10 +1,16 @@
 //! Traits through which the pipeline and other modules consult plugins.
 
-use std::{any::Any, sync::mpsc};
+use std::{
+    any::Any,
+    net::IpAddr,
+    sync::{Arc, mpsc},
+};
 
-use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
+use futures_util::future::BoxFuture;
+use nostr_gateway_protocol::{Filter, Reason, TopicName, VerifiedEvent};
 
 use super::{Decision, Origin, hiding::Effects};
+use crate::Viewer;
 
 /// The direction in which an event is about to go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,6 +88,17 @@ pub trait PolicyWorker {
         PolicyStep::Decided(Decision::Reject(Reason::error("no query was pending")))
     }
 
+    /// Whether some plugins get only public events, because they can send them elsewhere.
+    fn has_public_only_plugins(&self) -> bool {
+        false
+    }
+
+    /// Asks those plugins, after all others, about an inbound event that has proved to be public.
+    fn evaluate_public(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> Decision {
+        let _ = (event, context);
+        Decision::Accept
+    }
+
     /// Takes the id of the plugin that rejected or withheld the event in the last call, if one did.
     fn take_rejecting_plugin(&mut self) -> Option<String> {
         None
@@ -145,6 +162,34 @@ pub enum Withheld {
     Because(Reason),
     /// Its sender must not notice.
     Silently,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum QueryVerb {
+    #[default]
+    Req,
+    Count,
+    NegOpen,
+}
+
+#[derive(Debug, Clone)]
+pub struct ClientQuery {
+    pub verb: QueryVerb,
+    pub filters: Vec<Filter>,
+    /// Of the client's URL.
+    pub topic: Option<TopicName>,
+    pub address: IpAddr,
+    pub viewer: Arc<Viewer>,
+}
+
+/// Decides about the queries of clients. Implemented by the read hooks of plugins.
+pub trait QueryPolicy: Send + Sync + 'static {
+    /// If not, callers skip the policy.
+    fn checks_queries(&self) -> bool;
+
+    /// Returns the filters, perhaps with further conditions, or why the query is refused.
+    fn check_query(&self, query: ClientQuery) -> BoxFuture<'_, Result<Vec<Filter>, Reason>>;
 }
 
 /// Decides which topics a client's visit may join. Implemented by plugins.

@@ -31,12 +31,17 @@ pub(super) struct List {
 #[derive(Clone, Default, Debug)]
 pub(super) struct PrivateTopic {
     pub readers: BTreeSet<PublicKey>,
+    /// Readers that need no other access to this gateway.
+    pub guests: BTreeSet<PublicKey>,
     /// Origins of web pages on this machine.
     pub sites: BTreeSet<String>,
     /// Its members serve one relay. Every client may read it.
     pub is_for_replicas: bool,
     /// False if it was left, or is only in the configuration.
     is_joined: bool,
+    /// Why nothing is sent.
+    pause: Option<&'static str>,
+    is_catching_up: bool,
 }
 
 impl PrivateTopics {
@@ -64,11 +69,56 @@ impl PrivateTopics {
 
     /// Makes a topic private, and records whether this gateway exchanges its events with other members.
     pub fn set_joined(&self, name: &TopicName, is_joined: bool) {
-        self.change(name, |topic| topic.is_joined = is_joined);
+        self.change(name, |topic| {
+            topic.is_joined = is_joined;
+            topic.is_catching_up &= is_joined;
+        });
     }
 
-    /// Lets a web site use a topic, or ends that. Returns whether this changed anything.
+    pub fn set_progress(
+        &self,
+        name: &TopicName,
+        pause: Option<&'static str>,
+        is_catching_up: bool,
+    ) {
+        if self.has(name, |topic| {
+            topic.is_joined && (topic.pause, topic.is_catching_up) != (pause, is_catching_up)
+        }) {
+            self.change(name, |topic| {
+                (topic.pause, topic.is_catching_up) = (pause, is_catching_up)
+            });
+        }
+    }
+
+    /// Why nothing is sent in a topic.
+    pub fn pause(&self, name: &TopicName) -> Option<&'static str> {
+        self.list().topics.get(name)?.pause
+    }
+
+    /// Whether an unknown event may be a private one that a restored topic still lacks.
+    pub fn is_catching_up(&self) -> bool {
+        self.list().topics.values().any(|topic| topic.is_catching_up)
+    }
+
+    pub fn guests(&self, name: &TopicName) -> BTreeSet<PublicKey> {
+        self.list().topics.get(name).map(|topic| topic.guests.clone()).unwrap_or_default()
+    }
+
+    /// Lets a web site, or the guest with this npub, use a topic, or ends that. Returns whether this changed anything.
     pub fn set_site(&self, name: &TopicName, site: &str, is_allowed: bool) -> bool {
+        if let Some(key) = PublicKey::from_text(site) {
+            let changes = self.has(name, |topic| topic.guests.contains(&key) != is_allowed);
+            if changes {
+                self.change(name, |topic| {
+                    _ = if is_allowed {
+                        topic.guests.insert(key)
+                    } else {
+                        topic.guests.remove(&key)
+                    }
+                });
+            }
+            return changes;
+        }
         let changes = self.has(name, |topic| topic.sites.contains(site) != is_allowed);
         if changes {
             self.change(name, |topic| {
@@ -86,6 +136,10 @@ impl PrivateTopics {
             topic.sites.iter().map(move |site| (name.clone(), site.clone()))
         });
         each.collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.list().topics.is_empty()
     }
 
     pub fn contains(&self, name: &TopicName) -> bool {
@@ -107,12 +161,17 @@ impl PrivateTopics {
 
     /// Whether any key may read the topic, in addition to trusted local connections.
     pub fn has_readers(&self, name: &TopicName) -> bool {
-        self.has(name, |topic| topic.is_for_replicas || !topic.readers.is_empty())
+        self.has(name, |topic| {
+            topic.is_for_replicas || !topic.readers.is_empty() || !topic.guests.is_empty()
+        })
     }
 
     /// Whether the key is a reader of any private topic.
     pub fn is_reader(&self, key: &PublicKey) -> bool {
-        self.list().topics.values().any(|topic| topic.readers.contains(key))
+        self.list()
+            .topics
+            .values()
+            .any(|topic| topic.readers.contains(key) || topic.guests.contains(key))
     }
 
     /// Whether an event in these topics is in private topics only.

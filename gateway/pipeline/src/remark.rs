@@ -24,6 +24,8 @@ pub enum Remark {
     CopiesRemain(&'static str),
     /// It deletes a replaceable or addressable event by its id alone.
     VersionsRemain,
+    /// It is public, and links a file at a loopback address.
+    LocalLink,
 }
 
 impl Remark {
@@ -53,7 +55,7 @@ impl Remark {
                 let unjoined = "this gateway has left the private topic, or never shared it";
                 let mut why = unjoined;
                 for topic in placement.topics.iter().filter(|topic| private.is_joined(topic)) {
-                    why = private.way_out(topic).bars(event, now)?;
+                    why = private.way_out(topic).bars(event, now).or(private.pause(topic))?;
                 }
                 why
             }
@@ -83,7 +85,8 @@ impl fmt::Display for Remark {
             Self::VersionsRemain => f.write_str(
                 "older versions may remain elsewhere: the request names no address (a tag)",
             ),
-            Self::NotShared => f.write_str("stored here only"),
+            Self::LocalLink => f.write_str("warning: others cannot open its link to this machine; files are shared only in private topics"),
+Self::NotShared => f.write_str("stored here only"),
             Self::Unchanged => f.write_str(
                 "duplicate: already have this event, and this copy does not share it further",
             ),

@@ -1,9 +1,14 @@
-//! The review queue: events that a plugin holds until the operator approves or rejects them.
+//! The review queue: events that a plugin holds until the operator or one of its jobs decides.
+
+use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
+use nostr_gateway_protocol::Reason;
 use nostr_gateway_protocol::{Event, EventId};
+use serde::{Deserialize, Serialize};
 
 use super::{Placement, StoreError};
+use crate::budget::Account;
 
 /// An event in the queue, with all that was decided about it.
 #[derive(Debug, Clone)]
@@ -17,15 +22,56 @@ pub struct PendingReview {
     pub placement: Placement,
     /// Unix seconds.
     pub received_at: u64,
+    /// `None` if it waits only for the operator.
+    pub waiting: Option<Waiting>,
+}
+
+/// What an event waits for. The database stores it as JSON.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Waiting {
+    /// By the name under which the plugin stores its data.
+    pub jobs: BTreeMap<String, String>,
+    /// The operator decides after the jobs.
+    pub needs_review: bool,
+    /// It stays in its budget when a job releases it.
+    pub account: Option<Account>,
+}
+
+/// How the wait for one plugin ends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum JobVerdict {
+    Release,
+    Reject(Reason),
+    /// The operator decides instead.
+    Review,
 }
 
 /// Called after the commit, with whether the queue had room.
 pub type Queued = Box<dyn FnOnce(Result<bool, StoreError>) + Send>;
 
 pub trait ReviewQueue: Send + Sync + 'static {
-    /// The event with this id, or all events, oldest first.
+    /// The event with this id, or all that wait only for the operator, oldest first.
     fn pending(&self, id: Option<EventId>)
     -> BoxFuture<'_, Result<Vec<PendingReview>, StoreError>>;
+
+    /// Each plugin and job that an event waits for.
+    fn awaited_jobs(&self) -> BoxFuture<'_, Result<Vec<(String, String)>, StoreError>>;
+
+    /// The oldest hundred events that wait for this job.
+    fn waiting_for(
+        &self,
+        plugin: &str,
+        job: &str,
+    ) -> BoxFuture<'_, Result<Vec<PendingReview>, StoreError>>;
+
+    /// Ends an event's wait for a plugin. If nothing else holds the event, it changes nothing and returns true:
+    /// the caller then stores and dismisses it.
+    fn end_wait(
+        &self,
+        id: EventId,
+        plugin: String,
+        needs_review: bool,
+    ) -> BoxFuture<'_, Result<bool, StoreError>>;
 
     /// Removes an event from the queue. Returns whether it was there.
     fn dismiss(&self, id: EventId) -> BoxFuture<'_, Result<bool, StoreError>>;

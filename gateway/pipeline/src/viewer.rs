@@ -40,6 +40,8 @@ pub struct Identity {
     pub writer: Option<WriterId>,
     /// The origin of an untrusted web page on this machine. Other machines can claim any origin.
     pub site: Option<Arc<str>>,
+    /// It may be anyone on another machine, so it reads drafts and wallets only as their author.
+    pub is_visitor: bool,
 }
 
 impl From<Role> for Identity {
@@ -62,8 +64,16 @@ pub struct Viewer {
     client: Option<QueryClient>,
     /// URLs that name this relay only for this connection, such as a published port of a container.
     urls: OwnUrls,
+    headers: Option<Arc<ClientHeaders>>,
     /// For queries of the gateway itself, whose results no client or relay gets.
     sees_hidden: bool,
+}
+
+/// What a client's request says about its software. Only plugins use it.
+#[derive(Default, Debug, PartialEq, Eq)]
+pub struct ClientHeaders {
+    pub origin: Option<String>,
+    pub user_agent: Option<String>,
 }
 
 /// A relation of a viewer to an event. The store looks it up only if the audience depends on it.
@@ -101,9 +111,11 @@ impl SharedViewer {
         }))
     }
 
-    /// Sets [`Viewer::urls`].
-    pub fn with_urls(self, urls: OwnUrls) -> Self {
-        self.0.viewer.store(Arc::new(Viewer { urls, ..Viewer::clone(&self.load()) }));
+    /// Sets [`Viewer::urls`] and [`Viewer::headers`].
+    pub fn with_request(self, urls: OwnUrls, headers: ClientHeaders) -> Self {
+        self.0
+            .viewer
+            .store(Arc::new(Viewer { urls, ..Viewer::clone(&self.load()) }.with_headers(headers)));
         self
     }
 
@@ -130,6 +142,14 @@ impl SharedViewer {
             let mut viewer = Viewer::clone(viewer);
             viewer.keys.insert(key);
             viewer.among(&self.0.private)
+        });
+    }
+
+    /// Takes the rights of a local client away.
+    pub fn make_visitor(&self) {
+        let identity = Identity { is_visitor: true, ..Role::Remote.into() };
+        self.0.viewer.rcu(|viewer| {
+            Viewer { identity: identity.clone(), ..Viewer::clone(viewer) }.among(&self.0.private)
         });
     }
 
@@ -169,6 +189,14 @@ impl Viewer {
         Self { identity: identity.into(), keys, ..Self::default() }.among(private)
     }
 
+    pub fn with_headers(self, headers: ClientHeaders) -> Self {
+        Self { headers: Some(Arc::new(headers)), ..self }
+    }
+
+    pub const fn headers(&self) -> Option<&Arc<ClientHeaders>> {
+        self.headers.as_ref()
+    }
+
     /// Sets [`Self::sees_hidden`].
     pub fn with_hidden(self, sees_hidden: bool) -> Self {
         Self { sees_hidden, ..self }
@@ -189,6 +217,7 @@ impl Viewer {
                 Role::Page | Role::Remote => {
                     topic.is_for_replicas
                         || !topic.readers.is_disjoint(&self.keys)
+                        || !topic.guests.is_disjoint(&self.keys)
                         || self.site().is_some_and(|site| topic.sites.contains(site))
                 }
                 Role::Relay { .. } => false,
@@ -214,11 +243,14 @@ impl Viewer {
             | (_, Audience::Public)
             | (Role::Relay { .. }, Audience::Local(LocalReason::Mirrored)) => return Ok(true),
             (Role::Relay { gets_local }, Audience::Local(reason)) => {
-                return Ok(gets_local && !reason.is_inherent() && reason != LocalReason::Waiting);
+                return Ok(gets_local
+                    && !reason.is_inherent()
+                    && !matches!(reason, LocalReason::Waiting | LocalReason::Filtered));
             }
             (Role::Relay { .. }, _) => return Ok(false),
-            (Role::Program | Role::Remote, _) => false,
-            (Role::Page, _) => audience.is_hidden_from_pages(kind),
+            (role, _) => {
+                (role == Role::Page || self.is_visitor()) && audience.is_hidden_from_pages(kind)
+            }
         };
         let is_in_audience = match audience {
             Audience::Isolated | Audience::Local(LocalReason::Waiting) => {
@@ -230,7 +262,10 @@ impl Viewer {
         };
         let has_parties = audience == Audience::Parties || kind == kinds::DELETION;
         let reads = is_in_audience || has_parties && !self.keys.is_empty() && is(Relation::Party)?;
-        Ok(reads && (!is_restricted || is(Relation::Writer)? || is(Relation::Author)?))
+        Ok(reads
+            && (!is_restricted
+                || !self.is_visitor() && is(Relation::Writer)?
+                || is(Relation::Author)?))
     }
 
     /// [`Self::may_read`] for an event in memory. It knows only the author of a deletion request.
@@ -282,6 +317,11 @@ impl Viewer {
     /// Whether it acts for the user of this machine.
     pub const fn is_trusted(&self) -> bool {
         matches!(self.identity.role, Role::Operator | Role::Program)
+    }
+
+    /// See [`Identity::is_visitor`].
+    pub const fn is_visitor(&self) -> bool {
+        self.identity.is_visitor
     }
 
     /// See [`Identity::writer`].

@@ -1,14 +1,15 @@
 //! Services of the gateway that plugins use.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
     AuthorStats, Budgets, KvChange, KvPair, KvStore, Lookup, LookupBudget, LookupError, Owners,
-    StoreError, StreamScopes, metrics::Metrics,
+    StoreError, StreamScopes, http::HttpClient, metrics::Metrics,
 };
 use nostr_gateway_protocol::PublicKey;
 
 use super::kv::Kv;
+use crate::{test_run::ScriptedHttp, wasm::capabilities::http::DomainRates};
 
 /// Passed to every chain that is loaded. Cheap to clone.
 #[derive(Clone)]
@@ -25,6 +26,10 @@ pub struct HostServices {
     pub owners: Owners,
     /// Has the known authors.
     pub budgets: Budgets,
+    pub http: Arc<dyn HttpClient>,
+    pub http_rates: Arc<DomainRates>,
+    /// Has the last good downloads of each plugin.
+    pub downloads_dir: Option<PathBuf>,
 }
 
 impl HostServices {
@@ -44,6 +49,9 @@ impl HostServices {
             scopes: StreamScopes::default(),
             owners: Owners::default(),
             budgets: Budgets::default(),
+            http: Arc::new(ScriptedHttp::default()),
+            http_rates: Arc::default(),
+            downloads_dir: None,
         })
     }
 }

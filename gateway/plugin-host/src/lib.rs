@@ -20,17 +20,20 @@
 //! lists, and a failure ends only one call. Programs have no sandbox.
 //!
 //! [`PluginChain::watch`] loads changed plugins in the background, and [`PluginChain::apply`] evaluates stored
-//! events again. [`package`] installs plugins, and [`test_run`] runs one for `plugin test`.
+//! events again. [`PluginChain::run_background`] runs jobs, timers and downloads.
+//! [`package`] installs plugins, and [`test_run`] runs one for `plugin test`.
 
 mod chain;
 pub mod config;
 #[cfg(any(test, fuzz_checks))]
 mod fuzz;
 mod host_services;
+mod job_queue;
 mod kv;
 mod log_target;
 pub mod package;
 pub mod program;
+mod recent;
 mod sanitize;
 mod summary;
 pub mod test_run;
@@ -48,7 +51,9 @@ pub use chain::{
 pub use host_services::HostServices;
 pub use kv::Kv;
 pub use package::fingerprint::fingerprint;
+pub use recent::LogPage;
 pub use summary::{ManifestSummary, PluginDetails, PluginState, PluginSummary};
+pub use wasm::capabilities::downloads::DOWNLOADS_DIR;
 
 /// Returns the plugins directory, and whether the configuration names it. A named
 /// directory must exist; the default one need not.

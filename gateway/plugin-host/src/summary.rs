@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
+use nostr_gateway_pipeline::http::parse_url;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
@@ -31,6 +32,12 @@ pub struct PluginSummary {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     pub state: PluginState,
+    /// The newer version that this gateway ships.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outdated: Option<String>,
+    /// The version that `plugin rollback` brings back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous: Option<String>,
     /// Why a newer version in the folder does not run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub update: Option<String>,
@@ -155,6 +162,13 @@ pub struct ManifestSummary {
     #[serde(default)]
     pub dry_run: bool,
     pub config_keys: Vec<String>,
+    /// What it can send where, and what it therefore does not filter.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timer_s: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub download_interval_s: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -196,9 +210,41 @@ impl ManifestSummary {
             },
             on_failure: manifest.on_failure,
             dry_run: manifest.dry_run,
+            notices: notices(manifest, granted),
+            timer_s: manifest.timer_s,
+            download_interval_s: manifest.download_interval_s,
             config_keys: manifest.config.keys().cloned().collect(),
             program: (!sandboxed).then(|| manifest.program.clone()),
             file: sandboxed.then(|| manifest.file.clone()),
         }
     }
+}
+
+/// Describes its use of the network, once it has the grants that it needs.
+fn notices(manifest: &Manifest, granted: &Grants) -> Vec<String> {
+    let usable =
+        [granted.effective(manifest), granted.missing(&manifest.id, &manifest.capabilities)]
+            .concat();
+    let http = usable.iter().filter(|capability| capability.name == Capability::HTTP.name);
+    let hosts =
+        Vec::from_iter(http.map(|http| http.host.as_deref().unwrap_or("any public address")))
+            .join(", ");
+    let mut notices = Vec::new();
+    if Capability::are_public_only(&usable) {
+        notices.push(format!("it can send public events and its settings to {hosts}"));
+        notices.push("so it does NOT filter private topics, direct messages and events that stay local; the grant private-data changes both".to_owned());
+    } else if !hosts.is_empty() {
+        notices.push(format!(
+            "it can send all that it gets, also PRIVATE events and clients' addresses, to {hosts}"
+        ));
+    }
+    if usable.contains(&Capability::QUERIES) {
+        notices.push("it sees the queries of clients, and can refuse or narrow them".to_owned());
+    }
+    // Paths may contain tokens.
+    let origins =
+        manifest.urls().filter_map(|url| Some(parse_url(url).ok()?.origin().ascii_serialization()));
+    notices
+        .extend(origins.map(|origin| format!("the gateway downloads a file for it from {origin}")));
+    notices
 }

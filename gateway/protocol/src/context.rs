@@ -15,6 +15,8 @@ use crate::{
 
 /// The profile and the relay list.
 pub const PROFILE_KINDS: [u16; 2] = [0, 10_002];
+/// Notes and comments: the answers that can be answered.
+pub const REPLY_KINDS: [u16; 2] = [1, 1_111];
 /// Replies, deletion requests, reposts, reactions, comments (NIP-22), reports and zap receipts.
 pub const ANSWER_KINDS: [u16; 8] = [1, 5, 6, 7, 16, 1_111, REPORT, 9_735];
 /// Mentions: notes, reposts, reactions, comments, zaps, highlights and articles. The contact lists of followers also
@@ -43,7 +45,7 @@ impl Want {
         }
         let earlier = profile(event.pubkey).into_iter().chain(answered(event)).chain(quoted(event));
         // Reactions, reposts, reports and zap receipts get no answers.
-        let is_final = ANSWER_KINDS.contains(&event.kind) && !matches!(event.kind, 1 | 1_111);
+        let is_final = ANSWER_KINDS.contains(&event.kind) && !REPLY_KINDS.contains(&event.kind);
         let answers = names(event).filter(|_| !is_final).map(Self::Answers);
         earlier.map(Self::Event).chain(answers).collect()
     }

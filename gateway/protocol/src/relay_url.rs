@@ -28,6 +28,11 @@ pub fn normal_url(url: &str) -> Option<String> {
     })
 }
 
+/// Whether a host name is one of Tor, which must not go to DNS (RFC 7686).
+pub fn is_onion(host: &str) -> bool {
+    host.trim_end_matches('.').to_ascii_lowercase().ends_with(".onion")
+}
+
 /// The URLs of this relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OwnUrls(Vec<(String, u16)>);

@@ -21,13 +21,20 @@ pub struct Access {
     read: AccessRule,
     write: AccessRule,
     pubkeys: BTreeSet<PublicKey>,
+    open_drafts: bool,
     moderation: Arc<Moderation>,
 }
 
 impl Access {
     pub fn new(config: &AccessConfig, moderation: Arc<Moderation>) -> Self {
         let pubkeys = config.pubkeys.iter().copied().collect();
-        Self { read: config.read, write: config.write, pubkeys, moderation }
+        Self {
+            read: config.read,
+            write: config.write,
+            open_drafts: config.open_drafts,
+            pubkeys,
+            moderation,
+        }
     }
 
     /// Why this client may not do it, or `None`. The prefix is `auth-required:` if it has not
@@ -61,6 +68,16 @@ impl Access {
     /// accepted.
     pub fn refusal_to_publish(&self, viewer: &Viewer, event: &Event) -> Option<Reason> {
         if event.kind == kinds::VANISH { None } else { self.refusal(viewer, Action::Write) }
+    }
+
+    /// Whether clients on other machines may connect.
+    pub(super) fn is_set(&self) -> bool {
+        ![self.read, self.write].contains(&AccessRule::Unstated)
+    }
+
+    /// Whether anyone may read, but not drafts. Anyone can make a key to authenticate with.
+    pub(super) fn has_visitors(&self) -> bool {
+        matches!(self.read, AccessRule::Open | AccessRule::Authenticated) && !self.open_drafts
     }
 
     /// Whether to send an AUTH challenge as soon as a client connects.
@@ -110,6 +127,7 @@ mod tests {
         let [a, b, c] = [1, 2, 3].map(|n| Author::new(n).pubkey());
         let moderation = Arc::new(Moderation::default());
         let config = AccessConfig {
+            open_drafts: false,
             read: AccessRule::Authenticated,
             write: AccessRule::List,
             pubkeys: vec![a],

@@ -18,6 +18,9 @@ section! {
         /// Address and port that `nostr-gateway phone on` opens. It serves only owners, and only from private
         /// networks, so `[access]` need not be set.
         phone_listen: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 4871)), Text(checks::address);
+        /// Addresses and ports for tunnels and reverse proxies, like `["127.0.0.1:4872"]`. Their clients are
+        /// never local, so `[access]` must be set.
+        proxy_listen: Vec<SocketAddr> = Vec::new(), Texts(checks::address);
         /// The URL under which clients on other machines reach this relay, like `wss://relay.example.org`;
         /// a list if there are several, empty if there is none. Authentication (NIP-42, NIP-98) and
         /// requests to vanish (NIP-62) must name one of them, or the address that the client connected to.
@@ -25,13 +28,12 @@ section! {
             WordOrTexts(&[], checks::websocket_url_or_empty);
         /// Origins of web pages that count as local programs, like `["https://client.example.org"]`: they
         /// read all private topics and drafts without authenticating. Any other page can connect, too, but
-        /// sees no private topic unless it is allowed. Requests for any host name other than localhost or
-        /// that of `url` are treated like other pages.
+        /// sees no private topic unless it is allowed.
         trusted_origins: Vec<String> = Vec::new(), Texts(checks::origin);
         /// Reverse proxies, as addresses or networks like `10.0.0.0/8`, whose X-Forwarded-For header
         /// contains the client's address. The header is ignored from all other addresses. `[access]` must
         /// be set for clients behind them. Connections from these addresses without the header are
-        /// untrusted, even on this machine.
+        /// untrusted, even on this machine, unless proxies have `proxy_listen`.
         trusted_proxies: Vec<Network> = Vec::new(), Texts(checks::network);
         /// Public keys, as 64 hex digits or `npub1...`, that may manage this relay over HTTP (NIP-86).
         /// Empty disables this.
@@ -160,6 +162,9 @@ section! {
         write: AccessRule = AccessRule::Unstated, Text(checks::word::<AccessRule>);
         /// The public keys that `"list"` admits, as 64 hex digits or `npub1...`.
         pubkeys: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
+        /// Let programs on other machines read all drafts, wallets and app data, as with `read = "list"`.
+        /// Otherwise only their authenticated author does. For a container that only you can reach.
+        open_drafts: bool = false, Switch;
     }
 }
 

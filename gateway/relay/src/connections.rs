@@ -37,7 +37,7 @@ impl ClientConnections {
     }
 
     /// Closes the connections that match. Returns how many.
-    pub(super) fn close_where(&self, unwelcome: impl Fn(IpAddr, &Viewer) -> bool) -> usize {
+    pub fn close_where(&self, unwelcome: impl Fn(IpAddr, &Viewer) -> bool) -> usize {
         let open = self.lock();
         let closed = open.values().filter(|open| unwelcome(open.address, &open.viewer.load()));
         closed.inspect(|open| open.end.cancel()).count()

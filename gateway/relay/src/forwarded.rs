@@ -2,7 +2,7 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
 use hyper::{
@@ -13,7 +13,7 @@ use hyper::{
 use nostr_gateway_pipeline::{
     ClientApp, Identity, QueryClient, RelayHost, Role, WriterId, sites::is_site,
 };
-use nostr_gateway_protocol::{Network, OwnUrls, is_global};
+use nostr_gateway_protocol::{OwnUrls, is_global};
 use sha2::{Digest, Sha256};
 
 use super::{config::RelayConfig, rate_limits::grouped};
@@ -32,20 +32,73 @@ pub(super) struct Client {
     pub local: bool,
     /// A trusted proxy that does not name its client in `X-Forwarded-For`.
     pub unnamed: bool,
+    /// It comes through a proxy or a tunnel.
+    pub is_proxied: bool,
+}
+
+/// The setting that has opened a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ListenerKind {
+    Relay,
+    Tls,
+    Proxy,
+    Phone,
+}
+
+/// An accepted TCP connection: its number, and its remote and local address.
+#[derive(Clone, Copy)]
+pub(super) struct Accepted {
+    pub connection: u64,
+    pub peer: IpAddr,
+    pub here: Option<SocketAddr>,
+    pub listener: ListenerKind,
+}
+
+#[cfg(any(test, fuzz_checks))]
+impl From<IpAddr> for Accepted {
+    fn from(peer: IpAddr) -> Self {
+        Self { connection: 1, peer, here: None, listener: ListenerKind::Relay }
+    }
+}
+
+pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
+    FORWARDING.iter().any(|name| headers.contains_key(*name))
+}
+
+/// Whether a `Host` header is loopback, or the address of the connection.
+fn names_this_machine(host: &HeaderValue, here: Option<SocketAddr>) -> bool {
+    let Ok(host) = Authority::try_from(host.as_bytes()) else { return false };
+    let name = host.host().trim_end_matches('.');
+    let is_here = |ip: IpAddr| {
+        ip.is_loopback()
+            || ip.is_unspecified()
+            || here.is_some_and(|here| here.ip().to_canonical() == ip)
+    };
+    name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost"))
+        || read(name).is_some_and(is_here)
 }
 
 impl Client {
-    /// `peer` is the remote address of the TCP connection. `X-Forwarded-For` is read only if `peer` is one
-    /// of `proxies`. The client is then the last address that is not a proxy, because clients can forge
-    /// everything before it. The other forwarding headers are never read: the proxy may pass on what a client
-    /// wrote. A connection with a forwarding header is never local. Neither is one from a trusted proxy's
-    /// address without it: if the proxy omits the header, all its clients would be local.
-    pub fn of(peer: IpAddr, headers: &HeaderMap, proxies: &[Network]) -> Self {
+    /// Decides what a connection is. `X-Forwarded-For` is read only from trusted proxies. The client is then
+    /// the last address that is not a proxy, because clients can forge everything before it. The other
+    /// forwarding headers are never read: the proxy may pass on what a client wrote.
+    pub fn of(
+        Accepted { peer, here, listener, .. }: Accepted,
+        headers: &HeaderMap,
+        config: &RelayConfig,
+    ) -> Self {
         let peer = peer.to_canonical();
-        let is_proxy = |address: IpAddr| proxies.iter().any(|proxy| proxy.contains(address));
-        let is_forwarded = FORWARDING.iter().any(|name| headers.contains_key(*name));
-        let (mut address, mut unnamed) = (peer, is_proxy(peer));
-        let local = peer.is_loopback() && !unnamed && !is_forwarded;
+        let is_proxy =
+            |address: IpAddr| config.trusted_proxies.iter().any(|proxy| proxy.contains(address));
+        // Only `Host` shows a plain tunnel, and its visitors can forge that.
+        let is_tunneled = peer.is_loopback()
+            && !headers.get_all(HOST).iter().all(|host| names_this_machine(host, here));
+        let mut is_proxied =
+            listener == ListenerKind::Proxy || is_tunneled || is_forwarded(headers);
+        // A proxy without a port of its own may have omitted the header.
+        is_proxied |= is_proxy(peer) && (config.proxy_listen.is_empty() || !peer.is_loopback());
+        let local = listener == ListenerKind::Relay && peer.is_loopback() && !is_proxied;
+        let (mut address, mut unnamed) = (peer, is_proxied && is_proxy(peer));
         if unnamed {
             let lines: Vec<_> = headers.get_all(FORWARDING[0]).iter().collect();
             let hops = lines.iter().rev().flat_map(|line| line.as_bytes().rsplit(|b| *b == b','));
@@ -58,7 +111,13 @@ impl Client {
                 }
             }
         }
-        Self { address, local, unnamed }
+        // Otherwise plugins would take visitors for local programs, and blocking them would block those.
+        if address.is_loopback()
+            && (listener == ListenerKind::Proxy || is_tunneled && !is_proxy(peer))
+        {
+            address = Ipv4Addr::UNSPECIFIED.into();
+        }
+        Self { address, local, unnamed, is_proxied }
     }
 
     /// Whether the client may read private topics without authenticating. Local programs may, but web pages
@@ -89,19 +148,31 @@ impl Client {
     }
 
     /// What the client may read. `trusted` is the result of [`Self::is_trusted`].
-    pub fn identity(&self, trusted: bool, headers: &HeaderMap) -> Identity {
+    /// `is_open` means that anyone may read.
+    pub fn identity(&self, trusted: bool, headers: &HeaderMap, is_open: bool) -> Identity {
         if trusted {
             return Role::Program.into();
         }
+        if !self.local && is_open {
+            // It can claim any origin, and the visitors of a tunnel share their address.
+            let origin = headers.get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default());
+            let is_shared =
+                self.unnamed || self.address.is_loopback() || self.address.is_unspecified();
+            let writer = (!is_shared).then(|| {
+                WriterId::of(&format!("{}{}", grouped(self.address), origin.unwrap_or_default()))
+            });
+            let role = if origin.is_some() { Role::Page } else { Role::Remote };
+            return Identity { role, writer, site: None, is_visitor: true };
+        }
         if !self.local && !headers.contains_key(ORIGIN) {
             let writer = Some(WriterId::of(&grouped(self.address).to_string()));
-            return Identity { role: Role::Remote, writer, site: None };
+            return Identity { writer, ..Role::Remote.into() };
         }
         let mut origins = headers.get_all(ORIGIN).iter();
         let only = origins.next().filter(|_| origins.next().is_none());
         let origin = only.and_then(|origin| origin.to_str().ok()).filter(|origin| is_site(origin));
         let site = origin.filter(|_| self.local).map(Into::into);
-        Identity { role: Role::Page, writer: origin.map(WriterId::of), site }
+        Identity { writer: origin.map(WriterId::of), site, ..Role::Page.into() }
     }
 
     /// Identifies the program, in a way that survives restarts and updates of a browser.
@@ -110,9 +181,7 @@ impl Client {
         let name = Authority::try_from(header(HOST)).map(|host| host.host().to_ascii_lowercase());
         let name = name.unwrap_or_default();
         let host = match name.trim_end_matches('.') {
-            _ if self.unnamed || FORWARDING.iter().any(|name| headers.contains_key(*name)) => {
-                RelayHost::Other
-            }
+            _ if self.is_proxied => RelayHost::Other,
             "localhost" => RelayHost::Localhost,
             name if read(name).is_some_and(|address| address.is_loopback()) => RelayHost::Loopback,
             _ => RelayHost::Other,
@@ -202,174 +271,4 @@ fn read(text: &str) -> Option<IpAddr> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        for (name, value) in lines {
-            headers.append(*name, value.parse().unwrap());
-        }
-        headers
-    }
-
-    fn seen(peer: &str, lines: &[(&'static str, &str)], proxies: &[&str]) -> (String, bool) {
-        let proxies: Vec<_> = proxies.iter().map(|text| Network::parse(text).unwrap()).collect();
-        let client = Client::of(peer.parse().unwrap(), &headers(lines), &proxies);
-        (client.address.to_string(), client.local)
-    }
-
-    #[test]
-    fn forwarded_addresses_count_only_from_trusted_proxies() {
-        let proxies = ["127.0.0.1", "10.0.0.0/8", "2001:db8:ffff::/48"];
-        const XFF: &str = "x-forwarded-for";
-        for (peer, line, expected) in [
-            ("127.0.0.1", "203.0.113.7", "203.0.113.7"),
-            // The client forged the first address.
-            ("127.0.0.1", "198.51.100.1, 203.0.113.7", "203.0.113.7"),
-            ("127.0.0.1", "198.51.100.1,203.0.113.7 , 10.1.2.3", "203.0.113.7"),
-            ("10.9.9.9", "[2001:db8::1]:4711", "2001:db8::1"),
-            ("::ffff:10.9.9.9", "::ffff:203.0.113.7", "203.0.113.7"),
-            ("127.0.0.1", "203.0.113.7:80", "203.0.113.7"),
-            // If all are proxies, the first one is the client.
-            ("127.0.0.1", "10.0.0.1, 10.0.0.2", "10.0.0.1"),
-            ("127.0.0.1", "198.51.100.1, unknown", "127.0.0.1"),
-            ("127.0.0.1", "unknown, 10.0.0.2", "10.0.0.2"),
-            ("127.0.0.1", "", "127.0.0.1"),
-            // Not proxies.
-            ("203.0.113.9", "198.51.100.1", "203.0.113.9"),
-            ("::1", "198.51.100.1", "::1"),
-            ("192.168.1.1", "127.0.0.1", "192.168.1.1"),
-        ] {
-            let found = seen(peer, &[(XFF, line)], &proxies);
-            assert_eq!(found, (expected.to_owned(), false), "{peer} {line}");
-        }
-        let two = seen("127.0.0.1", &[(XFF, "198.51.100.1"), (XFF, "203.0.113.7")], &proxies);
-        assert_eq!(two.0, "203.0.113.7", "the lines are one list");
-    }
-
-    #[test]
-    fn forwarded_connections_are_not_local() {
-        assert_eq!(seen("127.0.0.1", &[], &[]), ("127.0.0.1".to_owned(), true));
-        assert!(seen("::1", &[], &[]).1);
-        // It may be the proxy without the header.
-        assert_eq!(seen("127.0.0.1", &[], &["127.0.0.1"]), ("127.0.0.1".to_owned(), false));
-        assert!(!seen("::ffff:127.0.0.1", &[], &["127.0.0.0/8"]).1);
-        assert!(seen("127.0.0.2", &[], &["127.0.0.1"]).1, "not the proxy's address");
-        assert!(!seen("192.168.1.2", &[], &["192.168.1.2"]).1);
-        for header in FORWARDING {
-            // Also from proxies that are not configured, and if the header names a loopback address.
-            assert!(!seen("127.0.0.1", &[(header, "127.0.0.1")], &[]).1, "{header}");
-            assert!(!seen("127.0.0.1", &[(header, "127.0.0.1")], &["127.0.0.1"]).1, "{header}");
-        }
-    }
-
-    #[test]
-    fn proxies_that_do_not_name_their_clients_are_detected() {
-        let proxy = "127.0.0.1".parse().unwrap();
-        let is_unnamed = |lines: &[(&'static str, &str)], proxies: &[Network]| {
-            Client::of(proxy, &headers(lines), proxies).unnamed
-        };
-        for (header, client, expected) in [
-            ("forwarded", "for=203.0.113.7", true),
-            ("x-real-ip", "203.0.113.7", true),
-            ("x-forwarded-for", "unknown", true),
-            ("x-forwarded-for", "203.0.113.7", false),
-        ] {
-            let line = [(header, client)];
-            assert_eq!(is_unnamed(&line, &[Network::host(proxy)]), expected, "{header}: {client}");
-            assert!(!is_unnamed(&line, &[]), "not a proxy");
-        }
-    }
-
-    #[test]
-    fn only_listed_web_pages_are_trusted() {
-        let address = "127.0.0.1".parse().unwrap();
-        let local = Client { address, local: true, unnamed: false };
-        let origins = ["https://client.example.org".to_owned()];
-        let trusted = |client: &Client, lines: &[(&'static str, &str)]| {
-            client.is_trusted(&Uri::from_static("/"), &headers(lines), &origins, &own())
-        };
-        assert!(trusted(&local, &[]));
-        assert!(trusted(&local, &[("origin", "https://client.example.org")]));
-        for page in ["https://evil.example", "null", "", "https://client.example.org.evil.example"]
-        {
-            assert!(!trusted(&local, &[("origin", page)]), "{page}");
-        }
-        let both = [("origin", "https://client.example.org"), ("origin", "https://evil.example")];
-        assert!(!trusted(&local, &both));
-        let remote = Client { local: false, ..local };
-        assert!(!trusted(&remote, &[]));
-        assert!(!trusted(&remote, &[("origin", "https://client.example.org")]));
-    }
-
-    #[test]
-    fn queries_are_grouped_by_site_or_address() {
-        let local = Client { address: "127.0.0.1".parse().unwrap(), local: true, unnamed: false };
-        let page = |origin| local.for_queries(1, false, &headers(&[("origin", origin)]));
-        let evil = page("https://evil.example");
-        for same in ["https://a.b.evil.example:8443", "http://evil.example.", "evil.example"] {
-            assert_eq!(page(same), evil, "{same}");
-        }
-        for other in ["https://example", "null", "http://127.0.0.1:80", "http://[::1]:80", ""] {
-            assert_ne!(page(other), evil, "{other}");
-        }
-        assert_ne!(page("http://127.0.0.1"), page("http://127.1.0.1"));
-        assert_eq!(local.for_queries(7, true, &headers(&[])), QueryClient::Connection(7));
-
-        let from = |address: &str| {
-            let remote = Client { address: address.parse().unwrap(), local: false, unnamed: false };
-            remote.for_queries(1, false, &headers(&[("origin", address)]))
-        };
-        assert_eq!(from("2001:db8::1"), from("2001:db8::2"), "remote: the origin is ignored");
-        assert_ne!(from("203.0.113.1"), from("203.0.113.2"));
-    }
-
-    fn own() -> OwnUrls {
-        OwnUrls::new(["wss://relay.example.org", "ws://127.0.0.1:4869"])
-    }
-
-    #[test]
-    fn web_pages_without_an_origin_header_are_detected() {
-        let local = Client { address: "127.0.0.1".parse().unwrap(), local: true, unnamed: false };
-        let origins = ["https://client.example.org".to_owned()];
-        let asks = |uri: &'static str, lines: &[(&'static str, &str)]| {
-            local.is_trusted(&Uri::from_static(uri), &headers(lines), &origins, &own())
-        };
-        // Typed by the user, or not sent by a browser.
-        assert!(asks("/", &[("sec-fetch-site", "none")]));
-        for site in ["cross-site", "same-site", "same-origin", "", "?"] {
-            assert!(!asks("/", &[("sec-fetch-site", site)]), "{site}");
-            let named = [("sec-fetch-site", site), ("origin", "https://client.example.org")];
-            assert!(asks("/", &named), "a listed page may be on another site: {site}");
-        }
-        assert!(!asks("/", &[("sec-fetch-site", "none"), ("sec-fetch-site", "cross-site")]));
-        for host in [
-            "127.0.0.1:4869",
-            "127.0.0.1",
-            "localhost:4869",
-            "LOCALHOST.",
-            "[::1]:4869",
-            "192.168.1.2:80",
-            "relay.example.org",
-            "Relay.Example.org:8443",
-        ] {
-            assert!(asks("/", &[("host", host)]), "{host}");
-        }
-        for host in [
-            "evil.example:4869",
-            "localhost.evil.example",
-            "127.0.0.1.evil.example:4869",
-            "relay.example.org.evil.example",
-            "relay.example.org@evil.example",
-            "[evil]",
-            "",
-        ] {
-            assert!(!asks("/", &[("host", host)]), "{host}");
-            assert!(!asks("/", &[("host", "127.0.0.1:4869"), ("host", host)]), "{host}");
-        }
-        // The host of the request line counts as well.
-        assert!(!asks("http://evil.example/", &[("host", "127.0.0.1:4869")]));
-        assert!(asks("http://127.0.0.1:4869/", &[("host", "127.0.0.1:4869")]));
-    }
-}
+mod tests;

@@ -115,7 +115,8 @@ mod tests {
             let headers = [(HOST, host), (ORIGIN, origin)];
             let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
             let headers = HeaderMap::from_iter(headers);
-            let client = Client::of(peer.parse().unwrap(), &headers, &[]);
+            let client =
+                Client::of(peer.parse::<std::net::IpAddr>().unwrap().into(), &headers, &config);
             let source = RequestSource::by_headers(&client, &headers, &config, &own);
             assert_eq!(source, expected, "{peer} {host} {origin}");
         }

@@ -1,11 +1,13 @@
 //! HTTP server on the relay's port: websockets, NIP-11 document, web page, `/health`, management API (NIP-86).
 
+pub(super) mod files;
 pub(super) mod phone;
 mod session_task;
+mod tunnels;
 
 use std::{
     borrow::Cow,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     pin::pin,
     sync::{Arc, atomic::Ordering},
 };
@@ -27,7 +29,9 @@ use hyper::{
         SEC_WEBSOCKET_VERSION, UPGRADE, VARY,
     },
 };
-use nostr_gateway_pipeline::{ClientApp, LocalReason, RelayHost, Scope, SharedViewer, Viewer};
+use nostr_gateway_pipeline::{
+    ClientApp, LocalReason, RelayHost, Scope, SharedViewer, Viewer, viewer::ClientHeaders,
+};
 use nostr_gateway_protocol::{Reason, TopicName};
 use nostr_gateway_sys::tasks::Tasks;
 use percent_encoding::percent_decode_str;
@@ -36,7 +40,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::{
     Relay,
-    forwarded::Client,
+    forwarded::{Accepted, Client},
     homepage::{PAGE_PATH, RequestSource},
     management, nip11, not_joined,
     session::{self, ClientInfo},
@@ -44,15 +48,6 @@ use super::{
 use session_task::spawn_session;
 
 pub(super) type Answer = Response<Full<Bytes>>;
-
-/// An accepted TCP connection: its number, and its remote and local address.
-#[derive(Clone, Copy)]
-pub(super) struct Accepted {
-    pub connection: u64,
-    pub peer: IpAddr,
-    pub here: Option<SocketAddr>,
-    pub is_tls: bool,
-}
 
 /// Answers one request. An upgraded connection continues as a session, which keeps the permit.
 pub(super) async fn answer(
@@ -62,23 +57,9 @@ pub(super) async fn answer(
     permit: Arc<OwnedSemaphorePermit>,
     tasks: &Tasks,
 ) -> Answer {
-    let mut client = Client::of(accepted.peer, request.headers(), &relay.config.trusted_proxies);
-    // A tunnel or TCP proxy on this machine cannot add a forwarding header to an encrypted request.
-    client.local &= !accepted.is_tls;
-    if client.unnamed && !relay.silent_proxy.swap(true, Ordering::Relaxed) {
-        tracing::warn!(
-            proxy = %client.address,
-            "a proxy of relay.trusted_proxies does not name its clients in X-Forwarded-For: all \
-             connections from its address share the limits of one untrusted client"
-        );
-    }
-    if relay.moderation.blocks(client.address) {
-        return blocked(&relay);
-    }
-    if !client.local
-        && let Err(reason) = relay.rates.request(client.address)
-    {
-        return too_many(&relay, "requests", &reason);
+    let client = Client::of(accepted, request.headers(), &relay.config);
+    if let Some(refusal) = refusal(&client, accepted, &request, &relay) {
+        return refusal;
     }
     if is_old_upgrade(&request) {
         return old_http(&relay, accepted.peer);
@@ -90,8 +71,13 @@ pub(super) async fn answer(
     }
     let trusted = is_trusted(&client, &request, &relay);
     let may_read = trusted || page_trust(&client, &request, &relay).is_some();
-    let viewer =
-        || Viewer::new(client.identity(may_read, request.headers()), [].into(), &relay.private);
+    let viewer = || {
+        Viewer::new(
+            client.identity(may_read, request.headers(), relay.access.has_visitors()),
+            [].into(),
+            &relay.private,
+        )
+    };
     let Some(place) = route(request.uri().path(), viewer, &relay) else {
         return text(StatusCode::NOT_FOUND, "no relay at this path\n");
     };
@@ -157,6 +143,34 @@ pub(super) async fn answer(
     answer
 }
 
+/// The answer for a client that may not use this relay now.
+fn refusal(
+    client: &Client,
+    accepted: Accepted,
+    request: &Request<Incoming>,
+    relay: &Relay,
+) -> Option<Answer> {
+    if let Some(refusal) = tunnels::check(client, accepted, request, relay) {
+        return Some(refusal);
+    }
+    if client.unnamed && !relay.silent_proxy.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            proxy = %client.address,
+            "a proxy of relay.trusted_proxies does not name its clients in X-Forwarded-For: all \
+             connections from its address share the limits of one untrusted client"
+        );
+    }
+    if relay.moderation.blocks(client.address) {
+        return Some(blocked(relay));
+    }
+    if !client.local
+        && let Err(reason) = relay.rates.request(client.address)
+    {
+        return Some(too_many(relay, "requests", &reason));
+    }
+    None
+}
+
 /// Leads a browser from the URL of a topic to the page. The target is relative, for proxies that add a path.
 fn to_topic_view(path: &str) -> Answer {
     let up = if path.ends_with('/') { "../../" } else { "../" };
@@ -209,12 +223,10 @@ fn upgrade(
         }
     };
     let asking = client.for_queries(connection, trusted, request.headers());
-    let identity = client.identity(trusted, request.headers());
-    let viewer = SharedViewer::new(asking, identity, &relay.private).with_urls(client.urls(
-        here,
-        request.headers(),
-        &relay.config,
-    ));
+    let identity = client.identity(trusted, request.headers(), relay.access.has_visitors());
+    let urls = client.urls(here, request.headers(), &relay.config);
+    let viewer = SharedViewer::new(asking, identity, &relay.private)
+        .with_request(urls, client_headers(request.headers()));
     let visit = match &scope {
         Scope::Topic(name) if !is_unjoined && !relay.private.contains(name) => match relay
             .topics
@@ -464,4 +476,12 @@ fn text(code: StatusCode, body: impl Into<Bytes>) -> Answer {
     let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
     answer.headers_mut().insert(CONTENT_TYPE, content_type);
     answer
+}
+
+fn client_headers(headers: &hyper::HeaderMap) -> ClientHeaders {
+    let text = |name| {
+        let text = String::from_utf8_lossy(headers.get(name)?.as_bytes());
+        Some(text[..text.floor_char_boundary(256)].to_owned())
+    };
+    ClientHeaders { origin: text("origin"), user_agent: text("user-agent") }
 }

@@ -49,11 +49,12 @@ mod tls;
 use std::{
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
+use nostr_gateway_pipeline::QueryPolicy;
 use nostr_gateway_pipeline::{
     EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, RootPublisher,
     SiteRequests, Viewer, VisitHandler,
@@ -82,6 +83,8 @@ pub struct Relay {
     pub config: RelayConfig,
     pub limits: Limits,
     pub ingest: Ingest,
+    pub files: http::files::FileServer,
+    pub query_policy: Arc<dyn QueryPolicy>,
     pub root: Arc<dyn RootPublisher>,
     pub owners: Owners,
     pub reader: Arc<dyn EventReader>,
@@ -106,6 +109,8 @@ pub struct Relay {
     pub page: Option<Box<dyn Homepage>>,
     /// The log already has a warning about a trusted proxy without `X-Forwarded-For`.
     pub silent_proxy: AtomicBool,
+    /// Set by the first visit through a tunnel that leads to the wrong port.
+    pub tunnel_warning: Arc<OnceLock<&'static str>>,
     pub tls_warning: OncePerMinute,
     pub old_http_warning: OncePerMinute,
     /// Search is enabled (NIP-50).

@@ -1,4 +1,4 @@
-//! Accepts client connections on the relay's ports: the plain one, the one with TLS, and the one for phones.
+//! Accepts client connections on the relay's ports: the plain one, and those for TLS, proxies and phones.
 
 use std::{
     net::SocketAddr,
@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::{OptionFuture, join4};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nostr_gateway_protocol::is_global;
@@ -22,12 +23,17 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    PhoneSocket, Relay, TlsPort, http, open_files, sockets::RelaySockets, tls::ACME_PROTOCOL,
+    PhoneSocket, Relay, TlsPort,
+    forwarded::{Accepted, ListenerKind},
+    http, open_files,
+    sockets::RelaySockets,
+    tls::ACME_PROTOCOL,
 };
 
 /// The relay's listener.
 pub struct Listener {
     pub sockets: RelaySockets,
+    pub proxy_sockets: RelaySockets,
     pub tls: Option<TlsPort>,
     /// Gets the port for phones each time it is opened.
     pub phone: mpsc::Receiver<PhoneSocket>,
@@ -37,6 +43,7 @@ pub struct Listener {
 #[derive(Clone)]
 enum Port {
     Plain,
+    Proxy,
     Tls(TlsAcceptor),
     /// With the token that switches it off.
     Phone(CancellationToken),
@@ -59,7 +66,7 @@ struct Ports {
 
 /// An accepted connection, without its stream.
 struct Connection {
-    accepted: http::Accepted,
+    accepted: Accepted,
     relay: Arc<Relay>,
     permit: Arc<OwnedSemaphorePermit>,
     tasks: Tasks,
@@ -78,10 +85,12 @@ impl Listener {
     /// Accepts connections until the token of `tasks` is cancelled. At the connection limit it stops
     /// accepting, so new connections wait in the kernel's queue.
     pub async fn run(self, tasks: Tasks) {
-        let Self { sockets, tls, mut phone, relay } = self;
+        let Self { sockets, proxy_sockets, tls, mut phone, relay } = self;
         let room = open_files::make_room(relay.config.max_connections);
-        // A port holds a permit while it waits, so the second one needs one more.
-        let permits = Arc::new(Semaphore::new(room + usize::from(tls.is_some())));
+        let has_proxy = !proxy_sockets.addresses.is_empty();
+        // A port holds a permit while it waits, so each further one needs one more.
+        let permits =
+            Arc::new(Semaphore::new(room + usize::from(tls.is_some()) + usize::from(has_proxy)));
         let ports = Ports { relay, tasks: tasks.clone(), last_connection: AtomicU64::new(0) };
         let (ports, permits) = (&ports, &permits);
         let secure = async move {
@@ -100,7 +109,10 @@ impl Listener {
             }
         };
         let plain = ports.listen(&sockets, permits, Port::Plain);
-        let all = futures_util::future::join3(plain, secure, phones);
+        let proxied = OptionFuture::from(
+            has_proxy.then(|| ports.listen(&proxy_sockets, permits, Port::Proxy)),
+        );
+        let all = join4(plain, secure, proxied, phones);
         tasks.token().run_until_cancelled(all).await;
     }
 }
@@ -109,7 +121,12 @@ impl Ports {
     /// Accepts connections until it is dropped.
     async fn listen(&self, sockets: &RelaySockets, permits: &Arc<Semaphore>, port: Port) {
         let is_for_phones = matches!(port, Port::Phone(_));
-        let is_tls = matches!(port, Port::Tls(_));
+        let listener = match port {
+            Port::Plain => ListenerKind::Relay,
+            Port::Proxy => ListenerKind::Proxy,
+            Port::Tls(_) => ListenerKind::Tls,
+            Port::Phone(_) => ListenerKind::Phone,
+        };
         loop {
             if permits.available_permits() == 0 {
                 let limit = if is_for_phones { "port for phones" } else { "relay.max_connections" };
@@ -124,7 +141,7 @@ impl Ports {
             let connection = self.last_connection.fetch_add(1, Ordering::Relaxed) + 1;
             let here = stream.local_addr().ok();
             let connection = Connection {
-                accepted: http::Accepted { connection, peer, here, is_tls },
+                accepted: Accepted { connection, peer, here, listener },
                 relay: self.relay.clone(),
                 permit: Arc::new(permit),
                 tasks: self.tasks.clone(),
@@ -179,7 +196,7 @@ impl Connection {
                 return Box::pin(self.serve_tls(stream, acceptor)).await;
             }
             Port::Tls(_) => Service::NeedsTls,
-            Port::Plain => Service::Relay,
+            Port::Plain | Port::Proxy => Service::Relay,
             Port::Phone(off) => Service::Phone(off),
         };
         if speaks_tls && relay.tls_warning.is_due() {
@@ -214,14 +231,22 @@ impl Connection {
             let (relay, permit, tasks) = (relay.clone(), permit.clone(), tasks.clone());
             let service = service.clone();
             async move {
+                let is_on = match &service {
+                    Service::Relay => true,
+                    Service::Phone(off) => !off.is_cancelled(),
+                    Service::NeedsTls => false,
+                };
                 let answer = match service {
+                    _ if is_on && http::files::is_about_files(&request) => {
+                        return Ok(Box::pin(http::files::answer(request, accepted, relay)).await);
+                    }
                     Service::Relay => http::answer(request, accepted, relay, permit, &tasks).await,
                     Service::Phone(off) => {
                         http::phone::answer(request, accepted, relay, permit, off, &tasks)
                     }
                     Service::NeedsTls => http::needs_tls(),
                 };
-                Ok::<_, std::convert::Infallible>(answer)
+                Ok::<_, std::convert::Infallible>(http::files::streamed(answer))
             }
         });
         let mut http = http1::Builder::new();

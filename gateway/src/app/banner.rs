@@ -10,6 +10,7 @@ pub(super) struct Banner {
     pub further: Vec<SocketAddr>,
     /// The open addresses of `tls.listen`.
     pub tls: Vec<SocketAddr>,
+    pub proxy: Vec<SocketAddr>,
     pub page: Option<String>,
     pub admin: Option<SocketAddr>,
     pub endpoint: String,
@@ -37,6 +38,9 @@ impl std::fmt::Display for Banner {
         }
         for address in &self.tls {
             writeln!(f, "  tls       wss://{address}")?;
+        }
+        for address in &self.proxy {
+            writeln!(f, "  proxies   ws://{address}")?;
         }
         if let Some(page) = &self.page {
             writeln!(f, "  page      {page}  (`nostr-gateway open` signs you in)")?;

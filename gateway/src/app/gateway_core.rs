@@ -90,6 +90,9 @@ impl GatewayCore {
             owners: store.owners().clone(),
             budgets: store.budgets(),
             scopes: StreamScopes::default(),
+            http: Arc::new(client_options.clone()),
+            http_rates: Arc::default(),
+            downloads_dir: Some(data_dir.path().join(plugins::DOWNLOADS_DIR)),
         };
         let scopes = services.scopes.clone();
         let plugins = Arc::new(load_plugins(config, data_dir, services).await?);
@@ -228,10 +231,9 @@ pub(crate) async fn client_options(config: &Config) -> anyhow::Result<RelayClien
     let invalid = |why: String| anyhow::anyhow!("upstream_tls.ca_file: {why}");
     let authorities = ca_certs::read(file).await.map_err(invalid)?;
     let limits = Limits::from(&config.limits).for_owners();
-    let client_options = RelayClientOptions::new(limits.max_event_bytes)
+    Ok(RelayClientOptions::new(limits.max_event_bytes)
         .with_proxy(ProxyRules::from_env(&config.upstream_proxy.url))
-        .trusting(authorities);
-    client_options.map_err(|error| invalid(format!("{}: {error}", file.display())))
+        .trusting(authorities))
 }
 
 /// Fingerprint of everything that decides whether events are accepted: limits, retention, plugins and their

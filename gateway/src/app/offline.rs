@@ -81,7 +81,7 @@ impl Offline {
 
 /// Adds the topics that were joined by command to those of the configuration. Events imported into them
 /// reach other gateways when the gateway runs and synchronizes with its neighbors.
-async fn rejoin(core: &GatewayCore) -> Result<(), StoreError> {
+pub(super) async fn rejoin(core: &GatewayCore) -> Result<(), StoreError> {
     let saved = core.store.joined_topics();
     for topic in saved.private().await? {
         // This includes private topics that were left: their events stay private.

@@ -13,6 +13,7 @@ use crate::{
 
 pub(super) struct Ports {
     pub relay: RelaySockets,
+    pub proxy: RelaySockets,
     pub admin: anyhow::Result<TcpListener>,
     pub tls: Option<TlsPort>,
     pub tls_addresses: Vec<SocketAddr>,
@@ -22,7 +23,8 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// Binds all ports that were not handed over. The gateway can run without any but those of `relay.listen`.
+    /// Binds all ports that were not handed over. The gateway can run without any but those of `relay.listen`
+    /// and `relay.proxy_listen`.
     pub async fn bind(
         config: &Config,
         data_dir: &Path,
@@ -32,14 +34,26 @@ impl Ports {
         let mut listeners = RelaySockets::plan(&config.relay.listen);
         listeners.push((config.admin.listen, false));
         listeners.extend(TlsPort::plan(&config.tls));
+        let proxy = relay::config::OneOrMany::Many(config.relay.proxy_listen.clone());
+        listeners.extend(RelaySockets::plan(&proxy));
         handover.retain(&listeners)?;
         let sockets = RelaySockets::bind("relay.listen", &config.relay.listen, port, handover)?;
+        let proxy = RelaySockets::bind("relay.proxy_listen", &proxy, None, handover)?;
         let admin =
             relay::bind("admin.listen", config.admin.listen, handover).map_err(anyhow::Error::from);
         let tls_health = TlsHealth::default();
         let tls = TlsPort::open(&config.tls, &config.relay, data_dir, handover, &tls_health).await;
         let tls_addresses = tls.as_ref().map(|tls| tls.addresses().to_vec()).unwrap_or_default();
         let (phone, phone_sockets) = Phone::load(data_dir, config.relay.phone_listen);
-        Ok(Self { relay: sockets, admin, tls, tls_addresses, tls_health, phone, phone_sockets })
+        Ok(Self {
+            relay: sockets,
+            proxy,
+            admin,
+            tls,
+            tls_addresses,
+            tls_health,
+            phone,
+            phone_sockets,
+        })
     }
 }

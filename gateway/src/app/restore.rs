@@ -1,5 +1,6 @@
 //! Restores a backup, into a data directory that is not in use or into that of the running gateway.
 
+mod carry_over;
 mod running;
 
 use std::{
@@ -18,13 +19,17 @@ use crate::{
         sqlite,
     },
 };
+pub use carry_over::carry_over;
 pub use running::{RestoreReceiver, RestoreService, prepare_for_restart};
 
 /// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
     pub events: u64,
-    /// Names of the restored files besides the database.
+    /// The number of files of private topics.
+    #[serde(default)]
+    pub topic_files: u64,
+    /// Names of the other restored files besides the database.
     pub files: Vec<String>,
     /// The folder with the previous data, if there was any.
     pub before: Option<PathBuf>,
@@ -74,6 +79,7 @@ pub enum RestoreError {
 #[derive(Debug)]
 pub struct Prepared {
     events: u64,
+    topic_files: u64,
     files: Vec<String>,
     left_topics: Vec<String>,
     /// The name of the folder for the existing data.
@@ -133,6 +139,7 @@ pub fn restore(
     let before = replace::commit(path, &prepared.before).map_err(failed)?;
     Ok(Restored {
         events: prepared.events,
+        topic_files: prepared.topic_files,
         files: prepared.files,
         before,
         left_topics: prepared.left_topics,
@@ -155,9 +162,11 @@ fn prepare(
     let new = replace::begin(path);
     let new = new.map_err(|error| RestoreError::Io { path: path.to_owned(), error })?;
     let unpacked = Unpacked(new);
-    let (events, mut files) = backup::unpack(file, &unpacked.0, progress)?;
+    let (events, topic_files, mut files) = backup::unpack(file, &unpacked.0, progress)?;
     let left_topics =
         if new_identity { backup::remove_identity(&unpacked.0, &mut files)? } else { Vec::new() };
     let before = replace::unused_name(path, replace::BEFORE_RESTORE);
-    Ok(Prepared { events, files, left_topics, before, unpacked })
+    carry_over::schedule(path, &unpacked.0, &before)
+        .map_err(|error| RestoreError::Io { path: path.to_owned(), error })?;
+    Ok(Prepared { events, topic_files, files, left_topics, before, unpacked })
 }

@@ -8,7 +8,7 @@ use url::Url;
 use crate::{
     commands::CommandError,
     pipeline::{JoinedTopics, PrivateTopics, SiteRequests, StoreError, sites::is_site},
-    protocol::TopicName,
+    protocol::{PublicKey, TopicName},
     store::Store,
 };
 
@@ -33,6 +33,9 @@ pub struct SiteChange {
     pub name: TopicName,
     pub origin: String,
     pub already: bool,
+    /// For a guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
 }
 
 pub struct Sites {
@@ -44,9 +47,19 @@ pub struct Sites {
     changing: tokio::sync::Mutex<()>,
 }
 
-/// The origin of an address as users copy it, also with a path or without a scheme.
+/// The origin of an address as users copy it, also with a path or without a scheme; or the npub of a guest.
 fn site_of(text: &str) -> Option<String> {
     let text = text.trim();
+    if let Some(key) = PublicKey::from_text(text) {
+        return Some(key.npub());
+    }
+    // A mistyped or secret key is no host name.
+    let bare = text.trim_start_matches("nostr:").to_lowercase();
+    if !bare.contains(['.', '/'])
+        && (bare.len() > 40 || bare.starts_with("npub1") || bare.starts_with("nsec1"))
+    {
+        return None;
+    }
     let url = if text.contains("://") {
         Url::parse(text)
     } else {
@@ -87,7 +100,7 @@ impl Sites {
         origin: &str,
         is_allowed: bool,
     ) -> Result<SiteChange, CommandError> {
-        let why = "not the address of a web site; write it like https://client.example";
+        let why = "not the address of a web site like https://client.example, nor a public key like npub1…";
         let site = site_of(origin).ok_or_else(|| CommandError::invalid(why))?;
         let was_requested = self.requests.remove(&site, &name);
         if !self.private.contains(&name) && (is_allowed || !was_requested) {
@@ -103,7 +116,7 @@ impl Sites {
         let was_allowed = !is_allowed && self.private.set_site(&name, &site, false);
         self.store.save_site(name.clone(), site.clone(), is_allowed).await?;
         let has_changed = was_allowed || is_allowed && self.private.set_site(&name, &site, true);
-        Ok(SiteChange { name, origin: site, already: !has_changed })
+        Ok(SiteChange { name, origin: site, already: !has_changed, url: None })
     }
 
     pub fn status(&self) -> Vec<SiteStatus> {

@@ -2,11 +2,15 @@
 
 use std::{
     path::Path,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use anyhow::Context;
+use nostr_gateway_files::{FileServices, Files};
 use tokio::net::TcpListener;
 
 use super::{
@@ -54,11 +58,15 @@ impl App {
         let metrics = Arc::new(Metrics::default());
         // Starts with what fails most often, to leave nothing half done.
         let ports = Ports::bind(&config, data_dir.path(), port, handover).await?;
-        let listening = [ports.relay.addresses.as_slice(), ports.tls_addresses.as_slice()].concat();
+        let listening =
+            [ports.relay.addresses.as_slice(), &ports.tls_addresses, &ports.proxy.addresses]
+                .concat();
         let own_urls = relay::own_urls(&config.relay, &listening);
+        super::restore::carry_over(&config, &data_dir).await?;
         let startup = Startup::open(&config, &data_dir, own_urls, metrics).await?;
         let subscriptions = startup.start_subscriptions();
-        let gossip = startup.start_gossip().await?;
+        let gossip = startup.start_gossip(&sources).await?;
+        let files = startup.start_files(&gossip).await?;
         let streams = startup.start_streams().await?;
         let owners = startup.start_owners(&gossip, &streams).await?;
         let reload = startup.watch_config(sources, &gossip, &streams, &owners);
@@ -71,6 +79,7 @@ impl App {
         let gateway = startup.gateway(Running {
             started,
             comparisons: Default::default(),
+            files: files.clone(),
             relay: format!("ws://{}", banner.relay),
             relay_url: config.relay.urls().next().unwrap_or_default().to_owned(),
             tls_urls: banner.tls.iter().map(|address| format!("wss://{address}")).collect(),
@@ -81,6 +90,8 @@ impl App {
             owners: owners.clone(),
             sites,
             phone: ports.phone,
+            proxy_listen: banner.proxy.clone(),
+            tunnel_warning: startup.tunnel_warning.clone(),
             tls: (!config.tls.listen.is_empty()).then_some(ports.tls_health),
             restores,
             gossip: gossip.clone(),
@@ -92,12 +103,21 @@ impl App {
         let page = config.relay.page.then(|| startup.start_page(gateway.clone(), sessions));
         startup.start_admin(ports.admin.ok(), gateway, &gossip, &streams);
 
-        let relay = Arc::new(startup.relay(&gossip, owners, subscriptions, page, site_requests));
-        let listener =
-            Listener { sockets: ports.relay, tls: ports.tls, phone: ports.phone_sockets, relay };
+        let relay =
+            Arc::new(startup.relay(&gossip, owners, subscriptions, page, site_requests, files));
+        let listener = Listener {
+            sockets: ports.relay,
+            proxy_sockets: ports.proxy,
+            tls: ports.tls,
+            phone: ports.phone_sockets,
+            relay,
+        };
         let health_problem = startup.health_check(&gossip);
         let Startup { local, clients, upstreams, background, .. } = startup;
         clients.spawn("listener", listener.run(clients.clone()));
+        let work = local.plugins.run_background(local.ingest.clone(), local.store.clone());
+        let work = upstreams.token().clone().run_until_cancelled_owned(work);
+        upstreams.spawn("plugins", async { work.await.unwrap_or_default() });
         let serving = format!("listening on ws://{}", banner.relay);
         clients.spawn(
             "service",
@@ -129,6 +149,7 @@ struct Startup<'a> {
     local: GatewayCore,
     connections: ClientConnections,
     moderator: Arc<Moderator>,
+    tunnel_warning: Arc<OnceLock<&'static str>>,
     clients: Tasks,
     upstreams: Tasks,
     background: Tasks,
@@ -156,6 +177,7 @@ impl<'a> Startup<'a> {
             local,
             connections,
             moderator,
+            tunnel_warning: Arc::default(),
             clients,
             upstreams,
             background,
@@ -172,11 +194,17 @@ impl<'a> Startup<'a> {
         subscriptions
     }
 
-    async fn start_gossip(&self) -> anyhow::Result<Arc<Gossip>> {
+    async fn start_gossip(&self, sources: &Sources) -> anyhow::Result<Arc<Gossip>> {
         let Self { config, metrics, secrets, .. } = self;
         let GatewayCore { store, plugins, ingest, joined, private, .. } = &self.local;
         let limits = Limits::from(&config.limits);
+        let is_roster_age_set = config.sync.max_roster_age_s
+            != Config::default().sync.max_roster_age_s
+            || crate::config::load(sources).is_ok_and(|loaded| {
+                *loaded.provenance.of("sync.max_roster_age_s") != crate::config::SetBy::Default
+            });
         let gossip = Gossip::start(StartGossip {
+            is_roster_age_set,
             endpoint: &config.endpoint,
             discovery: &config.discovery,
             sync: &config.sync,
@@ -205,6 +233,18 @@ impl<'a> Startup<'a> {
         })
         .await?;
         Ok(Arc::new(gossip))
+    }
+
+    async fn start_files(&self, gossip: &Arc<Gossip>) -> anyhow::Result<Arc<Files>> {
+        let GatewayCore { store, private, .. } = self.local.clone();
+        let services =
+            FileServices { reader: store.clone(), store, peers: gossip.clone(), private };
+        let files = Files::load(self.data_dir, self.config.files.clone(), services).await;
+        let files = files.context("cannot read the files of private topics")?;
+        gossip.serve_files(Arc::<Files>::downgrade(&files));
+        let work = self.upstreams.token().clone().run_until_cancelled_owned(files.clone().run());
+        self.upstreams.spawn("files", async { work.await.unwrap_or_default() });
+        Ok(files)
     }
 
     async fn start_streams(&self) -> anyhow::Result<Arc<Streams>> {
@@ -296,6 +336,7 @@ impl<'a> Startup<'a> {
             page: config.relay.page.then(|| crate::page::url(first_address)),
             further: ports.relay.addresses.iter().skip(1).copied().collect(),
             tls: ports.tls_addresses.clone(),
+            proxy: ports.proxy.addresses.clone(),
             admin: match &ports.admin {
                 Ok(socket) => Some(socket.local_addr()?),
                 Err(error) => {
@@ -365,8 +406,9 @@ impl<'a> Startup<'a> {
             metrics: metrics.clone(),
             measure: Box::new({
                 let (gossip, plugins, streams) = (gossip.clone(), plugins.clone(), streams.clone());
-                let store = store.clone();
+                let (store, dropped) = (store.clone(), metrics.log_lines_dropped.clone());
                 move || {
+                    dropped.inner().store(crate::log_queue::dropped(), Ordering::Relaxed);
                     store.measure();
                     gossip.measure();
                     plugins.measure();
@@ -397,11 +439,17 @@ impl<'a> Startup<'a> {
         subscriptions: Arc<Subscriptions>,
         page: Option<Box<dyn Homepage>>,
         site_requests: SiteRequests,
+        files: Arc<Files>,
     ) -> Relay {
         let config = self.config;
         let GatewayCore { store, moderation, ingest, joined, private, .. } = self.local.clone();
         Relay {
             root: owners,
+            files: Box::new(move |request, client| {
+                let files = files.clone();
+                Box::pin(async move { files.answer(request, client).await })
+            }),
+            query_policy: self.local.plugins.clone(),
             lookup: gossip.lookup(),
             owners: store.owners().clone(),
             access: Access::new(&config.access, moderation.clone()),
@@ -413,6 +461,7 @@ impl<'a> Startup<'a> {
             search: config.storage.search,
             syncs: relay::ReconciliationLimits::new(config.relay.max_negentropy_events),
             silent_proxy: AtomicBool::default(),
+            tunnel_warning: self.tunnel_warning.clone(),
             tls_warning: Default::default(),
             old_http_warning: Default::default(),
             config: config.relay.clone(),

@@ -14,7 +14,11 @@ use clap::Subcommand;
 use directories::BaseDirs;
 
 use super::{Failure, GlobalArgs, Outcome, Overrides, print};
-use crate::config::{self, SetBy};
+use crate::{
+    config::{self, SetBy},
+    files::identity,
+    upstream::client::proxy_environment,
+};
 use entry::{Entry, MARK, System};
 
 #[derive(Debug, Clone, Copy, Subcommand)]
@@ -71,14 +75,33 @@ fn command_line(global: &GlobalArgs) -> Outcome<Vec<PathBuf>> {
             );
         }
     }
+    for name in proxy_environment::names().filter(|_| loaded.config.upstream_proxy.url.is_empty()) {
+        eprintln!(
+            "{name} may not be set at login, and relays are then reached directly; set upstream_proxy.url"
+        );
+    }
     let absolute = |path: &Path| std::path::absolute(path).map_err(Failure::other);
-    let program = std::env::current_exe().map_err(Failure::other)?;
+    let program = program().map_err(Failure::other)?;
     let mut words = vec![program, "run".into(), "--data-dir".into(), absolute(&loaded.data_dir)?];
     // The standard file may be created or deleted later, but a named one must exist.
     if let Some(file) = loaded.file.filter(|file| sources.standard_file.as_ref() != Some(file)) {
         words.extend([PathBuf::from("--config"), absolute(&file)?]);
     }
     Ok(words)
+}
+
+/// This program, by a link if there is one: an upgrade keeps the link, and removes its target.
+fn program() -> io::Result<PathBuf> {
+    let (real, called) =
+        (std::env::current_exe()?, PathBuf::from(std::env::args_os().next().unwrap_or_default()));
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    let in_path = std::env::split_paths(&folders)
+        .map(|folder| folder.join(called.file_name().unwrap_or_default()));
+    let mut paths = in_path.chain([called.clone()]).flat_map(std::path::absolute);
+    let is_link = |path: &PathBuf| {
+        *path != real && identity(path).is_some_and(|file| Some(file) == identity(&real))
+    };
+    Ok(paths.find(is_link).unwrap_or(real))
 }
 
 fn enable(entry: &Entry, text: &str) -> io::Result<()> {

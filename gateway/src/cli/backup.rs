@@ -14,8 +14,10 @@ use crate::{
     commands::{
         Command, LongCommand,
         backup::{Backup, Copied, Restore},
+        topic::TopicList,
     },
     data_dir::replace,
+    protocol::TopicName,
 };
 
 /// The restart can take long, because the data of an older version is converted first.
@@ -59,12 +61,18 @@ pub fn restore(Printed { mut command, output }: Printed<Restore>, global: &Globa
     let restored = if session.finds_gateway() {
         restart(&session, copy(&session, &command, bar)?)?
     } else {
-        restore_files(&session.data_dir, &command, bar)?
+        restore_files(&session, &command, bar, global)?
     };
     print_reply(&command, &restored, output)
 }
 
-fn restore_files(data_dir: &Path, command: &Restore, mut bar: Bar) -> Outcome<Restored> {
+fn restore_files(
+    session: &Session,
+    command: &Restore,
+    mut bar: Bar,
+    global: &GlobalArgs,
+) -> Outcome<Restored> {
+    let data_dir = &session.data_dir;
     let locked = session::lock(data_dir)?;
     let restored =
         restore::restore(&locked, &command.file, command.options(), |done, of| bar.set(done, of));
@@ -72,7 +80,30 @@ fn restore_files(data_dir: &Path, command: &Restore, mut bar: Bar) -> Outcome<Re
     if let Some((action, details)) = command.audit(Some(&restored)) {
         Audit::new(data_dir).record(Actor::Operator, action, details);
     }
+    drop(bar);
+    let _ = super::logging::init_quietly();
+    let finished = global
+        .load(super::Overrides::default())
+        .map_err(|error| error.to_string())
+        .and_then(|loaded| {
+            session
+                .runtime()
+                .block_on(restore::carry_over(&loaded.config, &locked))
+                .map_err(|error| format!("{error:#}"))
+        });
+    match finished {
+        Ok(unconfirmed) => unconfirmed.iter().for_each(warn_of_pause),
+        Err(why) => eprintln!(
+            "warning: the gateway cannot start yet, so keep the previous data and machine: {why}"
+        ),
+    }
     Ok(restored)
+}
+
+fn warn_of_pause(topic: &TopicName) {
+    eprintln!(
+        "the private topic {topic} sends nothing until its members are confirmed; see `nostr-gateway topic members`"
+    );
 }
 
 /// Waits until the running gateway has restarted with the backup.
@@ -87,6 +118,11 @@ fn restart(session: &Session, restored: Restored) -> Outcome<Restored> {
         return Err(Failure::other(format_failure(&session.data_dir, &before, is_back)));
     }
     eprintln!("the gateway is running again");
+    let topics = session.ask(&TopicList {}).map(|list| list.topics).unwrap_or_default();
+    topics
+        .iter()
+        .filter(|topic| topic.paused.is_some())
+        .for_each(|topic| warn_of_pause(&topic.name));
     Ok(Restored { before: Some(before), ..restored })
 }
 

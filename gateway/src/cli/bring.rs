@@ -36,6 +36,7 @@ pub(super) fn run(args: BringArgs, global: &GlobalArgs) -> Outcome {
     let (mut outcome, mut results) = (Ok(()), Vec::new());
     'relays: for url in relays {
         for (part, command) in parts(&url, key, topic.clone()) {
+            let command = RelaySync { proxy: super::proxy::of_command(&url, global)?, ..command };
             match sync::transfer(&session, &command, output) {
                 (counts, Ok(())) if output.json => {
                     results.push(json!({ "url": url, "part": part, "counts": counts }))

@@ -17,7 +17,7 @@ use tracing_subscriber::{
     util::SubscriberInitExt,
 };
 
-use crate::{config::LogFormat, terminal};
+use crate::{config::LogFormat, log_queue, terminal};
 
 const VARIABLE: &str = "RUST_LOG";
 
@@ -60,6 +60,7 @@ const PACKAGES: [(&str, &str); 8] = [
 /// Sets up logging for `run`.
 pub(super) fn init(format: LogFormat) -> Result<(), LoggingError> {
     let filter = filter(std::env::var(VARIABLE), DEFAULT)?;
+
     if format == LogFormat::Text {
         return init_with(filter);
     }
@@ -102,7 +103,7 @@ fn init_with(filter: EnvFilter) -> Result<(), LoggingError> {
     tracing_subscriber::fmt()
         .fmt_fields(EscapedFields)
         .with_env_filter(filter)
-        .with_writer(io::stderr)
+        .with_writer(log_queue::writer)
         .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
         .finish()
         .with(crate::gossip::HideDroppedEndpoint)

@@ -34,6 +34,7 @@ mod output;
 mod owner;
 mod phone;
 mod plugin;
+mod proxy;
 #[cfg(test)]
 mod reference;
 mod refused;
@@ -240,7 +241,8 @@ enum Command {
     Sync(sync::SyncArgs),
     /// Back up the gateway to one file, even while it runs
     ///
-    /// Contains the database, the plugins in the data directory, their grants, and the encrypted secrets
+    /// Contains the database, the files of private topics,
+    /// the plugins in the data directory, their grants, and the encrypted secrets
     /// without their key. Not the configuration file or secrets in a keyring. With or without a running
     /// gateway; a running one writes the file itself.
     Backup(Printed<Backup>),
@@ -252,7 +254,8 @@ enum Command {
     Restore(Printed<Restore>),
     /// Build a new database from what can be read of a damaged one
     ///
-    /// Stop the gateway first. Saves every event whose signature verifies, with its audience, and the topics,
+    /// Stop the gateway first. Verifies the files of private topics.
+    /// Saves every event whose signature verifies, with its audience, and the topics,
     /// owners, bans and deletions that can be read. An event whose audience is in doubt becomes private. Needs
     /// space for a second database: the old one is moved to a folder before-repair-… at the end.
     Repair(Output),
@@ -396,6 +399,9 @@ pub fn main() -> ExitCode {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     }
     crate::store::sqlite::configure();
+    if matches!(command, Command::Run(_) | Command::Doctor(_)) {
+        crate::upstream::client::proxy_environment::prepare_for_libraries();
+    }
     dispatch(command, &global_args)
         .err()
         .map_or(ExitCode::SUCCESS, |failure| failure.report().into())
@@ -439,6 +445,11 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
         Command::Repair(output) => repair::run(output, global),
         Command::Doctor(args) => doctor::run(&global.load(args.command)?, args.output),
         Command::Bench(args) => {
+            if proxy::of_command(&args.url, global)?.is_some() {
+                return Err(Failure::usage(
+                    "bench connects only directly; add the host to NO_PROXY",
+                ));
+            }
             print(&bench::run(args, global.data_dir.clone()).map_err(Failure::other)?)
         }
         Command::Completions { shell } => manuals::completions(shell),

@@ -5,10 +5,12 @@
 
 mod apply;
 mod build;
+mod pack;
 mod scaffold;
 mod sdk;
 mod settings;
 mod test;
+mod versions;
 
 use std::path::{Path, PathBuf};
 
@@ -19,8 +21,8 @@ use super::{Failure, GlobalArgs, Outcome, Output, Overrides, Session, session};
 use crate::{
     audit::{Actor, Audit},
     commands::plugin::{
-        PluginForget, PluginLift, PluginList, PluginRescan, PluginShow, Plugins, details,
-        requirements, state, table_of,
+        PluginForget, PluginLift, PluginList, PluginLog, PluginRescan, PluginShow, Plugins,
+        details, requirements, state, table_of,
     },
     permissions::Trust,
     plugins::{
@@ -44,23 +46,31 @@ pub enum PluginCommand {
     Show(Plugin),
     /// Install a plugin
     ///
-    /// Compiles and starts it first and shows the capabilities it needs. log, config, clock and facts are always
-    /// allowed; allow others with --grant. Programs are not sandboxed and start only with --grant program.
-    Add {
-        /// A shipped plugin (blocklist, moderators, rate-limit, rotate-by-age, topic-router, web-of-trust), a
-        /// plugin's folder, or a component (.wasm) that contains its manifest or has it in the same folder
-        #[arg(value_name = "PATH")]
-        path: PathBuf,
-        /// Allow these capabilities, e.g. kv,lookup
-        #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = capability)]
-        grant: Vec<Capability>,
-        /// Replace the installed plugin with this id, and keep its [config]. The old version is kept as
-        /// .ID.previous in the plugins folder
-        #[arg(long)]
-        replace: bool,
-        /// With --replace, use the [config] of the new version
-        #[arg(long, requires = "replace")]
-        reset_config: bool,
+    /// Compiles and starts it first and shows the capabilities it needs. log, config, clock, facts and jobs
+    /// are always allowed; allow others with --grant. Among them are queries (check what clients read), downloads
+    /// (URLs that you set), http or http:HOST (send requests), and private-data (see private events despite
+    /// http). Programs are not sandboxed and start only with --grant program.
+    Add(versions::AddArgs),
+    /// Bring shipped plugins up to date, with your settings and choices
+    Update {
+        /// [default: all that are outdated]
+        id: Option<String>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Go back to the version that an update or --replace has replaced, with your present settings and choices
+    Rollback(Plugin),
+    /// Choose a plugin's scope, order, limits, failure mode or shadow mode. New versions keep these
+    Set(settings::SetArgs),
+    /// Show what a plugin has refused or hidden, or would have, with its output and failures
+    ///
+    /// The running gateway keeps the last 1,000 verdicts, failures and lines of output.
+    Log {
+        #[command(flatten)]
+        command: PluginLog,
+        /// Print only the events, for `plugin test --events`
+        #[arg(long, conflicts_with = "json")]
+        events: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -97,8 +107,8 @@ pub enum PluginCommand {
     ///
     /// Exit code 1: it does not start. Programs are not started, because they are not sandboxed.
     Check {
-        /// The plugin's folder, or a component (.wasm) that contains its manifest or has it in the same
-        /// folder
+        /// The plugin's folder, a package (.tar.gz), or a component (.wasm) that contains its manifest or
+        /// has it in the same folder
         #[arg(value_name = "PATH", default_value = ".")]
         path: PathBuf,
         #[command(flatten)]
@@ -110,10 +120,22 @@ pub enum PluginCommand {
     New(scaffold::NewArgs),
     /// Build a plugin from its source
     ///
-    /// Writes the component next to plugin.toml. Rust needs cargo and the target wasm32-unknown-unknown, or
-    /// the source of the standard library (rust-src). For JavaScript, npm runs the package's build script;
+    /// Writes the component next to plugin.toml. Rust needs cargo and the target wasm32-wasip2; without
+    /// it, the build has no WASI. For JavaScript, npm runs the package's build script;
     /// for Python, the packages in requirements.txt are installed into the folder venv.
     Build(build::BuildArgs),
+    /// Pack a plugin into one file for `plugin add`, and print its SHA-256
+    ///
+    /// Checks that it starts, and writes ID-VERSION.tar.gz into its folder, with the manifest, the component, the
+    /// schema and the folder data (at most 2,000 files and 64 MiB, without links and hidden files). The same
+    /// files give the same hash. Programs cannot be packed.
+    Pack {
+        /// The plugin's folder
+        #[arg(value_name = "PATH", default_value = ".")]
+        path: PathBuf,
+        #[command(flatten)]
+        output: Output,
+    },
     /// Run a plugin on a file of events, without installing it
     ///
     /// Runs with the gateway's sandbox, scope and limits, and with all capabilities granted. The clock is set
@@ -143,8 +165,24 @@ pub(super) fn run(command: PluginCommand, global: &GlobalArgs) -> Outcome {
     let (result, output) = match command {
         PluginCommand::List(output) => (dirs()?.list(), output),
         PluginCommand::Show(Plugin { id, output }) => (dirs()?.show(&id), output),
-        PluginCommand::Add { path, grant, replace, reset_config, output } => {
-            (dirs()?.add(&path, &grant, replace, reset_config), output)
+        PluginCommand::Add(args) => (dirs()?.add(&args, global), args.output),
+        PluginCommand::Update { id: Some(id), output } => {
+            (dirs()?.change_version(&id, true), output)
+        }
+        PluginCommand::Update { id: None, output } => (dirs()?.update_all(), output),
+        PluginCommand::Rollback(Plugin { id, output }) => {
+            (dirs()?.change_version(&id, false), output)
+        }
+        PluginCommand::Set(args) => return settings::choose(&args, &dirs()?),
+        PluginCommand::Log { command, events: false, output } => {
+            return super::output::show(&command, output, global);
+        }
+        PluginCommand::Log { command, .. } => {
+            let entries =
+                Session::open_for::<PluginLog>(global)?.ask(&command)?.entries.into_iter();
+            return super::output::print(&String::from_iter(
+                entries.filter_map(|entry| Some(format!("{}\n", entry.case?))),
+            ));
         }
         PluginCommand::Config(args) => return settings::run(&args, &dirs()?),
         PluginCommand::Remove { plugin, keep_data } => {
@@ -158,6 +196,7 @@ pub(super) fn run(command: PluginCommand, global: &GlobalArgs) -> Outcome {
         PluginCommand::Check { path, output } => (check(&path), output),
         PluginCommand::New(args) => (scaffold::new(&args), args.output),
         PluginCommand::Build(args) => (build::build(&args), args.output),
+        PluginCommand::Pack { path, output } => (pack::pack(&path), output),
         PluginCommand::Test(args) => return test::test(&args),
     };
     let CommandOutput { json, text } = result.map_err(|CommandFailure(why)| Failure::other(why))?;
@@ -253,71 +292,13 @@ impl PluginDirs {
         Ok(CommandOutput { json: json!(plugin), text })
     }
 
-    fn add(
-        &self,
-        path: &Path,
-        grant: &[Capability],
-        replace: bool,
-        reset_config: bool,
-    ) -> Result<CommandOutput, CommandFailure> {
-        let mut package = Package::read(path)?;
-        let id = package.manifest.id.clone();
-        let mut granted = self.granted()?;
-        granted.allow(&id, grant);
-        let requirements = requirements(&ManifestSummary::new(&package.manifest, &granted));
-        let missing = granted.missing(&id, &package.manifest.capabilities);
-        if !missing.is_empty() {
-            let missing = listed(&missing);
-            let why = if package.manifest.is_program() {
-                "it is a program and would not be sandboxed. If you trust it"
-            } else {
-                "it needs extra capabilities. To allow them"
-            };
-            return Err(CommandFailure(format!(
-                "{requirements}not installed: {why}, add it with --grant {missing}"
-            )));
-        }
-        // Stopping it here would let events pass unchecked without the operator's knowledge.
-        if replace && self.is_locked_by_program(&id) {
-            return Err(CommandFailure(format!(
-                "not installed: Windows cannot replace a running program. First run `nostr-gateway plugin \
-                 disable {id}`; events then pass unchecked until you add it again"
-            )));
-        }
-        let unfit = |error: &dyn std::error::Error| {
-            CommandFailure(format!(
-                "with the installed [config], {error}\nedit it, or use --reset-config"
-            ))
-        };
-        let is_kept = replace
-            && !reset_config
-            && package.keep_config(&self.dir).map_err(|error| unfit(&error))?;
-        package.check().map_err(|error| if is_kept { unfit(&error) } else { error.into() })?;
-        let kept = if is_kept {
-            "kept the installed [config]; --reset-config uses the new one\n"
-        } else {
-            ""
-        };
-        let was_dry_run =
-            self.details(&id).is_ok_and(|old| old.manifest.is_some_and(|old| old.dry_run));
-        let ended = if was_dry_run && !package.manifest.dry_run {
-            "the dry run has ended: verdicts take effect\n"
-        } else {
-            ""
-        };
-        let version = package.manifest.version.to_string();
-        let folder = package.install(&self.dir, replace)?;
-        let details = json!({ "id": id, "version": version, "from": path.to_string_lossy(), "replace": replace });
-        Audit::new(&self.data_dir).record(Actor::Operator, "plugin_add", details);
-        self.change(&id, GrantChange::Enable(grant))?;
-        let message = format!("{requirements}installed in {}\n{kept}{ended}", folder.display());
-        self.after(&id, Some(&folder), message)
-    }
-
     fn remove(&self, id: &str, keep_data: bool) -> Result<CommandOutput, CommandFailure> {
         if self.is_locked_by_program(id) {
             self.change(id, GrantChange::Disable)?;
             self.rescan(None)?;
+        }
+        if installed::has_shadow(&self.dir, id) {
+            self.remove(&installed::shadow_id(id), false)?;
         }
         let folder = installed::remove(&self.dir, id)?;
         let details = json!({ "id": id, "keep_data": keep_data });
@@ -325,6 +306,8 @@ impl PluginDirs {
         self.change(id, GrantChange::Forget)?;
         self.rescan(Some(&folder))?;
         if !keep_data {
+            // Most plugins have none.
+            let _ = std::fs::remove_dir_all(self.data_dir.join(plugins::DOWNLOADS_DIR).join(id));
             match &self.running {
                 Some(session) => drop(session.ask(&PluginForget { id: id.to_owned() })?),
                 None => store::forget_plugin(&self.data_dir, id)?,

@@ -56,11 +56,23 @@ pub fn run(output: Output, global: &GlobalArgs) -> Outcome {
 }
 
 fn text(repaired: &Repaired) -> String {
-    let Repaired { events, lost_events, made_private, damaged_tables, lost_private_topics, before } =
-        repaired;
+    let Repaired {
+        events,
+        lost_events,
+        made_private,
+        damaged_tables,
+        lost_private_topics,
+        before,
+        ..
+    } = repaired;
     let lost = lost_events.map_or_else(|| "an unknown number".to_owned(), |lost| lost.to_string());
     let mut lines =
         vec![format!("recovered {}, lost {lost}", pluralize(*events, "event", "events"))];
+    if repaired.topic_files + repaired.moved_files > 0 {
+        let (sound, moved) =
+            (pluralize(repaired.topic_files, "file", "files"), repaired.moved_files);
+        lines.push(format!("verified {sound}; moved {moved} beside the old database, as damaged or no longer listed"));
+    }
     if *made_private > 0 {
         lines.push(format!(
             "made {} private, because the audience was in doubt: only local programs can read them, \

@@ -12,6 +12,7 @@ use crate::{
     app::App,
     config::{self, Loaded, Sources},
     data_dir::{DataDir, network},
+    log_queue,
     permissions::Trust,
     service_manager::{self, Handover},
     tasks::Tasks,
@@ -33,6 +34,7 @@ pub fn run(sources: Sources, after_restore: Option<u16>) -> Outcome {
         logging::print_error(loaded.config.log.format, &error);
         Failure::Reported(USAGE)
     })?;
+    let _log = log_queue::start();
     for warning in loaded.config.warnings() {
         tracing::warn!("{warning}");
     }
@@ -106,6 +108,7 @@ async fn serve(
                 end(&is_over);
             }
             stop.received().await;
+            log_queue::finish();
             std::process::exit(INTERRUPTED.into());
         }
     });
@@ -149,6 +152,8 @@ fn start_again(port: u16, handover: &Handover) -> io::Error {
     let after_restore = format!("{AFTER_RESTORE}={port}");
     let mut command = std::process::Command::new(program);
     command.args(arguments).arg(after_restore);
+    crate::upstream::client::proxy_environment::pass_on(&mut command);
+    log_queue::finish();
     handover.pass_on(&mut command).err().unwrap_or_else(|| command.exec())
 }
 

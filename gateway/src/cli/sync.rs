@@ -57,7 +57,8 @@ pub fn run(args: SyncArgs, global: &GlobalArgs) -> Outcome {
     filter.since = filter.since.max(since);
     let (down, up, filter) =
         (direction != Direction::Up, direction != Direction::Down, Some(json!(filter).to_string()));
-    let command = RelaySync { url, down, up, filter, topic, dry_run, auth, local: false };
+    let proxy = super::proxy::of_command(&url, global)?;
+    let command = RelaySync { url, proxy, down, up, filter, topic, dry_run, auth, local: false };
     let session =
         Session::open(global, if auth { Needs::Key } else { Needs::Pipeline }, Missing::Create)?;
     match transfer(&session, &command, output) {

@@ -12,6 +12,7 @@ use crate::commands::{
     Command as _,
     owner::OwnerAdd,
     timeline::{State, TimelineOff, TimelineOn, TimelineStatus},
+    upstream::UpstreamResume,
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,9 +47,12 @@ fn turn_on(command: &TimelineOn, output: Output, global: &GlobalArgs) -> Outcome
     let editor = ConfigEditor::open(global)?;
     // Fails before anything is changed if no gateway runs, or an older one.
     editor.session.ask(&TimelineStatus {})?;
+    // Relay lists can lead anywhere.
+    super::proxy::require_same("wss://relay.invalid", &editor.session, global)?;
     let reply = command.edit(&editor.sources, editor.is_live)?;
     editor.session.ask(&OwnerAdd { key: command.key })?;
     editor.apply(command.audit(Some(&reply)))?;
+    editor.session.ask(&UpstreamResume { name: reply.name.clone() })?;
     print_reply(command, &reply, output)?;
     if output.json || !std::io::stderr().is_terminal() {
         return Ok(());

@@ -22,7 +22,7 @@ use crate::{
 
 /// Printed to standard error, so that it does not become part of a redirected key.
 const KEEP_SECRET: &str = "Keep this key secret: it gives permanent control over the topic's \
-                           membership. To use it on another member, run `nostr-gateway topic \
+                           membership. On another member or a new machine, run `nostr-gateway topic \
                            import-admin -` there.";
 
 #[derive(Subcommand)]
@@ -60,9 +60,15 @@ pub enum TopicCommand {
     Discover(Output),
     /// Create an invite to a private topic
     Invite(Printed<TopicInvite>),
-    /// Let a web client on this machine use a private topic, at once and after every restart
+    /// Show the members and guests of a private topic
+    Members(Printed<TopicMembers>),
+    /// Remove a member from a private topic at once
+    Remove(Printed<TopicRemove>),
+    /// Go on with the members shown, in a private topic that has paused
+    Confirm(Printed<TopicConfirm>),
+    /// Let a guest, or a web client on this machine, use a private topic, at once and after every restart
     ///
-    /// The site can then read the whole topic, and write to it. `status` shows the sites that ask for this.
+    /// It can then read the whole topic, and write to it. `status` shows the sites that ask for this.
     Allow(Printed<TopicAllow>),
     /// Undo allow, or dismiss the request of a web client
     Disallow(Printed<TopicDisallow>),
@@ -72,7 +78,7 @@ pub enum TopicCommand {
     ///
     /// Anyone with this key controls the topic's membership. It cannot be revoked.
     ExportAdmin(Printed<TopicExportAdmin>),
-    /// Import the admin key of a private topic that this gateway has joined
+    /// Import the admin key of a private topic; on a new machine, this also joins it
     ImportAdmin(Printed<TopicImportAdmin>),
     /// Synchronize a topic with all neighbors now, and say what still differs
     Sync(Printed<TopicSync>),
@@ -101,6 +107,9 @@ pub fn run(command: TopicCommand, global: &GlobalArgs) -> Outcome {
         }
         TopicCommand::Discover(output) => show(&TopicDiscover {}, output, global),
         TopicCommand::Invite(args) => args.run(global),
+        TopicCommand::Members(args) => args.run(global),
+        TopicCommand::Remove(args) => args.run(global),
+        TopicCommand::Confirm(args) => args.run(global),
         TopicCommand::Allow(args) => args.run(global),
         TopicCommand::Disallow(args) => args.run(global),
         TopicCommand::Rotate(args) => args.run(global),
@@ -108,7 +117,7 @@ pub fn run(command: TopicCommand, global: &GlobalArgs) -> Outcome {
             args.run(global).inspect(|()| eprintln!("{KEEP_SECRET}"))
         }
         TopicCommand::ImportAdmin(Printed { command, output }) => show(
-            &TopicImportAdmin { key: admin_key(command.key).map_err(Failure::usage)? },
+            &TopicImportAdmin { key: admin_key(command.key).map_err(Failure::usage)?, ..command },
             output,
             global,
         ),

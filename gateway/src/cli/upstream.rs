@@ -56,6 +56,7 @@ fn add(command: &UpstreamAdd, output: Output, global: &GlobalArgs) -> Outcome {
             .session
             .use_files(&config, if command.auth { Needs::Key } else { Needs::Pipeline })?;
     }
+    super::proxy::require_same(&command.url, &editor.session, global)?;
     let found = editor.session.ask(&UpstreamTry(command.clone()))?;
     let added = command.edit(&editor.sources, found, editor.is_live)?;
     editor.apply(command.audit(Some(&added)))?;

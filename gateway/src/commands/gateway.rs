@@ -36,6 +36,7 @@ pub struct Gateway {
 }
 
 pub struct Running {
+    pub files: Arc<nostr_gateway_files::Files>,
     pub started: Instant,
     pub comparisons: super::topic::Comparisons,
     /// The relay's URL for local clients, and its public URL, which is empty if there is none.
@@ -52,6 +53,8 @@ pub struct Running {
     pub phone: Phone,
     /// `None` if `tls.listen` is empty.
     pub tls: Option<TlsHealth>,
+    pub proxy_listen: Vec<std::net::SocketAddr>,
+    pub tunnel_warning: Arc<std::sync::OnceLock<&'static str>>,
     pub restores: RestoreService,
     pub owners: Arc<OwnerService>,
     pub gossip: Arc<Gossip>,

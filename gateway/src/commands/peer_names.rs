@@ -23,7 +23,7 @@ pub struct PeerNames {}
 #[derive(Serialize, Deserialize)]
 pub struct Names {
     /// By endpoint id.
-    names: BTreeMap<String, String>,
+    pub names: BTreeMap<String, String>,
 }
 
 impl Command for PeerNames {
@@ -60,12 +60,7 @@ impl Command for PeerName {
     type Reply = Self;
 
     async fn run(&self, gateway: &Context) -> Result<Self, CommandError> {
-        let (peer, name) = (peer_id(&self.peer)?, self.name.trim());
-        if name.chars().count() > MAX_NAME_CHARS || escaped(name) != name {
-            return Err(CommandError::invalid(format!(
-                "a name has at most {MAX_NAME_CHARS} characters, and no control characters"
-            )));
-        }
+        let (peer, name) = (peer_id(&self.peer)?, checked_name(&self.name)?);
         let saved = gateway.store.peer_names().await?;
         let is_new = !name.is_empty() && saved.iter().all(|(named, _)| *named != peer);
         if is_new && saved.len() >= MAX_NAMES {
@@ -84,4 +79,14 @@ impl Command for PeerName {
     fn page_role(&self) -> Option<Role> {
         Some(Role::Operator)
     }
+}
+
+pub(super) fn checked_name(text: &str) -> Result<&str, CommandError> {
+    let name = text.trim();
+    if name.chars().count() > MAX_NAME_CHARS || escaped(name) != name {
+        return Err(CommandError::invalid(format!(
+            "a name has at most {MAX_NAME_CHARS} characters, and no control characters"
+        )));
+    }
+    Ok(name)
 }

@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Instant};
 
+use nostr_gateway_files::Usage;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -50,12 +51,17 @@ pub struct GatewayStatus {
     pub relay: String,
     pub relay_url: String,
     tls: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    proxy_listen: Vec<std::net::SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tls_problem: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tunnel_warning: Option<String>,
     /// The address of the port for phones, while it is open.
     phone: Option<String>,
     pub admin: Option<String>,
     store: StoreStatus,
+    files: Usage,
     budgets: BudgetReport,
     #[serde(flatten)]
     endpoint: Endpoint,
@@ -102,9 +108,10 @@ impl Command for Status {
         let running = gateway.running()?;
         let counted = async {
             let events = count_events(gateway).await?;
-            Ok::<_, CommandError>((events, BudgetReport::read(gateway, events).await?))
+            let files = running.files.usage().await?;
+            Ok::<_, CommandError>((events, files, BudgetReport::read(gateway, events).await?))
         };
-        let (events, budgets) = match counted.await {
+        let (events, files, budgets) = match counted.await {
             // The status must show the problem, even if damage keeps it from counting.
             Err(_) if gateway.store.problem().is_some() => Default::default(),
             counted => counted?,
@@ -119,10 +126,13 @@ impl Command for Status {
             relay: running.relay.clone(),
             relay_url: running.relay_url.clone(),
             tls: running.tls_urls.clone(),
+            proxy_listen: running.proxy_listen.clone(),
             tls_problem: running.tls.as_ref().and_then(|tls| tls.problem()),
+            tunnel_warning: running.tunnel_warning.get().map(ToString::to_string),
             phone,
             admin: running.admin.clone(),
             store: StoreStatus { events, bytes: gateway.store.bytes() },
+            files,
             budgets,
             endpoint: Endpoint::of(gateway)?,
             topics: running.gossip.status(),
@@ -145,7 +155,11 @@ impl Command for Status {
             url => format!("{}, public URL {url}", status.relay),
         };
         let events = pluralize(status.store.events, "event", "events");
-        let health = status.problem.as_ref().map(|problem| format!("problem: {problem}"));
+        let paused = status
+            .topics
+            .iter()
+            .find_map(|topic| Some(format!("in {}, {}", topic.name, topic.paused.as_ref()?)));
+        let health = status.problem.clone().or(paused).map(|problem| format!("problem: {problem}"));
         let mut rows = vec![
             ("nostr-gateway", status.version.clone()),
             ("running", duration(status.uptime_s)),
@@ -160,10 +174,16 @@ impl Command for Status {
             ("config", config_line(&status.config)),
         ];
         rows.extend((!status.tls.is_empty()).then(|| ("tls", joined(&status.tls))));
+        rows.extend(
+            (!status.proxy_listen.is_empty())
+                .then(|| ("for proxies", joined(&status.proxy_listen))),
+        );
         rows.extend(status.tls_problem.clone().map(|problem| ("tls problem", problem)));
+        rows.extend(status.tunnel_warning.clone().map(|warning| ("tunnel", warning)));
         rows.extend(status.phone.as_ref().map(|address| {
             ("phones", format!("on {address}; `nostr-gateway phone status` shows the URL"))
         }));
+        rows.extend(files_line(&status.files).map(|line| ("files", line)));
         rows.extend(status.budgets.rows());
         rows.extend(status.sharing.iter().flat_map(sharing::status_rows));
         rows.extend(status.sites.iter().flat_map(site_rows));
@@ -186,6 +206,14 @@ async fn count_events(gateway: &Context) -> Result<u64, CommandError> {
     let events = gateway.store.count_events().await?;
     *last = Some((events, Instant::now(), started_at.elapsed()));
     Ok(events)
+}
+
+fn files_line(files: &Usage) -> Option<String> {
+    let own = format!("{} of {}", size(files.upload_bytes), size(files.max_upload_bytes));
+    let others = format!("{} of {}", size(files.fetched_bytes), size(files.max_fetched_bytes));
+    (files.uploads + files.fetched > 0).then(|| {
+        format!("{} uploaded ({own}), {} fetched ({others})", files.uploads, files.fetched)
+    })
 }
 
 /// The configuration file with its errors and the settings that need a restart.
@@ -329,6 +357,12 @@ impl Command for Doctor {
                 CheckResult::new("TLS", CheckStatus::Ok, "the port is open, and has a certificate")
             }
         }));
+        checks.extend(
+            running
+                .tunnel_warning
+                .get()
+                .map(|warning| CheckResult::new("tunnel", CheckStatus::Warning, *warning)),
+        );
         if gateway.core()?.ingest.budgets().disk_pressure() != DiskPressure::None {
             let found = format!("the disk is {LOW_DISK}");
             let check = CheckResult::new("room for peers", CheckStatus::Warning, found);
@@ -349,6 +383,9 @@ pub async fn check_database(data_dir: &Path) -> (CheckResult, Option<StoreError>
         return (result(CheckStatus::NotChecked, "there is none yet"), None);
     }
     match damage::check(data_dir).await {
+        Ok(_) if let Some(found) = damage::log_finding(data_dir) => {
+            (result(CheckStatus::Warning, &found), None)
+        }
         Ok(true) => (result(CheckStatus::Ok, "no damage found"), None),
         Ok(false) => {
             let found = "too large to read in time; `nostr-gateway backup` checks all of it";

@@ -18,13 +18,17 @@ use crate::{
     tasks,
     upstream::{
         self,
+        client::ProxyRules,
         one_time_sync::{self, RelaySyncError, SharedSyncCounts, SyncCounts, SyncRequest},
     },
 };
 
-pub const ALL: &[Entry] = &[entry::<RelaySync>(
-    "`url` [`down`: false, `up`: true, `filter`, `topic`, `dry_run`: true, `auth`: true, `local`: true]",
-)];
+pub const ALL: &[Entry] = &[
+    entry::<RelaySync>(
+        "`url` [`down`: false, `up`: true, `filter`, `topic`, `dry_run`: true, `auth`: true, `local`: true, `proxy`]",
+    ),
+    entry::<UsesProxy>("`url`, `proxy`"),
+];
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -47,6 +51,37 @@ pub struct RelaySync {
     /// Without a topic, events from the relay are not shared.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub local: bool,
+    /// The URL of a proxy that replaces that of the gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
+}
+
+/// Fails unless the gateway reaches this relay through this proxy.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct UsesProxy {
+    pub url: String,
+    pub proxy: String,
+}
+
+impl Command for UsesProxy {
+    const NAME: &str = "uses_proxy";
+    type Reply = serde_json::Value;
+
+    async fn run(&self, gateway: &Context) -> Result<Self::Reply, CommandError> {
+        let (url, own) = (
+            Url::parse(self.url.trim()).map_err(CommandError::invalid)?,
+            &gateway.core()?.client_options.proxy,
+        );
+        let why = "the running gateway would not use this command's proxy; set upstream_proxy.url and restart it, \
+                   or run the command without the proxy variable";
+        own.agrees_with(&ProxyRules::only(&self.proxy), &url)
+            .then(|| json!({}))
+            .ok_or_else(|| CommandError::refused(why))
+    }
+
+    fn audit(&self, _: Option<&Self::Reply>) -> Audited {
+        None
+    }
 }
 
 const fn yes() -> bool {
@@ -84,6 +119,9 @@ impl Command for RelaySync {
             "not a relay URL; write it like wss://relay.example.org, without user and password";
         let address = normal_url(&self.url).ok_or_else(|| CommandError::invalid(why))?;
         let url = Url::parse(&address).map_err(|_| CommandError::invalid(why))?;
+        if let Some(proxy) = &self.proxy {
+            services.options = services.options.with_proxy(ProxyRules::only(proxy));
+        }
         if self.auth {
             let key = upstream::own_key(gateway.secrets()?).await;
             let no_key = |error| CommandError::failed(format!("no key (--auth): {error}"));
@@ -132,7 +170,8 @@ impl Command for RelaySync {
     /// The page sends one event to a relay: a restored list.
     fn page_role(&self) -> Option<Role> {
         let ids = Filter::parse(self.filter.as_ref()?).ok()?.ids?;
-        (self.up && !self.down && !self.auth && ids.len() == 1).then_some(Role::Operator)
+        (self.up && !self.down && !self.auth && self.proxy.is_none() && ids.len() == 1)
+            .then_some(Role::Operator)
     }
 
     fn text(&self, counts: &SyncCounts) -> String {

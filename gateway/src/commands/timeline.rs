@@ -56,7 +56,7 @@ pub struct TimelineOn {
 
 #[derive(Serialize, Deserialize)]
 pub struct TurnedOn {
-    name: String,
+    pub name: String,
     npub: String,
     relays: Vec<String>,
     outbox: bool,
@@ -134,6 +134,7 @@ impl Command for TimelineOn {
         let on = self.clone();
         let reply = config_file::change(gateway, move |sources| on.edit(sources, true)).await?;
         gateway.running()?.owners.add(self.key).await?;
+        gateway.running()?.streams.resume(&reply.name).await?;
         Ok(reply)
     }
 

@@ -67,7 +67,11 @@ impl File {
                 }
                 (message, _) => message.to_owned(),
             };
-            ConfigError::new(format!("{}:{line}:{column}", place()), format!("not TOML: {message}"))
+            let hint = crate::text_encoding::invisible_hint(text, error.span());
+            ConfigError::new(
+                format!("{}:{line}:{column}", place()),
+                format!("not TOML: {message}{hint}"),
+            )
         })?;
         let mut offsets = BTreeMap::new();
         walk_table(document.as_table(), "", &mut offsets);

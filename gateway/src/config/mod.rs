@@ -9,6 +9,7 @@ mod file;
 mod keys;
 mod layers;
 mod log;
+mod paths;
 mod provenance;
 #[cfg(test)]
 mod reference;
@@ -24,7 +25,8 @@ mod validate;
 use std::{ffi::OsString, path::PathBuf};
 
 use figment::{Profile, Provider};
-use serde::{Deserialize, Serialize};
+use nostr_gateway_files::config::FilesConfig;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     admin::config::AdminConfig,
@@ -73,6 +75,7 @@ pub struct Config {
     pub topics: TopicsConfig,
     pub inbox: InboxConfig,
     pub outbox: OutboxConfig,
+    pub files: FilesConfig,
     pub plugins: PluginsConfig,
     pub secrets: SecretsConfig,
     pub storage: StorageConfig,
@@ -102,6 +105,7 @@ const SECTIONS: &[Section] = &[
     TopicsConfig::SECTION,
     InboxConfig::SECTION,
     OutboxConfig::SECTION,
+    FilesConfig::SECTION,
     PluginsConfig::SECTION,
     SecretsConfig::SECTION,
     StorageConfig::SECTION,
@@ -228,13 +232,14 @@ fn load_with(file: Option<file::File>, sources: &Sources) -> Result<Loaded, Conf
         Err(error) => return Err(ConfigError::new("configuration", error.to_string()).into()),
     };
     let provenance = Provenance::collect(&figment, &tree, file.as_ref());
-    let (config, problems) = check::read(&tree);
+    let (mut config, problems) = check::read(&tree);
     errors.extend(problems.iter().map(|problem| provenance.locate(problem)));
 
     let data_dir = data_dir(sources);
     match data_dir {
         Ok((data_dir, data_dir_set_by)) if errors.is_empty() => {
             let file = file.map(|file| file.path);
+            file.iter().for_each(|file| paths::resolve(&mut config, &provenance, file));
             Ok(Loaded { config, data_dir, data_dir_set_by, file, provenance })
         }
         data_dir => {
@@ -245,12 +250,17 @@ fn load_with(file: Option<file::File>, sources: &Sources) -> Result<Loaded, Conf
     }
 }
 
-/// The log format of a configuration that may have errors. An unreadable file leaves only the environment.
-pub fn log_format(sources: &Sources) -> LogFormat {
+/// One setting of a configuration that may have errors. An unreadable file leaves only the environment.
+pub(crate) fn one<T: DeserializeOwned + Default>(sources: &Sources, key: &str) -> T {
     let file = sources.path().and_then(|path| file::File::read(&path, true).ok().flatten());
     let layers =
         layers::merge(file.as_ref(), &sources.environment, &sources.flags, &mut Vec::new());
-    layers.extract_inner("log.format").unwrap_or_default()
+    layers.extract_inner(key).unwrap_or_default()
+}
+
+/// The log format of a configuration that may have errors.
+pub fn log_format(sources: &Sources) -> LogFormat {
+    one(sources, "log.format")
 }
 
 /// The data directory, which may not exist yet, and its source.

@@ -17,7 +17,7 @@ impl ConfigFile {
     /// When there is no such key, or it cannot have this value.
     pub fn set(&mut self, key: &str, text: &str) -> Result<Value, EditError> {
         let (path, form) = find(key)?;
-        let value = value_of(form, text);
+        let value = super::paths::to_save(key, value_of(form, text));
         // Loading does not check a value that a variable overrides.
         let tree = figment::value::Value::serialize(&value);
         let tree = tree.map_err(|error| EditError::Invalid(format!("{key}: {error}")))?;

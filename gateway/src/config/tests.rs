@@ -293,7 +293,7 @@ fn unknown_names_are_refused_with_the_allowed_ones() {
     refused(
         "[database]\nx = 1\n",
         "config.toml:1: database: unknown section; allowed: relay, tls, access, rates, admin, endpoint, \
-         discovery, sync, limits, topics, inbox, outbox, plugins, secrets, storage, budget, log, upstream_tls, upstream_proxy, retention, topic_budget, route, \
+         discovery, sync, limits, topics, inbox, outbox, files, plugins, secrets, storage, budget, log, upstream_tls, upstream_proxy, retention, topic_budget, route, \
          private_topic, upstream",
     );
     refused("max_filters = 3\n", "config.toml:1: max_filters: this key belongs under [relay]");
@@ -650,4 +650,17 @@ fn tables_in_the_wrong_place_are_refused() {
         "config.toml:3: topics.sub: unknown key; allowed: join, default, tagged_also_default, from, \
          join_on_visit, visit_idle_s, listed",
     );
+}
+
+#[test]
+fn a_syntax_error_names_an_invisible_character() {
+    for (line, hint) in [
+        ("name =\u{a0}'x'", "7 has the invisible character U+00A0"),
+        ("\u{200b}name = 'x'", "U+200B"),
+        ("[tls]\u{feff}", "U+FEFF"),
+    ] {
+        let error =
+            file::File::parse("f".as_ref(), &format!("[relay]\n{line}\n")).unwrap_err().to_string();
+        assert!(error.contains(hint), "{error}");
+    }
 }

@@ -32,8 +32,8 @@ impl Config {
             && rules.contains(&AccessRule::Unstated)
         {
             warnings.push(format!(
-                "relay.url is {url:?}, but access.read and access.write are not both set: anyone who \
-                 can reach the relay may use it"
+                "relay.url is {url:?}, but access.read and access.write are not both set: clients \
+                 that use it are refused"
             ));
         }
         let needs_url = !relay.admins.is_empty()
@@ -123,6 +123,14 @@ fn listeners(config: &Config, problems: &mut Vec<Problem>) {
         problems.push(Problem::new("relay.listen", "needs at least one address"));
     }
     let admin = config.admin.listen;
+    for address in config.relay.proxy_listen.iter().filter(|address| address.port() != 0) {
+        if *address == admin || config.relay.listen.contains(address) {
+            problems.push(Problem::new(
+                "relay.proxy_listen",
+                format!("{address} is taken by relay.listen or admin.listen; use another port"),
+            ));
+        }
+    }
     for relay in config.relay.listen.iter() {
         let same_ip = relay.ip() == admin.ip()
             || (relay.is_ipv4() == admin.is_ipv4()
@@ -162,6 +170,8 @@ fn access(config: &Config, problems: &mut Vec<Problem>) {
         config.tls.listen.iter().find(|address| !address.ip().to_canonical().is_loopback())
     {
         ("tls.listen", address.to_string())
+    } else if let Some(address) = relay.proxy_listen.first() {
+        ("relay.proxy_listen", address.to_string())
     } else if let Some(proxy) = relay.trusted_proxies.first() {
         ("relay.trusted_proxies", proxy.to_string())
     } else {

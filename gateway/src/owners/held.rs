@@ -8,8 +8,11 @@ use tokio::time::sleep;
 use super::{OwnerService, clients::MAX_FACTS};
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, DeferredSharing, LocalReason, Origin, Placement, StoreError, Target},
-    protocol::EventId,
+    pipeline::{
+        Audience, DeferredSharing, EventReader, LocalReason, Origin, Outcome, Placement,
+        StoreError, Target, refusals::Cause,
+    },
+    protocol::{Event, EventId, kinds, references},
     store::owners::{client_facts::ClientFact, deferred_sharing::DeferredEvent},
 };
 
@@ -67,15 +70,55 @@ impl OwnerService {
         }
     }
 
+    /// Whether an event answers one that is not stored, or that still waits itself.
+    pub(super) async fn names_unknown(&self, event: &Event) -> bool {
+        let named = if kinds::is_list_or_profile(event.kind) {
+            BTreeSet::new()
+        } else {
+            references::of(event)
+        };
+        let Ok(stored) = self.setup.store.referenced(named.clone()).await else { return true };
+        named.iter().any(|name| {
+            stored
+                .of(name)
+                .iter()
+                .all(|event| event.placement.audience == Audience::Local(LocalReason::Waiting))
+        })
+    }
+
     /// Returns the time until the next event is due.
     async fn release_due(&self) -> Result<Option<Duration>, StoreError> {
         let deferred = self.setup.store.deferred_events().await?;
-        let (due, pending): (Vec<_>, Vec<_>) =
-            deferred.into_iter().partition(|deferred| time_left(deferred).is_zero());
-        if due.is_empty() {
-            return Ok(pending.iter().map(time_left).min());
+        let (mut due, mut waits) = (Vec::new(), Vec::new());
+        for deferred in deferred {
+            if !time_left(&deferred).is_zero() {
+                waits.push(time_left(&deferred));
+            } else if self.setup.routing.private.is_catching_up()
+                && matches!(
+                    deferred.sharing.then,
+                    Audience::Public | Audience::Local(LocalReason::Held)
+                )
+                && let Some(stored) = self.setup.store.locate(deferred.id).await?
+                && self.names_unknown(&stored.event).await
+            {
+                waits.push(PRIVATE_COPY_WAIT);
+            } else {
+                due.push(deferred);
+            }
         }
-        let released = join_all(due.into_iter().map(|deferred| self.release(deferred))).await;
+        if due.is_empty() {
+            return Ok(waits.into_iter().min());
+        }
+        // An answer goes where the event that it answers has gone.
+        let (mut released, mut batch) = (Vec::new(), Vec::new());
+        for deferred in due {
+            if deferred.age > NEW_AUTHOR_WAIT * 2 {
+                released.push(self.release(deferred).await);
+            } else {
+                batch.push(self.release(deferred));
+            }
+        }
+        released.extend(join_all(batch).await);
         self.setup.store.end_deferral(released.into_iter().collect::<Result<_, _>>()?).await?;
         Ok(Some(Duration::ZERO))
     }
@@ -111,6 +154,10 @@ impl OwnerService {
         let outcome = self.submit(event, origin, Target::Released(topics)).await;
         if !outcome.is_settled() {
             return Err(StoreError::Other(outcome.ok().1.into_owned()));
+        }
+        if matches!(outcome, Outcome::Shadowed | Outcome::Refused(Cause::Plugin | Cause::Review, _))
+        {
+            return Ok((id, LocalReason::Filtered));
         }
         if self.setup.store.owners().contains(&author) {
             self.cards_changed.notify_one();

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
+use nostr_gateway_pipeline::LogTail;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{OwnerService, dispatcher::STORE_RETRY_DELAY};
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, EventReader, LogEntry, Origin, Previous, Seq, StoreError, WayOut},
+    pipeline::{Audience, LogEntry, Origin, Previous, Seq, StoreError, WayOut},
     protocol::kinds,
 };
 
-const PAGE: usize = 500;
 /// Log entries that are read again after a restart. `deliveries` keeps them from being sent twice.
 const MAX_UNSAVED: Seq = 1_000;
 
@@ -30,22 +30,15 @@ impl OwnerService {
 
     async fn follow_log(&self) -> Result<(), StoreError> {
         let store = &self.setup.store;
-        let (mut cursor, mut saved, mut head) = (store.outbox_cursor().await?, 0, store.head());
+        let (mut log, mut saved) = (LogTail::new(&**store), 0);
+        log.cursor = store.outbox_cursor().await?;
         loop {
-            let Ok(newest) = head.wait_for(|head| *head > cursor).await.map(|head| *head) else {
-                return Ok(());
-            };
-            let entries = match store.recent_log_after(cursor) {
-                Some(entries) => entries,
-                None => store.log_after(cursor, PAGE).await?,
-            };
-            for entry in &entries {
-                self.queue_update(entry).await?;
+            for entry in log.read().await {
+                self.queue_update(&entry).await?;
             }
-            cursor = entries.last().map_or(newest, |entry| entry.seq);
-            if cursor >= saved + MAX_UNSAVED {
-                store.save_outbox_cursor(cursor).await?;
-                saved = cursor;
+            if log.cursor >= saved + MAX_UNSAVED {
+                store.save_outbox_cursor(log.cursor).await?;
+                saved = log.cursor;
             }
         }
     }

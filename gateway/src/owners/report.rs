@@ -9,6 +9,7 @@ use super::{
     InboxStatus, ListHistory, OwnerError, OwnerService, inboxes::Inbox, messages::user_of,
     rule::Evidence,
 };
+use crate::pipeline::ReviewQueue;
 use crate::{
     clock::unix_now,
     pipeline::{Audience, ClientApp, LocalReason, Remark},
@@ -140,8 +141,15 @@ fn describe(Delivery { id, to, state, detail, queued_at }: Delivery) -> Delivery
 
 impl OwnerService {
     /// The topics, neighbors, relays and inboxes that have an event, or why it stayed here.
-    pub async fn locate(&self, id: EventId) -> Result<EventLocation, OwnerError> {
+    /// If `is_brief`, neighbors and streams are left out.
+    pub async fn locate(&self, id: EventId, is_brief: bool) -> Result<EventLocation, OwnerError> {
         let Some(stored) = self.setup.store.locate(id).await? else {
+            if let Some(held) = self.setup.store.pending(Some(id)).await?.pop() {
+                return Err(OwnerError::Unknown(format!(
+                    "the event {id} is not stored here yet; it is held by {}",
+                    held.reason
+                )));
+            }
             return Err(OwnerError::Unknown(format!(
                 "the event {id} is not stored here: it never arrived, is ephemeral, or was refused, \
                  replaced or deleted"
@@ -159,7 +167,7 @@ impl OwnerService {
         let names: Vec<_> = placement.topics.iter().filter(is_in).collect();
         let probes: Vec<_> =
             names.iter().map(|name| self.setup.gossip.neighbors_with(name, id)).collect();
-        let answers = join_all(probes).await;
+        let answers = if is_brief { vec![Vec::new(); names.len()] } else { join_all(probes).await };
         let topics: Vec<_> = names
             .iter()
             .zip(answers)
@@ -199,7 +207,8 @@ impl OwnerService {
             _ => Some(("no_topic", "neither routes nor plugins put it into a topic")),
         };
         let is_copy = matches!(audience, Audience::Local(reason) if reason != LocalReason::Barred);
-        let mut streams = self.setup.streams.explain(&stored.event).await?;
+        let mut streams =
+            if is_brief { Vec::new() } else { self.setup.streams.explain(&stored.event).await? };
         streams.retain(|stream| deliveries.iter().all(|sent| sent.to.target != stream.url));
         Ok(EventLocation {
             streams,
@@ -248,7 +257,7 @@ impl OwnerService {
                 && !self.clients.lock().knows(ClientFact::Caches(*client), unix_now())
         });
         let last = match last {
-            Some(id) => self.locate(id).await.ok(),
+            Some(id) => self.locate(id, false).await.ok(),
             None => None,
         };
         let (owners, undelivered) =

@@ -14,21 +14,25 @@ const DOCUMENT: &str = include_str!("static/index.html");
 const FILES: &[(&str, &str)] = embedded![
     "activity.js",
     "api.js",
+    "attach.js",
     "bring.js",
     "compose.js",
     "content.js",
     "conversation.js",
     "dom.js",
     "feed.js",
+    "files.js",
     "format.js",
     "icon.svg",
     "keys.js",
     "main.js",
+    "members.js",
     "moderate.js",
     "moderation.js",
     "moderators.js",
     "notes.js",
     "overview.js",
+    "own.js",
     "owners.js",
     "people.js",
     "phone.js",
@@ -39,11 +43,13 @@ const FILES: &[(&str, &str)] = embedded![
     "schema.js",
     "sites.js",
     "start.js",
+    "storage.js",
     "streams.js",
     "style.css",
     "timeline.js",
     "topic.js",
     "topics.js",
+    "unread.js",
     "widgets.js",
 ];
 
@@ -78,7 +84,7 @@ mod tests {
             assert_eq!(is_served, !name.ends_with(".d.ts"), "{name}");
         }
         let bytes = DOCUMENT.len() + FILES.iter().map(|(_, text)| text.len()).sum::<usize>();
-        // With the headers of all responses, a first visit stays below 200 kB.
-        assert!(bytes <= 185_000, "{bytes}");
+        // With the headers of all responses, a first visit stays below 240 kB.
+        assert!(bytes <= 222_000, "{bytes}");
     }
 }

@@ -26,8 +26,8 @@ macro_rules! policy {
         )
     };
 }
-const POLICY: &str = policy!("'self'");
-const POLICY_WITH_PICTURES: &str = policy!("'self' https:");
+const POLICY: &str = policy!("'self' blob:");
+const POLICY_WITH_PICTURES: &str = policy!("'self' blob: https:");
 
 pub(super) fn whole(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Answer {
     let mut answer = Response::new(Full::new(body.into()));

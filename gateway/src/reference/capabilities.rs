@@ -6,8 +6,12 @@ use super::{assert_page, code_list, in_repository, read, table};
 use crate::plugins::package::manifest::Capability;
 
 const WORLDS: [&str; 3] = ["event-filter", "topic-policy", "secret-rotation"];
-/// The only capability without an interface.
-const PROGRAM: &str = "Runs as a program outside the sandbox, with all permissions of the gateway.";
+/// The capabilities without an imported interface.
+const PERMISSIONS: [(&str, &str); 3] = [
+    ("queries", "Accepts, refuses or narrows the queries of clients."),
+    ("private-data", "Gets private and local data although it has `http`."),
+    ("program", "Runs as a program outside the sandbox, with all permissions of the gateway."),
+];
 
 fn newest_version() -> String {
     let numbers =
@@ -35,18 +39,20 @@ fn items<'a>(wit: &'a str, interface: &str) -> Vec<(&'a str, String)> {
 fn the_page_of_capabilities_is_current() {
     let version = newest_version();
     let wit = |name: &str| read(&format!("wit/{version}/{name}.wit"));
-    let host = wit("host");
+    let host = ["host", "background"].map(wit).concat();
     let (mut capabilities, mut functions) = (Vec::new(), Vec::new());
     for capability in Capability::ALL {
         let name = capability.name;
         let items = items(&host, name);
-        let (worlds, meaning) = if *capability == Capability::PROGRAM {
-            (code_list(["event-filter"]), PROGRAM.to_owned())
+        let permission = PERMISSIONS.into_iter().find(|(other, _)| *other == name);
+        let (worlds, meaning) = if let Some((_, meaning)) = permission {
+            (code_list(["event-filter"]), meaning.to_owned())
         } else {
             let import = format!("import {name};");
             let worlds = WORLDS.into_iter().filter(|world| wit(world).contains(&import));
             let (_, doc) = items.first().expect(name);
-            let (_, doc) = doc.split_once(&format!("Capability `{name}`: ")).expect(name);
+            let prefix = format!("Capability `{name}`: ");
+            let doc = doc.split_once(&prefix).map_or(doc.trim_start(), |(_, rest)| rest);
             (code_list(worlds), doc[..1].to_uppercase() + &doc[1..])
         };
         let grant = if capability.needs_grant { "yes" } else { "no" };

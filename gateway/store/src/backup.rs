@@ -1,6 +1,8 @@
-//! Backup and restore. A backup is one SQLite file: a snapshot of the database, plus a table with the small
+//! Backup and restore. A backup is one SQLite file: a snapshot of the database, plus tables with the
 //! files that belong to it.
 
+mod aside;
+pub(crate) mod topic_files;
 mod unpack;
 
 use std::{
@@ -11,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_pipeline::{StoreError, files::FOLDER};
 use rusqlite::{
     Connection,
     backup::{Backup, StepResult},
@@ -22,6 +24,7 @@ use sha2::{Digest, Sha256};
 use tempfile::TempPath;
 
 use super::{damage, open, sqlite};
+pub use aside::Aside;
 pub use unpack::{remove_identity, unpack};
 
 /// Pages copied per step: 4 MiB.
@@ -41,11 +44,14 @@ pub struct BackupFile {
     pub content: Vec<u8>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Copied {
     pub events: u64,
     /// Size of the whole file.
     pub bytes: u64,
+    pub topic_files: u64,
+    /// The files of private topics that were skipped.
+    pub damaged_files: Vec<String>,
 }
 
 /// Why a backup or a restore failed.
@@ -57,7 +63,7 @@ pub enum BackupError {
     Busy(PathBuf),
     #[error("cannot read {}: {error}", path.display())]
     Read { path: PathBuf, error: io::Error },
-    #[error("cannot write {}: {error}; it needs as much free space as the database", path.display())]
+    #[error("cannot write {}: {error}; it needs as much free space as the database and its files", path.display())]
     Write { path: PathBuf, error: io::Error },
     #[error("cannot copy the database to {}: {error}", path.display())]
     Copy { path: PathBuf, error: rusqlite::Error },
@@ -128,7 +134,16 @@ pub fn write<N>(
         return Err(BackupError::DamagedSource(StoreError::damaged(finding)));
     }
     damage::check_events(&copy).map_err(BackupError::DamagedSource)?;
-    if progress(size, size).is_break() {
+    let files = topic_files::list(data_dir)
+        .map_err(|error| BackupError::Read { path: data_dir.join(FOLDER), error })?;
+    let total = size + files.iter().map(|(.., bytes)| bytes).sum::<u64>();
+    let added = topic_files::put(&mut copy, &files, |bytes| {
+        size += bytes;
+        progress(size, total)
+    });
+    let (topic_files, damaged_files) =
+        added.map_err(|error| error.map_or(BackupError::GivenUp, uncopied))?;
+    if progress(total, total).is_break() {
         return Err(BackupError::GivenUp);
     }
     copy.close().map_err(|(_, error)| uncopied(error))?;
@@ -139,7 +154,7 @@ pub fn write<N>(
         _ => unwritten(error),
     })?;
     sqlite::flush_folder(directory).map_err(unwritten)?;
-    Ok((Copied { events, bytes }, extra))
+    Ok((Copied { events, bytes, topic_files, damaged_files }, extra))
 }
 
 /// Gives the finished file its name without replacing another one.

@@ -1,6 +1,7 @@
 //! Notices damage of the database, and looks for it on request.
 
 use std::{
+    fs, io,
     path::Path,
     sync::{
         Arc,
@@ -11,13 +12,14 @@ use std::{
 
 use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::{Event, compute_id};
-use nostr_gateway_sys::tasks;
+use nostr_gateway_sys::{files, permissions, tasks};
 use rusqlite::{Connection, ErrorCode, InterruptHandle};
 
-use crate::{Store, open, sqlite};
+use crate::{Store, data_dir::replace::unused_name, open, repair::pages::Pages, sqlite};
 
 /// How long [`check`] may read. The write-ahead log cannot restart during that time.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+const DAMAGED_LOG: &str = "damaged-log-";
 pub(crate) const EMPTY: &str = "the file is empty";
 
 /// Whether damage was found since the store was opened. Cheap to clone.
@@ -62,6 +64,62 @@ pub(crate) fn was_emptied(database: &Path) -> bool {
     let others = ["search.db", sqlite::REFUSALS].map(|name| database.with_file_name(name));
     length(database) == Some(0)
         && others.iter().chain([&log]).any(|path| length(path).is_some_and(|length| length > 0))
+}
+
+/// Reports the commits that SQLite is about to drop, and keeps a copy for `repair`. The start goes on, because
+/// after a power failure, commits that were never acknowledged look the same.
+#[allow(clippy::disallowed_methods, reason = "not live: the store is not open yet")]
+pub(crate) fn preserve_log(database: &Path) -> Option<()> {
+    let ([log, ..], data_dir) = (sqlite::files(database), database.parent()?);
+    let commits = log.exists().then(|| Pages::open(database))?.ok()?.commits;
+    if commits.behind_damage == 0 {
+        return commits.is_incomplete.then(|| {
+            tracing::warn!(
+                "the last commit in the write-ahead log is unfinished or damaged, and is dropped"
+            )
+        });
+    }
+    let folder = data_dir.join(unused_name(data_dir, DAMAGED_LOG));
+    let copy = || {
+        if files::disk_usage(data_dir)?.free < 2 * sqlite::sizes(data_dir) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        permissions::create_private_dir(&folder)?;
+        fs::copy(database, folder.join("gateway.db"))?;
+        fs::copy(&log, folder.join("gateway.db-wal"))
+    };
+    let advice = match copy() {
+        Ok(_) => recovery_advice(&folder),
+        Err(error) => {
+            let _ = fs::remove_dir_all(&folder);
+            format!("cannot keep a copy: {error}")
+        }
+    };
+    tracing::error!(
+        commits = commits.behind_damage,
+        "the write-ahead log is damaged, so the last events, deletions and bans are missing; {advice}"
+    );
+    Some(())
+}
+
+fn recovery_advice(folder: &Path) -> String {
+    format!(
+        "to recover the events, run `repair` and `export` with --data-dir {}, `import --budget` the file \
+         here, and delete that folder; repeat your last commands, which audit.jsonl lists",
+        folder.display()
+    )
+}
+
+/// What `doctor` says while there is a copy of a damaged log.
+pub fn log_finding(data_dir: &Path) -> Option<String> {
+    let copy = fs::read_dir(data_dir)
+        .ok()?
+        .flatten()
+        .find(|entry| entry.file_name().to_string_lossy().starts_with(DAMAGED_LOG))?;
+    Some(format!(
+        "changes were lost behind damage in the write-ahead log; {}",
+        recovery_advice(&copy.path())
+    ))
 }
 
 /// Runs `integrity_check` or `quick_check`, and returns its first finding.

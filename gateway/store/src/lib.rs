@@ -37,6 +37,7 @@ mod deletion_targets;
 mod deliverers;
 mod discarded;
 mod event_rows;
+mod file_rights;
 mod hidden;
 mod maintenance;
 mod memory;

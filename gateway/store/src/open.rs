@@ -83,7 +83,10 @@ pub(super) async fn migrate(path: &Path) -> Result<u64, OpenError> {
     }
     let settled = {
         let path = path.to_owned();
-        tasks::blocking(move || wal_sync::settle_at_start(&path))
+        tasks::blocking(move || {
+            damage::preserve_log(&path);
+            wal_sync::settle_at_start(&path)
+        })
     };
     match settled.await.map_err(|error| OpenError::system(path, &error))? {
         Ok(()) => {}
@@ -112,6 +115,8 @@ async fn connect_migrated(path: &Path, version: i64) -> Result<SqliteConnection,
     let mut connection = SqliteConnectOptions::new()
         .filename(path)
         .create_if_missing(true)
+        // Existing files keep theirs.
+        .page_size(sqlite::PAGE_SIZE as u32)
         // Only affects new files. Older ones change when they are compacted.
         .auto_vacuum(SqliteAutoVacuum::Incremental)
         .journal_mode(SqliteJournalMode::Wal)

@@ -1,9 +1,9 @@
-//! The table of events that wait for the operator's review.
+//! The table of events that wait for the operator's review, or for jobs of plugins.
 
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     Audience, Origin, Placement, StoreError,
-    review::{PendingReview, Queued, ReviewQueue},
+    review::{PendingReview, Queued, ReviewQueue, Waiting},
 };
 use nostr_gateway_protocol::EventId;
 use rusqlite::{Connection, OptionalExtension, Row, params};
@@ -13,7 +13,8 @@ use super::{
     write::{queue::WriteCommand, remove},
 };
 
-/// Limits of the queue: more than a person reviews, and one author cannot fill it.
+/// Limits of the queue: more than a person reviews, and one author cannot fill it. Events that wait for
+/// jobs have the same limits for themselves.
 const MAX_EVENTS: i64 = 2_000;
 const MAX_BYTES: i64 = 16 << 20;
 /// An author may use one of this many parts.
@@ -47,22 +48,28 @@ fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<b
         )?;
         let was_local = matches!(queued.audience, Audience::Local(_));
         update.execute((event.id.0, audience, &topics, was_local, origin))?;
+        let of_operator = || Waiting { needs_review: true, ..Waiting::default() };
+        let mut waiting = waiting_of(connection, &event.id)?.unwrap_or_else(of_operator);
+        let more = review.waiting.clone().unwrap_or_else(of_operator);
+        waiting.jobs.extend(more.jobs);
+        waiting.needs_review |= more.needs_review;
+        set_waiting(connection, &event.id, &waiting)?;
         return Ok(true);
     }
     let bytes = event.json().len() as i64;
     let has_room = connection
         .prepare_cached(
             "SELECT count(*) < ?3 AND total(bytes) + ?2 <= ?4 AND total(pubkey = ?1) < ?3 / ?5 \
-             AND total(bytes * (pubkey = ?1)) < ?4 / ?5 FROM review_queue",
+             AND total(bytes * (pubkey = ?1)) < ?4 / ?5 FROM review_queue WHERE (waiting IS NULL) = ?6",
         )?
-        .query_row(params![event.pubkey.0, bytes, MAX_EVENTS, MAX_BYTES, PARTS], |row| {
+        .query_row(params![event.pubkey.0, bytes, MAX_EVENTS, MAX_BYTES, PARTS, review.waiting.is_none()], |row| {
             row.get(0)
         })?;
     if has_room {
         let (at, json) = (received_at.cast_signed(), &**event.json());
         connection
             .prepare_cached(
-                "INSERT INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)",
+                "INSERT INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
             )?
             .execute((
                 event.id.0,
@@ -75,9 +82,24 @@ fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<b
                 audience,
                 json,
                 placement.writer.map(|writer| writer.0),
+                review.waiting.as_ref().map(|waiting| serde_json::json!(waiting).to_string()),
             ))?;
     }
     Ok(has_room)
+}
+
+fn waiting_of(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<Waiting>> {
+    let mut select = connection.prepare_cached("SELECT waiting FROM review_queue WHERE id = ?1")?;
+    Ok(select.query_row([id.0], waiting).optional()?.flatten())
+}
+
+fn waiting(row: &Row<'_>) -> rusqlite::Result<Option<Waiting>> {
+    Ok(row.get_ref("waiting")?.as_str_or_null()?.and_then(|json| serde_json::from_str(json).ok()))
+}
+
+fn set_waiting(connection: &Connection, id: &EventId, waiting: &Waiting) -> rusqlite::Result<()> {
+    let json = (!waiting.jobs.is_empty()).then(|| serde_json::json!(waiting).to_string());
+    connection.execute("UPDATE review_queue SET waiting = ?2 WHERE id = ?1", (id.0, json)).map(drop)
 }
 
 /// The placement after a further copy, which adds its topics. The pipeline has already kept a private event
@@ -116,22 +138,61 @@ fn placement(row: &Row<'_>, kind: u16) -> rusqlite::Result<Placement> {
     Ok(placement)
 }
 
+fn read(row: &Row<'_>) -> rusqlite::Result<PendingReview> {
+    let event = remove::parse(row.get_ref("json")?.as_str()?)?;
+    Ok(PendingReview {
+        placement: placement(row, event.kind)?,
+        reason: row.get("reason")?,
+        origin: row.get("origin")?,
+        received_at: row.get::<_, i64>("received_at")?.cast_unsigned(),
+        waiting: waiting(row)?,
+        event,
+    })
+}
+
 impl ReviewQueue for Store {
     fn pending(
         &self,
         id: Option<EventId>,
     ) -> BoxFuture<'_, Result<Vec<PendingReview>, StoreError>> {
-        let sql = "SELECT * FROM review_queue WHERE ?1 IS NULL OR id = ?1 ORDER BY rowid";
-        self.select(sql, [id.map(|id| id.0)], |row| {
-            let event = remove::parse(row.get_ref("json")?.as_str()?)?;
-            Ok(PendingReview {
-                placement: placement(row, event.kind)?,
-                reason: row.get("reason")?,
-                origin: row.get("origin")?,
-                received_at: row.get::<_, i64>("received_at")?.cast_unsigned(),
-                event,
-            })
+        let sql = match id {
+            Some(_) => "SELECT * FROM review_queue WHERE id = ?1",
+            None => "SELECT * FROM review_queue WHERE waiting IS ?1 ORDER BY rowid",
+        };
+        self.select(sql, [id.map(|id| id.0)], read).boxed()
+    }
+
+    fn awaited_jobs(&self) -> BoxFuture<'_, Result<Vec<(String, String)>, StoreError>> {
+        let sql = "SELECT DISTINCT key, value FROM review_queue, json_each(waiting, '$.jobs')";
+        self.select(sql, (), |row| row.try_into()).boxed()
+    }
+
+    fn waiting_for(
+        &self,
+        plugin: &str,
+        job: &str,
+    ) -> BoxFuture<'_, Result<Vec<PendingReview>, StoreError>> {
+        let sql = "SELECT * FROM review_queue WHERE rowid IN (SELECT rowid FROM review_queue \
+                   INDEXED BY review_queue_by_author WHERE waiting ->> ?1 = ?2) ORDER BY rowid LIMIT 100";
+        self.select(sql, [format!("$.jobs.\"{plugin}\""), job.to_owned()], read).boxed()
+    }
+
+    fn end_wait(
+        &self,
+        id: EventId,
+        plugin: String,
+        needs_review: bool,
+    ) -> BoxFuture<'_, Result<bool, StoreError>> {
+        self.change(move |connection| {
+            let Some(mut waiting) = waiting_of(connection, &id)? else { return Ok(0) };
+            waiting.jobs.remove(&plugin);
+            waiting.needs_review |= needs_review;
+            if waiting.jobs.is_empty() && !waiting.needs_review {
+                return Ok(1);
+            }
+            set_waiting(connection, &id, &waiting).map(|()| 0)
         })
+        .map_ok(|count| count > 0)
         .boxed()
     }
 

@@ -23,6 +23,10 @@ const DATABASES: [&str; 2] = ["gateway.db", "search.db"];
 /// The suffixes of the files that SQLite creates next to a database.
 const COMPANIONS: [&str; 3] = ["-wal", "-shm", "-journal"];
 
+/// The page size of a new `gateway.db`, half of SQLite's default. An event changes a page in each index, and
+/// each of them is written whole. Smaller pages would hold only one event.
+pub(crate) const PAGE_SIZE: usize = 2_048;
+
 /// Up to 3.51.2, SQLite may lose commits when the write-ahead log is reset, and before 3.51.0 it treats
 /// `wal_checkpoint(NOOP)` as a real checkpoint.
 const MIN_VERSION: i32 = 3_051_003;
@@ -91,6 +95,11 @@ pub fn names(database: &Path) -> [PathBuf; 4] {
 /// The paths that SQLite uses for a database file and its companions. The database comes last.
 pub fn files(database: &Path) -> [PathBuf; 4] {
     names(&real_path(database))
+}
+
+/// The page size of an open database, in bytes.
+pub(crate) fn page_size(connection: &Connection) -> rusqlite::Result<u64> {
+    connection.query_row("PRAGMA page_size", [], |row| row.get::<_, u32>(0)).map(u64::from)
 }
 
 /// Size of a database and its write-ahead log, in bytes.

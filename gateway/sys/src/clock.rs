@@ -2,7 +2,7 @@
 
 use std::{
     cell::Cell,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use tokio::time::Instant;
@@ -21,12 +21,15 @@ thread_local! {
 
 /// Seconds since the Unix epoch; 0 if the clock is before that.
 pub fn unix_now() -> u64 {
+    since_epoch().as_secs()
+}
+
+/// Like [`unix_now`], with fractions of a second.
+pub fn since_epoch() -> Duration {
     match CLOCK.get() {
-        Clock::System => {
-            SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
-        }
-        Clock::Frozen(seconds) => seconds,
-        Clock::Tokio(seconds, at) => seconds + at.elapsed().as_secs(),
+        Clock::System => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+        Clock::Frozen(seconds) => Duration::from_secs(seconds),
+        Clock::Tokio(seconds, at) => Duration::from_secs(seconds) + at.elapsed(),
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
     Candidate, Ingest, Origin, Outcome, PrivateTopics, Target,
-    budget::{self, Class},
+    budget::{self, Class, Pool},
     metrics::Metrics,
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, compute_id, kinds};
@@ -267,7 +267,11 @@ impl<'s> IntakeBatch<'s> {
 impl IntakeSource {
     /// Whether this relay sent the event before, and the current rules refuse it.
     pub fn is_refused(&self, id: &EventId) -> bool {
-        self.refusals.contains(self.intake.ingest.rules_version(), &self.url, id)
+        self.refusals.contains(self.rules_version(), &self.url, id)
+    }
+
+    pub fn rules_version(&self) -> u64 {
+        self.intake.ingest.rules_version()
     }
 
     /// The earliest `created_at` that is accepted now, in Unix seconds.
@@ -283,6 +287,15 @@ impl IntakeSource {
     /// Whether all topics are public, so that a relay may learn what they contain.
     pub fn is_public(&self) -> bool {
         !self.topics.iter().any(|topic| self.private.contains(topic))
+    }
+
+    /// The disk budgets of known authors and strangers together.
+    pub fn budget_bytes(&self) -> u64 {
+        let limits = self.intake.ingest.budgets().limits();
+        [Pool::Known, Pool::Strangers]
+            .into_iter()
+            .filter_map(|pool| limits.max_bytes(pool, self.topics.first()))
+            .fold(0, u64::wrapping_add)
     }
 
     pub fn class_of(&self, author: &PublicKey) -> Class {
@@ -320,7 +333,7 @@ impl IntakeSource {
             self.too_early
                 .send_modify(|at| *at = Some(at.map_or(created_at, |at| at.min(created_at))));
         }
-        let rules = self.intake.ingest.rules_version();
+        let rules = self.rules_version();
         let submitted =
             self.intake.ingest.submit_from_relay(Candidate { event, origin, target }, is_copy);
         #[cfg(test)]

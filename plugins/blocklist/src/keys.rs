@@ -1,4 +1,4 @@
-//! Parses public keys and event ids from hex, and stores them in sets.
+//! Parses public keys and event ids from hex or bech32, and stores them in sets.
 
 /// A public key or event id as four big-endian words, so that a comparison takes at most four steps.
 pub type Key = [u64; 4];
@@ -27,6 +27,35 @@ pub fn parse(text: &str) -> Option<Key> {
         }
     }
     (all < 16).then_some(key)
+}
+
+/// Parses an `npub1…` (NIP-19), and verifies its checksum (BIP 173).
+pub fn parse_npub(text: &str) -> Option<Key> {
+    const ALPHABET: &[u8] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
+    const GENERATOR: [u32; 5] = [0x3b6a_57b2, 0x2650_8e6d, 0x1ea1_19fa, 0x3d42_33dd, 0x2a14_62b3];
+    /// The letters of `npub`, as the checksum covers them.
+    const PREFIX: [u8; 9] = [3, 3, 3, 3, 0, 14, 16, 21, 2];
+    static VALUES: [u8; 256] = {
+        let (mut values, mut digit) = ([32; 256], 0);
+        while digit < 32 {
+            values[ALPHABET[digit] as usize] = digit as u8;
+            digit += 1;
+        }
+        values
+    };
+    let letters: [u8; 58] = text.strip_prefix("npub1")?.as_bytes().try_into().ok()?;
+    let digits = letters.map(|letter| VALUES[usize::from(letter)]);
+    let checksum = PREFIX.iter().chain(&digits).fold(1_u32, |sum, digit| {
+        let shifted = ((sum & 0x1ff_ffff) << 5) ^ u32::from(*digit);
+        (0..5).fold(shifted, |next, bit| next ^ (GENERATOR[bit] * ((sum >> (25 + bit)) & 1)))
+    });
+    // Each word lies within 14 digits of 5 bits.
+    let word = |index: usize| {
+        let covering = digits[index * 64 / 5..][..14].iter();
+        let bits = covering.fold(0_u128, |bits, digit| (bits << 5) | u128::from(*digit));
+        (bits >> (6 - index * 64 % 5)) as u64
+    };
+    (checksum == 1 && !digits.contains(&32)).then(|| std::array::from_fn(word))
 }
 
 /// A set of keys. Sorted instead of hashed, because an attacker could choose keys that collide and make

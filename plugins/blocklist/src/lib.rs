@@ -2,16 +2,17 @@
 //! users.
 
 mod keys;
+mod lists;
 mod mutes;
 mod patterns;
 mod rules;
-mod words;
 
 use nostr_gateway_plugin::{
     Context, Event, EventFilter, Verdict, config, export_event_filter, log, lookup,
+    mutes::MUTE_LIST, traffic,
 };
 
-use mutes::{MOST_TAGS, MUTE_LIST, Mutes};
+use mutes::{MOST_TAGS, Mutes};
 use rules::Rules;
 
 /// Default interval between reloads of a mute list, in seconds.
@@ -26,7 +27,8 @@ struct Blocklist {
 impl EventFilter for Blocklist {
     fn init() -> Result<Self, String> {
         let list = |key| config::optional::<Vec<String>>(key).map(Option::unwrap_or_default);
-        let rules = Rules::new(&list("authors")?, &list("words")?, &list("patterns")?)?;
+        let downloaded = lists::load(&list("lists")?)?;
+        let rules = Rules::new(&list("authors")?, &list("words")?, &list("patterns")?, downloaded)?;
         let refresh = config::optional("mute_lists_refresh_s")?.unwrap_or(REFRESH_S);
         let mut mutes = Mutes::new(&list("mute_lists")?, refresh)?;
         mutes.read_all(tags_of)?;
@@ -35,10 +37,12 @@ impl EventFilter for Blocklist {
     }
 
     fn evaluate(&mut self, event: Event, context: Context) -> Verdict {
-        if !self.mutes.is_empty() {
+        let mut refused = self.rules.refuse(&event);
+        if !self.mutes.is_empty() && !traffic::is_local_signer_or_wallet(&event, &context) {
             self.mutes.refresh(context.received_at, tags_of);
+
+            refused = refused.or_else(|| self.mutes.refuse(&event, context.received_at));
         }
-        let refused = self.rules.refuse(&event).or_else(|| self.mutes.refuse(&event));
         self.mutes.heard(&event, context.received_at);
         match refused {
             Some(why) => Verdict::Reject(self.reason.clone().unwrap_or_else(|| why.to_owned())),

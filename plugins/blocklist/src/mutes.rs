@@ -1,29 +1,22 @@
 //! Applies the public part of mute lists (NIP-51, kind 10000): authors, words, hashtags and threads. The
 //! lists are loaded from the store and reloaded periodically, one at a time.
 
-use std::{collections::HashSet, fmt};
+use std::fmt;
 
-use nostr_gateway_plugin::{Event, log, lookup::Error};
-
-use crate::{
-    keys::{self, Key, Keys},
-    words::{self, Words},
+use nostr_gateway_plugin::{
+    Event, log,
+    lookup::Error,
+    mutes::{MUTE_LIST, Mute, MuteList},
 };
 
-/// The kind of mute lists.
-pub const MUTE_LIST: u16 = 10_000;
+use crate::keys::{self, Key};
 
-/// Limits on the lists, and on the entries and words of each. Words have a lower limit, because they are
-/// searched for in the content.
+/// Limits on the lists, and on the entries of each.
 const MOST_LISTS: usize = 20;
 pub const MOST_TAGS: u32 = 5_000;
-const MOST_WORDS: usize = 200;
 
 /// Seconds to wait before loading a newly published list, so that it has reached the store.
 const STORED_S: u64 = 1;
-
-/// A deletion request (NIP-09) refers to events without being part of their thread.
-const DELETION: u16 = 5;
 
 /// The mute lists of the configured users.
 pub struct Mutes {
@@ -37,19 +30,9 @@ struct List {
     owner: Key,
     /// `owner` in lowercase hex.
     written: String,
-    muted: Muted,
+    muted: MuteList,
     /// Time of the next reload.
     due: u64,
-}
-
-#[derive(Default)]
-struct Muted {
-    authors: Keys,
-    /// Muted events. Their threads are muted, too.
-    events: Keys,
-    /// In lower case.
-    hashtags: HashSet<String>,
-    words: Words,
 }
 
 impl Mutes {
@@ -63,7 +46,7 @@ impl Mutes {
         }
         let list = |(owner, written): (Result<_, String>, &String)| {
             let written = written.to_lowercase();
-            Ok(List { owner: owner?, written, muted: Muted::default(), due: 0 })
+            Ok(List { owner: owner?, written, muted: MuteList::default(), due: 0 })
         };
         let lists = keys::listed("mute_lists", owners).zip(owners).map(list);
         Ok(Self { lists: lists.collect::<Result<_, String>>()?, refresh })
@@ -83,7 +66,7 @@ impl Mutes {
     ) -> Result<(), String> {
         for list in &mut self.lists {
             match tags_of(&list.written) {
-                Ok(tags) => list.muted = Muted::of(&tags),
+                Ok(tags) => list.muted = MuteList::new(&tags),
                 Err(Error::Unavailable) => {
                     return Err("config.mute_lists needs the lookup capability; to grant it: \
                                 nostr-gateway plugin enable blocklist --grant lookup"
@@ -103,7 +86,7 @@ impl Mutes {
         };
         list.due = now + refresh;
         match tags_of(&list.written) {
-            Ok(tags) => list.muted = Muted::of(&tags),
+            Ok(tags) => list.muted = MuteList::new(&tags),
             Err(error) => unread(&list.written, error),
         }
     }
@@ -121,65 +104,18 @@ impl Mutes {
     }
 
     /// Returns the reason for refusing an event, if any.
-    pub fn refuse(&self, event: &Event) -> Option<&'static str> {
-        if self.lists.is_empty() {
-            return None;
-        }
+    pub fn refuse(&self, event: &Event, now: u64) -> Option<&'static str> {
         let author = keys::parse(&event.pubkey)?;
         if self.lists.iter().any(|list| list.owner == author) {
             return None;
         }
-        let any = |is: &dyn Fn(&Muted) -> bool| self.lists.iter().any(|list| is(&list.muted));
-        if any(&|muted| muted.authors.contains(&author)) {
-            return Some("this author is on a mute list");
-        }
-        let content = any(&|muted| !muted.words.is_empty()).then(|| words::lowered(&event.content));
-        if content.is_some_and(|content| any(&|muted| muted.words.are_in(&content))) {
-            return Some("a word is on a mute list");
-        }
-        let (has_events, has_hashtags) =
-            (any(&|muted| !muted.events.is_empty()), any(&|muted| !muted.hashtags.is_empty()));
-        let is_muted =
-            |id: &str| keys::parse(id).is_some_and(|id| any(&|muted| muted.events.contains(&id)));
-        if has_events && is_muted(&event.id) {
-            return Some("this event is on a mute list");
-        }
-        for tag in &event.tags {
-            let [name, value, ..] = tag.as_slice() else { continue };
-            match name.as_str() {
-                "t" if has_hashtags => {
-                    let hashtag = value.to_lowercase();
-                    if any(&|muted| muted.hashtags.contains(&hashtag)) {
-                        return Some("a hashtag is on a mute list");
-                    }
-                }
-                "e" if has_events && event.kind != DELETION && is_muted(value) => {
-                    return Some("this thread is on a mute list");
-                }
-                _ => {}
-            }
-        }
-        None
-    }
-}
-
-impl Muted {
-    fn of(tags: &[Vec<String>]) -> Self {
-        let values = |wanted: &'static str| {
-            tags.iter().filter_map(move |tag| match tag.as_slice() {
-                [name, value, ..] if name == wanted => Some(value.as_str()),
-                _ => None,
-            })
-        };
-        // An empty word would match any content.
-        let words = values("word").filter(|word| !word.trim().is_empty()).take(MOST_WORDS);
-        let hashtags = values("t").filter(|hashtag| !hashtag.is_empty());
-        Self {
-            authors: values("p").filter_map(keys::parse).collect(),
-            events: values("e").filter_map(keys::parse).collect(),
-            hashtags: hashtags.map(str::to_lowercase).collect(),
-            words: Words::new(words),
-        }
+        Some(match self.lists.iter().find_map(|list| list.muted.find(event, now))? {
+            Mute::Author => "this author is on a mute list",
+            Mute::Event => "this event is on a mute list",
+            Mute::Thread => "this thread is on a mute list",
+            Mute::Hashtag(_) => "a hashtag is on a mute list",
+            Mute::Word(_) => "a word is on a mute list",
+        })
     }
 }
 
@@ -190,8 +126,8 @@ fn unread(owner: &str, error: Error) {
 impl fmt::Display for Mutes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let entries = |list: &List| {
-            let Muted { authors, events, hashtags, words } = &list.muted;
-            authors.len() + events.len() + hashtags.len() + words.len()
+            let MuteList { authors, threads, hashtags, .. } = &list.muted;
+            authors.len() + threads.len() + hashtags.len() + list.muted.words().len()
         };
         let entries: usize = self.lists.iter().map(entries).sum();
         write!(f, "{} mute lists have {entries} entries", self.lists.len())
@@ -253,7 +189,7 @@ pub mod tests {
             &["t", ""],
             &["p", "nobody"],
         ]);
-        let refused = |event: &Event| mutes.refuse(event).unwrap_or("passes");
+        let refused = |event: &Event| mutes.refuse(event, 0).unwrap_or("passes");
         assert_eq!(refused(&note(BOB, "")), "this author is on a mute list");
         assert_eq!(refused(&note(carol, "a CASINO")), "a word is on a mute list");
         assert_eq!(refused(&event(carol, 1, "", &[&["t", "ads"]])), "a hashtag is on a mute list");
@@ -264,7 +200,7 @@ pub mod tests {
         for passes in [
             note(carol, "hello ads"),
             event(carol, 1, "", &[&["t", "adsy"], &["t"], &["e"], &["e", "x"], &["p", BOB]]),
-            event(carol, DELETION, "", reply),
+            event(carol, 5, "", reply),
             event(ALICE, MUTE_LIST, "casino", &[&["p", BOB], &["t", "ads"]]),
         ] {
             assert_eq!(refused(&passes), "passes", "{passes:?}");
@@ -282,10 +218,10 @@ pub mod tests {
         mutes.refresh(1_000, read);
         *held.borrow_mut() = owned(&[&["p", BOB]]);
         mutes.refresh(1_059, read);
-        assert_eq!((asked.get(), mutes.refuse(&note(BOB, ""))), (1, None));
+        assert_eq!((asked.get(), mutes.refuse(&note(BOB, ""), 0)), (1, None));
         mutes.refresh(1_060, read);
         assert_eq!(asked.get(), 2);
-        assert!(mutes.refuse(&note(BOB, "")).is_some());
+        assert!(mutes.refuse(&note(BOB, ""), 0).is_some());
 
         *held.borrow_mut() = Vec::new();
         mutes.heard(&event(BOB, MUTE_LIST, "", &[]), 1_070);
@@ -296,7 +232,7 @@ pub mod tests {
         mutes.refresh(1_080, read);
         assert_eq!(asked.get(), 2, "it is not stored yet");
         mutes.refresh(1_081, read);
-        assert_eq!((asked.get(), mutes.refuse(&note(BOB, ""))), (3, None));
+        assert_eq!((asked.get(), mutes.refuse(&note(BOB, ""), 0)), (3, None));
         mutes.refresh(1_082, read);
         assert_eq!(asked.get(), 3);
     }
@@ -331,6 +267,6 @@ pub mod tests {
     fn a_long_list_is_cut() {
         let words: Vec<String> = (0..300).map(|n| format!("word{n:03}")).collect();
         let tags: Vec<_> = words.iter().map(|word| vec!["word".to_owned(), word.clone()]).collect();
-        assert_eq!(Muted::of(&tags).words.len(), MOST_WORDS);
+        assert_eq!(MuteList::new(&tags).words().len(), 200);
     }
 }

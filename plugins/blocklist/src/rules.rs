@@ -2,13 +2,19 @@
 
 use std::fmt;
 
-use nostr_gateway_plugin::Event;
+use nostr_gateway_plugin::{
+    Event, references, text,
+    words::{self, Words},
+};
 
 use crate::{
     keys::{self, Keys},
+    lists::Entries,
     patterns::Patterns,
-    words::{self, Words},
 };
+
+/// A word of this length does not occur by chance, so it also matches in identifiers, such as an npub.
+const MIN_DISTINCT_BYTES: usize = 12;
 
 /// The authors, words and patterns to refuse.
 pub struct Rules {
@@ -23,31 +29,53 @@ impl Rules {
     ///
     /// # Errors
     /// The message names the invalid entry.
-    pub fn new(authors: &[String], words: &[String], patterns: &[String]) -> Result<Self, String> {
-        let authors = keys::listed("authors", authors).collect::<Result<_, _>>()?;
+    pub fn new(
+        authors: &[String],
+        words: &[String],
+        patterns: &[String],
+        downloaded: Entries,
+    ) -> Result<Self, String> {
+        let authors = keys::listed("authors", authors)
+            .chain(downloaded.authors.into_iter().map(Ok))
+            .collect::<Result<_, _>>()?;
         if let Some(index) = words.iter().position(|word| word.trim().is_empty()) {
             return Err(format!("config.words[{index}]: an empty word would refuse every event"));
         }
-        let words = Words::new(words.iter().map(String::as_str));
+        let words = Words::new(words.iter().chain(&downloaded.words).map(String::as_str));
         Ok(Self { authors, words, patterns: Patterns::new(patterns)? })
     }
 
     /// Returns the reason for refusing an event, if any.
     pub fn refuse(&mut self, event: &Event) -> Option<&'static str> {
-        let by_author =
-            || keys::parse(&event.pubkey).is_some_and(|key| self.authors.contains(&key));
-        if !self.authors.is_empty() && by_author() {
+        let by_author = |event: &Event| {
+            keys::parse(&event.pubkey).is_some_and(|key| self.authors.contains(&key))
+        };
+        if !self.authors.is_empty()
+            && (by_author(event) || references::embedded(event).iter().any(by_author))
+        {
             return Some("this author is on the blocklist");
         }
-        if !self.words.is_empty() && self.words.are_in(&words::lowered(&event.content)) {
+        let content = text::content(event);
+        if !self.words.is_empty() && self.has_word(event, &content) {
             return Some("a word is on the blocklist");
         }
-        match self.patterns.fit(&event.content) {
+        match self.patterns.fit(&content) {
             Some(false) => None,
             Some(true) => Some("the content matches a blocked pattern"),
             // Refused, because such content is crafted against the patterns.
             None => Some("this content is too expensive to check"),
         }
+    }
+
+    fn has_word(&self, event: &Event, content: &str) -> bool {
+        let content = words::lowered(content);
+        // Most events end here. Only the escapes of JSON can conceal a word from this search.
+        if !content.starts_with(['{', '[']) && !self.words.are_in(&content) {
+            return false;
+        }
+        let text::Readable { text, links } = text::readable(event);
+        links.iter().chain([&text]).any(|part| self.words.are_in(&words::lowered(part)))
+            || self.words.find(&content, |word, _| word.len() >= MIN_DISTINCT_BYTES).is_some()
     }
 }
 
@@ -69,7 +97,7 @@ mod tests {
 
     fn rules(authors: &[&str], words: &[&str], patterns: &[&str]) -> Result<Rules, String> {
         let owned = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
-        Rules::new(&owned(authors), &owned(words), &owned(patterns))
+        Rules::new(&owned(authors), &owned(words), &owned(patterns), Entries::default())
     }
 
     #[test]
@@ -84,7 +112,13 @@ mod tests {
     #[test]
     fn words_are_found_in_any_case_and_script() {
         let mut rules = rules(&[], &["Casino", "ÄRGER", "СПАМ"], &[]).unwrap();
-        for content in ["CASINO royale", "big casinos", "so ein ärger", "это Спам!"] {
+        for content in [
+            "CASINO royale",
+            "big casinos",
+            "https://mycasino.example",
+            "so ein ärger",
+            "это Спам!",
+        ] {
             let refused = rules.refuse(&note(BOB, content));
             assert_eq!(refused, Some("a word is on the blocklist"), "{content}");
         }

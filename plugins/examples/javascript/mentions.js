@@ -1,12 +1,13 @@
 // Refuses events that mention too many people: one note, a thousand notifications. Strangers have a lower
 // limit, above which their events are hidden.
-import config from "nostr-gateway:plugin/config@0.3.0";
-import facts from "nostr-gateway:plugin/facts@0.3.0";
-import hiding from "nostr-gateway:plugin/hiding@0.3.0";
+import config from "nostr-gateway:plugin/config@0.4.0";
+import facts from "nostr-gateway:plugin/facts@0.4.0";
+import hiding from "nostr-gateway:plugin/hiding@0.4.0";
 
-let most;
-let maxForStrangers;
+let most = 20;
+let maxForStrangers = 5;
 
+/** @type {(key: string, fallback: number) => number} */
 function readLimit(key, fallback) {
   const value = JSON.parse(config.get(key) ?? String(fallback));
   if (!Number.isInteger(value) || value < 1) throw `config.${key}: want a number from 1 on`;
@@ -16,11 +17,12 @@ function readLimit(key, fallback) {
 export const filter = {
   // An exception is the error of `init`: its text is for the operator.
   init() {
-    most = readLimit("most", 20);
-    maxForStrangers = readLimit("max_for_strangers", 5);
+    most = readLimit("most", most);
+    maxForStrangers = readLimit("max_for_strangers", maxForStrangers);
   },
 
-  evaluate(event, _context) {
+  /** @type {typeof import("nostr-gateway:plugin/filter@0.4.0").evaluate} */
+  evaluate(event) {
     const mentioned = new Set();
     for (const [name, key] of event.tags) {
       if (name === "p" && key !== undefined) mentioned.add(key);

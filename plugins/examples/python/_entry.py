@@ -1,62 +1,85 @@
-"""The entry point of the component. It sends `print` to the log, and reports exceptions with their line."""
+"""The entry point of the component. It awaits the plugin's methods, and reports exceptions with their line."""
 
+import asyncio
 import importlib
-import io
+import random
 import sys
+import time
 from traceback import walk_tb
+from types import SimpleNamespace
+from typing import Any
 
 from componentize_py_types import Err
 from wit_world import exports
+from wit_world.exports.queries import Query, QueryVerdict
 from wit_world.imports import log
 from wit_world.imports.types import Context, Event, Verdict
 
+module = importlib.import_module("mentions".replace("-", "_"))
 
-class LogWriter(io.TextIOBase):
-    # Code outside of functions runs during the build, when there is no log yet.
-    is_open = False
-    pending = ""
 
-    def write(self, text: str) -> int:
-        self.pending += text
-        if self.is_open:
-            *lines, self.pending = self.pending.split("\n")
-            for line in lines:
-                log.write(log.Level.INFO, line)
-        return len(text)
+class EventLoop(asyncio.BaseEventLoop):
+    """An event loop with only tasks and timers. The default one needs sockets."""
+
+    _selector = SimpleNamespace(select=time.sleep)
+
+    def _process_events(self, events: object) -> None:
+        pass
+
+
+loop = EventLoop()
 
 
 def describe(error: BaseException) -> str:
-    frames = reversed(list(walk_tb(error.__traceback__))[1:])
-    places = [f" at {frame.f_code.co_filename.rpartition('/')[2]}:{line}" for frame, line in frames]
-    return f"{type(error).__name__}: {error}{''.join(places[:8])}"
+    frames = [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
+    own = [(file, line) for file, line in frames if file != __file__ and not file.startswith("/python/")]
+    places = [f" at {file.rpartition('/')[2]}:{line}" for file, line in reversed(own[:8])]
+    return f"{type(error).__name__}: {error}{''.join(places)}"
 
 
-sys.stdout = sys.stderr = output = LogWriter()
-try:
-    module = importlib.import_module("mentions".replace("-", "_"))
-except BaseException:
-    # The build prints the error.
-    sys.stderr = sys.__stderr__
-    raise
+def call(cls: str, name: str, *values: object) -> Any:
+    result = getattr(getattr(module, cls)(), name)(*values)
+    return loop.run_until_complete(result) if asyncio.iscoroutine(result) else result
+
+
+def attempt(cls: str, name: str, *values: object) -> None:
+    """Calls a method whose error is a text."""
+    try:
+        call(cls, name, *values)
+    except BaseException as error:
+        if isinstance(error, Err) and isinstance(error.value, str):
+            raise
+        raise Err(describe(error)) from None
+
+
+def decide(expected: Any, cls: str, name: str, *values: object) -> Any:
+    """Calls a method that returns a verdict. An exception traps, so it is logged first."""
+    try:
+        verdict = call(cls, name, *values)
+        if not isinstance(verdict, expected):
+            raise TypeError(f"{name} returned {verdict!r}, which is not a verdict")
+        return verdict
+    except BaseException as error:
+        log.write(log.Level.ERROR, f"uncaught {describe(error)}")
+        raise
 
 
 class Filter(exports.Filter):
     def init(self) -> None:
-        output.is_open = True
-        output.write("")
-        try:
-            module.Filter().init()
-        except Err:
-            raise
-        except BaseException as error:
-            raise Err(describe(error)) from None
+        sys.stdout = sys.stderr  # Line-buffered.
+        random.seed()  # Otherwise all instances share the seed of the build.
+        asyncio._set_running_loop(None)  # componentize-py's loop works only in async exports.
+        attempt("Filter", "init")
 
     def evaluate(self, event: Event, context: Context) -> Verdict:
-        try:
-            verdict = module.Filter().evaluate(event, context)
-            if not isinstance(verdict, Verdict):
-                raise TypeError(f"evaluate returned {verdict!r}, which is not a verdict")
-            return verdict
-        except BaseException as error:
-            log.write(log.Level.ERROR, f"uncaught {describe(error)}")
-            raise
+        return decide(Verdict, "Filter", "evaluate", event, context)
+
+
+class Background(exports.Background):
+    def run(self, job: str | None) -> None:
+        attempt("Background", "run", job)
+
+
+class Queries(exports.Queries):
+    def check(self, query: Query) -> QueryVerdict:
+        return decide(QueryVerdict, "Queries", "check", query)

@@ -8,22 +8,23 @@ mod reports;
 mod targets;
 #[cfg(test)]
 mod tests;
-#[path = "../../blocklist/src/words.rs"]
-#[allow(dead_code, reason = "shared with blocklist, which uses all of it")]
-mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use nostr_gateway_plugin::{
-    Context, Event, EventFilter, Verdict, config, export_event_filter, facts, hiding, known_authors,
+    Context, Event, EventFilter, Verdict, config, export_event_filter, facts, hiding,
+    known_authors, lookup,
+    mutes::{MUTE_LIST, MuteList},
+    now, references,
+    reports::REPORT,
 };
 
-use mutes::{CachedList, MUTE_LIST, MuteList};
-use reports::REPORT;
+use mutes::CachedList;
 use targets::Targets;
 
 /// Requests to delete (NIP-09) and to vanish (NIP-62). They take moderation back, and are never hidden.
 const DELETIONS: [u16; 2] = [5, 62];
+const EPHEMERAL: std::ops::Range<u16> = 20_000..30_000;
 
 struct Moderators {
     /// The moderators by topic.
@@ -44,7 +45,7 @@ impl EventFilter for Moderators {
         for moderator in &keys {
             let mut cached = CachedList::default();
             let list = cached.current(moderator);
-            list.add_to(&mut targets);
+            targets.add_list(list);
             if list.has_words_beyond(&MuteList::default()) {
                 targets.topics.extend(plugin.topics_of(moderator));
             }
@@ -56,8 +57,19 @@ impl EventFilter for Moderators {
     }
 
     fn evaluate(&mut self, event: Event, context: Context) -> Verdict {
-        if !DELETIONS.contains(&event.kind) {
-            self.hide(&event, &context.topics);
+        // The context of a stored event has the time of its creation.
+        let now = now();
+        if !DELETIONS.contains(&event.kind)
+            && context.topics.iter().any(|topic| self.topics.contains_key(topic))
+        {
+            self.hide(&event, &context.topics, now);
+        }
+        // Plugins have no timer, so the next event that gets stored ends a timed mute.
+        if !EPHEMERAL.contains(&event.kind)
+            && !facts::is_stored()
+            && self.lists.values_mut().any(|list| list.take_ended(now))
+        {
+            Targets { hidden: true, ..Targets::default() }.reevaluate();
         }
         if self.lists.contains_key(&event.pubkey) && !facts::is_stored() {
             self.targets_of(&event).reevaluate();
@@ -67,17 +79,22 @@ impl EventFilter for Moderators {
 }
 
 impl Moderators {
-    /// Hides the event in each topic in which a moderator objects to it.
-    fn hide(&mut self, event: &Event, topics: &[String]) {
-        let mut reports = None;
+    /// Hides the event in each topic in which a moderator objects to it, or to what it reposts.
+    fn hide(&mut self, event: &Event, topics: &[String], now: u64) {
+        let originals = originals(event);
+        let shown = std::iter::once(event).chain(&originals);
+        let shown = Vec::from_iter(shown.map(|event| (event, reports::about(event))));
         for (topic, moderators) in topics.iter().filter_map(|name| self.topics.get_key_value(name))
         {
-            let reports = reports.get_or_insert_with(|| reports::about(event));
             // Otherwise a moderator who mutes a word could not explain why.
             let mut others = moderators.iter().filter(|moderator| **moderator != event.pubkey);
             let objection = others.find_map(|moderator| {
-                let muted = || self.lists.get_mut(moderator)?.current(moderator).reason(event);
-                Some((moderator, reports.get(moderator).cloned().or_else(muted)?))
+                let list = self.lists.get_mut(moderator)?.current(moderator);
+                let mut foreign = shown.iter().filter(|(event, _)| event.pubkey != *moderator);
+                foreign.find_map(|(event, reports)| {
+                    let muted = || list.find_direct(event, now).map(mutes::reason);
+                    Some((moderator, reports.get(moderator).cloned().or_else(muted)?))
+                })
             });
             if let Some((moderator, reason)) = objection {
                 hiding::hide_in(topic, &reason, Some(moderator));
@@ -93,7 +110,7 @@ impl Moderators {
             MUTE_LIST => {
                 let (list, moderator) = (MuteList::new(&event.tags), &event.pubkey);
                 targets.hidden = true;
-                list.add_to(&mut targets);
+                targets.add_list(&list);
                 let stored = self.lists.get_mut(moderator).map(|list| list.current(moderator));
                 // No index finds words, so they cost a scan.
                 if stored.is_some_and(|stored| list.has_words_beyond(stored)) {
@@ -111,18 +128,16 @@ impl Moderators {
     }
 }
 
-/// Returns the values of the tags with this name.
-fn values<'a>(tags: &'a [Vec<String>], name: &'a str) -> impl Iterator<Item = &'a String> {
-    tags.iter().filter_map(move |tag| match tag.as_slice() {
-        [first, value, ..] if first == name => Some(value),
-        _ => None,
-    })
-}
-
-/// Returns those values that are keys or ids. Any other would make a whole filter invalid.
-fn keys<'a>(tags: &'a [Vec<String>], name: &'a str) -> impl Iterator<Item = &'a String> {
-    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    values(tags, name).filter(move |value| value.len() == 64 && value.bytes().all(is_digit))
+/// Returns the events that clients show for a repost, except those of owners, which are never hidden.
+fn originals(event: &Event) -> Vec<Event> {
+    let mut originals = references::embedded(event);
+    if let Some(id) = references::reposted(event)
+        && originals.iter().all(|inner| inner.id != id)
+    {
+        originals.extend(lookup::event(id).ok().flatten());
+    }
+    originals.retain(|original| !facts::owners().contains(&original.pubkey));
+    originals
 }
 
 export_event_filter!(Moderators);

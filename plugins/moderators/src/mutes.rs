@@ -1,85 +1,20 @@
-//! The public part of a mute list (NIP-51): authors, threads, hashtags and words.
-
-use std::collections::BTreeSet;
+//! Caches the moderators' mute lists (NIP-51).
 
 use nostr_gateway_plugin::{
-    Event, hiding, log,
+    hiding, log,
     lookup::{self, Filter},
+    mutes::{MUTE_LIST, Mute, MuteList},
 };
 
-use crate::{
-    keys,
-    targets::Targets,
-    values,
-    words::{self, Words},
-};
-
-pub const MUTE_LIST: u16 = 10_000;
-
-const MAX_TAGS: usize = 10_000;
-/// Lower, because words are searched for in the content.
-const MAX_WORDS: usize = 200;
 /// A lookup can fail because others have used up the call's quota. A list that is too long always fails.
 const MAX_ATTEMPTS: u8 = 5;
 
-#[derive(Default)]
-pub struct MuteList {
-    authors: BTreeSet<String>,
-    threads: BTreeSet<String>,
-    /// In lower case, like the words.
-    hashtags: BTreeSet<String>,
-    words: BTreeSet<String>,
-    search: Words,
-}
-
-impl MuteList {
-    pub fn new(tags: &[Vec<String>]) -> Self {
-        let tags = &tags[..tags.len().min(MAX_TAGS)];
-        let texts = |name: &'static str| {
-            values(tags, name)
-                .filter(|text| !text.trim().is_empty())
-                .map(|text| text.to_lowercase())
-        };
-        let words = BTreeSet::from_iter(texts("word").take(MAX_WORDS));
-        Self {
-            authors: keys(tags, "p").cloned().collect(),
-            threads: keys(tags, "e").cloned().collect(),
-            hashtags: texts("t").collect(),
-            search: Words::new(words.iter().map(String::as_str)),
-            words,
-        }
-    }
-
-    /// Returns why the list applies to an event, if it does.
-    pub fn reason(&self, event: &Event) -> Option<String> {
-        if self.authors.contains(&event.pubkey) {
-            return Some("muted author".to_owned());
-        }
-        if values(&event.tags, "e").chain([&event.id]).any(|id| self.threads.contains(id)) {
-            return Some("muted thread".to_owned());
-        }
-        let mut hashtags = values(&event.tags, "t").map(|hashtag| hashtag.to_lowercase());
-        if let Some(hashtag) = hashtags.find(|hashtag| self.hashtags.contains(hashtag)) {
-            return Some(format!("muted hashtag: {hashtag}"));
-        }
-        if self.words.is_empty() || !self.search.are_in(&words::lowered(&event.content)) {
-            return None;
-        }
-        let content = event.content.to_lowercase();
-        let word = self.words.iter().find(|word| content.contains(word.as_str()))?;
-        Some(format!("muted word: {word}"))
-    }
-
-    /// Adds what an index can find: all but the words.
-    pub fn add_to(&self, targets: &mut Targets) {
-        targets.authors.extend(self.authors.iter().cloned());
-        targets.ids.extend(self.threads.iter().cloned());
-        targets.threads.extend(self.threads.iter().cloned());
-        targets.hashtags.extend(self.hashtags.iter().cloned());
-    }
-
-    pub fn has_words_beyond(&self, other: &Self) -> bool {
-        !self.words.is_subset(&other.words)
+pub fn reason(mute: Mute) -> String {
+    match mute {
+        Mute::Author => "muted author".to_owned(),
+        Mute::Event | Mute::Thread => "muted thread".to_owned(),
+        Mute::Hashtag(hashtag) => format!("muted hashtag: {hashtag}"),
+        Mute::Word(word) => format!("muted word: {word}"),
     }
 }
 
@@ -92,6 +27,8 @@ pub struct CachedList {
     /// The latest revision seen, and the lookups that are left to catch up with it.
     revision: Option<u64>,
     attempts: u8,
+    /// Mutes that ended up to this time have been handled.
+    handled_until: u64,
 }
 
 impl CachedList {
@@ -106,6 +43,15 @@ impl CachedList {
             self.read(moderator);
         }
         &self.list
+    }
+
+    /// Returns whether a timed mute has ended since this last returned true.
+    pub fn take_ended(&mut self, now: u64) -> bool {
+        let has_ended = self.list.has_ended(self.handled_until, now);
+        if has_ended {
+            self.handled_until = now;
+        }
+        has_ended
     }
 
     fn read(&mut self, moderator: &str) {

@@ -1,4 +1,4 @@
-//! Finds the moderators' reports (NIP-56) about an event or its author.
+//! Finds the moderators' reports (NIP-56) about an event, its address or its author.
 //!
 //! A query by tag would cost a lookup for every event, and anyone could make it too expensive by publishing
 //! reports. So `kv` has an index from each target to its reports. An entry is only a hint: it counts while
@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use nostr_gateway_plugin::{
     Event, kv, log,
     lookup::{self, Filter},
+    references,
+    reports::{REPORT, Subject, report_type, subjects},
 };
 
-use crate::{keys, targets::Targets, values};
-
-pub const REPORT: u16 = 1_984;
+use crate::targets::Targets;
 
 const MAX_TARGETS: usize = 100;
 /// The latest hints of a target are kept.
@@ -25,24 +25,33 @@ const PAGE_REPORTS: u32 = 500;
 const MAX_PAGES: usize = 20;
 const MAX_COMMENT_CHARS: usize = 200;
 
-/// Returns the tag name and the values of what a report is about. A report about an event names its author,
-/// too, who is not meant then.
-fn subjects(report: &Event) -> (&'static str, impl Iterator<Item = &String>) {
-    let has = |name: &&str| values(&report.tags, name).next().is_some();
-    let name = if ["e", "a", "x"].iter().any(has) { "e" } else { "p" };
-    (name, keys(&report.tags, name).take(MAX_TARGETS))
+/// Returns the `kv` key of a subject's hints.
+fn key(subject: Subject<'_>) -> String {
+    match subject {
+        Subject::Event(id) => format!("e{id}"),
+        Subject::Author(author) => format!("p{author}"),
+        // Hashed (FNV-1a), because an address may be longer than a key. Collisions stay within one author.
+        Subject::Address(address) => {
+            let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+            let hash = address.bytes().fold(0xcbf2_9ce4_8422_2325, step);
+            format!("a{}{hash:x}", references::author_of(address).unwrap_or_default())
+        }
+    }
 }
 
 /// Adds a report to the index, and what it is about to `targets`.
 pub fn index(report: &Event, targets: &mut Targets) {
-    let (name, subjects) = subjects(report);
     let hint = format!("{} {}", report.id, report.pubkey);
-    for subject in subjects {
-        if add_hint(&format!("{name}{subject}"), &hint).is_err() {
+    for subject in subjects(report).into_iter().take(MAX_TARGETS) {
+        if add_hint(&key(subject), &hint).is_err() {
             log::warn("kv is full, so a report is ignored; raise limits.kv_keys and kv_bytes");
         }
-        let set = if name == "e" { &mut targets.ids } else { &mut targets.authors };
-        set.insert(subject.clone());
+        let (set, value) = match subject {
+            Subject::Event(id) => (&mut targets.ids, Some(id)),
+            Subject::Author(author) => (&mut targets.authors, Some(author)),
+            Subject::Address(address) => (&mut targets.authors, references::author_of(address)),
+        };
+        set.extend(value.map(str::to_owned));
     }
 }
 
@@ -79,15 +88,24 @@ pub fn index_stored(moderator: &str, targets: &mut Targets) {
 
 /// Returns the reasons of the reports that apply to an event, by moderator.
 pub fn about(event: &Event) -> BTreeMap<String, String> {
-    let keys = [format!("e{}", event.id), format!("p{}", event.pubkey)];
-    let texts = keys.map(|key| String::from_utf8(kv::get(&key).unwrap_or_default()));
-    let lines = texts.iter().flatten().flat_map(|text| text.lines());
+    let address = references::address(event);
+    let is_repost = references::REPOSTS.contains(&event.kind);
+    let reposted_address = is_repost.then(|| references::values(event, "a").next_back()).flatten();
+    let subjects = [
+        Some(Subject::Event(&event.id)),
+        Some(Subject::Author(&event.pubkey)),
+        references::reposted(event).map(Subject::Event),
+        address.as_deref().or(reposted_address).map(Subject::Address),
+    ];
+    let values = subjects.into_iter().flatten().filter_map(|subject| kv::get(&key(subject)));
+    let texts = Vec::from_iter(values.filter_map(|value| String::from_utf8(value).ok()));
+    let lines = texts.iter().flat_map(|text| text.lines());
     let hints = Vec::from_iter(lines.filter_map(|line| line.split_once(' ')));
     if hints.is_empty() {
         return BTreeMap::new();
     }
     let ids = hints.iter().map(|(id, _)| (*id).to_owned()).collect();
-    match lookup::find(&Filter { ids, ..Filter::default() }, 2 * MAX_HINTS as u32) {
+    match lookup::find(&Filter { ids, ..Filter::default() }, hints.len() as u32) {
         Ok(found) => found
             .iter()
             .map(|report| (report.event.pubkey.clone(), reason(&report.event)))
@@ -99,11 +117,9 @@ pub fn about(event: &Event) -> BTreeMap<String, String> {
 
 /// Like `author reported as spam: the moderator's comment`.
 fn reason(report: &Event) -> String {
-    const TYPES: [&str; 6] = ["nudity", "malware", "profanity", "illegal", "spam", "impersonation"];
-    let mut text =
-        if subjects(report).0 == "p" { "author reported" } else { "reported" }.to_owned();
-    let mut types = report.tags.iter().filter_map(|tag| tag.get(2));
-    if let Some(name) = types.find(|name| TYPES.contains(&name.as_str())) {
+    let is_author = matches!(subjects(report).first(), Some(Subject::Author(_)));
+    let mut text = if is_author { "author reported" } else { "reported" }.to_owned();
+    if let Some(name) = report_type(report) {
         text = format!("{text} as {name}");
     }
     if !report.content.trim().is_empty() {

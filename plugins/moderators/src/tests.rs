@@ -137,3 +137,31 @@ fn choosing_and_dropping_a_moderator_apply_to_stored_events() {
         assert_eq!((town.hidden(&reported).len(), town.hidden(&muted).len()), (count, count));
     }
 }
+
+#[test]
+fn a_report_hides_reposts_and_later_versions() {
+    let town = Town::new();
+    let mut plugin = town.start();
+    let article = |name: &str| town.event(9, 30_023, "", &[&["d", name]]);
+    let (first, address) = (article("x"), format!("30023:{}:x", author(9)));
+    let repost = || town.event(8, 16, "", &[&["e", &first.id]]);
+    let report = town.event(MODERATOR, REPORT, "", &[&["e", &first.id], &["a", &address]]);
+    let events = [repost(), report, repost(), article("x"), article("y")];
+    for event in &events {
+        plugin.publish(event, &["cats"]);
+    }
+    assert_eq!(events.map(|event| town.hidden(&event).len()), [1, 0, 1, 1, 0]);
+}
+
+#[test]
+fn a_timed_mute_ends_with_the_next_event() {
+    let town = Town::new();
+    let (mut plugin, end) = (town.start(), (town.gateway.now() + 60).to_string());
+    let comment = town.event(9, 1_111, "", &[&["E", &author(7)]]);
+    plugin.publish(&comment, &["cats"]);
+    plugin.publish(&town.event(MODERATOR, MUTE_LIST, "", &[&["e", &author(7), &end]]), &[]);
+    assert_eq!(town.hidden(&comment), ["cats: muted thread"]);
+    town.gateway.pass(60);
+    plugin.publish(&town.event(8, 1, "", &[]), &[]);
+    assert!(town.hidden(&comment).is_empty());
+}

@@ -4,7 +4,7 @@ mod bucket;
 mod rules;
 
 use nostr_gateway_plugin::{
-    Context, Event, EventFilter, Verdict, config, export_event_filter, kv, log,
+    Context, Event, EventFilter, Verdict, config, export_event_filter, kv, log, traffic,
 };
 
 use rules::{Charge, Rules, Settings};
@@ -27,6 +27,9 @@ impl EventFilter for RateLimit {
     }
 
     fn evaluate(&mut self, event: Event, context: Context) -> Verdict {
+        if traffic::is_local_signer_or_wallet(&event, &context) {
+            return Verdict::Accept;
+        }
         let held = |key: &str| read(&self.rules, key, context.received_at);
         let charges = match self.rules.charges(&event, &context, held) {
             Ok(charges) => charges,

@@ -3,11 +3,30 @@
 /// Exports a type that implements [`EventFilter`](crate::EventFilter) as the component's filter.
 /// Invoke it once per crate.
 ///
+/// Add `background` for [`Background`](crate::Background), `queries` for
+/// [`QueryFilter`](crate::QueryFilter), or both: `export_event_filter!(Type, background, queries)`.
+///
 /// It also installs a hook that writes panic messages to the gateway's log, so the manifest must list the
 /// `log` capability.
 #[macro_export]
 macro_rules! export_event_filter {
-    ($filter:ty) => {
+    (@background $instance:ident) => {
+        impl $crate::__private::BackgroundGuest for Component {
+            fn run(job: Option<String>) -> Result<(), String> {
+                $instance.with(|filter| filter.call(|filter| $crate::Background::run(filter, job)))
+            }
+        }
+        $crate::jobs::bindings::export_background!(Component with_types_in $crate::jobs::bindings);
+    };
+    (@queries $instance:ident) => {
+        impl $crate::__private::QueriesGuest for Component {
+            fn check(query: $crate::queries::Query) -> $crate::queries::QueryVerdict {
+                $instance.with(|filter| filter.call(|filter| $crate::QueryFilter::check(filter, query)))
+            }
+        }
+        $crate::queries::bindings::export_queries!(Component with_types_in $crate::queries::bindings);
+    };
+    ($filter:ty $(, $export:ident)* $(,)?) => {
         // Native linkers reject the export names of a component, so native builds (tests) only check
         // that the type implements the trait.
         #[cfg(not(target_family = "wasm"))]
@@ -38,7 +57,8 @@ macro_rules! export_event_filter {
                 }
             }
 
-    $crate::bindings::export!(Component with_types_in $crate::bindings);
+            $crate::bindings::export!(Component with_types_in $crate::bindings);
+            $(const _: () = { $crate::export_event_filter!(@$export FILTER); };)*
         };
     };
 }
@@ -49,6 +69,8 @@ pub mod __private {
 
     pub use crate::{
         bindings::exports::nostr_gateway::plugin::filter::Guest as FilterGuest,
+        jobs::bindings::exports::nostr_gateway::plugin::background::Guest as BackgroundGuest,
+        queries::bindings::exports::nostr_gateway::plugin::queries::Guest as QueriesGuest,
         rotation::bindings::exports::nostr_gateway::plugin::rotation::Guest as RotationGuest,
         topics::bindings::exports::nostr_gateway::plugin::routing::Guest as TopicsGuest,
     };
@@ -64,7 +86,12 @@ pub mod __private {
 
         /// Installs a panic hook that logs the message and location, then creates the plugin.
         pub fn init(&self, init: impl FnOnce() -> Result<P, String>) -> Result<(), String> {
-            std::panic::set_hook(Box::new(|info| crate::log::error(&info.to_string())));
+            std::panic::set_hook(Box::new(|info| {
+                let location = info.location().map(|at| format!(" at {at}")).unwrap_or_default();
+                let message = info.payload_as_str().unwrap_or("no message");
+                // The host reports a line with this first word as the cause of the failure.
+                crate::log::error(&format!("uncaught panic{location}: {message}"));
+            }));
             *self.0.borrow_mut() = Some(init()?);
             Ok(())
         }

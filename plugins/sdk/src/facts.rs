@@ -24,3 +24,14 @@ pub fn neighbor() -> Option<String> {
 pub fn is_stored() -> bool {
     facts::is_stored()
 }
+
+/// Returns the `Origin` header of the client that publishes the event or sends the query. Browsers set it
+/// to the address of the page; other programs can send anything.
+pub fn client_origin() -> Option<String> {
+    facts::client_origin()
+}
+
+/// Like [`client_origin`], for the `User-Agent` header.
+pub fn user_agent() -> Option<String> {
+    facts::user_agent()
+}

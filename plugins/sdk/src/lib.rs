@@ -1,9 +1,10 @@
 //! Write plugins for nostr-gateway in Rust.
 //!
 //! Implement [`EventFilter`], pass the type to [`export_event_filter!`], build the crate as a
-//! `cdylib` for `wasm32-unknown-unknown` and convert it into a component. `nostr-gateway plugin new` and
+//! `cdylib` for `wasm32-unknown-unknown` or WASI, and convert it into a component. `nostr-gateway plugin new` and
 //! `plugin build` automate this. See `docs/guide/plugin.md` for a tutorial. [`testing`] runs plugins in
-//! ordinary tests.
+//! ordinary tests. [`text`], [`words`], [`references`], [`mutes`], [`reports`] and [`traffic`] read events
+//! as clients write them, and need no capability.
 //!
 //! ```
 //! use nostr_gateway_plugin::{Context, Event, EventFilter, Verdict, export_event_filter};
@@ -26,29 +27,44 @@
 //! export_event_filter!(NoShouting);
 //! ```
 
-#[cfg(any(target_family = "wasm", test))]
+// Not under WASI, whose C library passes memory from the global allocator to its own `free`.
+#[cfg(any(all(target_family = "wasm", target_os = "unknown"), test))]
 mod allocator;
 pub mod config;
+pub mod downloads;
 #[macro_use]
 mod export;
 pub mod facts;
 pub mod hiding;
 mod host;
+pub mod http;
+#[macro_use]
+pub mod jobs;
 pub mod known_authors;
 pub mod kv;
 pub mod log;
 pub mod lookup;
+pub mod mutes;
+#[macro_use]
+pub mod queries;
+pub mod references;
+pub mod reports;
 #[macro_use]
 pub mod rotation;
 #[cfg(not(target_family = "wasm"))]
 pub mod testing;
+#[cfg(test)]
+mod tests;
+pub mod text;
 #[macro_use]
 pub mod topics;
+pub mod traffic;
+pub mod words;
 
 #[doc(hidden)]
 pub mod bindings {
     wit_bindgen::generate!({
-        path: "../../wit/0.3.0",
+        path: "../../wit/0.4.0",
         world: "event-filter",
         additional_derives: [Clone, PartialEq],
         pub_export_macro: true,
@@ -58,6 +74,8 @@ pub mod bindings {
 
 #[doc(hidden)]
 pub use export::__private;
+pub use jobs::Background;
+pub use queries::QueryFilter;
 
 #[doc(inline)]
 pub use bindings::nostr_gateway::plugin::types::{

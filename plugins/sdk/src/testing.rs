@@ -1,7 +1,8 @@
 //! Runs plugins in ordinary tests: natively, without a gateway and without WebAssembly.
 //!
 //! [`Gateway`] is a mock host with a configuration, a manually advanced clock, in-memory storage for
-//! `kv`, and an event store for `lookup`. It does not enforce the real gateway's limits on time, memory
+//! `kv`, and an event store for `lookup`. HTTP responses and downloads are scripted, and jobs run on
+//! request. It does not enforce the real gateway's limits on time, memory
 //! and lookup cost. Use `nostr-gateway plugin test` to run the component under those limits.
 //!
 //! ```
@@ -30,6 +31,7 @@
 //! assert_eq!(filter.evaluate(&event), Verdict::Reject("too many tags".to_owned()));
 //! ```
 
+pub(crate) mod background;
 mod events;
 pub(crate) mod host;
 mod manifest;
@@ -42,7 +44,7 @@ use std::{cell::RefCell, path::Path, rc::Rc};
 
 use serde::Serialize;
 
-pub use events::{Line, author, event, lines, note};
+pub use events::{Line, author, event, lines, note, query};
 pub use moderation::Hidden;
 pub use running::Running;
 
@@ -118,6 +120,13 @@ impl Gateway {
     /// Sets the clock, in seconds since the Unix epoch. The initial time is 1700000000.
     pub fn set_now(&self, now: u64) {
         self.0.borrow_mut().now = now;
+    }
+
+    /// Sets the `Origin` and `User-Agent` headers of the client of the following events and queries.
+    pub fn set_client(&self, origin: Option<&str>, user_agent: Option<&str>) {
+        let mut state = self.0.borrow_mut();
+        state.client_origin = origin.map(str::to_owned);
+        state.user_agent = user_agent.map(str::to_owned);
     }
 
     /// Advances the clock.

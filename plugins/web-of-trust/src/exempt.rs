@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nostr_gateway_plugin::{Event, lookup};
+use nostr_gateway_plugin::{Event, lookup, references::values};
 
 const DELETION: u16 = 5;
 const GIFT_WRAP: u16 = 1_059;
@@ -40,7 +40,9 @@ impl Quota {
         self.bytes_per_hour == 0
             || match event.kind {
                 // The gateway has a budget for these.
-                GIFT_WRAP => first(event, "p").is_some_and(|recipient| owners.contains(recipient)),
+                GIFT_WRAP => values(event, "p")
+                    .next()
+                    .is_some_and(|to| owners.iter().any(|owner| owner == to)),
                 DELETION => bytes <= MAX_FREE_DELETION_BYTES && deletes_stored(event),
                 _ => false,
             }
@@ -53,12 +55,8 @@ fn size(event: &Event) -> u64 {
     OVERHEAD_BYTES + (event.content.len() + event.tags.iter().map(tag).sum::<usize>()) as u64
 }
 
-fn first<'a>(event: &'a Event, name: &str) -> Option<&'a String> {
-    event.tags.iter().find(|tag| tag.first().is_some_and(|first| first == name))?.get(1)
-}
-
 /// Returns whether a deletion request removes its first target. That works once for each stored event.
 fn deletes_stored(request: &Event) -> bool {
-    let target = first(request, "e").and_then(|id| lookup::event(id).ok().flatten());
+    let target = values(request, "e").next().and_then(|id| lookup::event(id).ok().flatten());
     target.is_some_and(|target| target.pubkey == request.pubkey && ![5, 62].contains(&target.kind))
 }

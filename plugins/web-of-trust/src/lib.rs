@@ -11,9 +11,9 @@ mod tests;
 mod work;
 
 use nostr_gateway_plugin::{
-    Context, Event, EventFilter, Verdict, config, export_event_filter,
+    Context, Event, EventFilter, OriginKind, Verdict, config, export_event_filter,
     facts::{self, AuthorClass},
-    log, lookup, now,
+    log, lookup, now, traffic,
 };
 
 use build::Web;
@@ -65,7 +65,7 @@ impl EventFilter for WebOfTrust {
 
     fn evaluate(&mut self, event: Event, context: Context) -> Verdict {
         self.update_roots();
-        if !self.web.is_configured() {
+        if !self.web.is_configured() || traffic::is_local_signer_or_wallet(&event, &context) {
             return Verdict::Accept;
         }
         // The context of a stored event has the time of its creation.
@@ -77,7 +77,14 @@ impl EventFilter for WebOfTrust {
         if MODERATION.contains(&event.kind) && facts::author_class() != AuthorClass::Stranger {
             return Verdict::Accept;
         }
-        let fits = || is_stored || self.quota.admits(&event, &self.owners, now);
+        let mut fits = || is_stored || self.quota.admits(&event, &self.owners, now);
+        // Apps read this before they call a remote wallet. It is stored, so the quota applies.
+        if event.kind == traffic::WALLET_INFO
+            && context.origin.kind == OriginKind::Upstream
+            && fits()
+        {
+            return Verdict::Accept;
+        }
         self.rules.judge(&event, self.web.has(&event.pubkey), fits)
     }
 }

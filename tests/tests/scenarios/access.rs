@@ -172,7 +172,7 @@ fn private_topic(reader: &Keys) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_connections_cannot_read_private_topics() {
     let private = private_topic(&Keys::generate());
-    for builder in [builder(), behind_a_proxy()] {
+    for builder in [builder().open_access(), behind_a_proxy()] {
         let gateway = builder.table(&private).start().await;
         let url = gateway.topic_url("family");
         let mut local = RawClient::connect_beside_proxy(&url).await;

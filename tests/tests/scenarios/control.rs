@@ -352,6 +352,7 @@ async fn the_control_socket_is_private_and_takes_only_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn visited_topics_are_joined_and_left_again() {
     let gateway = builder("visits")
+        .open_access()
         .set("topics", "join_on_visit", "1")
         .set("topics", "visit_idle_s", "1")
         .set("relay", "trusted_origins", r#"["https://friend.example"]"#)

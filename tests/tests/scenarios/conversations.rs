@@ -183,9 +183,44 @@ async fn the_timeline_is_complete_local_and_follows_the_list() {
     send(&gateway.url(), &reply).await;
     relay_gets(&theirs, &reply).await;
     topic_has(&gateway, "town", &[&reply]).await;
+    gateway.command_after_edit(&["upstream", "pause", "timeline"]).await.assert_success();
+    gateway.command_after_edit(&on).await.assert_success();
+    settled_timeline(&gateway).await;
+    let removed = gateway.command_after_edit(&["owner", "remove", on[2]]).await;
+    assert!(removed.stdout.contains("their timeline runs until"), "{removed:?}");
     gateway.command_after_edit(&["timeline", "off"]).await.assert_success();
     assert_eq!(
         gateway.command_after_edit(&["timeline", "status", "--json"]).await.json()["state"],
         "off"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_context_comes_when_the_ban_ends() {
+    let [author, first, second] = [(); 3].map(|()| Keys::generate());
+    let parents =
+        [&first, &second].map(|keys| events::event(keys, 1, "old", &[], events::now() - OLD_S));
+    let (notes, name) =
+        (parents.each_ref().map(|parent| answer(&author, 1, parent, 60)), profile(&author, OLD_S));
+    let relay = ScriptedRelay::with_events(
+        Script::default(),
+        &[&parents[..], &notes, std::slice::from_ref(&name)].concat(),
+    )
+    .await;
+    let bridge = builder("bridge", &Keys::generate()).start().await;
+    let member = knowing(builder("member", &Keys::generate()), &[&bridge]).await.start().await;
+    let bans = [(&member, &parents[0]), (&bridge, &parents[1])];
+    for (gateway, parent) in bans {
+        gateway.command(&["ban", &parent.pubkey.to_hex()]).await.assert_success();
+    }
+    let filter = json!({"authors": [name.pubkey.to_hex()], "kinds": [1]}).to_string();
+    let add = ["upstream", "add", &relay.url(), "--topic=town", "--context", "--filter", &filter];
+    bridge.command_after_edit(&add).await.assert_success();
+    let mut wanted = vec![&notes[0], &notes[1], &name];
+    topic_has(&member, "town", &wanted).await;
+    for (gateway, parent) in bans {
+        gateway.command_after_edit(&["unban", &parent.pubkey.to_hex()]).await.assert_success();
+        wanted.push(parent);
+        topic_has(&member, "town", &wanted).await;
+    }
 }

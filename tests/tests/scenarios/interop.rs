@@ -94,6 +94,11 @@ async fn the_compose_topology_carries_an_event() {
     let mut at_a = RawClient::connect(&a.topic_url("global")).await;
     at_a.publish_accepted(&note).await;
     assert_eq!(at_b.live("live").await, events::value(&note));
+    // B can dial A at A's iroh relay before it has chosen its own.
+    poll_until("B has an iroh relay", MEETING, async || {
+        (b.status().await["iroh_relays"] != json!([])).then_some(())
+    })
+    .await;
     let peers = b.command(&["peers"]).await.stdout;
     assert_eq!(peers.matches(&format!("http://{}:3340", iroh.address())).count(), 2, "{peers}");
 

@@ -125,7 +125,13 @@ async fn direct_messages_and_private_topics_have_no_times_in_metrics() {
         // docs/reference/metrics.md lists them.
         assert_eq!(
             names,
-            ["frames_received_total", "frames_sent_total", "neighbors", "topic_state"]
+            [
+                "frames_received_total",
+                "frames_sent_total",
+                "neighbors",
+                "topic_paused",
+                "topic_state"
+            ]
         );
     }
 }

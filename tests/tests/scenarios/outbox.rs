@@ -201,3 +201,23 @@ async fn edits_and_deletions_at_a_topic_follow_the_first_version() {
         arrives(&update).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mention_is_delivered_when_the_index_relay_is_back() {
+    let start = || ScriptedRelay::start(Script::default());
+    let (own, theirs, mut directory) = (start().await, start().await, start().await);
+    let (owner, friend) = (Keys::generate(), Keys::generate());
+    directory.store(&event(&friend, 10_002, "", &[&["r", &theirs.url()]], now()));
+    directory.stop();
+    let gateway = start_outbox(&owner, &directory).await;
+    let list = event(&owner, 10_002, "", &[&["r", &own.url()]], now());
+    let mention = event(&owner, 1, "hi", &[&["p", &friend.public_key().to_hex()]], now());
+    let mut client = RawClient::connect(&gateway.url()).await;
+    for event in [&list, &mention] {
+        client.publish_accepted(event).await;
+    }
+    let why = "cannot look up the relays of mentioned users";
+    wait_until_located(&gateway, &mention, "/deliveries/0/detail", why).await;
+    directory.restart().await;
+    wait_until_exactly(&theirs, &[&list, &mention]).await;
+}

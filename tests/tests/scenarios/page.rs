@@ -50,7 +50,7 @@ async fn only_browsers_get_the_page_and_only_while_it_is_on() {
     assert!(page.body.starts_with("<!doctype html>"), "{page:?}");
     let policy = page.header("content-security-policy").unwrap();
     assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
-    assert!(policy.ends_with("img-src 'self'"), "{policy}");
+    assert!(policy.ends_with("img-src 'self' blob:"), "{policy}");
     assert_eq!(page.header("vary"), Some("Accept"));
     assert!(http::get(&gateway.relay, "/").await.body.starts_with("This is a Nostr relay"));
     let topic = http::request(&gateway.relay, "GET", "/topic/a%20b", &[HTML]).await;
@@ -115,7 +115,8 @@ async fn a_change_needs_host_origin_cookie_and_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_reads_what_a_client_in_its_place_may_read() {
-    let gateway = GatewayBuilder::new(GATEWAY, "page").topics(&["public"]).start().await;
+    let gateway =
+        GatewayBuilder::new(GATEWAY, "page").topics(&["public"]).open_access().start().await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
     let keys = Keys::generate();
     let note = events::note(&keys, "in the den");
@@ -216,7 +217,9 @@ async fn names_of_peers_and_counts_of_refusals_survive_a_restart() {
     let names = post(&gateway, "command", &session, &json!({ "command": "peer_names" })).await;
     assert_eq!(json_of(&names)["names"], json!({ kept: "Ada's laptop" }));
     let page = http::request(&gateway.relay, "GET", "/", &[HTML]).await;
-    assert!(page.header("content-security-policy").unwrap().ends_with("img-src 'self' https:"));
+    assert!(
+        page.header("content-security-policy").unwrap().ends_with("img-src 'self' blob: https:")
+    );
     poll_until("the saved refusal is counted", REPLY_TIMEOUT, async || {
         (refusals_of_the_day(&gateway).await == 1).then_some(())
     })

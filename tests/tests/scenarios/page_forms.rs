@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use crate::GATEWAY;
 
 /// A signed-in browser.
-struct Browser {
+pub struct Browser {
     address: String,
     cookie: String,
     key: String,
 }
 
 impl Browser {
-    async fn sign_in(gateway: &Gateway) -> Self {
+    pub async fn sign_in(gateway: &Gateway) -> Self {
         let opened = gateway.command(&["open", "--json"]).await.json();
         let token = opened["link"].as_str().unwrap().split_once("#token=").unwrap().1;
         let (address, body) = (gateway.relay.clone(), json!({ "text": token }).to_string());
@@ -42,7 +42,7 @@ impl Browser {
         }
     }
 
-    async fn run(&self, command: Value) -> Value {
+    pub async fn run(&self, command: Value) -> Value {
         self.try_run(command).await.unwrap()
     }
 }

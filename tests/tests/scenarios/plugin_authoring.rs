@@ -110,7 +110,7 @@ fn commands(guide: &str) -> Vec<String> {
 
 /// Runs every command of the guide literally and in order, except for the relay's port, which may be taken.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a Rust toolchain for wasm32-unknown-unknown"]
+#[ignore = "needs a Rust toolchain for wasm32-wasip2"]
 async fn wasm_toolchain_the_plugin_guide_works_as_written() {
     let workshop = Workshop::open("guide").await;
     if !found("websocat") {
@@ -165,7 +165,7 @@ async fn wasm_toolchain_the_plugin_guide_works_as_written() {
 
 /// `plugins/examples/run` tests the same in JavaScript and Python.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a Rust toolchain for wasm32-unknown-unknown"]
+#[ignore = "needs a Rust toolchain for wasm32-wasip2"]
 async fn wasm_toolchain_the_rust_example_hides_notes_of_strangers() {
     let workshop = Workshop::open("example").await;
     let example = Path::new(ROOT).join("plugins/examples/rust");
@@ -178,6 +178,57 @@ async fn wasm_toolchain_the_rust_example_hides_notes_of_strangers() {
     mentions::assert_hides_strangers(&workshop.gateway.clone().start().await).await;
 }
 
+const WASI_PLUGIN: &str = r#"
+use std::{fs, thread, time::*};
+use nostr_gateway_plugin::*;
+struct Ordinary;
+impl EventFilter for Ordinary {
+    fn init() -> Result<Self, String> { Ok(Self) }
+    fn evaluate(&mut self, event: Event, _: Context) -> Verdict {
+        println!("printed {}", event.content);
+        Verdict::Reject(match event.content.as_str() {
+            "time" => format!("{:?}", UNIX_EPOCH.elapsed().unwrap()),
+            "year" => format!("{:?}", thread::sleep(Duration::from_secs(31_536_000))),
+            "write" => fs::write("/data/list", "x").is_ok().to_string(),
+            "panic" => panic!("on purpose"),
+            path => fs::read_to_string(path).unwrap_or("unreadable".into()),
+        })
+    }
+}
+export_event_filter!(Ordinary);
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a Rust toolchain for wasm32-wasip2"]
+async fn wasm_toolchain_the_standard_library_works_within_the_sandbox() {
+    let workshop = Workshop::open("wasi").await;
+    let folder = workshop.work().join("ordinary");
+    workshop.does(&workshop.work(), "nostr-gateway plugin new ordinary").await;
+    let cases = [
+        ("time", "blocked: 1700000000s"),
+        ("year", "it ran longer than 50 ms"),
+        ("write", "blocked: false"),
+        ("/data/list", "blocked: listed"),
+        ("data/list", "blocked: listed"),
+        ("/data/../plugin.toml", "blocked: unreadable"),
+        ("/data/link", "blocked: unreadable"),
+        ("panic", "it trapped: uncaught panic at src/lib.rs:13:24: on purpose"),
+    ];
+    fs::write(folder.join("src/lib.rs"), WASI_PLUGIN).unwrap();
+    fs::write(
+        folder.join("events.jsonl"),
+        cases.map(|(content, _)| json!({"content": content}).to_string()).join("\n"),
+    )
+    .unwrap();
+    let script = "mkdir data; printf listed > data/list; ln -s ../plugin.toml data/link\n\
+                  nostr-gateway plugin build >&2; nostr-gateway plugin test --update --json";
+    let tested = workshop.shell(&folder, script).await;
+    assert!(tested.stderr.contains("printed time"), "{}", tested.stderr);
+    for (at, (content, wanted)) in cases.into_iter().enumerate() {
+        assert_eq!(tested.json()["events"][at]["detail"], wanted, "{content}");
+    }
+}
+
 fn found(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|folder| folder.join(name).is_file())
@@ -185,7 +236,7 @@ fn found(name: &str) -> bool {
 
 /// Tests `plugin new` for the other worlds.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a Rust toolchain for wasm32-unknown-unknown"]
+#[ignore = "needs a Rust toolchain for wasm32-wasip2"]
 async fn wasm_toolchain_policy_templates_build_and_pass_their_tests() {
     let workshop = Workshop::open("policies").await;
     for (name, world, said) in
@@ -264,7 +315,7 @@ async fn plugin_build_reports_missing_tools() {
     fs::write(&rustc, format!("#!/bin/sh\necho {}\n", dir.path().display())).unwrap();
     use std::os::unix::fs::PermissionsExt;
     fs::set_permissions(&rustc, fs::Permissions::from_mode(0o755)).unwrap();
-    build().await.assert_fails(1, &["rustup target add wasm32-unknown-unknown"]);
+    build().await.assert_fails(1, &["rustup target add wasm32-wasip2"]);
     fs::remove_file(dir.path().join("plugin.toml")).unwrap();
     build().await.assert_fails(1, &["plugin.toml"]);
 

@@ -56,7 +56,7 @@ async fn a_returning_member_sends_nothing_to_one_that_was_excluded() {
     admin.command(&exclude).await.assert_success();
     admin.interrupt().await;
     let away = away.restart().await;
-    away.log_line(SOON, |line| line.contains("WARN") && line.contains("sending no events")).await;
+    away.log_line(SOON, |line| line.contains("WARN") && line.contains("sending is paused")).await;
     confirmed(&away, false).await;
     // The old roster still has the invite.
     let alias = start("alias", &dht, "0").await;

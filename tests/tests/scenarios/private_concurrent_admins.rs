@@ -243,13 +243,16 @@ async fn between_two_rotations(exclusion_counts: bool) {
             (position(&two, gateway).await?.hash == winner).then_some(())
         })
         .await;
-        becomes(gateway, &all).await;
+        if exclusion_counts {
+            becomes(gateway, &all).await;
+        }
     }
     let loser = if exclusion_counts { &y } else { &x };
     assert_eq!(show(loser).await["private"]["reads"].as_array().unwrap().len(), 4);
 
     // An exclusion in the losing rotation is repeated as soon as its admin learns of the other rotation.
     if !exclusion_counts {
+        assert!(x.topic_status("den").await["paused"].is_string());
         let gone = position(&one, &x).await.unwrap();
         assert!(one.epochs.is_behind(&gone));
         one.hears(&x).await;
@@ -270,5 +273,6 @@ async fn between_two_rotations(exclusion_counts: bool) {
     publish(&y, &more).await;
     all.extend(more.iter().cloned());
     becomes(&x, &all).await;
+    becomes(&y, &all).await;
     two.is_served(&x, &more[0]).await;
 }

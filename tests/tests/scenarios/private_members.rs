@@ -249,7 +249,7 @@ async fn each_gateway_has_its_own_readers_of_a_private_topic() {
     let with_readers = |name, reader: &Keys| {
         let key = reader.public_key().to_hex();
         let table = format!("[[private_topic]]\nname = \"den\"\nreaders = [{key:?}]");
-        builder(name, None).set("access", "read", r#""open""#).table(&table)
+        builder(name, None).open_access().table(&table)
     };
     let a = with_readers("A", &of_a).start().await;
     // Connections that are older than the topic count, too.

@@ -17,7 +17,8 @@ async fn sites(gateway: &Gateway) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_is_allowed_at_once_for_one_topic_until_that_is_undone() {
-    let mut gateway = builder("gateway").table("[[private_topic]]\nname = 'diary'").start().await;
+    let mut gateway =
+        builder("gateway").table("[[private_topic]]\nname = 'diary'").open_access().start().await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
     let (keys, url) = (Keys::generate(), gateway.topic_url("den"));
     let secret = note(&keys, "secret");

@@ -114,6 +114,8 @@ async fn a_private_topic_is_joined_by_invite_and_brings_its_history() {
     );
 
     b.command(&["topic", "join", &text]).await.assert_success();
+    // Before the admission, a second invite would replace the first.
+    reaches_epoch(&b, 1).await;
     assert!(b.command(&["topic", "join", &text]).await.stdout.contains("already"));
     becomes(&b, &all).await;
     // Live events in both directions.

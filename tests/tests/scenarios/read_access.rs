@@ -211,6 +211,7 @@ impl Home {
                 "[[private_topic]]\nname = \"family\"\nreaders = [\"{}\"]",
                 reader.public_key().to_hex()
             ))
+            .open_access()
             .start()
             .await;
         let secret = events::event(&keys, 1, "at home", &[&["t", "x"]], events::now() - 5);
@@ -356,6 +357,7 @@ async fn untrusted_web_pages_cannot_detect_a_private_topic() {
             "[[private_topic]]\nname = \"family\"\nreaders = [{reader:?}]\n\
              [[private_topic]]\nname = \"diary\""
         ))
+        .open_access()
         .start()
         .await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
@@ -456,18 +458,20 @@ async fn a_web_page_without_origin_header_is_untrusted() {
     }
 }
 
-/// The host name in `relay.url` is accepted, also through a proxy that sends no forwarding header.
+/// Its clients may come through a proxy that sends no forwarding header.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_configured_url_is_an_accepted_host_name() {
+async fn the_configured_url_is_not_local() {
     let gateway = GatewayBuilder::new(GATEWAY, "named")
         .topics(&[])
         .set("relay", "url", r#""wss://relay.example.org""#)
         .table("[[private_topic]]\nname = \"diary\"")
+        .open_access()
         .start()
         .await;
     for (host, status) in [
-        ("relay.example.org", 200),
-        ("relay.example.org:443", 200),
+        ("localhost", 200),
+        ("relay.example.org", 404),
+        ("relay.example.org:443", 404),
         ("relay.example.org.evil.example", 404),
         ("evil.example", 404),
     ] {

@@ -257,9 +257,9 @@ async fn a_first_start_without_a_usable_keyring_uses_the_file() {
         assert!(began.elapsed() < Duration::from_secs(15), "{which}: {:?}", began.elapsed());
         rests_in(&gateway, "file").await;
         assert_eq!(secret_files(&builder), ["secrets.age", "secrets.key"], "{which}");
+        gateway.interrupt().await;
         let warnings = |line: &&String| line.contains("WARN") && line.contains("the keyring");
         assert_eq!(gateway.log().iter().filter(warnings).count(), 1, "{which}: one line says why");
-        gateway.interrupt().await;
 
         // The file stays in use, and the keyring is not tried again.
         let id = gateway.endpoint.clone();
@@ -282,13 +282,14 @@ async fn a_start_without_a_session_bus_uses_the_file() {
     rests_in(&gateway, "file").await;
     assert_eq!(secret_files(&builder), ["secrets.age", "secrets.key"]);
     let says =
-        |line: &String| line.contains("secrets.key") && line.contains("Anyone who can read both");
+        |line: &str| line.contains("secrets.key") && line.contains("Anyone who can read both");
+    gateway.log_line(SOON, says).await;
     assert_eq!(gateway.log().iter().filter(|line| says(line)).count(), 1);
     left.is_nowhere(&gateway, &builder.data_dir(), &builder.config_file()).await;
     gateway.sigkill().await;
     let mut gateway = gateway.restart().await;
     assert_eq!(gateway.endpoint, left.id);
-    assert!(!gateway.log().iter().any(says), "the warning must appear only once");
+    assert!(!gateway.log().iter().any(|line| says(line)), "the warning must appear only once");
     gateway.interrupt().await;
 
     // If its key is missing, the file is kept and the gateway does not start.
@@ -346,7 +347,7 @@ async fn the_memory_store_creates_a_new_identity_at_each_start() {
     let mut gateway = builder.clone().start().await;
     rests_in(&gateway, "memory").await;
     assert!(secret_files(&builder).is_empty());
-    assert!(gateway.log().iter().any(|line| line.contains("this endpoint id lasts until")));
+    gateway.log_line(SOON, |line| line.contains("this endpoint id lasts until")).await;
     gateway.interrupt().await;
     let first = gateway.endpoint.clone();
     let gateway = gateway.restart().await;

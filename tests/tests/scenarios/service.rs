@@ -61,7 +61,7 @@ async fn the_service_manager_learns_of_start_life_and_stop() {
 async fn shipped_plugins_are_added_by_name() {
     let builder = GatewayBuilder::new(GATEWAY, "shipped");
     let mistyped = builder.command(&["plugin", "add", "blacklist"]).await;
-    mistyped.assert_fails(1, &["blacklist", "blocklist, moderators, rate-limit"]);
+    mistyped.assert_fails(1, &["blacklist", "blocklist, moderators, nip05, rate-limit"]);
     builder.command(&["plugin", "add", "rate-limit"]).await.assert_fails(1, &["--grant kv"]);
     builder.command(&["plugin", "add", "rate-limit", "--grant", "kv"]).await.assert_success();
     for file in ["plugin.toml", "rate-limit.wasm", "config.schema.json"] {

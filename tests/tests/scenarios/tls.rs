@@ -187,12 +187,20 @@ async fn acme_issues_and_renews_and_survives_an_outage() {
 
     let mut gateway = builder
         .set("relay", "url", &format!(r#""wss://localhost:{port}""#))
+        .env("ALL_PROXY", "socks5://127.0.0.1:1")
         .set("tls", "acme", "true")
         .set("tls", "acme_directory", &format!(r#""https://127.0.0.1:{acme_port}/dir""#))
         .set("tls", "acme_ca_file", &format!("{ca_file:?}"))
         .start()
         .await;
     let first = next_certificate(&url, &[]).await;
+    // As after a power failure with an earlier release.
+    assert!(gateway.interrupt().await.success());
+    for file in fs::read_dir(gateway.data_dir().join("acme")).unwrap() {
+        fs::write(file.unwrap().path(), "").unwrap();
+    }
+    let mut gateway = gateway.restart().await;
+    let first = next_certificate(&url, &first).await;
     let mut client = RawClient::connect_tls(&url).await;
     next_certificate(&url, &first).await;
     client.publish_accepted(&events::note(&Keys::generate(), "after the renewal")).await;

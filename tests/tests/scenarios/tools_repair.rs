@@ -15,7 +15,7 @@ use crate::{
 async fn a_damaged_database_is_reported_exported_and_repaired() {
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let keys = Keys::generate();
-    let note = |n| events::note(&keys, &format!("note-{n}. {}", "x".repeat(2_500)));
+    let note = |n| events::note(&keys, &format!("note-{n}. {}", "x".repeat(1_000)));
     let (dir, path) = file(&lines(&Vec::from_iter((0..50).map(note))));
     let mut gateway = builder.clone().start().await;
     gateway.command(&["import", &path]).await.assert_success();
@@ -23,7 +23,7 @@ async fn a_damaged_database_is_reported_exported_and_repaired() {
     // Each event has a page of its own.
     let database = builder.data_dir().join("gateway.db");
     let mut bytes = fs::read(&database).unwrap();
-    for page in bytes.chunks_mut(4_096) {
+    for page in bytes.chunks_mut(2_048) {
         if page.windows(8).any(|text| text == b"note-20.") {
             page.fill(0xa5);
         }

@@ -4,7 +4,9 @@ use std::{
     collections::BTreeSet, fs, ops::RangeInclusive, path::Path, process::Command, time::Duration,
 };
 
-use nostr_gateway_tests::{Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, events};
+use nostr_gateway_tests::{
+    Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, events, http, poll_until,
+};
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
@@ -13,9 +15,11 @@ use crate::GATEWAY;
 /// Each sample is the one before it after an upgrade. Format 14 adds an owner with a replaced follow list,
 /// format 15 an event in the review queue, format 16 a web site that may use `den`, format 17 events in
 /// every pool, a user of a local program and the tombstone of a stranger's request, format 18 a hidden event
-/// and the name of a peer, and format 19 the id of that hidden event.
-const FORMATS: RangeInclusive<u8> = 12..=19;
+/// and the name of a peer, format 19 the id of that hidden event, format 20 an invite with a name,
+/// format 21 an event that waits for the job of a removed plugin, and format 22 a file in `den`.
+const FORMATS: RangeInclusive<u8> = 12..=22;
 const IDS: &str = include_str!("../data/format-12-ids.txt");
+const FILE: &str = "/8f259a8c625819118e90e9ed098cf46359c2d7289bf28d19788e9f9939f61ea3";
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
 
 fn unpack(archive: &str, builder: &GatewayBuilder) {
@@ -79,6 +83,12 @@ async fn data_of_earlier_releases_opens_completely() {
         assert_eq!(review["held"].as_array().unwrap().len(), since(15));
         let hidden = gateway.command(&["hidden", "--json"]).await.json();
         assert_eq!(hidden["total"], since(18));
+        let file = http::get(&gateway.relay, FILE).await;
+        assert_eq!(usize::from(file.status == 200), since(22));
+        if format == 21 {
+            let is_released = async || exported(&gateway, "content").await.take("waits for a job");
+            poll_until("the waiting event is released", REPLY_TIMEOUT, is_released).await;
+        }
         if format >= 14 {
             let lists = gateway.command(&["lists", "--json"]).await.json();
             assert_eq!(lists["lists"][0]["versions"][0]["entries"], 40, "{lists}");

@@ -71,7 +71,7 @@ impl<'a> DhtSearch<'a> {
     async fn look_up(&self) -> bool {
         let (started_at, minute) = (Instant::now(), unix_minute());
         let choice = Mutex::new(RoundSelection::default());
-        let slots = Slot::to_read(minute, self.status().is_idle());
+        let slots = Slot::to_read(minute, self.status().reads_few_slots());
         let usual = async {
             let usual = self.read(slots[0], &choice).await;
             let is_blocked = usual.as_ref().is_some_and(|usual| usual.is_blocked);

@@ -41,9 +41,9 @@ impl Slot {
     }
 
     /// The slots that a lookup in this minute reads, beginning with the usual one of the hour.
-    pub fn to_read(minute: u64, is_idle: bool) -> Vec<Self> {
+    pub fn to_read(minute: u64, only_few: bool) -> Vec<Self> {
         let mut slots = vec![Self::hour(minute), Self::Minute(minute.saturating_sub(1))];
-        if !is_idle {
+        if !only_few {
             slots.push(Self::Minute(minute));
             slots.extend(
                 (minute % 60 < HOUR_OVERLAP).then(|| Self::hour(minute.saturating_sub(60))),
@@ -151,9 +151,9 @@ impl PublishedRecords {
             0 => last.is_missing && ago(last) >= last.max_wait,
             _ => ago(last) >= republish,
         });
+        let wants_neighbors = status.neighbors < LOW_NEIGHBORS && !status.is_settled();
         let is_needed = |last: &Published| {
-            last.slot != Slot::Minute(minute)
-                && (status.neighbors < LOW_NEIGHBORS || status.is_elected || ago(last) >= republish)
+            last.slot != Slot::Minute(minute) && (wants_neighbors || status.is_elected)
         };
         let tracker = !status.is_idle() && self.minute.as_ref().is_none_or(is_needed);
         let due = [hour.then_some(Slot::hour(minute)), tracker.then_some(Slot::Minute(minute))];
@@ -194,7 +194,10 @@ mod tests {
             assert_eq!(due(neighbors, false, 1), [Slot::Minute(8)]);
         }
         assert_eq!(due(LOW_NEIGHBORS, false, 4), []);
-        assert_eq!(due(LOW_NEIGHBORS, false, 5), [HOUR, Slot::Minute(12)]);
+        assert_eq!(due(LOW_NEIGHBORS, false, 5), [HOUR]);
+        assert_eq!(due(1, true, 1), [], "in a settled swarm, only the elected member writes");
+        let elected = RoundStatus { is_elected: true, ..status(1, true) };
+        assert_eq!(records.due(elected, 8, REPUBLISH, start), [Slot::Minute(8)]);
         assert_eq!(due(0, true, 52), [], "an idle gateway writes once an hour");
         assert_eq!(due(0, true, 53), [Slot::hour(60)]);
     }

@@ -25,7 +25,7 @@ use crate::{
 /// Interval between two rounds: that of [`StackHandle::next_tick`].
 #[cfg(test)]
 pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
-/// Dial timeout. A peer is dialed in every second round.
+/// Dial timeout. A peer is dialed in every second round, unless it has to wait for its turn.
 pub const DIAL_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// Concurrent dials, over all topics.
 const MAX_CONCURRENT_DIALS: usize = 32;

@@ -90,6 +90,16 @@ impl RoundStatus {
         self.neighbors == 0 && self.unchanged_for > RARE_ROUNDS_AFTER
     }
 
+    /// Whether the swarm has kept its members. The DHT then only has to show it to newcomers and other swarms.
+    pub fn is_settled(self) -> bool {
+        self.neighbors > 0 && self.unchanged_for > BACKOFF_AFTER
+    }
+
+    /// Whether a lookup leaves out the slots that only save time.
+    pub fn reads_few_slots(self) -> bool {
+        self.is_idle() || self.is_settled()
+    }
+
     /// Whether this round reads the DHT.
     pub fn should_look_up(self, random: &mut impl Rng) -> bool {
         match self.neighbors {
@@ -97,7 +107,7 @@ impl RoundStatus {
             1..LOW_NEIGHBORS => {
                 self.unchanged_for < RARE_ROUNDS_AFTER || random.random_ratio(1, EXPLORE_ONE_IN)
             }
-            _ => self.is_elected,
+            _ => self.is_elected && (!self.is_settled() || random.random()),
         }
     }
 }
@@ -183,7 +193,10 @@ mod tests {
         let mut readers = BTreeSet::new();
         for minute in 0..60 {
             let time = Duration::from_secs(60 * minute);
-            let reads = |member: &u8| status(*member, 5, time).should_look_up(&mut rand::rng());
+            let reads = |member: &u8| {
+                RoundStatus { unchanged_for: Duration::ZERO, ..status(*member, 5, time) }
+                    .should_look_up(&mut rand::rng())
+            };
             let now: Vec<u8> = (0..5).filter(reads).collect();
             assert_eq!(now.len(), 1, "minute {minute}: {now:?}");
             readers.extend(now);
@@ -218,6 +231,6 @@ mod tests {
         };
         assert_eq!(lookups_in_the_second_hour(0), 6);
         assert!((15..45).contains(&lookups_in_the_second_hour(1)));
-        assert!((5..25).contains(&lookups_in_the_second_hour(LOW_NEIGHBORS)));
+        assert!((5..16).contains(&lookups_in_the_second_hour(LOW_NEIGHBORS)));
     }
 }

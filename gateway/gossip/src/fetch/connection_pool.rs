@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::net::stack::StackHandle;
+use crate::net::{dial_backoff::dial, stack::StackHandle};
 
 /// Connections kept open for later requests.
 const MAX_IDLE: usize = 64;
@@ -150,8 +150,8 @@ impl ConnectionPool {
     pub async fn connect_separately(&self, peer: EndpointId) -> Result<Connection, DialError> {
         let line = self.line(peer);
         let dial = async {
-            let endpoint = self.stack.endpoint();
-            let connect = timeout(CONNECT_TIMEOUT, endpoint.connect(peer, SYNC_ALPN));
+            let (endpoint, tracker) = (self.stack.endpoint(), self.stack.connection_tracker());
+            let connect = timeout(CONNECT_TIMEOUT, dial(&endpoint, tracker, peer, SYNC_ALPN));
             tokio::select! {
                 biased;
                 inbound = self.wait_for_inbound(&peer) => Ok(inbound),

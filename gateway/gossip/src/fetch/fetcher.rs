@@ -105,6 +105,9 @@ impl AnnouncementFetcher {
             while let Some(job) = schedule.start(&neighbors, now) {
                 asking.push(self.attempt(job));
             }
+            if schedule.take_overflow() {
+                self.state.lagged();
+            }
             let wake = schedule.wake(now);
             tokio::select! {
                 () = token.cancelled() => return,
@@ -182,7 +185,7 @@ impl AnnouncementFetcher {
         answer: &mut Answer<'p>,
     ) -> Result<(), WireError> {
         let peer = job.peer();
-        let request = Request { topic: self.state.name().clone(), ids: wanted };
+        let request = Request { topic: self.state.wire_name().clone(), ids: wanted };
         let send = async {
             let connection = self.connections.connect(peer).await.map_err(io::Error::other)?;
             let bytes = wire::encode_request(&request, None);

@@ -15,4 +15,4 @@ pub mod wire;
 
 pub use connection_pool::{ConnectionPool, DialError, OutboundConnection};
 pub use fetcher::{Announcement, AnnouncementFetcher};
-pub use server::SyncServer;
+pub use server::{SyncServer, UNKNOWN};

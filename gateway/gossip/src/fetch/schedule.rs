@@ -177,6 +177,7 @@ pub struct Schedule {
     first: usize,
     later: usize,
     busy: HashMap<EndpointId, usize>,
+    has_overflowed: bool,
     metrics: Arc<Metrics>,
 }
 
@@ -190,6 +191,7 @@ impl Schedule {
             first: 0,
             later: 0,
             busy: HashMap::new(),
+            has_overflowed: false,
             metrics,
         }
     }
@@ -205,6 +207,7 @@ impl Schedule {
             let oldest = self.retries.pop_front().map(|(_, pull)| pull);
             let Some(oldest) = oldest.or_else(|| self.fresh.pop_front()) else { break };
             self.drop(&oldest, "too many under way");
+            self.has_overflowed = true;
         }
         let of_this_peer = |pull: &PendingFetch| pull.last_hop == last_hop;
         let excess =
@@ -250,6 +253,11 @@ impl Schedule {
             }
         }
         None
+    }
+
+    /// Whether ids were dropped for lack of room since the last call.
+    pub fn take_overflow(&mut self) -> bool {
+        std::mem::take(&mut self.has_overflowed)
     }
 
     /// Returns when the next delayed retry is due.
@@ -316,6 +324,7 @@ impl Schedule {
             && let Some((_, oldest)) = self.retries.pop_front()
         {
             self.drop(&oldest, "too many retries");
+            self.has_overflowed = true;
         }
         self.retries.push_back((due, pull));
     }

@@ -51,7 +51,7 @@ const DONE: VarInt = VarInt::from_u32(0);
 /// Resets streams with a malformed request.
 const MALFORMED: VarInt = VarInt::from_u32(2);
 /// Resets unanswered streams of private topics, whatever the reason.
-const UNKNOWN: VarInt = VarInt::from_u32(3);
+pub const UNKNOWN: VarInt = VarInt::from_u32(3);
 
 /// The protocol handler of the sync ALPN. Cheap to clone.
 #[derive(Clone)]
@@ -289,7 +289,8 @@ impl Shared {
         let peer = connection.remote_id();
         let private_topic =
             match private::respond(&self.private_registry, connection, send, receive).await {
-                Ok(private_topic) => private_topic,
+                Ok(Some(private_topic)) => private_topic,
+                Ok(None) => return Ok(Served::Yes),
                 Err(HandshakeError::Malformed) => {
                     return Err(WireError::Malformed("a private stream"));
                 }
@@ -321,7 +322,7 @@ impl Shared {
         if !private_topic.is_confirmed() {
             return Ok(Served::Unknown);
         }
-        self.request((peer, turns), kind, name, true, send, receive).await?;
+        self.request((peer, turns), kind, private_topic.name(), true, send, receive).await?;
         Ok(Served::Yes)
     }
 

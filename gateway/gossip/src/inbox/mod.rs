@@ -12,10 +12,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use iroh::{
     Endpoint, RelayMode, RelayUrl, SecretKey,
     endpoint::{PortmapperConfig, QuicTransportConfig, VarInt, presets},
-    tls::CaTlsConfig,
 };
 use nostr_gateway_protocol::inbox;
-use nostr_gateway_sys::ca_certs;
 use url::Url;
 
 pub use sender::InboxConnection;
@@ -55,16 +53,16 @@ async fn bind(
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .build();
-    let authorities = ca_certs::read(&config.ca_file).await?;
+    let trusted = endpoint::trusted_certificates(config).await?;
     let mut builder = Endpoint::builder(presets::Minimal)
         .secret_key(key)
-        .dns_resolver(endpoint::system_resolver())
+        .dns_resolver(crate::net::dns::system_resolver())
         .alpns(vec![inbox::ALPN.to_vec()])
         .relay_mode(
             relay.map_or(RelayMode::Disabled, |url| RelayMode::custom([RelayUrl::from(url)])),
         )
         .transport_config(transport)
-        .ca_tls_config(CaTlsConfig::embedded().with_extra_roots(authorities))
+        .ca_tls_config(trusted)
         .portmapper_config(PortmapperConfig::Disabled)
         .clear_ip_transports();
     if let Some(socket) = socket {

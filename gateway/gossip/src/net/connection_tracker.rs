@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::blocked_peers::BlockedPeers;
+use super::{blocked_peers::BlockedPeers, dial_backoff::DialBackoff};
 use crate::peer_id;
 
 /// Limits on tracked peers, beyond which newer ones are not shown, and on the connections of each.
@@ -39,6 +39,7 @@ pub struct Path {
 pub struct ConnectionTracker {
     tracked: Arc<Mutex<TrackedConnections>>,
     pub blocked: Arc<BlockedPeers>,
+    pub backoff: Arc<DialBackoff>,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +61,7 @@ impl ConnectionTracker {
     pub const LOST: &[u8] = b"not responding";
 
     pub fn new(blocked: BlockedPeers) -> Self {
-        Self { tracked: Arc::default(), blocked: Arc::new(blocked) }
+        Self { blocked: Arc::new(blocked), ..Self::default() }
     }
 
     /// Closes all connections of a peer that has just been blocked. Returns their number.
@@ -240,19 +241,20 @@ impl EndpointHooks for ConnectionTracker {
                 reason: BLOCKED.to_vec(),
             };
         }
+        self.backoff.connected(&connection.remote_id());
         AfterHandshakeOutcome::Accept
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use iroh::{Endpoint, EndpointAddr, RelayMode, endpoint::presets};
 
     use super::*;
 
-    const ALPN: &[u8] = b"test";
+    pub const ALPN: &[u8] = b"test";
 
-    async fn endpoint(tracker: ConnectionTracker) -> Endpoint {
+    pub async fn endpoint(tracker: ConnectionTracker) -> Endpoint {
         Endpoint::builder(presets::Minimal)
             .relay_mode(RelayMode::Disabled)
             .alpns(vec![ALPN.to_vec()])

@@ -7,9 +7,8 @@ use std::{
 };
 
 use iroh::{
-    Endpoint, RelayMode, RelayUrl, SecretKey,
+    Endpoint, RelayConfig, RelayMode, RelayUrl, SecretKey,
     address_lookup::{AddressLookupBuilder, PkarrRelayClient, PkarrResolver, memory::MemoryLookup},
-    dns::DnsResolver,
     endpoint::{BindError, BindOpts, PortmapperConfig, QuicTransportConfig, VarInt, presets},
     tls::CaTlsConfig,
 };
@@ -18,7 +17,8 @@ use url::Url;
 
 use super::{
     address_filter::Published, connection_tracker::ConnectionTracker, dht_lookup::DhtLookup,
-    pkarr_publisher::PkarrPublisher, shared_dht::SharedDht, throttled_lookup::ThrottledLookup,
+    dns::system_resolver, pkarr_publisher::PkarrPublisher, shared_dht::SharedDht,
+    throttled_lookup::ThrottledLookup,
 };
 use crate::{
     GossipError,
@@ -76,12 +76,10 @@ pub async fn bind(
             .bind_addr_with_opts(address, options)
             .map_err(|error| bind_error(config.bind, &error))?;
     }
-    let authorities = ca_certs::read(&config.ca_file)
+    let trusted = trusted_certificates(config)
         .await
         .map_err(|reason| GossipError::Setting { setting: "endpoint.ca_file", reason })?;
-    if !authorities.is_empty() {
-        builder = builder.ca_tls_config(CaTlsConfig::embedded().with_extra_roots(authorities));
-    }
+    builder = builder.ca_tls_config(trusted);
     for address in &config.external_addresses {
         builder = builder.external_addr(*address);
     }
@@ -103,9 +101,10 @@ pub async fn bind(
     Ok(endpoint)
 }
 
-/// Asks only the system's name servers. iroh's default also tells the names to Cloudflare, Google and Quad9.
-pub fn system_resolver() -> DnsResolver {
-    DnsResolver::builder().with_system_defaults().disable_fallback().build()
+/// Trusts the certificates of browsers and of `endpoint.ca_file`.
+pub async fn trusted_certificates(config: &EndpointConfig) -> Result<CaTlsConfig, String> {
+    let verifier = ca_certs::verifier(ca_certs::read(&config.ca_file).await?, Vec::new());
+    Ok(CaTlsConfig::custom_server_cert_verifier(std::sync::Arc::new(move |_| Ok(verifier.clone()))))
 }
 
 /// Adds addresses that may be outdated. They may change at any time.
@@ -183,9 +182,16 @@ pub fn relay_mode(relays: &IrohRelays) -> Result<RelayMode, GossipError> {
                     reason: format!("{url:?} is not a URL ({error})"),
                 })
             });
-            Ok(RelayMode::custom(urls.collect::<Result<Vec<_>, _>>()?))
+            Ok(RelayMode::Custom(urls.map(|url| url.map(relay_config)).collect::<Result<_, _>>()?))
         }
     }
+}
+
+/// QUIC address discovery needs a certificate. iroh would ask a relay without one in vain, for 30 MB a day.
+fn relay_config(url: RelayUrl) -> RelayConfig {
+    let mut config = RelayConfig::from(url);
+    config.quic.take_if(|_| config.url.scheme() == "http");
+    config
 }
 
 fn pkarr_relay(url: &str) -> Result<Option<Url>, GossipError> {

@@ -27,7 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Span;
 
 use super::{
-    connection_limits::CLOSE_TOO_MANY, connection_tracker::ConnectionTracker,
+    connection_limits::CLOSE_TOO_MANY, connection_tracker::ConnectionTracker, dial_backoff::dial,
     duplicate_identity::DuplicateIdentity, endpoint, gossip_connection,
 };
 use crate::{
@@ -169,7 +169,8 @@ impl GossipIo {
 
     /// Opens a gossip connection. Returns whether the peer was reached in time.
     pub async fn connect(&self, peer: EndpointId, limit: Duration) -> bool {
-        let dialed = timeout(limit, self.endpoint.connect(peer, iroh_gossip::ALPN)).await;
+        let dialed =
+            timeout(limit, dial(&self.endpoint, &self.tracker, peer, iroh_gossip::ALPN)).await;
         dialed.ok().and_then(Result::ok).map(|connection| self.add(connection)).is_some()
     }
 

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 use crate::GossipError;
 
 /// The key's name in the secret store.
-const NAME: &str = "endpoint";
+pub const NAME: &str = "endpoint";
 
 /// The file of earlier versions in the data directory: 64 hexadecimal digits and a line feed.
 pub const FILE: &str = "endpoint.key";

@@ -12,6 +12,7 @@ use super::{connection_tracker::ConnectionTracker, gossip_io::GossipIo};
 use crate::{
     directory::{DIRECTORY_ALPN, DirectoryServer},
     fetch::SyncServer,
+    files::{FILES_ALPN, FileTransfers},
     query::{MEMBERS_ALPN, MemberServer},
 };
 
@@ -30,7 +31,9 @@ impl StackHandle {
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
         endpoint.set_alpns(
-            [iroh_gossip::ALPN, SYNC_ALPN, DIRECTORY_ALPN, MEMBERS_ALPN].map(Vec::from).into(),
+            [iroh_gossip::ALPN, SYNC_ALPN, DIRECTORY_ALPN, MEMBERS_ALPN, FILES_ALPN]
+                .map(Vec::from)
+                .into(),
         );
         let gossip = GossipIo::new(endpoint.clone(), connection_tracker.clone(), metrics);
         let (network_changes, ticks) = Default::default();
@@ -43,13 +46,14 @@ impl StackHandle {
         sync: SyncServer,
         directory: DirectoryServer,
         members: Option<Arc<MemberServer>>,
+        files: Arc<FileTransfers>,
         tasks: Tasks,
     ) {
         while let Some(Some(incoming)) =
             tasks.token().run_until_cancelled(self.endpoint.accept()).await
         {
             let (gossip, sync, directory) = (self.gossip.clone(), sync.clone(), directory.clone());
-            let members = members.clone();
+            let (members, files) = (members.clone(), files.clone());
             let serve = async move {
                 let Ok(connection) = incoming.await else { return };
                 match connection.alpn() {
@@ -59,6 +63,7 @@ impl StackHandle {
                         Some(members) => members.accept(connection).await,
                         None => connection.close(0_u32.into(), b"refused"),
                     },
+                    FILES_ALPN => files.accept(&connection).await,
                     _ => gossip.add(connection),
                 }
             };
@@ -74,6 +79,7 @@ impl StackHandle {
     }
 
     pub fn network_changed(&self) {
+        self.connection_tracker.backoff.reset();
         self.network_changes.send_replace(());
     }
 

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
+use nostr_gateway_pipeline::LogTail;
 use nostr_gateway_protocol::private::{
     MemberId,
     epochs::{Command, Input},
@@ -23,6 +24,7 @@ use super::{
     error::PrivateTopicError,
     handshake,
     handshake_queue::HandshakeQueue,
+    introduction,
     state::PrivateTopic,
 };
 use crate::{
@@ -57,7 +59,9 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// After a start or a change of the network, an admin first tries to get a newer roster from members, instead
 /// of renewing an outdated one.
 const RENEW_DELAY: Duration = Duration::from_secs(5);
-/// How often the handshakes that confirm an expired roster are saved.
+/// The shortest time between two handshakes with endpoints that have called and are no members.
+const CALL_BACK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often it is saved when members were seen.
 const SAVE_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Runs one private topic.
@@ -107,13 +111,17 @@ impl PrivateTopicActor {
         let (mut no_renewal_before, mut save_at) = (Instant::now() + RENEW_DELAY, Instant::now());
         follow(private_topic, parts, &mut swarms).await;
         let mut restarts = parts.state.search.restarts();
+        let (mut log, mut callers, mut call_at) =
+            (LogTail::new(&*parts.reader), private_topic.caller.subscribe(), Instant::now());
         loop {
+            private_topic.report_progress();
             if swarms.validity != validity(private_topic) {
                 follow(private_topic, parts, &mut swarms).await;
+                save_at = Instant::now();
             }
-            if swarms.validity == (true, true) && Instant::now() >= save_at {
+            if Instant::now() >= save_at {
                 // If this fails, a restart only needs new confirmations.
-                drop(private_topic.save().await);
+                drop(private_topic.save_details().await);
                 save_at = Instant::now() + SAVE_INTERVAL;
             }
             while meetings.len() < MAX_CONCURRENT_HANDSHAKES
@@ -133,6 +141,7 @@ impl PrivateTopicActor {
             }
             let expires = private_topic.valid_until().filter(|end| unix_now() < *end);
             let renews = private_topic.renew_at().map(|at| until(at).max(no_renewal_before));
+            let renews = private_topic.must_list().then(Instant::now).or(renews);
             let ends = [private_topic.next_tick().map(until), expires.map(until), renews];
             let ends = ends.into_iter().flatten().min();
             let ends = ends
@@ -159,6 +168,12 @@ impl PrivateTopicActor {
                     inbound.push_update(parts.state.neighbors());
                     inbound.push_update(members(private_topic));
                 }
+                () = private_topic.unsaved.notified() => save_at = Instant::now(),
+                entries = log.read() => private_topic.record_writers(&entries),
+                Ok(()) = callers.changed() => if Instant::now() >= call_at {
+                    call_at = Instant::now() + CALL_BACK_INTERVAL;
+                    inbound.push(callers.borrow().and_then(endpoint));
+                },
                 Some(peers) = self.found.recv() => inbound.push(peers),
                 Some((peer, met)) = meetings.next(), if !meetings.is_empty() => {
                     inbound.finish(peer);
@@ -190,6 +205,10 @@ impl PrivateTopicActor {
                     };
                     rounds_done += 1;
                     next_round_at = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
+                    if let Some(epoch) = private_topic.publishes_in().filter(|_| private_topic.is_admin()) {
+                        let behind = private_topic.members_before(epoch.number).into_iter();
+                        inbound.push(sample_peers(behind.filter_map(endpoint).collect()));
+                    }
                     if neighbors.len() < LOW_NEIGHBORS {
                         let members = members(private_topic);
                         let is_new = |peer: &EndpointId| !neighbors.contains(peer);
@@ -239,11 +258,9 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
     let before = std::mem::replace(&mut swarms.validity, validity(private_topic));
     match swarms.validity {
         now if now == before => {}
+        (_, false) => tracing::warn!("{}", private_topic.pause().unwrap_or_default()),
         // It is about to renew it.
         _ if private_topic.is_admin() => {}
-        (_, false) => tracing::warn!(
-            "the roster has expired; sending no events until the admin or two members confirm it"
-        ),
         (true, true) => {
             tracing::warn!("the roster has expired; the admin's gateway should renew it")
         }
@@ -251,6 +268,7 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
     }
     if !before.1 && swarms.validity.1 {
         // Reconcile what was not exchanged.
+        parts.state.arrived(parts.state.neighbors());
         parts.state.lagged();
     }
     let publishes = publishes.filter(|_| swarms.validity.1);
@@ -287,9 +305,11 @@ fn validity(private_topic: &PrivateTopic) -> (bool, bool) {
 
 /// Handles epochs that have ended, and renews the roster. Returns the earliest time for the next call.
 async fn tick(private_topic: &Arc<PrivateTopic>, may_renew: bool) -> Instant {
-    let is_due = may_renew && private_topic.renew_at().is_some_and(|at| at <= unix_now());
+    let is_due = private_topic.must_list()
+        || may_renew && private_topic.renew_at().is_some_and(|at| at <= unix_now());
     let input = if is_due { Input::Command(Command::Renew) } else { Input::Tick };
     match private_topic.step(input).await {
+        Ok(refusals) if !refusals.is_empty() => {}
         Ok(_) => {
             if is_due {
                 private_topic.record_renewal();
@@ -312,6 +332,8 @@ async fn start_handshakes(
     let (mut send, _receive) =
         handshake::initiate(private_topic, &connection).await.map_err(|error| error.to_string())?;
     let _ = send.finish();
+    // Earlier releases refuse it.
+    let _ = introduction::initiate(private_topic, &connection).await;
     Ok(())
 }
 

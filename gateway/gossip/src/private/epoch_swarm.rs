@@ -67,7 +67,7 @@ impl SwarmContext {
         number: u64,
     ) -> EpochSwarm {
         // The metrics of this state are unused: the topic counts the neighbors of all epochs together.
-        let mut state = TopicState::new(topic.name.clone(), Arc::default());
+        let mut state = TopicState::new(self.state.name().clone(), Arc::default());
         state.search = self.state.search.clone();
         let state = Arc::new(state);
         let (join, found) = mpsc::channel(JOIN_QUEUE);

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use nostr_gateway_protocol::private::{
     MemberId,
+    derive::{TopicKey, introduction_key, recovery_key},
     epochs::{EpochId, Input, Output, Refusal},
     message::{Handover, MAX_HELLO_BYTES, MAX_MESSAGE_BYTES, Message, Position},
     proof::{Binding, EXPORTER_LABEL, Role},
@@ -15,11 +16,12 @@ use zeroize::Zeroizing;
 
 use super::{
     error::PrivateTopicError,
+    introduction, recovery,
     state::{PrivateTopic, PrivateTopicRegistry},
 };
 
 /// Timeout of a whole handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest message that contains only a position, in bytes.
 const MAX_POSITION_BYTES: usize = 1_024;
@@ -61,6 +63,7 @@ pub async fn initiate(
     connection: &Connection,
 ) -> Result<(SendStream, RecvStream), HandshakeError> {
     let calling = async {
+        recovery::renew(private_topic, connection).await;
         let (mut send, mut receive) = connection.open_bi().await.map_err(broken)?;
         let role = Role::Initiator;
         let binding = binding(connection, private_topic.me(), role)?;
@@ -94,7 +97,7 @@ pub async fn initiate(
 }
 
 /// Responds to a handshake whose first byte, a zero, was read. Returns the topic if the peer is a member and
-/// both have the same roster.
+/// both have the same roster, and `None` after a recovery or an introduction.
 ///
 /// # Errors
 /// All except [`HandshakeError::Malformed`] must look like an unknown topic to the peer.
@@ -103,7 +106,7 @@ pub async fn respond(
     connection: &Connection,
     send: &mut SendStream,
     receive: &mut RecvStream,
-) -> Result<Arc<PrivateTopic>, HandshakeError> {
+) -> Result<Option<Arc<PrivateTopic>>, HandshakeError> {
     let answering = async {
         let mut length = [0; 4];
         receive.read_exact(&mut length[1..]).await.map_err(broken)?;
@@ -113,8 +116,30 @@ pub async fn respond(
         };
         let role = Role::Responder;
         let binding = binding(connection, private_registry.me(), role)?;
-        let private_topic = private_registry.find(&binding, &tag).ok_or(HandshakeError::Unknown)?;
+        let keys = [
+            |_: &_, key: &TopicKey| key.clone(),
+            |topic: &_, _: &_| recovery_key(topic),
+            introduction_key,
+        ];
+        let private_topic =
+            match (keys.map(|key| private_registry.find(&binding, &tag, key)), admission) {
+                ([Some(topic), ..], _) => topic,
+                ([_, Some(topic), _], Some(admission)) => {
+                    return recovery::respond(&topic, &binding, admission, send)
+                        .await
+                        .map(|()| None);
+                }
+                ([.., Some(topic)], _) => {
+                    return introduction::exchange(&topic, binding.initiator, send, receive)
+                        .await
+                        .map(|()| None);
+                }
+                _ => return Err(HandshakeError::Unknown),
+            };
         if !private_topic.welcomes(binding.initiator, admission.as_ref()) {
+            if private_topic.keep.details().was_restored {
+                private_topic.caller.send_replace(Some(binding.initiator));
+            }
             return Err(HandshakeError::Unknown);
         }
         let (tag, position) = (private_topic.tag(&binding, role), private_topic.position());
@@ -131,7 +156,7 @@ pub async fn respond(
             return Err(HandshakeError::Malformed);
         };
         talk.run(position).await?;
-        Ok(private_topic)
+        Ok(Some(private_topic))
     };
     timeout(HANDSHAKE_TIMEOUT, answering).await.unwrap_or(Err(HandshakeError::Slow))
 }
@@ -149,6 +174,7 @@ impl Handshake<'_> {
     /// Updates both sides to the same roster, and lets both prove that they have its secret.
     async fn run(&mut self, remote: Position) -> Result<(), HandshakeError> {
         let behind = self.private_topic.is_behind(&remote);
+        let admission = remote.admission;
         let met = Input::Met { peer: self.peer, position: remote };
         let mut common = None;
         for output in self.private_topic.step(met).await? {
@@ -174,8 +200,11 @@ impl Handshake<'_> {
         self.prove(newest).await?;
         // The peer may have been excluded meanwhile.
         if self.private_topic.is_member(self.peer) {
-            self.private_topic.mark_seen([self.peer]);
-            Ok(())
+            let epochs = self.private_topic.epochs.load_full();
+            if self.private_topic.name_members(&epochs, admission.iter(), Default::default()) {
+                self.private_topic.far.notify_one();
+            }
+            Ok(self.private_topic.record_proof(self.peer, newest).await?)
         } else {
             Err(HandshakeError::Unknown)
         }
@@ -189,7 +218,10 @@ impl Handshake<'_> {
         let epoch = epoch(&handover);
         let received = Input::Received { peer: self.peer, handover };
         for output in self.private_topic.step(received).await? {
-            if let Output::Refused(refusal) = output {
+            // Another handshake may just have brought the same roster.
+            if let Output::Refused(refusal) = output
+                && !matches!(refusal, Refusal::NotNewer(_))
+            {
                 return Err(HandshakeError::Refused(refusal));
             }
         }
@@ -206,7 +238,7 @@ impl Handshake<'_> {
         if self.role == Role::Initiator {
             self.write(&own).await?;
         }
-        let proof = self.proof().await?;
+        let proof = self.proof(epoch).await?;
         if !self.binding.verify(&keys, epoch.number, other, &proof) {
             return Err(HandshakeError::Proof);
         }
@@ -217,7 +249,7 @@ impl Handshake<'_> {
     }
 
     /// Reads the peer's proof, and any changes that it sends before.
-    async fn proof(&mut self) -> Result<[u8; 32], HandshakeError> {
+    async fn proof(&mut self, common: EpochId) -> Result<[u8; 32], HandshakeError> {
         for _ in 0..MAX_BETWEEN {
             match self.read(MAX_MESSAGE_BYTES).await? {
                 Message::Proof(proof) => return Ok(proof),
@@ -227,9 +259,11 @@ impl Handshake<'_> {
                 }
                 // The peer received a newer roster during the handshake.
                 Message::Handover(handover) => {
-                    let received = Input::Received { peer: self.peer, handover };
-                    self.private_topic.step(received).await?;
-                    return Err(HandshakeError::Apart);
+                    let new = epoch(&handover);
+                    self.private_topic.step(Input::Received { peer: self.peer, handover }).await?;
+                    if new != common || self.private_topic.publishes_in() != Some(common) {
+                        return Err(HandshakeError::Apart);
+                    }
                 }
                 _ => return Err(HandshakeError::Malformed),
             }
@@ -238,10 +272,7 @@ impl Handshake<'_> {
     }
 
     async fn write(&mut self, message: &Message) -> Result<(), HandshakeError> {
-        let bytes = message.encode();
-        let length = u32::try_from(bytes.len()).map_err(|_| HandshakeError::Malformed)?;
-        self.send.write_all(&length.to_be_bytes()).await.map_err(broken)?;
-        self.send.write_all(&bytes).await.map_err(broken)
+        write(self.send, message).await
     }
 
     async fn read(&mut self, max: usize) -> Result<Message, HandshakeError> {
@@ -251,7 +282,14 @@ impl Handshake<'_> {
     }
 }
 
-fn broken(error: impl std::fmt::Display) -> HandshakeError {
+pub(super) async fn write(send: &mut SendStream, message: &Message) -> Result<(), HandshakeError> {
+    let bytes = message.encode();
+    let length = u32::try_from(bytes.len()).map_err(|_| HandshakeError::Malformed)?;
+    send.write_all(&length.to_be_bytes()).await.map_err(broken)?;
+    send.write_all(&bytes).await.map_err(broken)
+}
+
+pub(super) fn broken(error: impl std::fmt::Display) -> HandshakeError {
     HandshakeError::Broken(error.to_string())
 }
 
@@ -261,7 +299,11 @@ fn epoch(handover: &Handover) -> EpochId {
 }
 
 /// Returns the values that bind tags and proofs to this connection.
-fn binding(connection: &Connection, me: MemberId, role: Role) -> Result<Binding, HandshakeError> {
+pub(super) fn binding(
+    connection: &Connection,
+    me: MemberId,
+    role: Role,
+) -> Result<Binding, HandshakeError> {
     let mut material = Zeroizing::new([0; 32]);
     connection.export_keying_material(&mut *material, EXPORTER_LABEL, &[]).map_err(|_| {
         HandshakeError::Broken("the connection exports no keying material".to_owned())

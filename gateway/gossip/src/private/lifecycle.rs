@@ -1,27 +1,33 @@
 //! The operations of `Membership` on private topics: create, join, invite, rotate, leave, and export or import
 //! the admin key. Also rejoins saved topics at the start.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use iroh::EndpointId;
 use nostr_gateway_pipeline::{
     JoinSource, SavedPrivateTopic, StoreError, joined_topics::MAX_TOPICS,
 };
 use nostr_gateway_protocol::{
-    TopicName,
+    TopicName, hex,
     private::{
-        MemberId,
+        MemberId, Topic,
         admin_key::AdminKey,
         epochs::{Command, Epochs, Input, Output, Refusal},
         invite::{Invite, Peer, is_meant_as_invite},
         roster::Uses,
     },
+    topic_link::TopicLink,
 };
 use nostr_gateway_sys::clock::unix_now;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 use super::{
+    MemberList,
+    actor::member,
     persistence::{self, RestoreFailure, TopicPersistence},
     state::{PrivateStatus, PrivateTopic, with_moment},
 };
@@ -32,6 +38,8 @@ use crate::{
 
 /// The default grace period of a rotation, in seconds.
 const GRACE: u64 = 600;
+/// The default of `sync.max_roster_age_s` up to version 0.2.0.
+const EARLIER_ROSTER_AGE_S: u64 = 3 * 86_400;
 
 /// Delays between attempts to read the secret of a topic after a restart. Each is twice as long as the one
 /// before.
@@ -141,7 +149,8 @@ impl Membership {
         .await
     }
 
-    /// Joins the private topic of an invite: searches for members, and is admitted by one of them.
+    /// Joins the private topic of an invite: searches for members, and is admitted by one of them. It replaces an
+    /// invite that has not admitted this gateway. Returns the name here.
     ///
     /// # Errors
     /// If the name is in use, the topic cannot be stored, or an earlier admin key of the topic might be
@@ -149,28 +158,39 @@ impl Membership {
     pub async fn join_by_invite(
         self: &Arc<Self>,
         invite: Box<Invite>,
-    ) -> Result<Joining, TopicError> {
+        name: Option<TopicName>,
+    ) -> Result<(TopicName, Joining), TopicError> {
         let own = self.clone();
         self.run_to_completion(async move {
-            let name = &invite.topic.name;
-            if let Ok(private_topic) = own.private_topic(name)
+            let name = own.local_name(&invite.topic, name).await?;
+            let is_recovery = invite.key.verifying_key().to_bytes() == invite.topic.admin;
+            if let Ok(private_topic) = own.private_topic(&name)
                 && *private_topic.topic() == invite.topic
             {
-                return Ok(Joining::Already);
+                if private_topic.publishes_in().is_some() {
+                    return Ok((name, Joining::Already));
+                }
+                own.leave_private(&private_topic, is_recovery).await?;
             }
-            own.check_joinable(name, Some(&invite.topic.admin)).await?;
-            let (epochs, _) = Epochs::accept(own.me(), &invite);
+            own.check_joinable(&name, Some(&invite.topic)).await?;
+            let epochs = if is_recovery {
+                Epochs::recover(own.me(), &invite)
+            } else {
+                Epochs::accept(own.me(), &invite).0
+            };
             let peers = invite.peers.iter().flat_map(Peer::entries).collect();
-            let keep = own.new_persistence(&epochs, peers);
-            if keep.may_overwrite_admin_key().await? {
+            let mut keep = own.new_persistence(&epochs, peers);
+            keep.name = name.clone();
+            keep.details().is_catching_up = is_recovery;
+            if !is_recovery && keep.may_overwrite_admin_key().await? {
                 own.remember(&epochs, &keep).await?;
-                return Err(TopicError::AdminKeyOfBefore(name.clone()));
+                return Err(TopicError::AdminKeyOfBefore(name));
             }
             let private_topic = own.new_private_topic(epochs, keep);
             private_topic.save().await?;
             tracing::info!(topic = %name, "joining a private topic by an invite");
             own.enter_private(private_topic).await;
-            Ok(Joining::Joined)
+            Ok((name, Joining::Joined))
         })
         .await
     }
@@ -183,14 +203,24 @@ impl Membership {
         &self,
         name: &TopicName,
         once: bool,
+        holder: Option<&str>,
     ) -> Result<Zeroizing<String>, TopicError> {
-        let private_topic = self.private_topic(name)?;
+        let private_topic = self.confirmed_topic(name)?;
         let uses = if once { Uses::Once } else { Uses::Many };
         let peers = self.invite_peers(name);
         let outputs = private_topic.step(Input::Command(Command::Invite { uses, peers })).await?;
         for output in outputs {
             match output {
-                Output::Invited(invite) => return Ok(invite.encode()),
+                Output::Invited(invite) => {
+                    if let Some(holder) = holder {
+                        private_topic.keep.details().invited.insert(
+                            hex::encode(invite.key.verifying_key().as_bytes()),
+                            holder.to_owned(),
+                        );
+                        private_topic.save_details().await?;
+                    }
+                    return Ok(invite.encode());
+                }
                 Output::Refused(refusal) => return Err(refusal.into()),
                 _ => {}
             }
@@ -209,20 +239,11 @@ impl Membership {
         exclude: &[String],
         grace_s: Option<u64>,
     ) -> Result<(), TopicError> {
-        let private_topic = self.private_topic(name)?;
-        let member = |text: &String| {
-            let id = text.trim().parse::<EndpointId>();
-            id.map(|id| MemberId(*id.as_bytes())).map_err(|_| TopicError::Endpoint(text.clone()))
-        };
-        let exclude = exclude.iter().map(member).collect::<Result<BTreeSet<_>, _>>()?;
+        let (private_topic, exclude) = (self.confirmed_topic(name)?, member_ids(exclude)?);
         let grace = u32::try_from(grace_s.unwrap_or(GRACE)).unwrap_or(u32::MAX);
         let left_out = exclude.len();
         let rotate = Input::Command(Command::Rotate { exclude, grace });
-        for output in private_topic.step(rotate).await? {
-            if let Output::Refused(refusal) = output {
-                return Err(refusal.into());
-            }
-        }
+        check(private_topic.step(rotate).await?)?;
         tracing::info!(topic = %name, left_out, grace, "rotated the secret of a private topic");
         Ok(())
     }
@@ -238,29 +259,90 @@ impl Membership {
         Ok(key.encode())
     }
 
-    /// Gives this gateway the admin's key of a topic in which it is already a member.
+    /// Gives this gateway the admin's key of a topic, and joins that if it is no member. Returns its name here.
     ///
     /// # Errors
-    /// If it is not in this topic, no member has admitted it yet, or the key cannot be stored.
-    pub async fn import_admin(&self, key: AdminKey) -> Result<Joining, TopicError> {
-        let private_topic = self.private_topic(&key.name)?;
-        if *private_topic.topic() != key.topic() {
-            return Err(Refusal::OtherAdmin.into());
+    /// If no member answers, the name is in use, or the key cannot be stored.
+    pub async fn import_admin(
+        self: &Arc<Self>,
+        key: AdminKey,
+        link: Option<TopicLink>,
+        name: Option<TopicName>,
+    ) -> Result<(TopicName, Joining), TopicError> {
+        let name = self.local_name(&key.topic(), name).await?;
+        let private_topic =
+            self.private_topic(&name).ok().filter(|own| *own.topic() == key.topic());
+        if private_topic.is_none() {
+            self.check_joinable(&name, Some(&key.topic())).await?;
         }
-        if private_topic.publishes_in().is_none() {
-            return Err(TopicError::NotAdmitted);
-        }
+        let Some(private_topic) = private_topic.filter(|own| own.publishes_in().is_some()) else {
+            return Ok((self.recover(&key, link, Some(name)).await?, Joining::Joined));
+        };
         if private_topic.is_admin() {
-            return Ok(Joining::Already);
+            return Ok((name, Joining::Already));
         }
         let administer = Command::Administer(Box::new(key.key));
-        for output in private_topic.step(Input::Command(administer)).await? {
-            if let Output::Refused(refusal) = output {
-                return Err(refusal.into());
+        check(private_topic.step(Input::Command(administer)).await?)?;
+        tracing::info!(topic = %name, "imported the admin key of a private topic");
+        Ok((name, Joining::Joined))
+    }
+
+    /// Ends a pause: see [`Epochs::confirm`].
+    ///
+    /// # Errors
+    /// If the change is refused, or cannot be stored.
+    pub async fn confirm(
+        &self,
+        name: &TopicName,
+        remove: &[String],
+        keep: &[String],
+        is_caught_up: bool,
+    ) -> Result<(), TopicError> {
+        let private_topic = self.private_topic(name)?;
+        private_topic.publishes_in().ok_or(TopicError::NotAdmitted)?;
+        check(private_topic.confirm(member_ids(remove)?, member_ids(keep)?, is_caught_up).await?)
+    }
+
+    /// # Errors
+    /// If this is no private topic of this gateway.
+    pub fn members(
+        &self,
+        name: &TopicName,
+        peer_names: &BTreeMap<String, String>,
+    ) -> Result<MemberList, TopicError> {
+        let neighbors =
+            self.registry.get(name).map(|topic| topic.state.neighbors()).unwrap_or_default();
+        Ok(self
+            .private_topic(name)?
+            .member_list(&Vec::from_iter(neighbors.iter().map(member)), peer_names))
+    }
+
+    fn confirmed_topic(&self, name: &TopicName) -> Result<Arc<PrivateTopic>, TopicError> {
+        Some(self.private_topic(name)?)
+            .filter(|topic| !topic.epochs.load().is_unconfirmed())
+            .ok_or(TopicError::Unconfirmed)
+    }
+
+    /// A topic keeps its first name here, under which its events are stored.
+    async fn local_name(
+        &self,
+        topic: &Topic,
+        wanted: Option<TopicName>,
+    ) -> Result<TopicName, TopicError> {
+        let saved = self
+            .store
+            .private()
+            .await?
+            .into_iter()
+            .find(|saved| Epochs::topic_of(&saved.state).as_ref() == Ok(topic));
+        match (saved, wanted) {
+            (Some(saved), Some(wanted)) if saved.name != wanted => {
+                Err(TopicError::OtherName(saved.name))
+            }
+            (saved, wanted) => {
+                Ok(saved.map(|saved| saved.name).or(wanted).unwrap_or_else(|| topic.name.clone()))
             }
         }
-        tracing::info!(topic = %key.name, "imported the admin key of a private topic");
-        Ok(Joining::Joined)
     }
 
     /// Returns the members and epochs of a private topic, or `None` for a public one.
@@ -281,7 +363,7 @@ impl Membership {
         private_topic: &Arc<PrivateTopic>,
         forget_admin_key: bool,
     ) -> Result<(), TopicError> {
-        let name = &private_topic.topic().name;
+        let name = private_topic.name();
         private_topic.leave(forget_admin_key).await?;
         // The topic is left even if its secret cannot be deleted. Delete the secret first, because the
         // topic's tasks may take a while to stop.
@@ -308,7 +390,7 @@ impl Membership {
 
     /// Records a topic of which only the secret is left, so that `topic leave` finds it.
     async fn remember(&self, epochs: &Epochs, keep: &TopicPersistence) -> Result<(), TopicError> {
-        let name = &epochs.topic().name;
+        let name = &keep.name;
         if !self.store.private().await?.iter().any(|kept| kept.name == *name) {
             keep.leave(epochs.open_state()).await?;
             self.private.insert(name);
@@ -326,15 +408,24 @@ impl Membership {
     }
 
     fn new_private_topic(&self, epochs: Epochs, keep: TopicPersistence) -> Arc<PrivateTopic> {
-        let (max_age, tasks) = (self.launcher.max_roster_age_s, self.launcher.tasks.clone());
-        PrivateTopic::new(self.me(), epochs, keep, max_age, tasks)
+        let uses_setting = self.launcher.is_roster_age_set || keep.details().has_long_validity;
+        let max_age =
+            if uses_setting { self.launcher.max_roster_age_s } else { EARLIER_ROSTER_AGE_S };
+        PrivateTopic::new(
+            self.me(),
+            epochs,
+            keep,
+            max_age,
+            self.launcher.tasks.clone(),
+            self.private.clone(),
+        )
     }
 
-    /// Checks whether a private topic of this name may be joined. `admin` is the admin's public key.
+    /// Checks whether a private topic of this name may be joined.
     async fn check_joinable(
         &self,
         name: &TopicName,
-        admin: Option<&[u8; 32]>,
+        topic: Option<&Topic>,
     ) -> Result<(), TopicError> {
         if is_meant_as_invite(name.as_str()) {
             return Err(TopicError::Invite);
@@ -347,9 +438,9 @@ impl Membership {
         }
         // The events of one private topic must not reach the members of another.
         let is_other = |kept: &SavedPrivateTopic| {
-            let before = Epochs::topic_of(&kept.state).map(|topic| topic.admin);
+            let before = Epochs::topic_of(&kept.state);
             // A repair that has lost the state has also taken the events out of the topic.
-            kept.name == *name && !kept.state.is_empty() && before.ok().as_ref() != admin
+            kept.name == *name && !kept.state.is_empty() && before.ok().as_ref() != topic
         };
         if self.store.private().await?.iter().any(is_other) {
             return Err(TopicError::NameUsed(name.clone()));
@@ -361,8 +452,9 @@ impl Membership {
     }
 
     async fn enter_private(&self, private_topic: Arc<PrivateTopic>) {
-        let name = private_topic.topic().name.clone();
+        let name = private_topic.name().clone();
         self.private.set_joined(&name, true);
+        private_topic.report_progress();
         let mut first = Vec::new();
         for entry in private_topic.keep().peers() {
             let Ok(peer) = configured_peers::parse(entry) else { continue };
@@ -393,4 +485,20 @@ impl Membership {
         }
         peers
     }
+}
+
+fn member_ids(texts: &[String]) -> Result<BTreeSet<MemberId>, TopicError> {
+    texts
+        .iter()
+        .map(|text| {
+            Ok(member(&text.trim().parse().map_err(|_| TopicError::Endpoint(text.clone()))?))
+        })
+        .collect()
+}
+
+fn check(outputs: Vec<Output>) -> Result<(), TopicError> {
+    outputs.into_iter().try_for_each(|output| match output {
+        Output::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(()),
+    })
 }

@@ -7,18 +7,25 @@
 //! - `actor.rs` runs one topic: the swarms of its epochs, and handshakes with members (queued by
 //!   `handshake_queue.rs`).
 //! - `invite_records.rs` keeps invites usable after a rotation.
+//! - `confirmation.rs` pauses sending while the members are in doubt, as after `restore.rs` or `recovery.rs`.
+//! - `members.rs` knows members as people, also from `introduction.rs`.
 //! - `rotation.rs` asks plugins when to rotate a secret.
 //! - `epoch_swarm.rs` is the swarm of one epoch, and `epoch_sender.rs` sends events to the newest one.
 
 mod actor;
+mod confirmation;
 mod epoch_sender;
 mod epoch_swarm;
 mod error;
 mod handshake;
 mod handshake_queue;
+mod introduction;
 mod invite_records;
 mod lifecycle;
+mod members;
 mod persistence;
+mod recovery;
+mod restore;
 mod rotation;
 mod state;
 
@@ -27,5 +34,7 @@ pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
 pub use handshake::{HandshakeError, initiate, respond};
 pub use invite_records::InviteRecords;
+pub use members::{MemberList, MemberStatus};
+pub use restore::after_restore;
 pub use rotation::run;
 pub use state::{PrivateStatus, PrivateTopic, PrivateTopicRegistry};

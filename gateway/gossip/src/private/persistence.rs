@@ -4,21 +4,43 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use nostr_gateway_pipeline::{SavedPrivateTopic, Secret, SecretError, SecretStore, TopicStore};
 use nostr_gateway_protocol::{
-    hex,
-    private::{MemberId, Topic, epochs::Epochs},
+    PublicKey, TopicName, hex,
+    private::{MemberId, Topic, epochs::Epochs, names::Names},
 };
 use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
 use super::error::PrivateTopicError;
 
+/// What a gateway knows about a topic beside its rosters. Members are named by their endpoint ids.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Details {
+    /// False for topics of releases whose rosters were valid for three days.
+    pub has_long_validity: bool,
+    /// When the operator last confirmed the members, in Unix seconds.
+    pub confirmed_at: u64,
+    pub was_restored: bool,
+    pub is_catching_up: bool,
+    /// The epoch in which each member last gave its proof.
+    pub epochs: BTreeMap<String, u64>,
+    /// The authors that each member says write from it.
+    pub writers: BTreeMap<String, Vec<PublicKey>>,
+    pub names: Names,
+    /// The names for the holders of invites, by the public keys of these.
+    pub invited: BTreeMap<String, String>,
+}
+
 /// Saves one private topic.
 #[derive(Clone)]
 pub struct TopicPersistence {
-    secrets: Arc<dyn SecretStore>,
+    pub secrets: Arc<dyn SecretStore>,
     store: Arc<dyn TopicStore>,
-    topic: Topic,
+    /// The name on this gateway.
+    pub name: TopicName,
+    details: Arc<Mutex<Details>>,
     secret_name: String,
     joined_at: u64,
     peers: Vec<String>,
@@ -36,7 +58,18 @@ impl TopicPersistence {
         peers: Vec<String>,
     ) -> Self {
         let secret_name = secret_name(&topic);
-        Self { secrets, store, topic, secret_name, joined_at, peers, seen: Arc::default() }
+        let details =
+            Arc::new(Mutex::new(Details { has_long_validity: true, ..Details::default() }));
+        Self {
+            secrets,
+            store,
+            name: topic.name,
+            details,
+            secret_name,
+            joined_at,
+            peers,
+            seen: Arc::default(),
+        }
     }
 
     pub fn joined_at(&self) -> u64 {
@@ -48,6 +81,16 @@ impl TopicPersistence {
         self.seen.lock()
     }
 
+    /// They are saved together with the rest.
+    pub fn details(&self) -> MutexGuard<'_, Details> {
+        self.details.lock()
+    }
+
+    /// Saves a state whose secrets are saved already.
+    pub async fn save_open(&self, epochs: &Epochs) -> Result<(), PrivateTopicError> {
+        Ok(self.store.save_private(self.kept(epochs.open_state(), false)).await?)
+    }
+
     pub fn peers(&self) -> &[String] {
         &self.peers
     }
@@ -57,12 +100,12 @@ impl TopicPersistence {
     pub async fn save(&self, epochs: &Epochs, before: &Epochs) -> Result<(), PrivateTopicError> {
         let over = epochs.secret_state_over(before);
         self.save_secrets(&over).await?;
-        self.store.save_private(self.kept(epochs.open_state(), false)).await?;
+        self.save_open(epochs).await?;
         let secret = epochs.secret_state();
         if *over != *secret
             && let Err(error) = self.save_secrets(&secret).await
         {
-            let topic = self.topic.name.as_str();
+            let topic = self.name.as_str();
             tracing::warn!(topic, %error, "cannot delete an old secret until the next change");
         }
         Ok(())
@@ -91,11 +134,12 @@ impl TopicPersistence {
     }
 
     fn kept(&self, state: Vec<u8>, is_left: bool) -> SavedPrivateTopic {
-        let (name, peers) = (self.topic.name.clone(), self.peers.clone());
+        let (name, peers) = (self.name.clone(), self.peers.clone());
+        let details = serde_json::json!(*self.details()).to_string();
         let seen = self.seen();
         let seen = seen.iter().flat_map(|(id, at)| id.0.into_iter().chain(at.to_be_bytes()));
         let seen = seen.collect();
-        SavedPrivateTopic { name, joined_at: self.joined_at, state, peers, seen, is_left }
+        SavedPrivateTopic { name, joined_at: self.joined_at, state, peers, seen, is_left, details }
     }
 }
 
@@ -133,10 +177,11 @@ pub async fn restore(
 ) -> Result<(Epochs, TopicPersistence), RestoreFailure> {
     let damaged = || "its database state is damaged".to_owned();
     let topic = Epochs::topic_of(&kept.state).map_err(|_| damaged())?;
-    if topic.name != kept.name {
-        return Err(damaged().into());
-    }
-    let keep = TopicPersistence::new(secrets, store, topic, kept.joined_at, kept.peers);
+    let keep = TopicPersistence {
+        name: kept.name,
+        ..TopicPersistence::new(secrets, store, topic, kept.joined_at, kept.peers)
+    };
+    *keep.details() = serde_json::from_str(&kept.details).unwrap_or_default();
     for entry in kept.seen.as_chunks::<40>().0 {
         let (id, at) = entry.split_at(32);
         if let (Ok(id), Ok(at)) = (id.try_into(), at.try_into()) {
@@ -167,7 +212,7 @@ pub async fn leave_absent(
     forget_admin_key: bool,
 ) -> Result<bool, PrivateTopicError> {
     // A damaged state does not tell which secret belongs to it.
-    let topic = Epochs::topic_of(&kept.state).ok().filter(|topic| topic.name == kept.name);
+    let topic = Epochs::topic_of(&kept.state).ok();
     let secret_name = topic.as_ref().map(secret_name);
     let found = match &secret_name {
         Some(name) => secrets.get(name).await,

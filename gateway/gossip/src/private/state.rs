@@ -1,9 +1,12 @@
 //! The state of one private topic: its members and the secrets of its epochs.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use arc_swap::ArcSwap;
-use nostr_gateway_pipeline::{RotationMember, RotationQuery};
+use nostr_gateway_pipeline::{PrivateTopics, RotationMember, RotationQuery};
 use nostr_gateway_protocol::{
     TopicName, hex,
     private::{
@@ -19,32 +22,36 @@ use nostr_gateway_protocol::{
 };
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, Notify, oneshot};
+use tokio::sync::{Mutex, Notify, oneshot, watch};
 
 use super::{error::PrivateTopicError, persistence::TopicPersistence};
 use crate::discovery::dht_record::RecordKeys;
 
-/// Other members that must have the same roster for it to count after it has expired. One is not enough,
-/// because it may be the one that was excluded since.
-const CONFIRMATIONS: usize = 2;
-/// The admin renews a roster after this time at the latest, whatever its own setting is.
-const RENEW_AFTER_S: u64 = 12 * 3_600;
-
 /// One private topic: its secrets, and its members as far as this gateway knows them.
 pub struct PrivateTopic {
-    me: MemberId,
-    topic: Topic,
-    key: TopicKey,
+    pub(super) me: MemberId,
+    pub(super) topic: Topic,
+    pub(super) key: TopicKey,
     /// Replaced as a whole by each step, so that readers never wait.
-    epochs: ArcSwap<Epochs>,
+    pub(super) epochs: ArcSwap<Epochs>,
     /// Locked while the state changes. True after the topic was left.
     turn: Mutex<bool>,
-    keep: TopicPersistence,
+    pub(super) keep: TopicPersistence,
     /// `sync.max_roster_age_s`.
-    max_roster_age_s: u64,
+    pub(super) max_roster_age_s: u64,
     /// The last renewal of the roster in this run, in Unix seconds; 0 if there was none.
-    renewed_at: parking_lot::Mutex<u64>,
+    pub(super) renewed_at: parking_lot::Mutex<u64>,
     tasks: Tasks,
+    /// The members that have given their proof in this run.
+    pub(super) met: parking_lot::Mutex<BTreeSet<MemberId>>,
+    /// For an admin: the members that each member says were excluded.
+    pub(super) disputes: parking_lot::Mutex<BTreeMap<MemberId, BTreeSet<MemberId>>>,
+    /// Tells the pipeline of a pause.
+    pub(super) topics: PrivateTopics,
+    /// An endpoint that knows the topic and is not a member. After a restore, it may have a newer roster.
+    pub(super) caller: watch::Sender<Option<MemberId>>,
+    /// The details should be saved soon.
+    pub(super) unsaved: Notify,
     /// The swarms to be in may have changed.
     pub changed: Notify,
     /// Repeat the handshakes with the neighbors, to pass on a change.
@@ -93,6 +100,7 @@ impl PrivateTopic {
         keep: TopicPersistence,
         max_roster_age_s: u64,
         tasks: Tasks,
+        topics: PrivateTopics,
     ) -> Arc<Self> {
         let (topic, key) = (epochs.topic().clone(), epochs.topic_key().clone());
         Arc::new(Self {
@@ -106,6 +114,11 @@ impl PrivateTopic {
             renewed_at: parking_lot::Mutex::new(0),
             tasks,
             changed: Notify::new(),
+            met: Default::default(),
+            disputes: Default::default(),
+            topics,
+            caller: Default::default(),
+            unsaved: Notify::new(),
             near: Notify::new(),
             far: Notify::new(),
         })
@@ -117,6 +130,11 @@ impl PrivateTopic {
 
     pub fn topic(&self) -> &Topic {
         &self.topic
+    }
+
+    /// The name on this gateway.
+    pub fn name(&self) -> &TopicName {
+        &self.keep.name
     }
 
     pub fn keep(&self) -> &TopicPersistence {
@@ -175,55 +193,6 @@ impl PrivateTopic {
         self.epochs.load().publishes_in()
     }
 
-    /// When the roster expires, in Unix seconds. `None` if there is none, or no limit.
-    pub fn valid_until(&self) -> Option<u64> {
-        let issued_at = self.epochs.load().roster()?.header().issued_at;
-        (self.max_roster_age_s > 0).then(|| issued_at.saturating_add(self.max_roster_age_s))
-    }
-
-    /// Whether the epoch is known to be the newest, so that events may be sent in it. A gateway that was away
-    /// must not send them to a member that has been excluded since.
-    pub fn is_confirmed(&self) -> bool {
-        let now = unix_now();
-        // In both directions, so that a wrong clock cannot extend the time by more than this.
-        let is_recent = |at: u64| now.abs_diff(at) < self.max_roster_age_s;
-        let is_valid = |end: u64| is_recent(end - self.max_roster_age_s);
-        if self.is_admin() || self.valid_until().is_none_or(is_valid) {
-            return true;
-        }
-        // Not those admitted since, because an excluded member can admit endpoints with an old invite.
-        let epochs = self.epochs.load();
-        let listed = epochs.roster().into_iter().flat_map(|roster| roster.body().members.keys());
-        let others: Vec<_> = listed.filter(|member| **member != self.me).copied().collect();
-        let seen = self.keep.seen();
-        let recent =
-            others.iter().filter_map(|member| seen.get(member)).filter(|at| is_recent(**at));
-        recent.count() >= others.len().min(CONFIRMATIONS)
-    }
-
-    /// When this gateway, as an admin, should sign the roster again, in Unix seconds.
-    pub fn renew_at(&self) -> Option<u64> {
-        let epochs = self.epochs.load();
-        let issued_at = epochs.roster().filter(|_| epochs.is_admin())?.header().issued_at;
-        let after = match self.max_roster_age_s {
-            0 => RENEW_AFTER_S,
-            max => max.div_ceil(4).min(RENEW_AFTER_S),
-        };
-        let now = unix_now();
-        if issued_at <= now.saturating_add(after) {
-            return Some(issued_at.saturating_add(after));
-        }
-        // Signed by a clock that was ahead. Counting from our last renewal keeps two admins with different
-        // clocks from renewing in turns without a pause.
-        let renewed_at = *self.renewed_at.lock();
-        Some(if renewed_at > now { now } else { renewed_at.saturating_add(after).max(now) })
-    }
-
-    /// Records that this gateway has signed the roster again.
-    pub fn record_renewal(&self) {
-        *self.renewed_at.lock() = unix_now();
-    }
-
     /// The public keys of the open invites, those for many gateways first.
     pub fn open_invites(&self) -> Vec<[u8; 32]> {
         let epochs = self.epochs.load();
@@ -251,6 +220,12 @@ impl PrivateTopic {
         }
         let epochs = self.epochs.load_full();
         self.keep.save(&epochs, &epochs).await
+    }
+
+    /// Like [`Self::save`], but without the secrets, which have not changed.
+    pub async fn save_details(&self) -> Result<(), PrivateTopicError> {
+        let left = self.turn.lock().await;
+        if *left { Ok(()) } else { self.keep.save_open(&self.epochs.load_full()).await }
     }
 
     /// Records on disk that the topic was left. From then on nothing about it is saved. The caller deletes
@@ -283,13 +258,22 @@ impl PrivateTopic {
     /// If the state cannot be saved. Then nothing has changed.
     pub async fn step(self: &Arc<Self>, input: Input) -> Result<Vec<Output>, PrivateTopicError> {
         let far = matches!(input, Input::Command(_));
+        self.change(far, |epochs, moment| epochs.step(input, moment)).await
+    }
+
+    /// Like [`Self::step`]. With `far`, all members hear of it, and not only the neighbors.
+    pub(super) async fn change(
+        self: &Arc<Self>,
+        far: bool,
+        step: impl Step,
+    ) -> Result<Vec<Output>, PrivateTopicError> {
         // A separate task completes the step even if the caller is cancelled. Otherwise the state on disk,
         // the state in memory and the swarms could differ, or a caller that is not polled could hold the
         // lock.
         let (done, stepped) = oneshot::channel();
         let own = self.clone();
         self.tasks.spawn("step of a private topic", async move {
-            let outputs = own.step_now(input).await;
+            let outputs = own.step_now(step).await;
             let _ = done.send(outputs.map(|outputs| own.wake(outputs, far)));
         });
         stepped.await.unwrap_or(Err(PrivateTopicError::Stopping))
@@ -316,7 +300,7 @@ impl PrivateTopic {
         outputs
     }
 
-    async fn step_now(&self, input: Input) -> Result<Vec<Output>, PrivateTopicError> {
+    async fn step_now(&self, step: impl Step) -> Result<Vec<Output>, PrivateTopicError> {
         let left = self.turn.lock().await;
         if *left {
             // The topic's secrets are deleted and must not be saved again.
@@ -324,10 +308,20 @@ impl PrivateTopic {
         }
         let before = self.epochs.load_full();
         let mut next = Epochs::clone(&before);
-        let outputs = with_moment(|moment| next.step(input, moment));
+        let mut outputs = with_moment(|moment| step(&mut next, moment));
         if outputs.contains(&Output::Persist) {
+            let is_named = self.name_members(&next, next.admitted(), Default::default());
             self.keep.save(&next, &before).await?;
+            let has_admitted = next.admitted().any(|admission| !before.is_member(admission.member));
+            let has_changed = has_admitted
+                || next.is_unconfirmed() != before.is_unconfirmed()
+                || next.disputed() != before.disputed();
+            outputs.extend((has_admitted || is_named).then_some(Output::Spread));
             self.epochs.store(Arc::new(next));
+            self.report_progress();
+            if has_changed {
+                self.changed.notify_one();
+            }
         }
         Ok(outputs)
     }
@@ -356,16 +350,16 @@ impl PrivateTopic {
     /// Returns the input for a rotation policy, or `None` without the admin's key.
     pub fn rotation_query(&self, now: u64) -> Option<RotationQuery> {
         let epochs = self.epochs.load();
-        let roster = epochs.roster().filter(|_| epochs.is_admin())?;
+        let roster = epochs.roster().filter(|_| epochs.is_admin() && !epochs.is_unconfirmed())?;
         let seen = self.keep.seen();
         let members = epochs.members().into_iter().map(|id| RotationMember {
             id: id.to_string(),
             is_self: id == self.me,
-            since: roster.body().members.get(&id).copied(),
+            since: epochs.member_since(id),
             last_seen: seen.get(&id).copied(),
         });
         Some(RotationQuery {
-            name: self.topic.name.clone(),
+            name: self.name().clone(),
             epoch: roster.place().epoch,
             since: epochs.epoch_since()?,
             now,
@@ -376,11 +370,11 @@ impl PrivateTopic {
     pub fn status(&self) -> PrivateStatus {
         let epochs = self.epochs.load();
         let roster = epochs.roster();
-        let listed = roster.map(|roster| &roster.body().members);
-        let members = epochs.members().into_iter().map(|id| Member {
-            id: id.to_string(),
-            since: listed.and_then(|listed| listed.get(&id).copied()),
-        });
+
+        let members = epochs
+            .members()
+            .into_iter()
+            .map(|id| Member { id: id.to_string(), since: epochs.member_since(id) });
         PrivateStatus {
             admin: hex::encode(&self.topic.admin),
             is_admin: epochs.is_admin(),
@@ -395,6 +389,13 @@ impl PrivateTopic {
         }
     }
 }
+
+pub(super) trait Step:
+    FnOnce(&mut Epochs, &mut StepContext<'_>) -> Vec<Output> + Send + 'static
+{
+}
+
+impl<F: FnOnce(&mut Epochs, &mut StepContext<'_>) -> Vec<Output> + Send + 'static> Step for F {}
 
 /// Calls a step with the current time and a random number generator.
 pub fn with_moment<T>(step: impl FnOnce(&mut StepContext<'_>) -> T) -> T {
@@ -420,6 +421,10 @@ impl PrivateTopicRegistry {
         self.me
     }
 
+    pub fn get(&self, name: &TopicName) -> Option<Arc<PrivateTopic>> {
+        self.list.load().iter().find(|topic| topic.name() == name).cloned()
+    }
+
     pub fn insert(&self, private_topic: &Arc<PrivateTopic>) {
         self.list.rcu(|private_registry| {
             let mut private_registry = Vec::clone(private_registry);
@@ -431,16 +436,21 @@ impl PrivateTopicRegistry {
     pub fn remove(&self, name: &TopicName) {
         self.list.rcu(|private_registry| {
             let others =
-                private_registry.iter().filter(|private_topic| private_topic.topic.name != *name);
+                private_registry.iter().filter(|private_topic| private_topic.name() != name);
             others.cloned().collect::<Vec<_>>()
         });
     }
 
     /// Returns the topic that a tag belongs to. The time does not depend on which topic it is.
-    pub fn find(&self, binding: &Binding, tag: &Tag) -> Option<Arc<PrivateTopic>> {
+    pub fn find(
+        &self,
+        binding: &Binding,
+        tag: &Tag,
+        key: fn(&Topic, &TopicKey) -> TopicKey,
+    ) -> Option<Arc<PrivateTopic>> {
         let private_registry = self.list.load();
-        let known =
-            private_registry.iter().map(|private_topic| (&private_topic.topic, &private_topic.key));
+        let keys = Vec::from_iter(private_registry.iter().map(|own| key(&own.topic, &own.key)));
+        let known = private_registry.iter().map(|own| &own.topic).zip(&keys);
         binding.find(tag, Role::Initiator, known).and_then(|at| private_registry.get(at).cloned())
     }
 }
@@ -461,7 +471,7 @@ mod tests {
         let (epochs, _) = with_moment(|moment| Epochs::create(me, name, moment));
         let (secrets, store) = (Arc::<MemorySecrets>::default(), Arc::<MemoryTopics>::default());
         let keep = TopicPersistence::new(secrets, store, epochs.topic().clone(), 7, Vec::new());
-        PrivateTopic::new(me, epochs, keep, 0, Tasks::new())
+        PrivateTopic::new(me, epochs, keep, 0, Tasks::new(), PrivateTopics::default())
     }
 
     fn rotate() -> Input {

@@ -280,6 +280,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn wants_are_read_as_written_and_never_in_part() {
+        let address = Address { kind: 30_023, author: PublicKey([2; 32]), identifier: "ä".into() };
+        let wants = vec![
+            Want::Event(Reference::Id(EventId([1; 32]))),
+            Want::Answers(Reference::Address(address)),
+        ];
+        let bytes = encode_wants(&wants);
+        assert_eq!(read_wants(&mut bytes.as_slice()).await.unwrap(), wants);
+        for end in 0..bytes.len() {
+            assert!(read_wants(&mut &bytes[..end]).await.is_err(), "{end}");
+        }
+        let bytes = encode_wants(&vec![wants[0].clone(); MAX_LISTED + 1]);
+        assert!(read_wants(&mut bytes.as_slice()).await.unwrap_err().is_violation());
+    }
+
+    #[tokio::test]
     async fn queries_over_the_limits_are_violations() {
         let once = vec![PublicKey([2; 32]); MAX_ONCE + 1];
         for query in [

@@ -107,7 +107,7 @@ impl World {
     pub fn looked(&mut self, node: usize, number: u64, minute: u64) {
         let (side, me) = (self.network.side(node), self.nodes[node].id);
         let mut seen = Vec::new();
-        for slot in Slot::to_read(minute, self.status(node).is_idle()) {
+        for slot in Slot::to_read(minute, self.status(node).reads_few_slots()) {
             let mut records = self.dht.get(side, slot);
             let all = records.len();
             records.retain(|record| record.publisher != me);

@@ -182,6 +182,9 @@ impl TopicSync {
             Err(SyncError::GossipOnly) => SessionOutcome::GossipOnly,
             Err(_) => SessionOutcome::Failed,
         };
+        if deep && matches!(ended, SessionOutcome::Done { lost: false, .. }) {
+            self.caught_up(&peer);
+        }
         plans.ended(&peer, ended, now, &mut rand::rng());
         let supports_sync = match &initiated {
             Ok(_) | Err(SyncError::NotNow | SyncError::NotTaken | SyncError::PeerOverBudget) => {
@@ -208,6 +211,12 @@ impl TopicSync {
         }
     }
 
+    fn caught_up(&self, peer: &EndpointId) {
+        if let Some(private) = self.topic_sync.state.private_topic() {
+            private.record_reconciled(peer);
+        }
+    }
+
     fn call(&self, plans: &mut SyncSchedule, call: SyncTrigger) {
         let now = Instant::now();
         match call {
@@ -218,6 +227,9 @@ impl TopicSync {
             SyncTrigger::Followed(peer, deep) => {
                 self.topic_sync.state.set_supports_sync(peer, true);
                 plans.followed(&peer, deep, now);
+                if deep {
+                    self.caught_up(&peer);
+                }
             }
             SyncTrigger::Gained(from, age_s) => {
                 if self.topic_sync.has_echoed.swap(false, Ordering::AcqRel) {

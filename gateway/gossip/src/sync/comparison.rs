@@ -98,7 +98,9 @@ impl SyncContext {
         }
         let opened = request::open(&topic_sync.state, &self.reach(peer).await?).await;
         let (mut send, receive) = opened.map_err(SyncError::Broken)?;
-        send.write_all(&encode_opening(COMPARE, topic_sync.topic())).await.map_err(broken)?;
+        send.write_all(&encode_opening(COMPARE, topic_sync.state.wire_name()))
+            .await
+            .map_err(broken)?;
         let (gained, ids) = (&ReceivedCounter::new(topic_sync, peer), Ids::Stored);
         let mut session =
             InitiatorSession { sync_context: self, topic_sync, peer, gained, ids, send, receive };

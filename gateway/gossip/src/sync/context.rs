@@ -276,7 +276,7 @@ impl SyncContext {
         if self.start.trust.is_banned(&peer) {
             return;
         }
-        let bytes = wire::encode_opening(wire::HINT, topic);
+        let bytes = wire::encode_opening(wire::HINT, topic_sync.state.wire_name());
         let sending = async {
             let connection = self.start.connections.connect(peer).await.ok()?;
             let (mut send, _receive) = topic_sync.state.open(&connection).await.ok()?;

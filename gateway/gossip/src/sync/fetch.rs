@@ -224,7 +224,7 @@ impl SyncContext {
         let Some(_permit) = stop.run_until_cancelled(self.takes.acquire(peer)).await else {
             return Ok(RequestResult::default());
         };
-        let request = Request { topic: topic_sync.topic().clone(), ids: missing };
+        let request = Request { topic: topic_sync.state.wire_name().clone(), ids: missing };
         let (trust, max_bytes) = (&self.start.trust, self.start.max_event_bytes);
         // Boxed, because each future that wraps it would hold a copy.
         let send = Box::pin(self.send_take(pull, &request));

@@ -49,7 +49,7 @@ pub struct SessionReport {
 
 impl SyncContext {
     /// Reconciles with one peer, and fetches what is missing here while the peer does the same. Unless
-    /// `deep`, this covers only the last [`RECENT_S`] seconds, and of [`TopicPart::Rest`] at most one range.
+    /// `deep`, this covers only the last [`RECENT_S`] seconds.
     ///
     /// # Errors
     /// If the reconciliation fails. Events received before are kept.
@@ -128,7 +128,7 @@ impl SyncContext {
         let offers_history = deep && self.has_history_for(topic_sync, peer, all).await?;
         let spans = if offers_history { all } else { window.limit(all) };
         talk.send
-            .write_all(&encode_opening(RECONCILE, topic_sync.topic()))
+            .write_all(&encode_opening(RECONCILE, topic_sync.state.wire_name()))
             .await
             .map_err(broken)?;
         talk.write(&Frame::Hello { state: local, spans }).await?;
@@ -147,7 +147,7 @@ impl SyncContext {
         let since = window.since(TopicPart::Rest);
         topic_sync.update_watchers(peer, |progress| progress.since = (since > 0).then_some(since));
         let mut report = SessionReport::default();
-        let mut whole = true;
+        let whole = topic_sync.state.pause().is_none();
         let is_requested = topic_sync.watched().contains(&peer);
         if !offers_history && !is_requested && topic_sync.is_unchanged(peer, local, remote, deep) {
             report.unchanged = true;
@@ -164,10 +164,6 @@ impl SyncContext {
                 let reached =
                     talk.range(part, span, until >= window.since(part), &mut report).await?;
                 let Some(next) = reached.checked_sub(1).filter(|_| reached > from) else { break };
-                if !deep && part == TopicPart::Rest {
-                    whole = false;
-                    break;
-                }
                 until = next;
             }
         }
@@ -208,6 +204,9 @@ impl InitiatorSession<'_> {
     ) -> Result<u64, SyncError> {
         let Self { topic_sync, peer, .. } = *self;
         let (from, mut found) = self.compare(part, span).await?;
+        if topic_sync.state.pause().is_some() {
+            found.have.clear();
+        }
         if !fetches {
             found.need.clear();
         }

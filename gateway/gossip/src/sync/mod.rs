@@ -29,4 +29,5 @@ pub use context::SyncError;
 pub use context::{SyncContext, SyncContextConfig, SyncUnavailable};
 #[cfg(test)]
 pub use fetch::FetchTotals;
+pub use peer_limiter::PeerLimiter;
 pub use topic_state::SyncProgress;

@@ -144,7 +144,7 @@ async fn an_invite_does_not_overwrite_an_earlier_admin_key() {
     let a = Gateway::with(alone(), &[], Arc::default(), 0).await;
     let den = name("den");
     a.gossip.membership().create_private(den.clone()).await.unwrap();
-    let invite = a.gossip.membership().invite(&den, false).await.unwrap();
+    let invite = a.gossip.membership().invite(&den, false, None).await.unwrap();
     let invite = Box::new(Invite::parse(&invite).unwrap());
     let secret_name = a.secrets.list("topic/").await.unwrap().remove(0);
     let secret = a.secrets.get(&secret_name).await.unwrap().unwrap();
@@ -155,7 +155,7 @@ async fn an_invite_does_not_overwrite_an_earlier_admin_key() {
         let b = Gateway::with(alone(), &[], topic_store, 0).await;
         let membership = b.gossip.membership();
         b.secrets.set(&secret_name, secret.clone()).await.unwrap();
-        let error = membership.join_by_invite(invite.clone()).await.unwrap_err();
+        let error = membership.join_by_invite(invite.clone(), None).await.unwrap_err();
         assert!(matches!(error, TopicError::AdminKeyOfBefore(_)), "{error}");
         assert_eq!(b.secrets.get(&secret_name).await.unwrap().as_ref(), Some(&secret));
         let error = membership.leave(&den, false).await.unwrap_err();
@@ -163,7 +163,10 @@ async fn an_invite_does_not_overwrite_an_earlier_admin_key() {
         // As the error message suggests.
         membership.leave(&den, true).await.unwrap();
         assert!(b.secrets.list("topic/").await.unwrap().is_empty());
-        assert_eq!(membership.join_by_invite(invite.clone()).await.unwrap(), Joining::Joined);
+        assert_eq!(
+            membership.join_by_invite(invite.clone(), None).await.unwrap().1,
+            Joining::Joined
+        );
         assert_ne!(b.secrets.get(&secret_name).await.unwrap().as_ref(), Some(&secret));
         b.stop().await;
     }
@@ -192,11 +195,9 @@ async fn an_admin_key_is_deleted_only_on_request_and_can_be_moved() {
     let (at_a, at_b, den) = (a.gossip.membership(), b.gossip.membership(), name("den"));
     at_a.create_private(den.clone()).await.unwrap();
     let key = AdminKey::parse(&at_a.export_admin(&den).unwrap()).unwrap();
-    let error = at_b.import_admin(key.clone()).await.unwrap_err();
-    assert!(matches!(error, TopicError::NotJoined(_)), "{error}");
 
-    let invite = Invite::parse(&at_a.invite(&den, false).await.unwrap()).unwrap();
-    at_b.join_by_invite(Box::new(invite)).await.unwrap();
+    let invite = Invite::parse(&at_a.invite(&den, false, None).await.unwrap()).unwrap();
+    at_b.join_by_invite(Box::new(invite), None).await.unwrap();
     let admitted = async {
         while at_b.private_status(&den).unwrap().epoch.is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -209,23 +210,21 @@ async fn an_admin_key_is_deleted_only_on_request_and_can_be_moved() {
     };
     assert_eq!(refused(at_b.export_admin(&den).unwrap_err()), Refusal::NotAdmin);
     assert_eq!(refused(at_b.rotate(&den, &[], None).await.unwrap_err()), Refusal::NotAdmin);
-    // A key for another admin's topic of this name, and a key for another topic of the same admin.
+    // A key for another admin's topic of this name.
     let mut other = key.clone();
     other.key = ed25519_dalek::SigningKey::from_bytes(&[7; 32]);
-    assert_eq!(refused(at_b.import_admin(other).await.unwrap_err()), Refusal::OtherAdmin);
-    let other = AdminKey { name: name("attic"), ..key.clone() };
-    let error = at_b.import_admin(other).await.unwrap_err();
-    assert!(matches!(error, TopicError::NotJoined(_)), "{error}");
+    let error = at_b.import_admin(other, None, None).await.unwrap_err();
+    assert!(matches!(error, TopicError::NameTaken(_)), "{error}");
     assert!(!at_b.private_status(&den).unwrap().is_admin);
 
     let error = at_a.leave(&den, false).await.unwrap_err();
     assert!(matches!(error, TopicError::AdminKeyHere), "{error}");
     assert!(error.to_string().contains("--forget-admin-key"), "{error}");
     assert!(at_a.private_status(&den).unwrap().is_admin, "nothing has changed");
-    let late = Invite::parse(&at_a.invite(&den, true).await.unwrap()).unwrap();
+    let late = Invite::parse(&at_a.invite(&den, true, None).await.unwrap()).unwrap();
 
-    assert_eq!(at_b.import_admin(key.clone()).await.unwrap(), Joining::Joined);
-    assert_eq!(at_b.import_admin(key.clone()).await.unwrap(), Joining::Already);
+    assert_eq!(at_b.import_admin(key.clone(), None, None).await.unwrap().1, Joining::Joined);
+    assert_eq!(at_b.import_admin(key.clone(), None, None).await.unwrap().1, Joining::Already);
     at_a.leave(&den, true).await.unwrap();
     assert!(a.secrets.list("topic/").await.unwrap().is_empty());
     a.gossip.measure();
@@ -241,9 +240,9 @@ async fn an_admin_key_is_deleted_only_on_request_and_can_be_moved() {
 
     // No member is left to admit a new one.
     let c = Gateway::with(alone(), &[], Arc::default(), 0).await;
-    c.gossip.membership().join_by_invite(Box::new(late)).await.unwrap();
-    let error = c.gossip.membership().import_admin(key).await.unwrap_err();
-    assert!(matches!(error, TopicError::NotAdmitted), "{error}");
+    c.gossip.membership().join_by_invite(Box::new(late), None).await.unwrap();
+    let error = c.gossip.membership().import_admin(key, None, None).await.unwrap_err();
+    assert!(matches!(error, TopicError::NoMember), "{error}");
     c.stop().await;
 }
 
@@ -307,7 +306,10 @@ async fn a_private_topic_is_rejoined_as_soon_as_its_secret_can_be_read() {
     let topics = b.gossip.status();
     assert_eq!((topics.len(), topics[0].name.as_str()), (1, "den"));
     assert!(topics[0].private && topics[0].reason.is_none());
-    assert!(b.gossip.membership().invite(&name("den"), false).await.is_ok(), "with its admin key");
+    assert!(
+        b.gossip.membership().invite(&name("den"), false, None).await.is_ok(),
+        "with its admin key"
+    );
     b.stop().await;
 }
 

@@ -189,6 +189,12 @@ async fn a_large_topic_is_reconciled_in_ranges() {
     assert!(!lead(true).await.unchanged);
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(lead(true).await.unchanged);
+    // A recent reconciliation also takes as many ranges as it needs.
+    let since = nostr_gateway_sys::clock::unix_now() - 1_000;
+    let events = Vec::from_iter((0..900).map(|n| event_at(since + n, 1, "recent")));
+    futures_util::future::join_all(events.iter().map(|event| follower.publish(event))).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(lead(false).await.pulled.gained, 900);
     leader.stop().await;
     follower.stop().await;
 }

@@ -109,15 +109,16 @@ async fn the_gossip_connections_of_one_peer_are_limited() {
     let endpoint = stranger().await;
     let address = discovery::configured_peers::parse(&a.address()).unwrap();
     let mut connections = Vec::new();
+    let is_open = |connection: &Connection| connection.close_reason().is_none();
+    let open = |all: &[Connection]| all.iter().filter(|connection| is_open(connection)).count();
     for _ in 0..6 {
         connections.push(endpoint.connect(address.clone(), iroh_gossip::ALPN).await.unwrap());
+        // A dial returns before the gateway has counted it, so the next one could overtake it.
+        assert!(looks(500, || open(&connections) <= 2).await);
     }
-    let is_open = |connection: &Connection| connection.close_reason().is_none();
-    let open = || connections.iter().filter(|connection| is_open(connection)).count();
-    looks(500, || open() <= 2).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     // The newest ones remain, because a peer that dials again does not use its old ones.
-    assert_eq!(open(), 2);
+    assert_eq!(open(&connections), 2);
     assert!(is_open(&connections[5]));
     connections.iter().for_each(|connection| connection.close(0_u32.into(), b"over"));
     // Closed connections no longer count.

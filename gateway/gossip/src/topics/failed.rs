@@ -44,6 +44,7 @@ impl FailedTopics {
             joined_at,
             state: TopicPhase::Failed,
             reason: Some(reason),
+            paused: None,
             neighbors: Vec::new(),
             first_neighbor_ms: None,
             steps: BTreeMap::new(),

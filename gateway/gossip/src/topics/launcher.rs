@@ -54,6 +54,7 @@ pub struct TopicLauncher {
     pub hints: MemoryLookup,
     pub max_event_bytes: usize,
     pub max_roster_age_s: u64,
+    pub is_roster_age_set: bool,
     pub ingest: Ingest,
     pub reader: Arc<dyn EventReader>,
     pub metrics: Arc<Metrics>,
@@ -69,6 +70,7 @@ impl TopicLauncher {
         how: JoinSource,
         joined_at: u64,
     ) -> (TopicEntry, mpsc::Sender<Outgoing>) {
+        self.connection_tracker.backoff.reset();
         let keys = RecordKeys::public(name);
         let state = Arc::new(TopicState::new(name.clone(), self.metrics.clone()));
         let (queue, outgoing) = mpsc::channel(send_queue::QUEUE);
@@ -170,6 +172,7 @@ impl TopicLauncher {
         private_topic: &Arc<PrivateTopic>,
         first: Vec<EndpointId>,
     ) -> (TopicEntry, mpsc::Sender<Outgoing>) {
+        self.connection_tracker.backoff.reset();
         let state = Arc::new(TopicState::private(private_topic.clone(), self.metrics.clone()));
         let (queue, outgoing) = mpsc::channel(send_queue::QUEUE);
         let (meet, found) = mpsc::channel(JOIN_QUEUE);

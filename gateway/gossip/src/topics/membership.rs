@@ -70,10 +70,11 @@ pub enum TopicError {
     TooMany,
     #[error("{:?} is not a private topic of this gateway", .0.as_str())]
     NotPrivate(TopicName),
-    #[error("this gateway is in another topic named {:?}; leave that one first", .0.as_str())]
+    #[error("this gateway is in another topic named {:?}; choose another name, for an invite with --as", .0.as_str())]
     NameTaken(TopicName),
     #[error(
-        "this gateway was in another private topic named {:?}, and still stores its events",
+        "this gateway was in another private topic named {:?}, and still stores its events; choose another \
+         name, for an invite with --as",
         .0.as_str()
     )]
     NameUsed(TopicName),
@@ -81,6 +82,17 @@ pub enum TopicError {
     Endpoint(String),
     #[error("no member has admitted this gateway yet")]
     NotAdmitted,
+    #[error("this topic has the name {:?} on this gateway", .0.as_str())]
+    OtherName(TopicName),
+    #[error(
+        "the members are not confirmed; check them with `topic members`, and run `topic confirm`"
+    )]
+    Unconfirmed,
+    #[error(
+        "no member has answered; one that runs a version after 0.2.0 must be online. Ask for its \
+         `topic link global`, and add --link"
+    )]
+    NoMember,
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error("the secret store failed: {0}")]

@@ -71,6 +71,9 @@ pub struct TopicStatus {
     pub state: TopicPhase,
     /// Why it failed.
     pub reason: Option<String>,
+    /// Why a private topic sends nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<String>,
     pub neighbors: Vec<NeighborStatus>,
     /// From joining to the first neighbor, in milliseconds.
     pub first_neighbor_ms: Option<u64>,
@@ -153,13 +156,23 @@ impl TopicState {
     }
 
     pub fn private(private_topic: Arc<PrivateTopic>, metrics: Arc<Metrics>) -> Self {
-        let name = private_topic.topic().name.clone();
+        let name = private_topic.name().clone();
         Self { private_topic: Some(private_topic), ..Self::new(name, metrics) }
     }
 
     /// The members of a private topic.
     pub fn private_topic(&self) -> Option<&Arc<PrivateTopic>> {
         self.private_topic.as_ref()
+    }
+
+    /// The name in requests. A private topic may have another one here.
+    pub fn wire_name(&self) -> &TopicName {
+        self.private_topic.as_ref().map_or(&self.name, |private| &private.topic().name)
+    }
+
+    /// Why no events are sent.
+    pub fn pause(&self) -> Option<&'static str> {
+        self.private_topic.as_ref()?.pause()
     }
 
     /// Whether events may be requested from this peer by id.
@@ -175,7 +188,7 @@ impl TopicState {
         match &self.private_topic {
             None => connection.open_bi().await.map_err(|error| error.to_string()),
             Some(private_topic) => match private::initiate(private_topic, connection).await {
-                Ok(_) if !private_topic.is_confirmed() => Err("the roster is too old".to_owned()),
+                Ok(_) if !private_topic.may_request() => Err("the roster is too old".to_owned()),
                 result => result.map_err(|error| error.to_string()),
             },
         }
@@ -457,6 +470,7 @@ impl TopicState {
             joined_at,
             state: known.phase(self.joining_since),
             reason: None,
+            paused: self.pause().map(str::to_owned),
             neighbors,
             first_neighbor_ms: known.first_neighbor.map(millis),
             steps: known.steps(),

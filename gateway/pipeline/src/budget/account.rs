@@ -60,7 +60,7 @@ impl Pool {
 }
 
 /// Who has brought some events. Eviction begins with the largest account of a pool.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Account {
     pub pool: Pool,
     /// The public topic in which a peer has delivered them.

@@ -136,7 +136,7 @@ async fn the_way_in_decides_the_pool_and_mentions_and_authentication_do_not() {
     budgets.owners().set([owner].into());
     let of = |kind, role, local: Option<LocalReason>| {
         let event = Author::new(1).sign(unix_now(), kind, &[&["p", &owner.to_string()]], "");
-        let identity = Identity { role, writer: Some(WriterId(7)), site: None };
+        let identity = Identity { role, writer: Some(WriterId(7)), site: None, is_visitor: false };
         // A program that has authenticated is no cache.
         let keys = (role != Role::Program).then_some(event.pubkey).into_iter().collect();
         let viewer = Viewer::new(identity, keys, &PrivateTopics::default()).into();

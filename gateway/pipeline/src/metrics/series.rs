@@ -109,6 +109,7 @@ impl Metrics {
     pub fn add_topic(&self, topic: &str, states: &[&'static str]) {
         let labels = TopicLabels { topic: topic.to_owned() };
         drop(self.neighbors.get_or_create(&labels));
+        drop(self.topic_paused.get_or_create(&labels));
         drop(self.frames_sent.get_or_create(&labels));
         drop(self.frames_received.get_or_create(&labels));
         for state in states {
@@ -120,6 +121,7 @@ impl Metrics {
     pub fn forget_topic(&self, topic: &str, states: &[&'static str]) {
         let labels = TopicLabels { topic: topic.to_owned() };
         self.neighbors.remove(&labels);
+        self.topic_paused.remove(&labels);
         self.frames_sent.remove(&labels);
         self.frames_received.remove(&labels);
         for state in states {

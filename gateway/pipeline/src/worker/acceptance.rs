@@ -127,7 +127,7 @@ fn disclosure(deciding: &PendingDecision) -> Disclosure {
 }
 
 /// Queues the event for the next commit. The store's thread sends the answer.
-fn store(deciding: PendingDecision, Effects { hides, on_stored }: Effects, shared: &Shared) {
+fn store(deciding: PendingDecision, Effects { hides, on_stored, .. }: Effects, shared: &Shared) {
     let disclosure = disclosure(&deciding);
     let PendingDecision { event, account, vanish, forward, reply, permits, .. } = deciding;
     let Placed { placement, deferred, remark, .. } = deciding.placed;

@@ -9,9 +9,11 @@ use crate::{
     Audience, Context, Decision, Direction, DiscardReason, LocalReason, Outcome, PendingReview,
     PolicyWorker, Presence, Target, Withheld,
     answer::Answer,
+    hiding::Effects,
     placement::{PluginChoice, WayIn},
     refusals::{Cause, Grounds},
     retry::Discard,
+    review::Waiting,
 };
 
 /// Applies the policy's decision.
@@ -21,31 +23,72 @@ pub(super) fn conclude(
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
 ) {
-    let effects = policy.take_effects();
-    let (route, review) = match decision {
-        Decision::Accept => (None, None),
-        Decision::Route(route) => (Some(route), None),
-        Decision::Hold { route, reason } => (route, Some(reason)),
-        Decision::Reject(reason) => {
-            return reject(deciding, Withheld::Because(reason), shared, policy);
+    let (mut effects, mut review) = (Effects::default(), None);
+    let mut apply =
+        |deciding: &mut PendingDecision, decision, is_first, policy: &mut dyn PolicyWorker| {
+            effects.extend(policy.take_effects());
+            let route = match decision {
+                Decision::Accept => None,
+                Decision::Route(route) => Some(route),
+                Decision::Hold { route, reason } => {
+                    review.get_or_insert(reason);
+                    route
+                }
+                Decision::Reject(reason) => {
+                    return Err(reject(deciding, Withheld::Because(reason), shared, policy));
+                }
+                Decision::ShadowReject => {
+                    return Err(reject(deciding, Withheld::Silently, shared, policy));
+                }
+            };
+            if is_first || route.is_some() {
+                choose_topics(deciding, route, shared, policy)
+            } else {
+                Ok(())
+            }
+        };
+    let applied = apply(&mut deciding, decision, true, policy).and_then(|()| {
+        let decision = evaluate_public(&deciding, shared, policy);
+        decision.map_or(Ok(()), |decision| apply(&mut deciding, decision, false, policy))
+    });
+    match (applied, review) {
+        (Err(refused), _) => deciding.answer(refused),
+        (Ok(()), Some(reason)) if needs_review(&deciding) => {
+            hold_for_review(deciding, reason, effects, shared)
         }
-        Decision::ShadowReject => return reject(deciding, Withheld::Silently, shared, policy),
-    };
-    if let Err(refused) = choose_topics(&mut deciding, route, shared, policy) {
-        return deciding.answer(refused);
-    }
-    match review {
-        Some(reason) if needs_review(&deciding) => hold_for_review(deciding, reason, shared),
         _ => accept(deciding, effects, shared),
     }
 }
 
+/// Asks the plugins that get only public events. They get a deferred event when it is shared.
+fn evaluate_public(
+    deciding: &PendingDecision,
+    shared: &Shared,
+    policy: &mut dyn PolicyWorker,
+) -> Option<Decision> {
+    let PendingDecision { event, way, placed, .. } = deciding;
+    if !policy.has_public_only_plugins()
+        || matches!(way.target, Target::Approved(_) | Target::Successor(_))
+        || [placed.placement.audience, placed.wanted.audience] != [Audience::Public; 2]
+    {
+        return None;
+    }
+    let mut topics = placed.wanted.topics.clone();
+    topics.retain(|topic| !shared.routing.private.contains(topic));
+    Some(
+        policy.evaluate_public(
+            event,
+            &Context { topics: &topics, ..deciding.context(Direction::In) },
+        ),
+    )
+}
+
 fn reject(
-    deciding: PendingDecision,
+    deciding: &PendingDecision,
     how: Withheld,
     shared: &Shared,
     policy: &mut dyn PolicyWorker,
-) {
+) -> Answer {
     let refused = rejected(how, policy);
     let reason = match refused.outcome.refusal().map(|reason| reason.prefix) {
         Some(Prefix::Error) => DiscardReason::Failed,
@@ -54,7 +97,7 @@ fn reject(
     };
     let plugin = refused.grounds.as_ref().and_then(|grounds| grounds.plugin.clone());
     shared.discard(&deciding.event, &deciding.way, reason, plugin);
-    deciding.answer(refused);
+    refused
 }
 
 /// The answer for an event that the policy has just rejected or withheld.
@@ -88,7 +131,7 @@ fn needs_review(deciding: &PendingDecision) -> bool {
 }
 
 /// Puts an event into the review queue instead of the store.
-fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
+fn hold_for_review(deciding: PendingDecision, reason: String, effects: Effects, shared: &Shared) {
     let refused = |text: &'static str, grounds| {
         Answer::with(Outcome::Refused(Cause::Review, Reason::blocked(text)), grounds)
     };
@@ -96,8 +139,13 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
         let grounds = Grounds::of_review("ephemeral events cannot be held for review", &reason);
         return deciding.answer(refused("rejected by the policy of this relay", grounds));
     }
-    let grounds = Grounds::of_review("held for review", &reason);
-    let PendingDecision { event, way, placed, reply, permits, .. } = deciding;
+    let Effects { waiting, on_stored, .. } = effects;
+    let is_for_job = !waiting.jobs.is_empty() && !waiting.needs_review;
+    let grounds = Grounds::of_review(
+        if is_for_job { "held for a check" } else { "held for review" },
+        &reason,
+    );
+    let PendingDecision { event, way, account, placed, reply, permits, .. } = deciding;
     let writer = shared.writer.clone();
     let discard = discard_of(&way, DiscardReason::Held, grounds.plugin.clone());
     let mut placement = placed.placement;
@@ -111,14 +159,24 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
         };
     }
     let (origin, received_at) = (way.origin.log_name(), way.received_at);
-    let review =
-        PendingReview { event: Event::clone(&event), reason, origin, placement, received_at };
+    let waiting = (!waiting.jobs.is_empty()).then_some(Waiting { account, ..waiting });
+    let review = PendingReview {
+        event: Event::clone(&event),
+        reason,
+        origin,
+        placement,
+        received_at,
+        waiting,
+    };
     let done = move |queued| {
         if let (Ok(is_queued), Some(discard)) = (&queued, discard) {
             let reason = if *is_queued { discard.reason } else { DiscardReason::RateLimited };
             writer.record_discarded(&event, Discard { reason, ..discard });
         }
         let outcome = match queued {
+            Ok(true) if is_for_job => {
+                refused("held for a check; it is published if it passes", grounds)
+            }
             Ok(true) => {
                 refused("held for review; it is published if the operator approves it", grounds)
             }
@@ -129,7 +187,7 @@ fn hold_for_review(deciding: PendingDecision, reason: String, shared: &Shared) {
             Err(error) => write_failure(error),
         };
         answer(reply, outcome);
-        drop(permits);
+        drop((permits, on_stored));
     };
     shared.writer.hold_for_review(review, Box::new(done));
 }

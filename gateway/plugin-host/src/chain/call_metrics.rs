@@ -43,7 +43,7 @@ impl Calls {
             Verdict::Reject(_) => &self.reject,
             Verdict::ShadowReject => &self.shadow_reject,
             Verdict::Route(_) => &self.route,
-            Verdict::Hold(_) => &self.hold,
+            Verdict::Hold(_) | Verdict::Wait(_) => &self.hold,
         }
         .inc();
     }

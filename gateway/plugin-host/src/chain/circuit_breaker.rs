@@ -1,4 +1,4 @@
-//! Circuit breaker for failing plugins: short pauses after consecutive failures, and quarantine after many.
+//! Circuit breaker for failing plugins: short pauses after consecutive slow failures, and quarantine after many.
 //!
 //! All threads share it. After a pause, one thread makes a trial call. The others do not call the plugin
 //! until the result is known, because a plugin that hangs must not block all threads at once.
@@ -23,6 +23,11 @@ const MAX_QUARANTINE: Duration = Duration::from_secs(600);
 /// How long the other threads wait for a trial call. It normally ends earlier; otherwise its thread is gone.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Consecutive failures are slow once they have taken `MAX_WASTED` beyond `CHEAP_FAILURE` each.
+const CHEAP_FAILURE: Duration = Duration::from_millis(10);
+pub const MAX_WASTED: Duration = Duration::from_secs(5);
+const DEFAULT_SLOW_FAILURES: u32 = 10;
+
 /// Circuit breaker of one plugin.
 pub struct CircuitBreaker {
     started_at: Instant,
@@ -30,6 +35,9 @@ pub struct CircuitBreaker {
     limit: u32,
     /// Consecutive failures.
     in_row: AtomicU32,
+    /// The slow ones among them.
+    slow: AtomicU32,
+    wasted_ms: AtomicU64,
     /// End of the pause, in milliseconds since `started_at`; 0 if there is none.
     until: AtomicU64,
     /// The latest failure.
@@ -41,6 +49,7 @@ pub struct CircuitBreaker {
 pub struct Permit {
     /// The value of `until` during the trial call; 0 for other calls.
     trial: u64,
+    pub issued_at: Instant,
 }
 
 /// The consequence of a failure.
@@ -68,6 +77,8 @@ impl CircuitBreaker {
             started_at: Instant::now(),
             limit,
             in_row: AtomicU32::new(0),
+            slow: AtomicU32::new(0),
+            wasted_ms: AtomicU64::new(0),
             until: AtomicU64::new(0),
             cause: Mutex::default(),
         }
@@ -78,12 +89,12 @@ impl CircuitBreaker {
     pub fn may_run(&self, now: Instant) -> Option<Permit> {
         let until = self.until.load(Ordering::Relaxed);
         if until == 0 {
-            return Some(Permit { trial: 0 });
+            return Some(Permit { trial: 0, issued_at: now });
         }
-        let now = self.at(now);
+        let (issued_at, now) = (now, self.at(now));
         let trial = now.saturating_add(ms(TRIAL_TIMEOUT));
         let is_first = now >= until && self.replace(until, trial);
-        is_first.then_some(Permit { trial })
+        is_first.then_some(Permit { trial, issued_at })
     }
 
     /// Returns whether the plugin is paused, without claiming the trial call like [`Self::may_run`].
@@ -101,12 +112,15 @@ impl CircuitBreaker {
         self.lift()
     }
 
-    /// Records a failed call.
-    pub fn failed(&self, cause: &str, now: Instant) -> FailureAction {
+    /// Records a failed call, and how long it took.
+    pub fn failed(&self, cause: &str, took: Duration, now: Instant) -> FailureAction {
         *self.cause.lock() = cause.to_owned();
-        let before = self.in_row.fetch_add(1, Ordering::Relaxed);
-        let in_row = before.saturating_add(1);
-        let over = (self.limit > 0).then(|| in_row.checked_sub(self.limit)).flatten();
+        self.in_row.fetch_add(1, Ordering::Relaxed);
+        let wasted = ms(took.saturating_sub(CHEAP_FAILURE));
+        let total = self.wasted_ms.fetch_add(wasted, Ordering::Relaxed) + ms(took);
+        let is_slow = u32::from(wasted > 0 && total >= ms(MAX_WASTED));
+        let slow = self.slow.fetch_add(is_slow, Ordering::Relaxed).saturating_add(is_slow);
+        let over = self.over_limit();
         let (pause, step) = match over {
             Some(over) => {
                 let pause = doubled(MIN_QUARANTINE, over, MAX_QUARANTINE);
@@ -119,7 +133,7 @@ impl CircuitBreaker {
                     },
                 )
             }
-            None => match in_row.checked_sub(2) {
+            None => match slow.checked_sub(2).filter(|_| is_slow > 0) {
                 Some(doublings) => {
                     (doubled(MIN_BACKOFF, doublings, MAX_BACKOFF), FailureAction::Paused)
                 }
@@ -146,23 +160,31 @@ impl CircuitBreaker {
 
     /// Ends the pause. Returns whether the plugin was in quarantine.
     pub fn lift(&self) -> bool {
-        let in_row = self.in_row.swap(0, Ordering::Relaxed);
+        let was_quarantined = self.over_limit().is_some();
+        self.in_row.store(0, Ordering::Relaxed);
+        self.slow.store(0, Ordering::Relaxed);
+        self.wasted_ms.store(0, Ordering::Relaxed);
         self.until.store(0, Ordering::Relaxed);
-        self.is_quarantine(in_row)
+        was_quarantined
     }
 
     /// Returns the current quarantine, if any.
     pub fn quarantine(&self, now: Instant) -> Option<Quarantine> {
-        if !self.is_quarantine(self.in_row.load(Ordering::Relaxed)) {
-            return None;
-        }
+        self.over_limit()?;
         let cause = self.cause.lock().clone();
         let left = self.until.load(Ordering::Relaxed).saturating_sub(self.at(now));
         Some(Quarantine { cause, retry_in: Duration::from_millis(left) })
     }
 
-    fn is_quarantine(&self, in_row: u32) -> bool {
-        self.limit > 0 && in_row >= self.limit
+    /// The failures since the quarantine began.
+    fn over_limit(&self) -> Option<u32> {
+        match self.limit {
+            0 => None,
+            crate::config::ONLY_WHEN_SLOW => {
+                self.slow.load(Ordering::Relaxed).checked_sub(DEFAULT_SLOW_FAILURES)
+            }
+            limit => self.in_row.load(Ordering::Relaxed).checked_sub(limit),
+        }
     }
 
     fn at(&self, time: Instant) -> u64 {
@@ -183,16 +205,30 @@ mod tests {
     }
 
     #[test]
+    fn cheap_failures_count_only_for_an_explicit_limit() {
+        for (limit, took_ms, expected) in
+            [(1_000_000, 10, None), (1_000_000, 110, Some(51)), (10, 1, Some(10))]
+        {
+            let (breaker, now) = (CircuitBreaker::new(limit), Instant::now());
+            let first_pause = (1..10_000).find(|_| {
+                breaker.failed("x", Duration::from_millis(took_ms), now);
+                breaker.is_open(now)
+            });
+            assert_eq!(first_pause, expected);
+        }
+    }
+
+    #[test]
     fn only_consecutive_failures_cause_a_pause() {
         let (rest, now) = (CircuitBreaker::new(0), Instant::now());
-        rest.failed("x", now);
+        rest.failed("x", MAX_WASTED, now);
         assert!(may_run(&rest, now));
-        rest.failed("x", now);
+        rest.failed("x", MAX_WASTED, now);
         assert!(!may_run(&rest, now) && may_run(&rest, now + MIN_BACKOFF));
-        rest.failed("x", now);
+        rest.failed("x", MAX_WASTED, now);
         assert!(!may_run(&rest, now + MIN_BACKOFF) && may_run(&rest, now + 2 * MIN_BACKOFF));
         for _ in 0..1_000 {
-            assert_eq!(rest.failed("x", now), FailureAction::Paused);
+            assert_eq!(rest.failed("x", MAX_WASTED, now), FailureAction::Paused);
         }
         assert!(may_run(&rest, now + MAX_BACKOFF));
         assert!(!rest.succeeded());
@@ -202,8 +238,8 @@ mod tests {
     #[test]
     fn one_caller_tries_after_a_pause() {
         let (rest, now) = (CircuitBreaker::new(0), Instant::now());
-        rest.failed("x", now);
-        rest.failed("x", now);
+        rest.failed("x", MAX_WASTED, now);
+        rest.failed("x", MAX_WASTED, now);
         let later = now + 2 * MIN_BACKOFF;
         assert!(may_run(&rest, later));
         assert!(!may_run(&rest, later));
@@ -222,12 +258,12 @@ mod tests {
         // Late enough for a trial call, if the pause had ended.
         let soon = now + MIN_BACKOFF;
         let late = rest.may_run(now).unwrap();
-        rest.failed("x", now);
-        rest.failed("x", now);
+        rest.failed("x", MAX_WASTED, now);
+        rest.failed("x", MAX_WASTED, now);
         rest.release_trial(late);
         assert!(!may_run(&rest, soon));
         let late = rest.may_run(now + 2 * MIN_QUARANTINE).unwrap();
-        rest.failed("x", now);
+        rest.failed("x", MAX_WASTED, now);
         rest.release_trial(late);
         assert!(!may_run(&rest, soon));
     }
@@ -235,18 +271,18 @@ mod tests {
     #[test]
     fn quarantine_starts_grows_and_ends() {
         let (rest, now) = (CircuitBreaker::new(3), Instant::now());
-        assert_eq!(rest.failed("a", now), FailureAction::Paused);
-        assert_eq!(rest.failed("b", now), FailureAction::Paused);
+        assert_eq!(rest.failed("a", MAX_WASTED, now), FailureAction::Paused);
+        assert_eq!(rest.failed("b", MAX_WASTED, now), FailureAction::Paused);
         assert!(rest.quarantine(now).is_none());
-        assert_eq!(rest.failed("c", now), FailureAction::Quarantined(MIN_QUARANTINE));
+        assert_eq!(rest.failed("c", MAX_WASTED, now), FailureAction::Quarantined(MIN_QUARANTINE));
         let quarantine = rest.quarantine(now).unwrap();
         assert_eq!(quarantine.cause, "c");
         assert!(quarantine.retry_in > MIN_QUARANTINE / 2, "{quarantine:?}");
         assert!(!may_run(&rest, now + MIN_QUARANTINE / 2));
         assert!(may_run(&rest, now + 2 * MIN_QUARANTINE));
-        assert_eq!(rest.failed("d", now), FailureAction::Stays(2 * MIN_QUARANTINE));
+        assert_eq!(rest.failed("d", MAX_WASTED, now), FailureAction::Stays(2 * MIN_QUARANTINE));
         for _ in 0..100 {
-            rest.failed("d", now);
+            rest.failed("d", MAX_WASTED, now);
         }
         assert!(may_run(&rest, now + 2 * MAX_QUARANTINE));
         assert!(rest.succeeded(), "that ends it");
@@ -254,7 +290,7 @@ mod tests {
         assert!(!rest.succeeded());
 
         for _ in 0..3 {
-            rest.failed("e", now);
+            rest.failed("e", MAX_WASTED, now);
         }
         assert!(rest.lift() && !rest.lift());
         assert!(may_run(&rest, now));

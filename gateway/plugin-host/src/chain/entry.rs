@@ -6,17 +6,24 @@ use std::{
     time::Instant,
 };
 
+use nostr_gateway_pipeline::Context;
 use nostr_gateway_protocol::Event;
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{circuit_breaker::Quarantine, health::PluginHealth, verdict::Verdict};
 use crate::{
-    package::manifest::{self, AppliesTo, Manifest, OnFailure, World},
+    package::{
+        manifest::{self, AppliesTo, Manifest, OnFailure, World},
+        shipped,
+    },
     program::Program,
+    recent::FAILED,
     summary::{PluginState, PluginSummary},
     wasm::{
-        bindings::nostr_gateway::plugin::log::Level, capabilities::HidingState, instance::Instance,
+        bindings::nostr_gateway::plugin::log::Level,
+        capabilities::{HidingState, PluginLog},
+        instance::Instance,
         plugin::Plugin,
     },
 };
@@ -29,6 +36,8 @@ pub struct ChainEntry {
     pub version: String,
     /// The plugin's folder.
     pub folder: PathBuf,
+    /// The version that it has replaced.
+    pub previous: Option<String>,
     /// Position in the chain. `None` if the manifest is unreadable; such entries come first.
     pub order: Option<i32>,
     /// Whether it is a program, which is not sandboxed.
@@ -45,6 +54,11 @@ pub struct ChainEntry {
     pub update: Mutex<Option<String>>,
     /// Instances created in advance for the worker threads, so that no event waits for an `init`.
     pub spares: Mutex<Vec<Instance>>,
+    /// It gets only public events, after all other plugins.
+    pub is_public_only: bool,
+    pub checks_queries: bool,
+    /// The idle instances of its read hook.
+    pub query_instances: Mutex<Vec<Instance>>,
 }
 
 pub enum Loaded {
@@ -77,10 +91,15 @@ impl ChainEntry {
             version: self.version.clone(),
             sandboxed: !self.is_program,
             dry_run: self.is_dry_run(),
+            outdated: shipped::newer(&self.id, &self.version, self.is_program),
+            previous: self.previous.clone(),
             state,
             update,
             passes_all: self.plugin().and_then(|plugin| {
-                plugin.manifest.passes_all(!plugin.shared.owners.all().is_empty())
+                if plugin.shared.downloads.is_none() && plugin.manifest.urls().next().is_some() {
+return Some(format!("its URLs are not fetched without `nostr-gateway plugin enable {} --grant downloads`", self.id));
+}
+plugin.manifest.passes_all(!plugin.shared.owners.all().is_empty())
             }),
         }
     }
@@ -92,6 +111,7 @@ impl ChainEntry {
             id: self.id.clone(),
             version: self.version.clone(),
             folder: self.folder.clone(),
+            previous: None,
             order: self.order,
             is_program: self.is_program,
             world: self.world,
@@ -102,6 +122,9 @@ impl ChainEntry {
             health: PluginHealth::new(&self.id, self.world.consequence(self.on_failure), 0),
             update: Mutex::default(),
             spares: Mutex::default(),
+            is_public_only: self.is_public_only,
+            checks_queries: self.checks_queries,
+            query_instances: Mutex::default(),
         };
         twin.log_broken(&self.folder.join(manifest::FILE_NAME));
         Arc::new(twin)
@@ -171,25 +194,47 @@ impl ChainEntry {
         self.manifest().is_some_and(|manifest| manifest.dry_run)
     }
 
-    /// The verdict that takes effect. In a dry run, it is only logged.
-    pub fn enforced(&self, verdict: Option<Verdict>, event: &Event) -> Option<Verdict> {
-        if !self.is_dry_run() {
-            return verdict;
-        }
-        let id = event.id;
-        let action = match verdict? {
-            Verdict::Accept => return Some(Verdict::Accept),
-            Verdict::Reject(reason) => format!("reject {id}: {reason}"),
-            Verdict::ShadowReject => format!("shadow-reject {id}"),
-            Verdict::Hold(reason) => format!("hold {id}: {reason}"),
-            Verdict::Route(topics) => format!("route {id} to {}", json!(topics)),
-        };
-        let log = self
-            .plugin()
+    /// The id of the plugin beside which it runs in shadow mode, or else its own.
+    pub fn main_id(&self) -> &String {
+        self.manifest().and_then(|manifest| manifest.shadow_of.as_ref()).unwrap_or(&self.id)
+    }
+
+    pub fn log(&self) -> Option<&Arc<PluginLog>> {
+        self.plugin()
             .map(|plugin| &plugin.shared.log)
-            .or(self.program().map(|program| &program.log))?;
-        log.write(Level::Info, &format!("dry run: would {action}"));
-        Some(Verdict::Accept)
+            .or(self.program().map(|program| &program.log))
+    }
+
+    /// Logs what it has done with an event, or in shadow mode would have.
+    pub fn record(&self, action: &'static str, text: String, event: &Event, context: &Context<'_>) {
+        let Some(log) = self.log() else { return };
+        if self.is_dry_run() && action != FAILED {
+            log.print(Level::Info, &format!("dry run: would {action} {}: {text}", event.id));
+        }
+        log.recent.add(action, text, self.is_dry_run(), Some((event, context)));
+    }
+
+    /// Logs a verdict, and returns the one that takes effect. Incoming events of owners are `exempt` from refusals.
+    pub fn enforced(
+        &self,
+        verdict: Option<Verdict>,
+        event: &Event,
+        context: &Context<'_>,
+        is_exempt: bool,
+    ) -> Option<Verdict> {
+        let record = |action, text| self.record(action, text, event, context);
+        match verdict.as_ref()? {
+            Verdict::Route(topics) if self.is_dry_run() => {
+                record("route", json!(topics).to_string())
+            }
+            Verdict::Accept | Verdict::Route(_) => {}
+            _ if is_exempt => {}
+            Verdict::Reject(reason) => record("reject", reason.to_string()),
+            Verdict::ShadowReject => record("shadow-reject", String::new()),
+            Verdict::Hold(reason) => record("hold", reason.clone()),
+            Verdict::Wait(job) => record("hold", job.to_string()),
+        }
+        if self.is_dry_run() { Some(Verdict::Accept) } else { verdict }
     }
 
     /// Returns whether it is enabled.

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::circuit_breaker::{CircuitBreaker, FailureAction, Permit};
+use super::circuit_breaker::{CircuitBreaker, FailureAction, MAX_WASTED, Permit};
 use crate::wasm::{
     bindings::nostr_gateway::plugin::log::Level, call_error::CallError, capabilities::PluginLog,
 };
@@ -73,12 +73,21 @@ impl PluginHealth {
     pub fn failed(&self, log: &PluginLog, failure: &CallError, permit: Permit) {
         self.failures.fetch_add(1, Ordering::Relaxed);
         let cause = failure.to_string();
-        log.write(Level::Error, &format!("the plugin failed: {cause}"));
+        log.print(Level::Error, &format!("the plugin failed: {cause}"));
         // Causes no pause, because the earlier plugins used up the time.
         if matches!(failure, CallError::Budget(_)) {
             return self.breaker.release_trial(permit);
         }
-        if let FailureAction::Quarantined(pause) = self.breaker.failed(&cause, Instant::now()) {
+        let took = if matches!(failure, CallError::Time(_)) {
+            MAX_WASTED
+        } else {
+            permit.issued_at.elapsed()
+        };
+        let action = self.breaker.failed(&cause, took, Instant::now());
+        if action == FailureAction::Paused {
+            self.breaker.release_trial(permit);
+        }
+        if let FailureAction::Quarantined(pause) = action {
             let consequence = self.consequence;
             tracing::error!(
                 plugin = %self.id,

@@ -15,16 +15,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::hiding::{Effects, Hide, Selection};
+use nostr_gateway_pipeline::{
+    Context,
+    hiding::{Effects, Hide, Selection},
+};
 use nostr_gateway_protocol::Event;
 use parking_lot::{Condvar, Mutex};
 
 use crate::{
     chain::entry::ChainEntry,
-    wasm::{
-        bindings::nostr_gateway::plugin::log::Level,
-        capabilities::{HidingCalls, HidingState},
-    },
+    wasm::capabilities::{HidingCalls, HidingState},
 };
 
 /// Pending requests per plugin. More are replaced by one for all events, so that none is lost.
@@ -127,17 +127,20 @@ impl Arriving {
         }
     }
 
-    pub fn add(&mut self, entry: &ChainEntry, calls: HidingCalls, event: &Event, is_owner: bool) {
-        let Some((plugin, state)) = entry.plugin().zip(entry.hiding()) else { return };
-        if entry.is_dry_run() {
-            for Hide { reason, .. } in calls.hides {
-                plugin
-                    .shared
-                    .log
-                    .write(Level::Info, &format!("dry run: would hide {}: {reason}", event.id));
+    pub fn add(
+        &mut self,
+        entry: &ChainEntry,
+        calls: HidingCalls,
+        event: &Event,
+        context: &Context<'_>,
+        is_owner: bool,
+    ) {
+        let Some(state) = entry.hiding() else { return };
+        if let Some(hide) = calls.hides.first().filter(|_| !is_owner) {
+            entry.record("hide", hide.reason.clone(), event, context);
+            if !entry.is_dry_run() {
+                self.hides.extend(calls.hides);
             }
-        } else if !is_owner {
-            self.hides.extend(calls.hides);
         }
         if !calls.requests.is_empty() {
             self.requests.push((entry.id.clone(), Arc::clone(state), calls.requests));
@@ -155,7 +158,7 @@ impl Arriving {
             }
             drop(guard);
         };
-        Effects { hides, on_stored: Some(Box::new(on_stored)) }
+        Effects { hides, on_stored: Some(Box::new(on_stored)), ..Effects::default() }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The chain of plugins that evaluates events, in their configured order. Implements the pipeline's policy.
 
+mod background;
 pub(super) mod call_metrics;
 pub(super) mod circuit_breaker;
 pub(super) mod entry;
@@ -9,8 +10,10 @@ pub(super) mod hiding;
 mod hiding_requests;
 pub(super) mod one_shot;
 pub(super) mod progress;
+mod query_policy;
 pub(super) mod rotation_policy;
 mod shared;
+pub(super) mod slot;
 pub(super) mod time_budget;
 pub(super) mod verdict;
 pub(super) mod version;
@@ -24,6 +27,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use nostr_gateway_pipeline::PUBLIC_DATA;
 use nostr_gateway_pipeline::{
     Direction, Policy, PolicyWorker, StoreError, StreamScopes,
     metrics::{Metrics, PluginLabels, PluginStateLabels},
@@ -164,6 +168,7 @@ impl PluginChain {
         if self.shared.generation().entries.iter().any(|entry| entry.id == id) {
             return Err(StoreError::Other(format!("plugin {id} is still installed")));
         }
+        self.shared.services.kv.forget(&format!("{id}{PUBLIC_DATA}"))?;
         self.shared.services.kv.forget(id)
     }
 
@@ -225,6 +230,20 @@ impl PluginChain {
             memory_bytes: self.shared.memory(id).and_then(|bytes| bytes.try_into().ok()),
             calls: verdicts.iter().map(|verdict| ((*verdict).to_owned(), calls(verdict))).collect(),
             mean_call_us: (times > 0).then(|| busy_ns as f64 / 1e3 / times as f64),
+        })
+    }
+
+    /// The newest entries of a plugin's log. Confidential ones are about direct messages and personal kinds.
+    pub fn log(
+        &self,
+        id: &str,
+        only_failures: bool,
+        limit: usize,
+        with_confidential: bool,
+    ) -> Option<crate::LogPage> {
+        let exists = self.shared.generation().entries.iter().any(|entry| entry.id == id);
+        exists.then(|| {
+            self.shared.loader.log(id).recent.read(only_failures, limit, with_confidential)
         })
     }
 

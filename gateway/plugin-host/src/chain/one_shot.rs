@@ -1,14 +1,17 @@
-//! Calls a policy plugin once, in a new instance. For rare questions about visits and secret rotation.
+//! Calls a plugin outside the pipeline: about a query, a visit or a rotation.
 
 use std::{sync::Arc, time::Instant};
 
 use nostr_gateway_pipeline::metrics::{PluginIdLabels, PluginLabels};
 
 use super::{PluginChain, entry::ChainEntry};
-use crate::wasm::{call_error::CallError, plugin::Plugin};
+use crate::{
+    recent::FAILED,
+    wasm::{call_error::CallError, plugin::Plugin},
+};
 
 impl PluginChain {
-    /// Runs `ask`, which creates an instance and calls it, and counts the answer under the name that
+    /// Runs `ask`, which calls an instance, and counts the answer under the name that
     /// `verdict` returns. Returns `None` if the plugin failed, or may not run at the moment.
     pub(crate) fn ask_once<T>(
         &self,
@@ -36,6 +39,7 @@ impl PluginChain {
                 count("failed");
                 let labels = PluginIdLabels { plugin: entry.id.clone() };
                 self.metrics().plugin_traps.get_or_create(&labels).inc();
+                plugin.shared.log.recent.add(FAILED, failure.to_string(), false, None);
                 entry.health.failed(&plugin.shared.log, &failure, permit);
                 None
             }

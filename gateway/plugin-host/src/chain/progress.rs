@@ -2,13 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::{Context, Decision, ExternalAnswer, ExternalQuery};
+use nostr_gateway_pipeline::{Context, Decision, ExternalAnswer, ExternalQuery, hiding::Effects};
 use nostr_gateway_protocol::{EventId, Reason, TopicName, VerifiedEvent};
 
 use super::{
     entry::ChainEntry, hiding_requests::Arriving, verdict::Verdict, version::ChainVersion,
 };
 use crate::{
+    job_queue::AwaitedJob,
     package::manifest::OnFailure,
     program::{self, ProgramAnswer, SenderKey},
 };
@@ -28,6 +29,10 @@ pub struct ChainProgress {
     /// The author is an owner. Failures still count, because the plugin may have routed to a private topic.
     pub is_owner: bool,
     pub hiding: Arriving,
+    /// Whether the plugins are called that get only public events, or the others.
+    pub is_public_only: bool,
+    needs_review: bool,
+    jobs: Vec<AwaitedJob>,
 }
 
 impl ChainProgress {
@@ -40,15 +45,30 @@ impl ChainProgress {
             left: budget,
             is_owner,
             hiding: Arriving::default(),
+            is_public_only: false,
+            needs_review: false,
+            jobs: Vec::new(),
         }
     }
 
     /// The decision after the last plugin.
-    pub fn finish(self) -> Decision {
-        match self.held {
+    pub fn finish(self) -> (Decision, Effects) {
+        let mut effects = self.hiding.finish();
+        effects.waiting.needs_review = self.needs_review;
+        if !self.jobs.is_empty() {
+            effects.waiting.jobs.extend(
+                self.jobs.iter().map(|awaited| (awaited.queue.name.clone(), awaited.job.clone())),
+            );
+            effects.extend(Effects {
+                on_stored: Some(Box::new(|| drop(self.jobs))),
+                ..Effects::default()
+            });
+        }
+        let decision = match self.held {
             Some(reason) => Decision::Hold { reason, route: self.routed },
             None => self.routed.map_or(Decision::Accept, Decision::Route),
-        }
+        };
+        (decision, effects)
     }
 
     /// Applies a plugin's verdict; `None` if it failed. Returns the
@@ -72,13 +92,16 @@ impl ChainProgress {
                 self.routed = Some(topics);
                 None
             }
-            Some(Verdict::Reject(_) | Verdict::ShadowReject | Verdict::Hold(_))
-                if self.is_owner =>
-            {
+            Some(_) if self.is_owner => None,
+            Some(Verdict::Wait(job)) => {
+                self.held.get_or_insert_with(|| format!("{}: {job}", entry.id));
+                self.jobs.push(job);
                 None
             }
             Some(Verdict::Hold(reason)) => {
-                self.held.get_or_insert_with(|| format!("{}: {reason}", entry.id));
+                if !std::mem::replace(&mut self.needs_review, true) {
+                    self.held = Some(format!("{}: {reason}", entry.id));
+                }
                 None
             }
             Some(Verdict::Reject(reason)) => Some(Decision::Reject(reason)),
@@ -136,7 +159,7 @@ impl ExternalQuery for ProgramQuery {
         };
         match entry.program() {
             Some(program) => program.ask(&entry.health, id, request, source, Box::new(callback)),
-            None => callback(ProgramAnswer::Failed),
+            None => callback(ProgramAnswer::Failed(None)),
         }
     }
 }

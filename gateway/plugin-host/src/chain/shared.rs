@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use nostr_gateway_pipeline::{Direction, metrics::PluginIdLabels, retry::RetryRequest};
 use nostr_gateway_protocol::Filter;
 use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
 
 use super::{hider::Hider, hiding_requests::Requests, version::ChainVersion};
 use crate::{
@@ -55,6 +56,10 @@ pub struct Shared {
     pub requests: Arc<Requests>,
     /// Set by [`crate::PluginChain::start_hiding`].
     pub hider: OnceLock<Hider>,
+    /// Wakes the background work after a change of the chain.
+    pub swapped: Notify,
+    /// Limits the threads, and so the instances, of read hooks.
+    pub query_permits: Arc<Semaphore>,
 }
 
 /// The files and grants from which the chain was loaded.
@@ -83,6 +88,10 @@ impl Shared {
             seen: Mutex::new(seen),
             requests: Arc::default(),
             hider: OnceLock::new(),
+            swapped: Notify::new(),
+            query_permits: Arc::new(Semaphore::new(
+                std::thread::available_parallelism().map_or(1, usize::from),
+            )),
         }
     }
 
@@ -112,6 +121,10 @@ impl Shared {
         self.current.load_full()
     }
 
+    pub fn checks_queries(&self) -> bool {
+        self.current.load().evaluates().any(|entry| entry.checks_queries)
+    }
+
     /// Returns whether the chain has changed since this version. Cheap enough to call for each event.
     pub fn has_changed(&self, since: &Arc<ChainVersion>) -> bool {
         !Arc::ptr_eq(&self.current.load(), since)
@@ -121,6 +134,7 @@ impl Shared {
     pub fn swap(&self, next: ChainVersion) {
         let before = self.current.swap(Arc::new(next));
         let after = self.current.load();
+        self.swapped.notify_one();
         for entry in &before.entries {
             if !after.entries.iter().any(|other| other.id == entry.id) {
                 self.services.metrics.forget_plugin(&entry.id, &PluginState::NAMES);

@@ -49,6 +49,14 @@ impl Budget {
         half.checked_sub(ran).filter(|left| !left.is_zero())
     }
 
+    /// Runs a call with a budget of its own, which takes nothing from this one.
+    pub fn apart<T>(&mut self, call: impl FnOnce(&mut Self) -> T) -> T {
+        let left = self.left().unwrap_or_default();
+        let result = call(&mut Self::new(self.whole));
+        *self = Self::resume(self.whole, left);
+        result
+    }
+
     /// Returns the whole budget in milliseconds.
     pub fn whole_ms(&self) -> u64 {
         u64::try_from(self.whole.as_millis()).unwrap_or(u64::MAX)

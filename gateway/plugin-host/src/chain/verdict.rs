@@ -2,7 +2,9 @@
 
 use nostr_gateway_protocol::{Prefix, Reason, TopicName};
 
-use crate::{sanitize::one_line, wasm::bindings::nostr_gateway::plugin::types};
+use crate::{
+    job_queue::AwaitedJob, sanitize::one_line, wasm::bindings::nostr_gateway::plugin::types,
+};
 
 /// Maximum length of a reason that clients get, in bytes.
 pub const REASON_BYTES: usize = 256;
@@ -19,6 +21,8 @@ pub enum Verdict {
     Route(Vec<TopicName>),
     /// With the reason for the operator.
     Hold(String),
+    /// Held for a job.
+    Wait(AwaitedJob),
 }
 
 impl Verdict {
@@ -52,7 +56,7 @@ fn topics(names: &[String]) -> Result<Vec<TopicName>, String> {
 }
 
 /// Builds a reason. Keeps the prefix of the text if clients know it (NIP-01), and otherwise adds `blocked`.
-fn reason(text: &str) -> Reason {
+pub fn reason(text: &str) -> Reason {
     let (prefix, text) = text
         .split_once(": ")
         .and_then(|(word, rest)| Some((Prefix::parse(word)?, rest)))

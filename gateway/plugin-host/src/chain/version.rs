@@ -30,8 +30,15 @@ impl ChainVersion {
     /// Sorts the plugins into evaluation order. Of several with the same id, only the first one runs.
     pub fn new(mut entries: Vec<Arc<ChainEntry>>) -> Self {
         // Plugins with an unreadable manifest come first, because they reject all events anyway.
-        fn place(entry: &ChainEntry) -> (Option<i32>, &str, &Path) {
-            (entry.order, &entry.id, &entry.folder)
+        fn place(entry: &ChainEntry) -> (bool, Option<i32>, &str, bool, &Path) {
+            // A shadow must also get what the old version rejects.
+            (
+                entry.is_public_only,
+                entry.order,
+                entry.main_id(),
+                *entry.main_id() == entry.id,
+                &entry.folder,
+            )
         }
         entries.sort_by(|a, b| place(a).cmp(&place(b)));
         let mut ordered: Vec<Arc<ChainEntry>> = Vec::with_capacity(entries.len());

@@ -4,30 +4,22 @@ use std::{mem, sync::Arc, time::Instant};
 
 use nostr_gateway_pipeline::{
     Context, Decision, Direction, ExternalAnswer, PolicyStep, PolicyWorker, Withheld,
-    hiding::Effects, metrics::Metrics, wait_for_decision,
+    hiding::Effects, wait_for_decision,
 };
 use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
 
 use super::{
-    call_metrics::Calls,
-    entry::ChainEntry,
     hiding_requests::Arriving,
     progress::{self, Answered, ChainProgress, ProgramQuery},
     shared::Shared,
+    slot::PluginSlot,
     time_budget::Budget,
     verdict::Verdict,
     version::ChainVersion,
 };
 use crate::{
-    package::manifest::OnFailure,
-    program::ProgramAnswer,
-    wasm::{
-        call_error::CallError,
-        capabilities::Facts,
-        convert::{self, LoweredEvent},
-        instance::Instance,
-        plugin::Plugin,
-    },
+    package::manifest::OnFailure, program::ProgramAnswer, recent::FAILED,
+    wasm::convert::LoweredEvent,
 };
 
 /// Evaluates events on the thread that created it.
@@ -110,16 +102,23 @@ impl ChainWorker {
                 }),
             };
             let Some(slot) = slot else {
-                self.effects = mem::take(&mut progress.hiding).finish();
-                break PolicyStep::Decided(progress.finish());
+                let (decision, effects) = progress.finish();
+                self.effects = effects;
+                break PolicyStep::Decided(decision);
             };
             let topics = progress.routed.as_deref().unwrap_or(context.topics);
-            if !slot.is_among(only.as_deref()) || !slot.covers(event, context, topics) {
+            if slot.entry.is_public_only != progress.is_public_only
+                || !slot.is_among(only.as_deref())
+                || !slot.covers(event, context, topics)
+            {
                 continue;
             }
             let verdict = if slot.entry.program().is_some() {
                 if !slot.entry.health.breaker.is_open(Instant::now()) {
                     let entry = Arc::clone(&slot.entry);
+                    entry.log().inspect(|log| {
+                        log.recent.begin_call(event, crate::program::MAX_ANSWER_TIME)
+                    });
                     progress.left = budget.left().unwrap_or_default();
                     progress.former.get_or_insert_with(|| Arc::clone(&self.generation));
                     let query = ProgramQuery::new(entry, event, context, progress);
@@ -131,16 +130,18 @@ impl ChainWorker {
                 let lowered =
                     lowered.get_or_insert_with(|| LoweredEvent::new(event, context.origin));
                 progress.hiding.begin(&slot.entry, &self.shared.requests);
-                let verdict = slot.ask(lowered, context, topics, &mut budget);
+                let verdict = slot.ask(event, lowered, context, topics, &mut budget);
                 if let Some(instance) = slot.instance.as_mut().filter(|_| verdict.is_some()) {
                     let calls = instance.take_hiding_calls();
-                    progress.hiding.add(&slot.entry, calls, event, progress.is_owner);
+                    progress.hiding.add(&slot.entry, calls, event, context, progress.is_owner);
                 }
                 verdict
             };
-            if let Some(decision) =
-                progress.take(&slot.entry, slot.entry.enforced(verdict, event), context)
-            {
+            if let Some(decision) = progress.take(
+                &slot.entry,
+                slot.entry.enforced(verdict, event, context, progress.is_owner),
+                context,
+            ) {
                 self.rejecting = Some(slot.entry.id.clone());
                 break PolicyStep::Decided(decision);
             }
@@ -190,7 +191,10 @@ impl PolicyWorker for ChainWorker {
         progress.former.take_if(|former| Arc::ptr_eq(former, &self.generation));
         let verdict = match reply {
             ProgramAnswer::Verdict(verdict) => Some(verdict),
-            ProgramAnswer::Failed => None,
+            ProgramAnswer::Failed(cause) => {
+                cause.inspect(|cause| entry.record(FAILED, cause.to_string(), event, context));
+                None
+            }
             ProgramAnswer::Busy if entry.is_dry_run() => None,
             // Rejected whatever the manifest says, because filling the
             // queue must not be a way around the plugin.
@@ -204,12 +208,31 @@ impl PolicyWorker for ChainWorker {
                 return PolicyStep::Decided(Decision::Reject(reason));
             }
         };
-        match progress.take(&entry, entry.enforced(verdict, event), context) {
+        match progress.take(
+            &entry,
+            entry.enforced(verdict, event, context, progress.is_owner),
+            context,
+        ) {
             Some(decision) => {
                 self.rejecting = Some(entry.id.clone());
                 PolicyStep::Decided(decision)
             }
             None => self.run_next_plugins(event, context, progress),
+        }
+    }
+
+    fn has_public_only_plugins(&self) -> bool {
+        self.slots.last().is_some_and(|slot| slot.entry.is_public_only)
+    }
+
+    fn evaluate_public(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> Decision {
+        let services = &self.shared.services;
+        let mut progress =
+            ChainProgress::begin(services.budget, services.owners.contains(&event.pubkey));
+        progress.is_public_only = true;
+        match self.run_next_plugins(event, context, progress) {
+            PolicyStep::Decided(decision) => decision,
+            PolicyStep::Asks(_) => unreachable!("programs cannot have the capability http"),
         }
     }
 
@@ -223,15 +246,19 @@ impl PolicyWorker for ChainWorker {
         let services = &self.shared.services;
         let (only, mut budget) = (services.scopes.of_event(context), Budget::new(services.budget));
         let (is_owner, mut hiding) = (services.owners.contains(&event.pubkey), Arriving::default());
-        for slot in self.slots.iter_mut().filter(|slot| slot.entry.hiding().is_some()) {
+        for slot in self
+            .slots
+            .iter_mut()
+            .filter(|slot| slot.entry.hiding().is_some() && !slot.entry.is_public_only)
+        {
             if !slot.is_among(only.as_deref()) || !slot.covers(event, context, context.topics) {
                 continue;
             }
             hiding.begin(&slot.entry, &self.shared.requests);
             let lowered = LoweredEvent::new(event, context.origin);
-            let verdict = slot.ask(&lowered, context, context.topics, &mut budget);
+            let verdict = slot.ask(event, &lowered, context, context.topics, &mut budget);
             if let Some(instance) = slot.instance.as_mut().filter(|_| verdict.is_some()) {
-                hiding.add(&slot.entry, instance.take_hiding_calls(), event, is_owner);
+                hiding.add(&slot.entry, instance.take_hiding_calls(), event, context, is_owner);
             }
         }
         self.effects = hiding.finish();
@@ -277,8 +304,8 @@ impl PolicyWorker for ChainWorker {
             let in_scope = |topic: &&TopicName| scope.is_empty() || scope.contains(topic);
             let scoped_topics: Vec<_> = left.iter().filter(in_scope).cloned().collect();
             let lowered = lowered.get_or_insert_with(|| LoweredEvent::new(event, context.origin));
-            let verdict = slot.ask(lowered, context, &scoped_topics, &mut budget);
-            let stays = match slot.entry.enforced(verdict, event) {
+            let verdict = slot.ask(event, lowered, context, &scoped_topics, &mut budget);
+            let stays = match slot.entry.enforced(verdict, event, context, false) {
                 Some(Verdict::Accept) => continue,
                 Some(Verdict::Route(to)) if to_topics => {
                     left.retain(|topic| !scoped_topics.contains(topic) || to.contains(topic));
@@ -292,7 +319,7 @@ impl PolicyWorker for ChainWorker {
                 // Other relays have no topics to choose.
                 Some(Verdict::Route(_)) => continue,
                 Some(Verdict::Reject(reason)) => Withheld::Because(reason),
-                Some(Verdict::Hold(_)) => {
+                Some(Verdict::Hold(_) | Verdict::Wait(_)) => {
                     Withheld::Because(Reason::blocked("withheld by a plugin"))
                 }
                 Some(Verdict::ShadowReject) => Withheld::Silently,
@@ -307,97 +334,4 @@ impl PolicyWorker for ChainWorker {
         }
         Ok(left)
     }
-}
-
-/// One plugin on this thread.
-struct PluginSlot {
-    entry: Arc<ChainEntry>,
-    instance: Option<Instance>,
-    calls: Calls,
-}
-
-impl PluginSlot {
-    fn new(entry: &Arc<ChainEntry>, metrics: &Metrics) -> Self {
-        Self {
-            entry: Arc::clone(entry),
-            instance: entry.spare(),
-            calls: Calls::new(&entry.id, metrics),
-        }
-    }
-
-    /// Returns whether the plugin is in this list, or there is no list.
-    fn is_among(&self, only: Option<&[String]>) -> bool {
-        only.is_none_or(|only| only.contains(&self.entry.id))
-    }
-
-    /// Returns whether the event is in the plugin's scope.
-    fn covers(&self, event: &VerifiedEvent, context: &Context<'_>, topics: &[TopicName]) -> bool {
-        self.entry.applies_to.covers(context.direction, event.kind, context.origin, topics)
-    }
-
-    /// Calls the plugin. Returns `None` if it failed, or may not run at the moment.
-    fn ask(
-        &mut self,
-        event: &LoweredEvent<'_>,
-        context: &Context<'_>,
-        topics: &[TopicName],
-        budget: &mut Budget,
-    ) -> Option<Verdict> {
-        let started_at = Instant::now();
-        let permit = self.entry.health.breaker.may_run(started_at);
-        let Some((plugin, permit)) = self.entry.plugin().zip(permit) else {
-            self.calls.failed.inc();
-            return None;
-        };
-        let _span = tracing::debug_span!("plugin", name = %self.entry.id).entered();
-        let called = call(&mut self.instance, plugin, event, context, topics, budget, started_at);
-        let elapsed = started_at.elapsed();
-        self.entry.health.record_duration(elapsed);
-        self.calls.seconds.observe(elapsed.as_secs_f64());
-        match called {
-            Ok(verdict) => {
-                self.entry.health.succeeded();
-                self.calls.count(&verdict);
-                Some(verdict)
-            }
-            Err(failure) => {
-                self.instance.take_if(|instance| !instance.is_alive());
-                self.calls.failed.inc();
-                self.calls.traps.inc();
-                self.entry.health.failed(&plugin.shared.log, &failure, permit);
-                None
-            }
-        }
-    }
-}
-
-/// Evaluates an event in the present instance, or in a new one. The call begins `now`.
-///
-/// # Errors
-/// Returns why there is no verdict. An instance that can no longer be used is left in place.
-pub fn call(
-    instance: &mut Option<Instance>,
-    plugin: &Arc<Plugin>,
-    event: &LoweredEvent<'_>,
-    context: &Context<'_>,
-    topics: &[TopicName],
-    budget: &mut Budget,
-    now: Instant,
-) -> Result<Verdict, CallError> {
-    let whole_ms = budget.whole_ms();
-    let spent = || CallError::Budget(whole_ms);
-    // Avoids creating an instance that has no time left.
-    let mut left = budget.left_at(now).ok_or_else(spent)?;
-    let instance = match instance {
-        Some(living) => living,
-        None => {
-            let new = instance.insert(Instance::new(plugin)?);
-            left = budget.left().ok_or_else(spent)?;
-            new
-        }
-    };
-    let (tags, names, keys) = (event.tags(), convert::names(topics), event.keys());
-    let facts = Facts { is_outgoing: context.direction != Direction::In, ..event.facts };
-    let context = convert::context(context, &names, &keys, event.address());
-    instance.evaluate(event.record(&tags), context, facts, left, whole_ms)
 }

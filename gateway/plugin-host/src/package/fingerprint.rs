@@ -6,7 +6,8 @@ use std::{
     path::Path,
 };
 
-use super::folders::{folders, watched};
+use super::folders::{DATA, folders, watched};
+use crate::program;
 
 /// Hashes the names and contents of the watched files in the plugin folders. Unreadable files count
 /// as empty. Other folders are not read: one may be the data directory, and opening its
@@ -15,7 +16,9 @@ pub fn fingerprint(dir: &Path) -> u64 {
     let mut hash = DefaultHasher::new();
     for path in folders(dir, |_, _| {}).unwrap_or_default() {
         let folder = path.file_name().unwrap_or_default();
-        for name in watched(&path) {
+        // Data files can have any size, so only their metadata counts.
+        program::hash(&path, DATA, |bytes| bytes.hash(&mut hash));
+        for name in watched(&path).into_iter().filter(|name| !Path::new(name).starts_with(DATA)) {
             let file = path.join(&name);
             (folder, name, fs::read(file).unwrap_or_default()).hash(&mut hash);
         }

@@ -15,6 +15,11 @@ use super::manifest::{self, Manifest};
 /// A file counts as completely written when it has not changed for this long.
 pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 
+/// The subfolder that a component can read.
+pub const DATA: &str = "data";
+/// Maximum number of files that are installed with a program or as data, and of watched data files.
+pub const MAX_COPIED_FILES: usize = 2_000;
+
 /// Maximum number of files watched in one folder.
 const MAX_FILES: usize = 256;
 /// Extensions of source code. Programs write other files themselves, such as logs and state.
@@ -81,7 +86,7 @@ pub fn warn_of_misplaced(path: &Path, is_folder: bool) {
     }
 }
 
-/// Returns the names of the watched files in a plugin's folder. Hidden ones are drafts and ignored. If there
+/// Returns the paths of the watched files in a plugin's folder. Hidden ones are drafts and ignored. If there
 /// are too many, those that the manifest names come first.
 pub fn watched(folder: &Path) -> Vec<OsString> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
@@ -109,11 +114,31 @@ pub fn watched(folder: &Path) -> Vec<OsString> {
         names.sort_by_key(|name| !is_named(name));
         names.truncate(MAX_FILES);
     }
+    if manifest.is_some_and(|manifest| !manifest.is_program()) {
+        add_data_files(folder, Path::new(DATA), names.len() + MAX_COPIED_FILES, &mut names);
+    }
     names
 }
 
+fn add_data_files(folder: &Path, under: &Path, max: usize, paths: &mut Vec<OsString>) {
+    let entries = fs::read_dir(folder.join(under)).into_iter().flatten().flatten();
+    let mut entries: Vec<_> = entries.filter(|entry| !is_hidden(&entry.file_name())).collect();
+    entries.sort_by_cached_key(fs::DirEntry::file_name);
+    for entry in entries {
+        if paths.len() >= max {
+            return;
+        }
+        let path = under.join(entry.file_name());
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            add_data_files(folder, &path, max, paths);
+        } else {
+            paths.push(path.into());
+        }
+    }
+}
+
 /// Whether a change of this file is a new version of the program.
-fn restarts_program(manifest: &Manifest, name: &OsStr) -> bool {
+pub(super) fn restarts_program(manifest: &Manifest, name: &OsStr) -> bool {
     let is_command = |word: &str| name == word.trim_start_matches("./").trim_start_matches(".\\");
     let has_extension = |extensions: &[&str]| {
         Path::new(name).extension().is_some_and(|own| extensions.iter().any(|other| own == *other))

@@ -125,7 +125,7 @@ impl Audited {
 fn record_capabilities(audit: &Audit, actor: Actor, id: &str, before: &Grants, after: &Grants) {
     for (action, old, new) in [("plugin_revoke", after, before), ("plugin_grant", before, after)] {
         let added = new.of(id).iter().filter(|capability| !old.of(id).contains(capability));
-        let names: Vec<_> = added.map(|capability| capability.name).collect();
+        let names: Vec<_> = added.collect();
         if !names.is_empty() {
             audit.record(actor, action, json!({ "id": id, "capabilities": names }));
         }

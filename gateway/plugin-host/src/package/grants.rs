@@ -13,14 +13,14 @@ use std::{
 use nostr_gateway_sys::files;
 use serde::Deserialize;
 
-use super::manifest::{self, Capability, MAX_BYTES};
+use super::manifest::{self, Capability, MAX_BYTES, Manifest};
 
 /// The file's name in the data directory.
 pub const FILE_NAME: &str = "grants.toml";
 
 /// Comment at the top of the file.
 const HEAD: &str = "\
-# Capabilities granted to plugins, and disabled plugins. log, config, clock and facts need no grant.
+# Capabilities granted to plugins, and disabled plugins. log, config, clock, facts and jobs need no grant.
 # `nostr-gateway plugin` rewrites this file. You can also edit it; no restart is needed.
 ";
 
@@ -111,7 +111,7 @@ impl Grants {
             let id = serde_json::Value::from(id.as_str());
             let _ = writeln!(text, "\n[{id}]");
             if !of.grant.is_empty() {
-                let names: Vec<_> = of.grant.iter().map(|c| format!("{:?}", c.name)).collect();
+                let names: Vec<_> = of.grant.iter().map(|c| format!("\"{c}\"")).collect();
                 let _ = writeln!(text, "grant = [{}]", names.join(", "));
             }
             if !of.enabled {
@@ -131,12 +131,29 @@ impl Grants {
         let granted = self.plugins.get(id).map(|of| of.grant.as_slice()).unwrap_or_default();
         let mut missing = Vec::new();
         for capability in wanted {
-            let has = self.is_everything || !capability.needs_grant || granted.contains(capability);
+            let has = self.is_everything || !capability.needs_grant || capability.is_among(granted);
             if !has && !missing.contains(capability) {
-                missing.push(*capability);
+                missing.push(capability.clone());
             }
         }
         missing
+    }
+
+    /// Returns what a plugin can use. If it uses HTTP, the grants say where to, and with which data.
+    pub fn effective(&self, manifest: &Manifest) -> Vec<Capability> {
+        let (mut usable, granted) = (manifest.linked(), self.of(&manifest.id));
+        let uses_http = Capability::HTTP.is_among(&usable);
+        usable
+            .retain(|wanted| self.is_everything || !wanted.needs_grant || granted.contains(wanted));
+        for more in granted
+            .iter()
+            .filter(|more| more.name == Capability::HTTP.name || **more == Capability::PRIVATE_DATA)
+        {
+            if uses_http && !usable.contains(more) {
+                usable.push(more.clone());
+            }
+        }
+        usable
     }
 
     /// Returns what was granted in addition to what every plugin may use.
@@ -149,7 +166,7 @@ impl Grants {
         let of = self.plugins.entry(id.to_owned()).or_default();
         for capability in capabilities {
             if capability.needs_grant && !of.grant.contains(capability) {
-                of.grant.push(*capability);
+                of.grant.push(capability.clone());
             }
         }
         self.tidy(id);
@@ -175,7 +192,7 @@ impl Grants {
 
 /// Formats capabilities as `--grant` takes them.
 pub fn listed(capabilities: &[Capability]) -> String {
-    let names: Vec<_> = capabilities.iter().map(|capability| capability.name).collect();
+    let names: Vec<_> = capabilities.iter().map(Capability::to_string).collect();
     names.join(",")
 }
 

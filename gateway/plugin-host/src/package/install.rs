@@ -1,23 +1,30 @@
 //! Reads, checks and installs a plugin. Needs no running gateway; one that runs notices the changes.
 
+pub mod archive;
+mod data;
+mod replace;
+
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use nostr_gateway_sys::files::{self, give_to_owner_of};
+use tempfile::TempDir;
 
 use super::{
+    choices::{self, Record},
     grants::{GrantedError, Grants},
-    installed::find,
-    loader::{LoadedPlugin, Loader, PluginFiles},
+    installed::{find, previous_folder},
+    loader::{Loader, PluginFiles},
     manifest::{self, Manifest, ManifestError},
     shipped,
 };
 use crate::{
     host_services::HostServices,
     program::{self, Launch, Packed},
-    test_run::TestRun,
+    test_run::{ScriptedHttp, TestRun},
     wasm::{
         custom_section::section,
         plugin::{self, PluginError},
@@ -44,9 +51,7 @@ pub enum InstallError {
     NoManifest { path: PathBuf },
     #[error("{}: {error}", path.display())]
     Files { path: PathBuf, error: io::Error },
-    #[error(
-        "it is a program, which is not sandboxed: it is started only when installed, not for a test"
-    )]
+    #[error("it is a program, which is not sandboxed: it starts only with --grant program")]
     Program,
     #[error(
         "{}: there is no such file, folder or shipped plugin; the shipped plugins are {}",
@@ -54,6 +59,8 @@ pub enum InstallError {
         shipped::listed()
     )]
     NotFound(PathBuf),
+    #[error("invalid package: {0}")]
+    Invalid(String),
     #[error("it does not run: {0}")]
     Broken(String),
     #[error(
@@ -63,6 +70,12 @@ pub enum InstallError {
     Exists { id: String, folder: PathBuf },
     #[error("there is no plugin {id} in {}", dir.display())]
     Unknown { id: String, dir: PathBuf },
+    #[error("with the installed settings, {0}\nchange them, or for [config] use --reset-config")]
+    Unfit(String),
+    #[error("plugin {0} has no previous version")]
+    NoPrevious(String),
+    #[error("{0} is not a shipped plugin; update it with `plugin add PATH --replace`")]
+    NotShipped(String),
     #[error(transparent)]
     Granted(#[from] GrantedError),
 }
@@ -74,20 +87,51 @@ pub struct Package {
     content: Content,
     /// Name and text of the configuration's schema.
     schema: Option<(String, Vec<u8>)>,
+    record: Record,
+    /// The files of a program, or those in a component's data folder.
+    files: Vec<Packed>,
+    /// Why the data folder cannot be copied. The plugin can still run where it is.
+    data_error: Option<String>,
+    /// Files of the installed version that stay: from where, and their paths in the folder.
+    kept_files: Vec<(PathBuf, PathBuf)>,
+    /// Where it runs before it is installed. Empty for a component without data.
+    folder: PathBuf,
+    /// Deletes `folder` on drop.
+    _temporary: Option<TempDir>,
 }
 
 /// The executable part of a plugin.
 enum Content {
     Component(Vec<u8>),
-    /// A program, with the folder from which it is installed.
-    Program {
-        folder: PathBuf,
-        files: Vec<Packed>,
-    },
+    Program,
 }
 
 impl Package {
-    /// Reads a plugin from its folder, or from a component with its manifest beside or in it. A bare
+    fn new(
+        manifest: Manifest,
+        text: String,
+        content: Content,
+        schema: Option<(String, Vec<u8>)>,
+    ) -> Self {
+        Self {
+            record: Record::new(&text, &[]),
+            manifest,
+            text,
+            content,
+            schema,
+            files: Vec::new(),
+            data_error: None,
+            kept_files: Vec::new(),
+            folder: PathBuf::new(),
+            _temporary: None,
+        }
+    }
+
+    fn with_files(self, folder: &Path, files: Vec<Packed>) -> Self {
+        Self { record: Record::new(&self.text, &files), files, folder: folder.to_owned(), ..self }
+    }
+
+    /// Reads a plugin from its folder, an archive, or a component with its manifest beside or in it. A bare
     /// name that is not in the current folder stands for a shipped plugin.
     ///
     /// # Errors
@@ -102,14 +146,16 @@ impl Package {
             let manifest_file = path.join(manifest::FILE_NAME);
             let (text, manifest) = read_manifest(&manifest_file)?;
             if manifest.is_program() {
-                let files = program::pack(path);
+                let files = program::pack(path, "");
                 let failed = |error| InstallError::Files { path: path.to_owned(), error };
-                let (folder, files) = (path.to_owned(), files.map_err(failed)?);
-                let content = Content::Program { folder, files };
-                return Ok(Self { manifest, text, content, schema: None });
+                let package = Self::new(manifest, text, Content::Program, None);
+                return Ok(package.with_files(path, files.map_err(failed)?));
             }
             let component = read_component(&path.join(&manifest.file))?;
-            return Self::whole(text, manifest, component, path);
+            return Ok(Self::whole(text, manifest, component, path)?.with_data(path));
+        }
+        if path.extension().is_some_and(|extension| extension == "gz" || extension == "tgz") {
+            return Self::unpack(&archive::read(path)?);
         }
         let component = read_component(path)?;
         let folder = path.parent().unwrap_or(Path::new(""));
@@ -117,7 +163,7 @@ impl Package {
         if beside.exists() {
             let (text, manifest) = read_manifest(&beside)?;
             if path.file_name().is_some_and(|name| *name == *manifest.file) {
-                return Self::whole(text, manifest, component, folder);
+                return Ok(Self::whole(text, manifest, component, folder)?.with_data(folder));
             }
         }
         let named = path.with_extension("toml");
@@ -145,7 +191,7 @@ impl Package {
         let manifest = Manifest::parse(found.manifest).map_err(invalid)?;
         let schema = manifest.config_schema.clone().map(|name| (name, found.schema.to_vec()));
         let content = Content::Component(found.component.to_vec());
-        Ok(Self { manifest, text: found.manifest.to_owned(), content, schema })
+        Ok(Self::new(manifest, found.manifest.to_owned(), content, schema))
     }
 
     fn whole(
@@ -162,23 +208,7 @@ impl Package {
             let text = read.map_err(|error| failed(ManifestError::Read(error)))?;
             schema = Some((name.clone(), text.ok_or_else(|| failed(ManifestError::TooLarge))?));
         }
-        Ok(Self { manifest, text, content: Content::Component(component), schema })
-    }
-
-    /// Takes over the `[config]` of the installed version. Returns whether that differs from its own.
-    ///
-    /// # Errors
-    /// When the new manifest does not allow it.
-    pub fn keep_config(&mut self, dir: &Path) -> Result<bool, ManifestError> {
-        let Ok(Some(folder)) = find(dir, &self.manifest.id) else { return Ok(false) };
-        let installed = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
-        let Some(text) = manifest::with_config_of(&installed, &self.text) else { return Ok(false) };
-        let manifest = Manifest::parse(&text)?;
-        let differs = manifest.config != self.manifest.config;
-        if differs {
-            (self.manifest, self.text) = (manifest, text);
-        }
-        Ok(differs)
+        Ok(Self::new(manifest, text, Content::Component(component), schema))
     }
 
     /// Compiles the plugin and checks that it starts, with all capabilities granted. Blocks while compiling,
@@ -189,14 +219,7 @@ impl Package {
     pub fn check(&self) -> Result<(), InstallError> {
         let services =
             HostServices::none().map_err(|error| InstallError::Broken(error.to_string()))?;
-        let loader = Loader::new(None, 0, services);
-        let found = match &self.content {
-            Content::Component(component) => {
-                PluginFiles::of(&self.manifest, component, self.schema.clone())
-            }
-            Content::Program { folder, .. } => PluginFiles::of_program(&self.manifest, folder),
-        };
-        loader.check(&found, &Grants::everything()).map_err(InstallError::Broken)
+        self.trial(services).map(drop)
     }
 
     /// Like [`Self::check`], with another manifest for the same component. It never starts a program.
@@ -209,7 +232,7 @@ impl Package {
             return Err(invalid(ManifestError::TooLarge));
         }
         self.manifest = Manifest::parse(text).map_err(invalid)?;
-        if self.manifest.is_program() || matches!(self.content, Content::Program { .. }) {
+        if self.manifest.is_program() || matches!(self.content, Content::Program) {
             return Err(InstallError::Program.to_string());
         }
         self.check().map_err(|error| match error {
@@ -218,24 +241,26 @@ impl Package {
         })
     }
 
-    /// Like [`Self::check`], but keeps the plugin running to test it with events.
+    /// Like [`Self::check`], but keeps the plugin running to test it with events. Its data folder
+    /// may be deleted when the package is dropped.
     ///
     /// # Errors
     /// When it does not run.
     pub fn trial(&self, services: HostServices) -> Result<TestRun, InstallError> {
-        let Content::Component(component) = &self.content else {
-            return Err(InstallError::Program);
+        let http = Arc::new(ScriptedHttp::default());
+        let (budget, loader) = (
+            services.budget,
+            Loader::new(None, 0, HostServices { http: http.clone(), ..services }),
+        );
+        let component: &[u8] = match &self.content {
+            Content::Component(component) => component,
+            Content::Program => &[],
         };
-        let budget = services.budget;
-        let loader = Loader::new(None, 0, services);
-        let found = PluginFiles::of(&self.manifest, component, self.schema.clone());
-        match loader.run(&found, &self.manifest.id, &Grants::everything()) {
-            Ok(LoadedPlugin::Component(plugin, instance)) => {
-                Ok(TestRun::new(loader, plugin, instance, budget))
-            }
-            Ok(LoadedPlugin::Program(_)) => Err(InstallError::Program),
-            Err(why) => Err(InstallError::Broken(why)),
-        }
+        let found = PluginFiles::of(&self.manifest, component, self.schema.clone(), &self.folder);
+        let plugin = loader
+            .run(&found, &self.manifest.id, &Grants::everything())
+            .map_err(InstallError::Broken)?;
+        Ok(TestRun::new(loader, plugin, budget, http))
     }
 
     /// Returns whether it can query the store.
@@ -250,8 +275,8 @@ impl Package {
     /// # Errors
     /// When it does not exist or cannot be executed.
     pub fn check_program(&self) -> Result<(), InstallError> {
-        let Content::Program { folder, .. } = &self.content else { return Ok(()) };
-        let launch = Launch::new(folder, &self.manifest.program, None);
+        let Content::Program = &self.content else { return Ok(()) };
+        let launch = Launch::new(&self.folder, &self.manifest.program, None);
         launch.map(drop).map_err(InstallError::Broken)
     }
 
@@ -261,6 +286,7 @@ impl Package {
     /// # Errors
     /// When the plugin exists and is not to be replaced, or the folder cannot be written.
     pub fn install(&self, dir: &Path, replace: bool) -> Result<PathBuf, InstallError> {
+        self.check_data()?;
         let id = &self.manifest.id;
         let existing = match find(dir, id) {
             Err(InstallError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => None,
@@ -282,32 +308,29 @@ impl Package {
         remove_all(&draft).map_err(failed(&draft))?;
         self.write(&draft, dir).map_err(failed(&draft))?;
         let placed = match existing {
-            Some(_) => replace_folder(&folder, &draft, &dir.join(format!(".{id}.previous"))),
+            Some(_) => replace_folder(&folder, &draft, &previous_folder(&folder, id)),
             None => files::rename(&draft, &folder),
         };
         placed.and_then(|()| files::flush_folder(dir)).map_err(failed(&folder))?;
         Ok(folder)
     }
 
+    /// Returns the names and contents of the manifest, the component and the schema.
+    fn main_files(&self) -> Vec<(&str, &[u8])> {
+        let mut files = vec![(manifest::FILE_NAME, self.text.as_bytes())];
+        if let Content::Component(bytes) = &self.content {
+            files.push((&self.manifest.file, bytes));
+        }
+        files.extend(self.schema.as_ref().map(|(name, text)| (name.as_str(), text.as_slice())));
+        files
+    }
+
     /// Writes the files durably.
     fn write(&self, folder: &Path, dir: &Path) -> io::Result<()> {
         fs::create_dir(folder)?;
-        let schema = self.schema.as_ref().map(|(name, text)| (name.as_str(), text.as_slice()));
-        let mut files = vec![(manifest::FILE_NAME, self.text.as_bytes())];
-        match &self.content {
-            Content::Component(bytes) => files.push((&self.manifest.file, bytes)),
-            Content::Program { files, .. } => {
-                for file in files {
-                    let path = file.write(folder)?;
-                    give_to_owner_of(dir, &path)?;
-                    // Its parent folders.
-                    for above in path.ancestors().skip(1).take_while(|above| *above != folder) {
-                        give_to_owner_of(dir, above)?;
-                    }
-                }
-            }
-        }
-        for (name, bytes) in files.into_iter().chain(schema) {
+        self.write_files(folder, dir)?;
+        let record = serde_json::to_vec(&self.record)?;
+        for (name, bytes) in self.main_files().into_iter().chain([(choices::RECORD, &record[..])]) {
             files::write(&folder.join(name), bytes)?;
             give_to_owner_of(dir, &folder.join(name))?;
         }
@@ -396,7 +419,7 @@ mod tests {
         let mut names: Vec<_> =
             fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
-        assert_eq!(names, ["blocklist.wasm", "config.schema.json", "plugin.toml"]);
+        assert_eq!(names, [".package.json", "blocklist.wasm", "config.schema.json", "plugin.toml"]);
         let again = package.install(&plugins, false).unwrap_err().to_string();
         assert!(again.contains("--replace"), "{again}");
 

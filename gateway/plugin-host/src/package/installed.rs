@@ -29,6 +29,25 @@ pub fn find(dir: &Path, id: &str) -> Result<Option<PathBuf>, InstallError> {
     Ok(found.into_iter().find(|folder| id_in(folder) == id))
 }
 
+/// Where the version is kept that the plugin in this folder has replaced.
+pub(super) fn previous_folder(folder: &Path, id: &str) -> PathBuf {
+    folder.with_file_name(format!(".{id}.previous"))
+}
+
+pub(super) fn previous_version(folder: &Path, id: &str) -> Option<String> {
+    Some(Manifest::read(&previous_folder(folder, id).join(manifest::FILE_NAME)).ok()?.version)
+}
+
+/// The id under which a new version runs beside a plugin.
+pub fn shadow_id(id: &str) -> String {
+    format!("{id}-shadow")
+}
+
+pub fn has_shadow(dir: &Path, id: &str) -> bool {
+    let manifest = Manifest::read(&dir.join(shadow_id(id)).join(manifest::FILE_NAME));
+    manifest.is_ok_and(|manifest| manifest.shadow_of.as_deref() == Some(id))
+}
+
 /// Returns the id of the plugin in a folder.
 fn id_in(folder: &Path) -> String {
     let text = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
@@ -48,6 +67,7 @@ pub fn remove(dir: &Path, id: &str) -> Result<PathBuf, InstallError> {
     remove_all(&doomed).map_err(failed)?;
     files::rename(&folder, &doomed).map_err(failed)?;
     remove_all(&doomed).map_err(failed)?;
+    remove_all(&previous_folder(&folder, id)).map_err(failed)?;
     Ok(folder)
 }
 
@@ -85,8 +105,17 @@ fn details(folder: PathBuf, granted: &Grants) -> PluginDetails {
         manifest.as_ref().map_or((String::new(), true, false), |manifest| {
             (manifest.version.clone(), manifest.sandboxed, manifest.dry_run)
         });
-    let summary =
-        PluginSummary { id, version, sandboxed, dry_run, state, update: None, passes_all };
+    let summary = PluginSummary {
+        outdated: super::shipped::newer(&id, &version, !sandboxed),
+        previous: previous_version(&folder, &id),
+        id,
+        version,
+        sandboxed,
+        dry_run,
+        state,
+        update: None,
+        passes_all,
+    };
     PluginDetails {
         manifest,
         summary,

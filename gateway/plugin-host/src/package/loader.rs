@@ -17,7 +17,7 @@ use wasmtime::{Engine, component::Component};
 
 use super::{
     grants::Grants,
-    manifest::{self, AppliesTo, Manifest, ManifestError, OnFailure, World},
+    manifest::{self, AppliesTo, Capability, Manifest, ManifestError, OnFailure, World},
     schema,
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
         call_error::CallError,
         capabilities::PluginLog,
         compile_cache::{self, CompileCache},
-        engine::{self, EngineError},
+        engine::{self, Cores, EngineError},
         instance::Instance,
         plugin::{self, Plugin, PluginError},
     },
@@ -40,7 +40,7 @@ use crate::{
 
 /// Loads plugins, and owns what they share.
 pub struct Loader {
-    engines: OnceLock<Engines>,
+    engine: OnceLock<Engine>,
     /// Whether events are evaluated meanwhile. Compiling then leaves them the other cores.
     is_live: AtomicBool,
     cache: Option<CompileCache>,
@@ -52,17 +52,12 @@ pub struct Loader {
     logs: Mutex<BTreeMap<String, Arc<PluginLog>>>,
 }
 
-struct Engines {
-    run: Engine,
-    quiet: Engine,
-}
-
 impl Loader {
     /// Without a cache, every start compiles all plugins.
     pub fn new(cache: Option<CompileCache>, quarantine_after: u32, services: HostServices) -> Self {
         let is_live = AtomicBool::new(false);
         Self {
-            engines: OnceLock::new(),
+            engine: OnceLock::new(),
             is_live,
             cache,
             quarantine_after,
@@ -89,10 +84,10 @@ impl Loader {
     /// # Errors
     /// When WebAssembly does not run here.
     pub fn start_engine(&self) -> Result<(), EngineError> {
-        if self.engines.get().is_none() {
-            let engines = Engines { run: engine::start()?, quiet: engine::quiet_compiler()? };
+        if self.engine.get().is_none() {
+            let engine = engine::start()?;
             // Plugins are loaded by one thread at a time.
-            let _ = self.engines.set(engines);
+            let _ = self.engine.set(engine);
         }
         Ok(())
     }
@@ -118,7 +113,7 @@ impl Loader {
                 return Arc::clone(same);
             }
             tracing::info!(plugin = %id, "plugin disabled");
-            return Arc::new(found.entry(id, Loaded::Disabled, self.quarantine_after));
+            return Arc::new(found.entry(id, Loaded::Disabled, self.quarantine_after, granted));
         }
         let earlier = earlier.filter(|entry| is_allowed(entry, granted));
         if let Some(same) = earlier.filter(|entry| entry.digest == found.digest) {
@@ -133,7 +128,7 @@ impl Loader {
         match (result, earlier) {
             (Ok(running), _) => {
                 let (loaded, spares) = running.for_workers(workers);
-                let mut entry = found.entry(id.clone(), loaded, self.quarantine_after);
+                let mut entry = found.entry(id.clone(), loaded, self.quarantine_after, granted);
                 entry.spares = Mutex::new(spares);
                 if self.is_live.load(Ordering::Relaxed) {
                     tracing::info!(plugin = %id, version = %entry.version, "plugin loaded");
@@ -151,7 +146,7 @@ impl Loader {
                 Arc::clone(earlier)
             }
             (Err(cause), None) => {
-                let entry = found.entry(id, Loaded::Broken(cause), self.quarantine_after);
+                let entry = found.entry(id, Loaded::Broken(cause), self.quarantine_after, granted);
                 entry.log_broken(&found.file());
                 Arc::new(entry)
             }
@@ -190,22 +185,20 @@ impl Loader {
         }
         let in_component = |error: PluginError| format!("{}: {error}", manifest.file);
         let component = self.component(found).map_err(in_component)?;
-        let denied = granted.missing(id, &manifest.optional_capabilities);
-        Plugin::load(&component, manifest.clone(), denied, self.log(id), &self.services)
-            .and_then(|plugin| Ok(LoadedPlugin::start(plugin)?))
-            .map_err(in_component)
-    }
-
-    /// Checks that a plugin runs with these grants.
-    ///
-    /// # Errors
-    /// Returns why it does not run.
-    pub fn check(&self, found: &PluginFiles, granted: &Grants) -> Result<(), String> {
-        self.run(found, &found.id(), granted).map(drop)
+        Plugin::load(
+            &component,
+            manifest.clone(),
+            granted.effective(&manifest),
+            &found.folder,
+            self.log(id),
+            &self.services,
+        )
+        .and_then(|plugin| Ok(LoadedPlugin::start(plugin)?))
+        .map_err(in_component)
     }
 
     /// Returns the log of a plugin, which all its versions share.
-    fn log(&self, id: &str) -> Arc<PluginLog> {
+    pub fn log(&self, id: &str) -> Arc<PluginLog> {
         let mut logs = self.logs.lock();
         let log = logs.entry(id.to_owned()).or_insert_with(|| Arc::new(PluginLog::new(id)));
         Arc::clone(log)
@@ -213,16 +206,16 @@ impl Loader {
 
     fn component(&self, found: &PluginFiles) -> Result<Component, PluginError> {
         self.start_engine().map_err(|error| PluginError::Compile(error.to_string()))?;
-        let engines = self.engines.get().expect("it was started one line above");
+        let engine = self.engine.get().expect("it was started one line above");
         let bytes = found.component.as_ref().map_err(|error| error.repeated())?;
         if bytes.starts_with(plugin::CORE_MODULE) {
             return Err(PluginError::CoreModule);
         }
         let is_live = self.is_live.load(Ordering::Relaxed);
-        let compiler = if is_live { &engines.quiet } else { &engines.run };
+        let cores = if is_live { Cores::One } else { Cores::All };
         let compiled = match &self.cache {
-            Some(cache) => cache.component(&engines.run, compiler, bytes),
-            None => compile_cache::compile(&engines.run, compiler, bytes),
+            Some(cache) => cache.component(engine, cores, bytes),
+            None => compile_cache::compile(engine, cores, bytes),
         };
         compiled.map_err(|error| PluginError::Compile(plugin::brief(&error)))
     }
@@ -262,11 +255,11 @@ impl LoadedPlugin {
 /// Returns whether a running plugin may continue, with exactly the capabilities that it has.
 pub fn is_allowed(entry: &ChainEntry, granted: &Grants) -> bool {
     entry.manifest().is_some_and(|manifest| {
-        let missing = |wanted| granted.missing(&entry.id, wanted);
-        let denied = entry.plugin().map(|plugin| plugin.denied.as_slice()).unwrap_or_default();
         granted.is_enabled(&entry.id)
-            && missing(&manifest.capabilities).is_empty()
-            && missing(&manifest.optional_capabilities) == denied
+            && granted.missing(&entry.id, &manifest.capabilities).is_empty()
+            && entry
+                .plugin()
+                .is_none_or(|plugin| plugin.shared.granted == granted.effective(manifest))
     })
 }
 
@@ -304,7 +297,7 @@ impl PluginFiles {
         if let Ok(manifest) = &manifest
             && manifest.is_program()
         {
-            program::hash(folder, hash);
+            program::hash(folder, "", hash);
         } else if let Ok(manifest) = &manifest {
             component = plugin::read(&folder.join(&manifest.file));
             hash(component.as_deref().unwrap_or_default());
@@ -316,6 +309,7 @@ impl PluginFiles {
             if let Some((_, Ok(text))) = &schema {
                 hash(text);
             }
+            program::hash(folder, super::folders::DATA, hash);
         }
         Self {
             folder: folder.to_owned(),
@@ -328,20 +322,20 @@ impl PluginFiles {
     }
 
     /// Creates the files of a plugin that is not installed yet.
-    pub fn of(manifest: &Manifest, component: &[u8], schema: Option<(String, Vec<u8>)>) -> Self {
+    pub fn of(
+        manifest: &Manifest,
+        component: &[u8],
+        schema: Option<(String, Vec<u8>)>,
+        folder: &Path,
+    ) -> Self {
         Self {
-            folder: PathBuf::new(),
+            folder: folder.to_owned(),
             fallback_id: String::new(),
             manifest: Ok(manifest.clone()),
             component: Ok(component.to_vec()),
             schema: schema.map(|(name, text)| (name, Ok(text))),
             digest: [0; 32],
         }
-    }
-
-    /// Creates the files of a program in the folder from which it is installed.
-    pub fn of_program(manifest: &Manifest, folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), ..Self::of(manifest, &[], None) }
     }
 
     /// Returns the plugin's id.
@@ -356,11 +350,22 @@ impl PluginFiles {
         self.folder.join(component.unwrap_or(manifest::FILE_NAME))
     }
 
-    fn entry(&self, id: String, loaded: Loaded, quarantine_after: u32) -> ChainEntry {
+    fn entry(
+        &self,
+        id: String,
+        loaded: Loaded,
+        quarantine_after: u32,
+        granted: &Grants,
+    ) -> ChainEntry {
         let manifest = self.manifest.as_ref().ok();
+        // One that lacks a grant fails in the scope that it would have.
+        let capabilities = manifest
+            .map(|m| [granted.effective(m), m.capabilities.clone()].concat())
+            .unwrap_or_default();
         let on_failure = manifest.map_or(OnFailure::Stop, |m| m.on_failure);
         let world = manifest.map_or(World::EventFilter, |m| m.world);
         ChainEntry {
+            previous: super::installed::previous_version(&self.folder, &id),
             health: PluginHealth::new(&id, world.consequence(on_failure), quarantine_after),
             id,
             version: manifest.map(|m| m.version.clone()).unwrap_or_default(),
@@ -374,6 +379,9 @@ impl PluginFiles {
             digest: self.digest,
             update: Mutex::default(),
             spares: Mutex::default(),
+            is_public_only: Capability::are_public_only(&capabilities),
+            checks_queries: capabilities.contains(&Capability::QUERIES),
+            query_instances: Mutex::default(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Plugins on disk: their folders, manifests and settings, the capabilities granted to them, and how they are
 //! installed and loaded.
 
+pub mod choices;
 pub(super) mod fingerprint;
 pub(super) mod folders;
 pub mod grant_changes;

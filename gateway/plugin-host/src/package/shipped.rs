@@ -22,11 +22,20 @@ macro_rules! shipped {
 pub static ALL: &[Shipped] = shipped!(
     "blocklist",
     "moderators",
+    "nip05",
     "rate-limit",
     "rotate-by-age",
+    "spam",
     "topic-router",
     "web-of-trust"
 );
+
+/// The shipped version of a plugin, if it is newer than this one.
+pub fn newer(id: &str, version: &str, is_program: bool) -> Option<String> {
+    let shipped = ALL.iter().find(|plugin| plugin.id == id && !is_program)?;
+    let newest = super::manifest::Manifest::parse(shipped.manifest).ok()?.version;
+    (semver::Version::parse(version).ok()? < newest.parse().ok()?).then_some(newest)
+}
 
 /// The ids, separated by commas.
 pub fn listed() -> String {

@@ -1,4 +1,4 @@
-//! Files of a program: detects changes, and copies them when it is installed.
+//! Files of a program, and data of a component: detects changes, and copies them at installation.
 
 use std::{
     fs, io,
@@ -6,10 +6,12 @@ use std::{
     time::SystemTime,
 };
 
-use crate::package::{folders::watched, manifest};
+use crate::package::{
+    folders::{MAX_COPIED_FILES, watched},
+    manifest,
+};
 
-/// Limits for copied files: their number, their total size, and the depth of folders.
-const MAX_FILES: usize = 2_000;
+/// Limits for copied files: their total size, and the depth of folders.
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
 const MAX_DEPTH: usize = 16;
 
@@ -17,10 +19,10 @@ fn is_hidden(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
 }
 
-/// Feeds a hash with name, size, time and mode of each watched file in the folder, to detect changes. Ignores
+/// Feeds a hash with name, size, time and mode of each watched file in `folder/under`, to detect changes. Ignores
 /// the manifest and folders.
-pub fn hash(folder: &Path, mut feed: impl FnMut(&[u8])) {
-    for name in watched(folder) {
+pub fn hash(folder: &Path, under: &str, mut feed: impl FnMut(&[u8])) {
+    for name in watched(folder).into_iter().filter(|name| Path::new(name).starts_with(under)) {
         let Ok(metadata) = fs::metadata(folder.join(&name)) else { continue };
         if !metadata.is_file() || name == manifest::FILE_NAME {
             continue;
@@ -50,6 +52,15 @@ pub struct Packed {
 }
 
 impl Packed {
+    pub(crate) fn read(folder: &Path, path: &Path) -> io::Result<Self> {
+        let file = folder.join(path);
+        Ok(Self {
+            path: path.to_owned(),
+            mode: mode(&fs::metadata(&file)?),
+            bytes: fs::read(file)?,
+        })
+    }
+
     /// Writes the file into the folder of an installed plugin, private to its owner.
     ///
     /// # Errors
@@ -69,14 +80,14 @@ impl Packed {
     }
 }
 
-/// Reads all files of a folder and its subfolders, except the manifest and hidden files.
+/// Reads all files of `folder/under` and its subfolders, except the manifest and hidden files.
 ///
 /// # Errors
 /// When they cannot be read, are too many or too large, or are not regular files.
-pub fn pack(folder: &Path) -> io::Result<Vec<Packed>> {
+pub fn pack(folder: &Path, under: &str) -> io::Result<Vec<Packed>> {
     let mut files = Vec::new();
     let mut left = MAX_BYTES;
-    pack_into(folder, Path::new(""), MAX_DEPTH, &mut left, &mut files)?;
+    pack_into(folder, Path::new(under), MAX_DEPTH, &mut left, &mut files)?;
     Ok(files)
 }
 
@@ -106,9 +117,9 @@ fn pack_into(
             return fail(format!("{}: neither a file nor a folder", path.display()));
         }
         let bytes = manifest::read_bounded(&folder.join(&path), *left)?;
-        let Some(bytes) = bytes.filter(|_| files.len() < MAX_FILES) else {
+        let Some(bytes) = bytes.filter(|_| files.len() < MAX_COPIED_FILES) else {
             return fail(format!(
-                "more than {MAX_FILES} files or {} MiB; copy the folder into the plugins folder \
+                "more than {MAX_COPIED_FILES} files or {} MiB; copy the folder into the plugins folder \
                  yourself",
                 MAX_BYTES >> 20
             ));
@@ -143,7 +154,7 @@ mod tests {
             std::os::unix::fs::PermissionsExt::from_mode(0o755),
         )
         .unwrap();
-        let packed = pack(&from).unwrap();
+        let packed = pack(&from, "").unwrap();
         for file in &packed {
             file.write(&to).unwrap();
         }
@@ -153,7 +164,7 @@ mod tests {
         {
             assert_eq!(mode(&fs::metadata(to.join("policy.sh")).unwrap()), 0o700);
             std::os::unix::fs::symlink("/etc/passwd", from.join("link")).unwrap();
-            let error = pack(&from).err().unwrap().to_string();
+            let error = pack(&from, "").err().unwrap().to_string();
             assert!(error.starts_with("link: neither"), "{error}");
         }
     }
@@ -163,7 +174,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let seen = || {
             let mut seen = Vec::new();
-            hash(dir.path(), |bytes| seen.extend_from_slice(bytes));
+            hash(dir.path(), "", |bytes| seen.extend_from_slice(bytes));
             seen
         };
         fs::write(dir.path().join("policy.py"), "one").unwrap();

@@ -20,14 +20,14 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
     thread::JoinHandle,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use nostr_gateway_pipeline::{
-    MAX_IMPORTS_IN_FLIGHT,
+    Context, MAX_IMPORTS_IN_FLIGHT,
     metrics::{Metrics, PluginLabels},
 };
-use nostr_gateway_protocol::EventId;
+use nostr_gateway_protocol::{EventId, VerifiedEvent};
 use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -45,9 +45,13 @@ use super::{
     package::manifest::Manifest,
     wasm::{capabilities::PluginLog, plugin::PluginError},
 };
+use crate::wasm::call_error::CallError;
 use memory::{ProcessId, ProgramMemory};
 use queue_limits::{QueueLimits, QueuePermit, SharedCapacity};
 use runner::{Runner, ShutdownTokens};
+
+/// Longer than an event waits in the queue and for its answer.
+pub const MAX_ANSWER_TIME: Duration = Duration::from_secs(45);
 
 /// A program. If its process has ended, the next event starts it again. Stopped when dropped.
 pub struct Program {
@@ -64,7 +68,8 @@ pub struct Program {
 /// Result of a request to a program.
 pub enum ProgramAnswer {
     Verdict(Verdict),
-    Failed,
+    /// `None` if it was not asked.
+    Failed(Option<CallError>),
     /// Too many events are waiting already.
     Busy,
     /// The gateway is shutting down.
@@ -142,6 +147,28 @@ impl Program {
         if let Err(refused) = queue.try_send(program_request) {
             // The queue has space for all admitted requests, so its thread has ended.
             refused.into_inner().respond(ProgramAnswer::Stopping);
+        }
+    }
+
+    /// Waits for the verdict. Like imports, this lets arriving events go first.
+    pub(crate) fn evaluate(
+        &self,
+        health: &Arc<PluginHealth>,
+        event: &VerifiedEvent,
+        context: &Context<'_>,
+    ) -> Result<Verdict, CallError> {
+        let (reply, answer) = crossbeam_channel::bounded(1);
+        self.ask(
+            health,
+            event.id,
+            request(event, context),
+            SenderKey::Import,
+            Box::new(move |answer| drop(reply.send(answer))),
+        );
+        match answer.recv() {
+            Ok(ProgramAnswer::Verdict(verdict)) => Ok(verdict),
+            Ok(ProgramAnswer::Failed(Some(failure))) => Err(failure),
+            _ => Err(CallError::Program("the program gave no verdict".to_owned())),
         }
     }
 

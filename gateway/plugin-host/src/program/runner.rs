@@ -153,7 +153,7 @@ impl Runner {
         }
         let Some(permit) = health.breaker.may_run(started_at) else {
             self.calls.failed.inc();
-            return ProgramAnswer::Failed;
+            return ProgramAnswer::Failed(None);
         };
         self.room.set_in_flight(true);
         let answer = self.ask(live_process, request).await;
@@ -172,7 +172,7 @@ impl Runner {
                 self.calls.traps.inc();
                 health.failed(&self.log, &failure, permit);
                 self.end(live_process.take()).await;
-                ProgramAnswer::Failed
+                ProgramAnswer::Failed(Some(failure))
             }
         }
     }

@@ -1,14 +1,18 @@
 //! Parses the questions for a plugin test: one JSON object each.
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
 use nostr_gateway_pipeline::{
-    Direction, Origin, PeerId, PrivateTopics, Role, RotationMember, RotationQuery, Viewer,
+    ClientQuery, Direction, Origin, PeerId, PrivateTopics, QueryVerb, Role, RotationMember,
+    RotationQuery, Viewer,
+    http::{HttpError, HttpResponse, parse_url},
+    viewer::ClientHeaders,
 };
-use nostr_gateway_protocol::{Event, PublicKey, TopicName, VerifiedEvent, compute_id};
+use nostr_gateway_protocol::{Event, Filter, PublicKey, TopicName, VerifiedEvent, compute_id};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -47,6 +51,11 @@ pub enum TestQuery {
     Visit(TopicName),
     /// For rotation policies.
     Rotation(RotationQuery),
+    /// The response to this URL from now on.
+    Http(url::Url, super::background::Scripted),
+    Timer,
+    /// For the read hook.
+    Read(ClientQuery),
 }
 
 /// How an event arrives.
@@ -93,6 +102,9 @@ fn one(text: &str, world: World) -> Result<TestCase, String> {
         let name = format!("visit:{visit}");
         return Ok(TestCase { line: 0, name, now: CREATED_AT, query: TestQuery::Visit(visit) });
     }
+    if value.get("http").is_some() {
+        return read::<Http>(value)?.into_case();
+    }
     let line = match value.get("event") {
         // Other programs wrap events with details of their own.
         Some(event)
@@ -101,6 +113,7 @@ fn one(text: &str, world: World) -> Result<TestCase, String> {
             Line { event: event.clone(), ..Line::default() }
         }
         Some(_) => read::<Line>(value)?,
+        None if value.get("query").or(value.get("timer")).is_some() => read(value)?,
         None => Line { event: value, ..Line::default() },
     };
     line.into_case()
@@ -116,11 +129,50 @@ struct Visit {
     visit: TopicName,
 }
 
-/// An event with details of its arrival.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Http {
+    http: String,
+    status: Option<u16>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    body: Option<Value>,
+    error: Option<String>,
+}
+
+impl Http {
+    fn into_case(self) -> Result<TestCase, String> {
+        let body =
+            self.body.map(|body| body.as_str().map_or_else(|| body.to_string(), str::to_owned));
+        let response = HttpResponse {
+            status: self.status.unwrap_or(200),
+            headers: self
+                .headers
+                .into_iter()
+                .map(|(name, value)| (name.to_lowercase(), value))
+                .collect(),
+            body: body.unwrap_or_default().into(),
+        };
+        let url = parse_url(&self.http).map_err(|error| format!("http: {error}"))?;
+        let query =
+            TestQuery::Http(url, self.error.map(HttpError::Failed).map_or(Ok(response), Err));
+        Ok(TestCase { line: 0, name: "http".to_owned(), now: CREATED_AT, query })
+    }
+}
+
+/// An event, a query or the timer, with details.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
+    #[serde(default)]
     event: Value,
+    query: Option<Vec<Value>>,
+    #[serde(default)]
+    verb: QueryVerb,
+    #[serde(default)]
+    timer: bool,
+    client_origin: Option<String>,
+    user_agent: Option<String>,
     direction: Option<Way>,
     origin: Option<OriginKind>,
     /// The topic that brought it, or the name of the stream.
@@ -135,22 +187,59 @@ struct Line {
     at: Option<u64>,
 }
 
-const DETAILS: [&str; 7] =
-    ["direction", "origin", "from", "topics", "authenticated", "address", "at"];
+const DETAILS: [&str; 9] = [
+    "client_origin",
+    "user_agent",
+    "direction",
+    "origin",
+    "from",
+    "topics",
+    "authenticated",
+    "address",
+    "at",
+];
 
 impl Line {
     fn into_case(self) -> Result<TestCase, String> {
+        let address = self.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let role = if self.query.is_some() && address.is_loopback() {
+            Role::Program
+        } else {
+            Role::Remote
+        };
+        let viewer =
+            Viewer::new(role, self.authenticated.into_iter().collect(), &PrivateTopics::default());
+        let viewer = Arc::new(viewer.with_headers(ClientHeaders {
+            origin: self.client_origin,
+            user_agent: self.user_agent,
+        }));
+        let case = |name: &str, query| {
+            Ok(TestCase {
+                line: 0,
+                name: name.to_owned(),
+                now: self.at.unwrap_or(CREATED_AT),
+                query,
+            })
+        };
+        if self.timer {
+            return case("timer", TestQuery::Timer);
+        }
+        if let Some(filters) = self.query {
+            let filters: Result<_, _> =
+                filters.iter().map(|filter| Filter::from_text(&filter.to_string())).collect();
+            let (filters, topic) =
+                (filters.map_err(|error| format!("query: {error}"))?, self.topics.first().cloned());
+            return case(
+                "query",
+                TestQuery::Read(ClientQuery { verb: self.verb, filters, topic, address, viewer }),
+            );
+        }
         let event = event(self.event)?;
         let received_at = self.at.unwrap_or(event.created_at);
         let topic = || TopicName::new(&self.from).map_err(|error| format!("from: {error}"));
         let peer = PeerId([7; 32]);
         let origin = match self.origin.unwrap_or(OriginKind::Client) {
-            OriginKind::Client => {
-                let keys = self.authenticated.into_iter().collect();
-                let viewer = Arc::new(Viewer::new(Role::Remote, keys, &PrivateTopics::default()));
-                let address = self.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-                Origin::Client { connection: 1, address, viewer }
-            }
+            OriginKind::Client => Origin::Client { connection: 1, address, viewer },
             OriginKind::Gossip => Origin::Gossip { topic: topic()?, peer },
             OriginKind::Fetch => Origin::Fetch { topic: topic()?, peer },
             OriginKind::Import => Origin::Import,

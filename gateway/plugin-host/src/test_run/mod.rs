@@ -1,33 +1,42 @@
 //! Tests a plugin with events from a file. The sandbox, scope, limits and capabilities are the same as in a
 //! running gateway, but there is only one instance and no other plugin.
 
+mod background;
 mod input;
 
+use std::sync::Arc;
 use std::{
     fmt,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use nostr_gateway_pipeline::{Context, Direction, RotationQuery};
 use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
 
+pub use background::ScriptedHttp;
 pub use input::{Arrival, LineError, TestCase, TestQuery, parse};
 
 use super::{
-    chain::{rotation_policy, time_budget::Budget, verdict::Verdict, worker},
-    package::{loader::Loader, manifest::Manifest},
+    chain::{health::PluginHealth, rotation_policy, time_budget::Budget, verdict::Verdict},
+    package::{
+        loader::{LoadedPlugin, Loader},
+        manifest::Manifest,
+    },
     wasm::{
         bindings::rotation::exports::nostr_gateway::plugin::rotation::Decision,
-        call_error::CallError, convert::LoweredEvent, instance::Instance, plugin::Plugin,
+        call_error::CallError, convert::LoweredEvent, instance::Instance,
     },
 };
+use crate::chain::slot;
 
 /// The tested plugin and its instance.
 pub struct TestRun {
-    plugin: Arc<Plugin>,
-    instance: Option<Instance>,
+    plugin: LoadedPlugin,
     budget: Duration,
+    http: Arc<ScriptedHttp>,
+    /// These have instances of their own, as in a gateway.
+    background: Option<Instance>,
+    read_hook: Option<Instance>,
     /// Kept alive for its engine's clock, which ends calls that run too long.
     _loader: Loader,
 }
@@ -51,6 +60,12 @@ pub enum TestAnswer {
     Hold(String),
     /// Accepted and hidden: where and why.
     Hide(String),
+    /// By its job.
+    Released,
+    /// With the filters as JSON.
+    Narrow(String),
+    /// The timer has run, or a response is scripted.
+    Done,
     Keep,
     Rotate {
         grace: u32,
@@ -71,6 +86,9 @@ impl TestAnswer {
             Self::Hold(_) => "hold",
             Self::Hide(_) => "hide",
             Self::Keep => "keep",
+            Self::Released => "released",
+            Self::Narrow(_) => "narrow",
+            Self::Done => "done",
             Self::Rotate { .. } => "rotate",
             Self::Failed(_) => "failed",
         }
@@ -79,7 +97,12 @@ impl TestAnswer {
     /// Returns the details on one line, or an empty string.
     pub fn detail(&self) -> String {
         match self {
-            Self::NotAsked | Self::Accept | Self::ShadowReject | Self::Keep => String::new(),
+            Self::NotAsked
+            | Self::Accept
+            | Self::ShadowReject
+            | Self::Keep
+            | Self::Released
+            | Self::Done => String::new(),
             Self::Reject(reason) => reason.as_ref().map(ToString::to_string).unwrap_or_default(),
             Self::Route(topics) => {
                 topics.iter().map(TopicName::as_str).collect::<Vec<_>>().join(", ")
@@ -88,7 +111,7 @@ impl TestAnswer {
             Self::Rotate { grace, exclude } => {
                 format!("grace {grace} s, without {}", exclude.join(", "))
             }
-            Self::Hold(reason) | Self::Hide(reason) => reason.clone(),
+            Self::Hold(reason) | Self::Hide(reason) | Self::Narrow(reason) => reason.clone(),
             Self::Failed(failure) => failure.to_string(),
         }
     }
@@ -105,24 +128,44 @@ impl fmt::Display for TestAnswer {
 impl TestRun {
     pub(super) fn new(
         loader: Loader,
-        plugin: Arc<Plugin>,
-        instance: Option<Instance>,
+        plugin: LoadedPlugin,
         budget: Duration,
+        http: Arc<ScriptedHttp>,
     ) -> Self {
-        Self { plugin, instance, budget, _loader: loader }
+        Self { plugin, budget, http, background: None, read_hook: None, _loader: loader }
     }
 
     pub fn manifest(&self) -> &Manifest {
-        &self.plugin.manifest
+        match &self.plugin {
+            LoadedPlugin::Component(plugin, _) => &plugin.manifest,
+            LoadedPlugin::Program(program) => &program.manifest,
+        }
+    }
+
+    fn new_instance(&self) -> Result<Instance, CallError> {
+        match &self.plugin {
+            LoadedPlugin::Component(plugin, _) => Instance::new(plugin),
+            LoadedPlugin::Program(_) => {
+                Err(CallError::Program("programs only filter events".to_owned()))
+            }
+        }
     }
 
     /// Puts a question to the plugin. Runs guest code: never call it on an async worker.
     pub fn ask(&mut self, query: &TestQuery) -> Answer {
-        match query {
+        let untimed = |outcome: Result<_, _>| Answer {
+            outcome: outcome.unwrap_or_else(TestAnswer::Failed),
+            took: None,
+        };
+        let answer = match query {
+            TestQuery::Http(url, response) => untimed(self.script(url, response)),
+            TestQuery::Timer => untimed(self.run_timer()),
+            TestQuery::Read(query) => untimed(self.check_query(query)),
             TestQuery::Event { event, arrival } => self.ask_about(event, arrival),
             TestQuery::Visit(topic) => self.ask_about_visit(topic),
             TestQuery::Rotation(query) => self.ask_about_rotation(query),
-        }
+        };
+        self.run_jobs(None).map_or_else(|failure| untimed(Err(failure)), |_| answer)
     }
 
     fn ask_about(&mut self, event: &VerifiedEvent, arrival: &Arrival) -> Answer {
@@ -144,18 +187,18 @@ impl TestRun {
         let lowered = LoweredEvent::new(event, context.origin);
         let mut budget = Budget::new(self.budget);
         let started_at = Instant::now();
-        let called = worker::call(
-            &mut self.instance,
-            &self.plugin,
-            &lowered,
-            &context,
-            &topics,
-            &mut budget,
-            started_at,
-        );
+        let (called, instance) = match &mut self.plugin {
+            LoadedPlugin::Component(plugin, instance) => (
+                slot::call(instance, plugin, &lowered, &context, &topics, &mut budget, started_at),
+                instance,
+            ),
+            LoadedPlugin::Program(program) => {
+                (program.evaluate(&PluginHealth::new("", "", 0), event, &context), &mut None)
+            }
+        };
         let took = Some(started_at.elapsed());
-        self.instance.take_if(|instance| !instance.is_alive());
-        let calls = self.instance.as_mut().map(Instance::take_hiding_calls).unwrap_or_default();
+        instance.take_if(|instance| !instance.is_alive());
+        let calls = instance.as_mut().map(Instance::take_hiding_calls).unwrap_or_default();
         let hidden = Vec::from_iter(calls.hides.iter().map(|hide| match &hide.topic {
             Some(topic) => format!("in {topic}: {}", hide.reason),
             None => hide.reason.clone(),
@@ -168,6 +211,7 @@ impl TestRun {
             Ok(Verdict::Reject(reason)) => TestAnswer::Reject(Some(reason)),
             Ok(Verdict::ShadowReject) => TestAnswer::ShadowReject,
             Ok(Verdict::Hold(reason)) => TestAnswer::Hold(reason),
+            Ok(Verdict::Wait(job)) => self.wait_for(job, event).unwrap_or_else(TestAnswer::Failed),
             Ok(Verdict::Route(topics)) => TestAnswer::Route(topics),
             Err(failure) => TestAnswer::Failed(failure),
         };
@@ -180,8 +224,7 @@ impl TestRun {
             return Answer { outcome: TestAnswer::NotAsked, took: None };
         }
         let started_at = Instant::now();
-        let asked =
-            Instance::new(&self.plugin).and_then(|mut policy| policy.may_visit(topic.as_str()));
+        let asked = self.new_instance().and_then(|mut policy| policy.may_visit(topic.as_str()));
         let took = Some(started_at.elapsed());
         let outcome = match asked {
             Ok(true) => TestAnswer::Accept,
@@ -198,7 +241,7 @@ impl TestRun {
         }
         let topic = rotation_policy::lowered(query);
         let started_at = Instant::now();
-        let decided = Instance::new(&self.plugin).and_then(|mut policy| policy.decide(&topic));
+        let decided = self.new_instance().and_then(|mut policy| policy.decide(&topic));
         let took = Some(started_at.elapsed());
         let outcome = match decided {
             Ok(Decision::Keep) => TestAnswer::Keep,

@@ -312,7 +312,7 @@ fn the_recovery_of_a_topic_policy_is_logged() {
             entry,
             |_| {
                 // Another call fails meanwhile.
-                entry.health.breaker.failed("x", Instant::now());
+                entry.health.breaker.failed("x", Duration::ZERO, Instant::now());
                 Ok(())
             },
             |_| "accept",

@@ -144,11 +144,10 @@ fn all_plugins_together_have_one_budget() {
 }
 
 #[test]
-fn repeated_panics_cause_pauses() {
+fn a_panic_costs_only_its_event() {
     let mut plugins = Plugins::new().fixture("bad", "").load();
-    for _ in 0..2_000 {
+    for _ in 0..65 {
         assert_eq!(plugins.answer("panic"), "error: plugin bad failed");
     }
-    // Most were refused without a call: the pause doubles.
-    assert!(plugins.traps() < 20, "{}", plugins.traps());
+    assert_eq!((plugins.traps(), plugins.ask("hello")), (65, Decision::Accept));
 }

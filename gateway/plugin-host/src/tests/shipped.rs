@@ -85,7 +85,7 @@ fn each_accepts_all_of_its_settings() {
 #[test]
 fn settings_that_let_everything_pass_are_reported() {
     for (name, missing, key) in [
-        ("blocklist", "authors, words, patterns or mute_lists", "words"),
+        ("blocklist", "authors, words, patterns, mute_lists or lists", "words"),
         ("moderators", "topics", "topics"),
         ("topic-router", "rules or else", "else"),
         ("web-of-trust", "roots or an owner", "roots"),

@@ -3,20 +3,21 @@
 #![allow(unsafe_code, reason = "generated: lifting and lowering")]
 
 wasmtime::component::bindgen!({
-    path: "../../wit/0.3.0",
+    path: "../../wit/0.4.0",
     world: "event-filter",
     // Passes events without copying them first.
     ownership: Borrowing { duplicate_if_necessary: true },
     imports: {
-        // Lets a lookup end the call when it exceeds the call's time limit.
+        // Lets these end the call when they exceed the call's time limit.
         "nostr-gateway:plugin/lookup": trappable,
+        "nostr-gateway:plugin/http": trappable,
     },
 });
 
 /// The world `secret-rotation`, with the same capabilities.
 pub mod rotation {
     wasmtime::component::bindgen!({
-        path: "../../wit/0.3.0",
+        path: "../../wit/0.4.0",
         world: "secret-rotation",
         with: {
             "nostr-gateway:plugin/log": super::nostr_gateway::plugin::log,
@@ -25,8 +26,18 @@ pub mod rotation {
     });
 }
 
+/// The types of the read hook, which own their values.
+pub mod queries {
+    wasmtime::component::bindgen!({
+        path: "../../wit/0.4.0",
+        interfaces: "export nostr-gateway:plugin/queries@0.4.0;",
+    });
+
+    pub use exports::nostr_gateway::plugin::queries::{Query, QueryFilter, QueryVerdict, Verb};
+}
+
 /// Name of the WIT package, as used in the names of imports.
 pub const PACKAGE: &str = "nostr-gateway:plugin";
 
 /// All released versions of the package. The bindings are for the last one, which only adds to the others.
-pub const VERSIONS: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+pub const VERSIONS: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];

@@ -17,6 +17,8 @@ use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 use wasmtime::{Engine, component::Component};
 
+use super::engine::{Cores, precompile};
+
 /// Subdirectory of the data directory.
 const DIR: &str = "plugin-cache";
 const KEY: &str = "key";
@@ -66,7 +68,7 @@ impl CompileCache {
     pub fn component(
         &self,
         engine: &Engine,
-        compiler: &Engine,
+        cores: Cores,
         bytes: &[u8],
     ) -> wasmtime::Result<Component> {
         let name = name(engine, bytes);
@@ -82,7 +84,7 @@ impl CompileCache {
             Ok(None) => {}
             Err(error) => tracing::warn!("cannot read a cached plugin: {error}"),
         }
-        let compiled = compiler.precompile_component(bytes)?;
+        let compiled = precompile(bytes, cores)?;
         if let Err(error) = self.write(&name, &compiled) {
             tracing::warn!("cannot cache a compiled plugin in {}: {error}", self.dir.display());
         }
@@ -151,11 +153,11 @@ impl CompileCache {
 ///
 /// # Errors
 /// When it does not compile.
-pub fn compile(engine: &Engine, compiler: &Engine, bytes: &[u8]) -> wasmtime::Result<Component> {
+pub fn compile(engine: &Engine, cores: Cores, bytes: &[u8]) -> wasmtime::Result<Component> {
     #[cfg(not(test))]
-    let compiled = compiler.precompile_component(bytes)?;
+    let compiled = precompile(bytes, cores)?;
     #[cfg(test)]
-    let compiled = tests::compiled_once(compiler, bytes)?;
+    let compiled = tests::compiled_once(engine, cores, bytes)?;
     // SAFETY: compiled above, by an engine with the same settings.
     unsafe { Component::deserialize(engine, &compiled) }
 }
@@ -249,13 +251,13 @@ mod tests {
     const EMPTY: &[u8] = b"\0asm\x0d\0\x01\0";
 
     /// This package's tests load the same few components many times, which is slow in a debug build.
-    pub fn compiled_once(compiler: &Engine, bytes: &[u8]) -> wasmtime::Result<Vec<u8>> {
+    pub fn compiled_once(engine: &Engine, cores: Cores, bytes: &[u8]) -> wasmtime::Result<Vec<u8>> {
         static COMPILED: Mutex<BTreeMap<String, Vec<u8>>> = Mutex::new(BTreeMap::new());
-        let name = name(compiler, bytes);
+        let name = name(engine, bytes);
         if let Some(compiled) = COMPILED.lock().get(&name) {
             return Ok(compiled.clone());
         }
-        let compiled = compiler.precompile_component(bytes)?;
+        let compiled = precompile(bytes, cores)?;
         COMPILED.lock().insert(name, compiled.clone());
         Ok(compiled)
     }
@@ -270,15 +272,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let cache = CompileCache::open(dir.path()).unwrap();
         let run = engine::start().unwrap();
-        let quiet = engine::quiet_compiler().unwrap();
-        cache.component(&run, &quiet, FIXTURES).unwrap();
+        cache.component(&run, Cores::One, FIXTURES).unwrap();
         let [file] = files(&cache).try_into().unwrap();
         let own = fs::read(&file).unwrap();
         let name = file.file_name().unwrap().to_str().unwrap().to_owned();
         // After a restart.
         let again = CompileCache::open(dir.path()).unwrap();
         assert_eq!(again.read(&name).unwrap().unwrap(), own[TAG_BYTES..]);
-        cache.component(&run, &quiet, FIXTURES).unwrap();
+        cache.component(&run, Cores::One, FIXTURES).unwrap();
         assert_eq!(files(&cache).len(), 1);
 
         // Rejected: a changed bit, another gateway's file, and an own file under another name.
@@ -288,7 +289,7 @@ mod tests {
         assert!(cache.read(&name).is_err());
         let elsewhere = tempfile::tempdir().unwrap();
         let other = CompileCache::open(elsewhere.path()).unwrap();
-        other.component(&run, &run, FIXTURES).unwrap();
+        other.component(&run, Cores::All, FIXTURES).unwrap();
         fs::copy(&files(&other)[0], &file).unwrap();
         assert!(cache.read(&name).is_err());
         fs::write(&file, &own).unwrap();
@@ -297,7 +298,7 @@ mod tests {
         assert!(cache.read(&name).unwrap().is_some());
         // Then it is compiled again.
         fs::write(&file, changed).unwrap();
-        cache.component(&run, &quiet, FIXTURES).unwrap();
+        cache.component(&run, Cores::One, FIXTURES).unwrap();
         assert!(cache.read(&name).unwrap().is_some());
     }
 
@@ -308,7 +309,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let cache = CompileCache::open(dir.path()).unwrap();
         let run = engine::start().unwrap();
-        cache.component(&run, &run, EMPTY).unwrap();
+        cache.component(&run, Cores::All, EMPTY).unwrap();
         let file = files(&cache).remove(0);
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&file), mode(&cache.dir)), (0o600, 0o700));

@@ -36,7 +36,12 @@ impl<'a> LoweredEvent<'a> {
         // Events from the log have no peer.
         let neighbor = origin.peer().map(|(_, peer)| peer).filter(|peer| *peer != PeerId([0; 32]));
         Self {
-            facts: Facts { author: Some(event.pubkey), neighbor, ..Facts::default() },
+            facts: Facts {
+                author: Some(event.pubkey),
+                neighbor,
+                headers: origin.viewer().and_then(|viewer| viewer.headers().cloned()),
+                ..Facts::default()
+            },
             event,
             values: event.tags.iter().flatten().map(String::as_str).collect(),
             keys,

@@ -17,15 +17,21 @@ pub const MAX_WALL_FACTOR: u32 = 40;
 #[derive(Debug, Clone, Copy)]
 pub struct Deadline {
     limit: Duration,
+    started_at: Instant,
     /// Set when the first half of the limit has passed: CPU time of the thread, and wall-clock time.
     late: Option<(Option<Duration>, Instant)>,
 }
 
 impl Deadline {
-    /// Starts the limit of a call. Does not read the clock, because
+    /// Starts the limit of a call. Does not read the CPU time, because
     /// nearly all calls end before the first check.
     pub fn new(limit_ms: u64) -> Self {
-        Self { limit: Duration::from_millis(limit_ms), late: None }
+        Self { limit: Duration::from_millis(limit_ms), started_at: Instant::now(), late: None }
+    }
+
+    /// Returns how long the call may still sleep or wait.
+    pub fn left(&self) -> Duration {
+        self.limit.saturating_sub(self.started_at.elapsed())
     }
 
     /// Returns the whole limit.

@@ -2,7 +2,8 @@
 
 use std::{io, thread, time::Duration};
 
-use nostr_gateway_sys::{address_space, tasks};
+use nostr_gateway_sys::{address_space, allocator, tasks};
+use rayon_core::{ThreadBuilder, ThreadPoolBuilder};
 use wasmtime::{Config, Engine};
 
 /// Length of an epoch. A call's time limit is exact to about two epochs.
@@ -43,13 +44,29 @@ pub fn start() -> Result<Engine, EngineError> {
     Ok(engine)
 }
 
-/// Creates an engine that only compiles, and only on the caller's thread. Used while events are evaluated, to
-/// leave them the other cores.
+/// How many cores compile a plugin.
+#[derive(Clone, Copy)]
+pub enum Cores {
+    /// Keeps the other cores free for evaluating events.
+    One,
+    All,
+}
+
+/// Compiles a component to machine code for the engines of [`start`]. It uses an engine and threads of its
+/// own, because both keep the compiler's working memory for as long as they live.
 ///
 /// # Errors
-/// When the machine cannot run the compiled code.
-pub fn quiet_compiler() -> Result<Engine, EngineError> {
-    Engine::new(config().parallel_compilation(false)).map_err(EngineError::Config)
+/// When it does not compile, or there is no thread left.
+pub fn precompile(bytes: &[u8], cores: Cores) -> wasmtime::Result<Vec<u8>> {
+    let threads = ThreadPoolBuilder::new().thread_name(|_| "plugin-compiler".into());
+    let threads = match cores {
+        Cores::One => threads.num_threads(1),
+        Cores::All => threads,
+    };
+    let compile = || Engine::new(&config())?.precompile_component(bytes);
+    let compiled = threads.build_scoped(ThreadBuilder::run, |pool| pool.install(compile))?;
+    allocator::release_now();
+    compiled
 }
 
 fn config() -> Config {

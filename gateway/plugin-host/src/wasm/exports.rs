@@ -13,9 +13,10 @@ use super::{
     bindings::{
         PACKAGE, VERSIONS,
         nostr_gateway::plugin::types::{Context, EventParam, Verdict},
+        queries::{Query, QueryVerdict},
         rotation::exports::nostr_gateway::plugin::rotation::{Decision, Topic},
     },
-    capabilities::Host,
+    capabilities::{Capability, Host},
 };
 use crate::package::manifest::World;
 
@@ -41,6 +42,14 @@ pub enum Exports {
         may_visit: TypedFunc<(&'static str,), (bool,)>,
     },
     Rotation(TypedFunc<(&'static Topic,), (Decision,)>),
+}
+
+type JobFunction = TypedFunc<(Option<&'static str>,), (Result<(), String>,)>;
+
+/// The optional exports of an event filter.
+pub struct Hooks {
+    pub run: Option<JobFunction>,
+    pub check: Option<TypedFunc<(&'static Query,), (QueryVerdict,)>>,
 }
 
 /// The verdict of version 0.1.0, which has no `hold`.
@@ -95,7 +104,7 @@ impl LinkedComponent {
     }
 
     /// Creates an instance and calls its `init`. Runs guest code.
-    pub fn start(&self, store: &mut Store<Host>) -> wasmtime::Result<(Exports, InitResult)> {
+    pub fn start(&self, store: &mut Store<Host>) -> wasmtime::Result<(Exports, Hooks, InitResult)> {
         let instance = self.component.instantiate(&mut *store)?;
         let exports = match self.world {
             World::EventFilter if self.version == VERSIONS[0] => {
@@ -108,8 +117,31 @@ impl LinkedComponent {
             },
             World::SecretRotation => Exports::Rotation(self.function(instance, store, "decide")?),
         };
+        let hooks = Hooks {
+            run: self.hook(instance, store, &Capability::JOBS, ["background", "run"])?,
+            check: self.hook(instance, store, &Capability::QUERIES, ["queries", "check"])?,
+        };
         let (result,) = self.function(instance, store, "init")?.call(store, ())?;
-        Ok((exports, result))
+        Ok((exports, hooks, result))
+    }
+
+    /// Finds the function of an optional export, if the plugin has its capability.
+    fn hook<P: ComponentNamedList + Lower, R: ComponentNamedList + Lift>(
+        &self,
+        instance: Instance,
+        store: &mut Store<Host>,
+        capability: &Capability,
+        [interface, name]: [&str; 2],
+    ) -> wasmtime::Result<Option<TypedFunc<P, R>>> {
+        if !store.data().shared.granted.contains(capability) {
+            return Ok(None);
+        }
+        let component = self.component.component();
+        let index =
+            component.get_export_index(None, format!("{PACKAGE}/{interface}@{}", self.version));
+        let index = index.and_then(|index| component.get_export_index(Some(&index), name));
+        let missing = || format_err!("the capability {capability} needs the export `{interface}`");
+        instance.get_typed_func(store, index.ok_or_else(missing)?).map(Some)
     }
 
     fn function<P: ComponentNamedList + Lower, R: ComponentNamedList + Lift>(

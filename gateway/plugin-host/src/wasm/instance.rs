@@ -2,7 +2,8 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
-use wasmtime::{Engine, Store, StoreLimits, StoreLimitsBuilder, Trap};
+use nostr_gateway_pipeline::ClientQuery;
+use wasmtime::{Store, StoreLimits, StoreLimitsBuilder, Trap};
 
 use super::{
     bindings::{
@@ -10,18 +11,22 @@ use super::{
         rotation::exports::nostr_gateway::plugin::rotation::{Decision, Topic},
     },
     call_error::CallError,
-    capabilities::{Facts, HidingCalls, Host, LookupQuota, Lookups, Shared},
+    capabilities::{
+        Facts, HidingCalls, Host, LookupQuota, Lookups, Shared, downloads::Files, jobs::JobCall,
+    },
     deadline::Deadline,
-    exports::Exports,
+    exports::{Exports, Hooks},
     memory::InstanceMemory,
     plugin::Plugin,
+    query::{self, Checked},
 };
-use crate::{chain::verdict::Verdict, package::manifest::LimitsOfCall};
+use crate::{chain::verdict::Verdict, package::manifest::LimitsOfCall, sanitize::one_line};
 
 /// Time limit for creating an instance and its `init`, in milliseconds. Higher than for
 /// calls, because `init` reads the configuration.
 pub const INIT_MS: u64 = 2_000;
 
+const JOB_MS: u64 = 30_000;
 /// Enough for interpreters compiled to WebAssembly. The manifest limits the memory itself.
 const MAX_CORE_INSTANCES: usize = 64;
 const MAX_TABLES: usize = 64;
@@ -33,6 +38,7 @@ const MAX_TABLE_ELEMENTS: usize = 100_000;
 pub struct Instance {
     store: Store<Host>,
     exports: Exports,
+    hooks: Hooks,
     plugin: Arc<Plugin>,
     /// False after a failed call.
     alive: bool,
@@ -49,15 +55,36 @@ impl Instance {
 
     /// Like [`Self::new`], with other state for its capabilities.
     pub fn with_state(plugin: &Arc<Plugin>, shared: &Arc<Shared>) -> Result<Self, CallError> {
-        let mut store = store(plugin, shared, plugin.component.engine());
+        Self::with_files(
+            plugin,
+            shared,
+            shared.downloads.as_ref().map(|files| files.load_full()).unwrap_or_default(),
+        )
+    }
+
+    /// Like [`Self::with_state`], with downloads that may not be the current ones yet.
+    pub fn with_files(
+        plugin: &Arc<Plugin>,
+        shared: &Arc<Shared>,
+        files: Arc<Files>,
+    ) -> Result<Self, CallError> {
+        let mut store = store(plugin, shared, files);
         let started = plugin.component.start(&mut store);
-        let (exports, result) =
-            started.map_err(|error| plugin.failure(&error, store.data(), INIT_MS))?;
+        let (exports, hooks, result) = plugin.end_call(started, store.data(), INIT_MS)?;
         result.map_err(|text| CallError::init(&text))?;
         if let Some(state) = &shared.hiding {
             state.record_init(&store.data().hiding.requests);
         }
-        Ok(Self { store, exports, plugin: Arc::clone(plugin), alive: true })
+        Ok(Self { store, exports, hooks, plugin: Arc::clone(plugin), alive: true })
+    }
+
+    /// Returns the instance in this place, after replacing one that is missing, has failed or is outdated.
+    pub fn reuse<'a>(
+        place: &'a mut Option<Self>,
+        plugin: &Arc<Plugin>,
+    ) -> Result<&'a mut Self, CallError> {
+        let usable = place.take().filter(|instance| instance.alive && !instance.is_outdated());
+        Ok(place.insert(usable.map_or_else(|| Self::new(plugin), Ok)?))
     }
 
     /// Takes what the last call, which may be `init`, has hidden and requested.
@@ -67,6 +94,15 @@ impl Instance {
             hide.plugin = Some(self.plugin.manifest.id.clone());
         }
         calls
+    }
+
+    /// Returns whether a download has changed since its `init`.
+    pub fn is_outdated(&self) -> bool {
+        let host = self.store.data();
+        host.shared
+            .downloads
+            .as_ref()
+            .is_some_and(|downloads| !Arc::ptr_eq(&downloads.load(), &host.files))
     }
 
     /// Returns whether the instance can be used again.
@@ -92,7 +128,7 @@ impl Instance {
         let time_ms = own_ms.min(left_ms);
         self.alive = false;
         begin(&mut self.store, time_ms);
-        self.store.data_mut().facts = facts;
+        self.store.data_mut().describe(facts);
         let store = &mut self.store;
         let verdict = match &self.exports {
             Exports::Filter(evaluate) => {
@@ -106,16 +142,51 @@ impl Instance {
                 .map(|(topics,)| topics.map_or(types::Verdict::Accept, types::Verdict::Route)),
             Exports::Rotation(_) => return Err(CallError::trap("it does not evaluate events")),
         };
-        let verdict = verdict.map_err(|error| {
-            match self.plugin.failure(&error, self.store.data(), time_ms) {
-                // Other plugins used up the time if they left this one less than half of its own.
-                CallError::Time(_) if time_ms < own_ms / 2 => CallError::Budget(whole_ms),
-                failure => failure,
-            }
-        })?;
+        let awaited = self.store.data_mut().awaited.take();
+        let verdict =
+            self.plugin.end_call(verdict, self.store.data(), time_ms).map_err(|failure| {
+                match failure {
+                    // Other plugins used up the time if they left this one less than half of its own.
+                    CallError::Time(_) if time_ms < own_ms / 2 => CallError::Budget(whole_ms),
+                    failure => failure,
+                }
+            })?;
         let verdict = Verdict::check(verdict).map_err(CallError::Verdict)?;
         self.alive = true;
-        Ok(verdict)
+        Ok(match (verdict, awaited) {
+            (Verdict::Hold(_), Some(job)) => Verdict::Wait(job),
+            (verdict, _) => verdict,
+        })
+    }
+
+    /// Like [`Self::may_visit`], asks the read hook.
+    pub fn check_query(&mut self, query: &ClientQuery, left_ms: u64) -> Result<Checked, CallError> {
+        let Some(check) = self.hooks.check else { return Ok(Checked::Accept) };
+        let time_ms = self.plugin.manifest.limits.time_ms.min(left_ms);
+        begin(&mut self.store, time_ms);
+        self.store
+            .data_mut()
+            .describe(Facts { headers: query.viewer.headers().cloned(), ..Facts::default() });
+        let called = check.call(&mut self.store, (&query::lowered(query),));
+        self.alive = called.is_ok();
+        let (verdict,) = self.plugin.end_call(called, self.store.data(), time_ms)?;
+        query::checked(&query.filters, verdict).map_err(|why| CallError::Verdict(why.to_owned()))
+    }
+
+    /// Like [`Self::may_visit`], runs a job or the timer. What it has decided is in `call`, also after a failure.
+    pub fn run_job(&mut self, job: Option<&str>, call: &mut JobCall) -> Result<(), CallError> {
+        let Some(run) = self.hooks.run else {
+            return Err(CallError::trap("it lacks the capability jobs"));
+        };
+        begin(&mut self.store, JOB_MS);
+        self.store.data_mut().lookups.begin(LookupQuota::INIT);
+        self.store.data_mut().job = Some(mem::take(call));
+        let called = run.call(&mut self.store, (job,));
+        *call = self.store.data_mut().job.take().unwrap_or_default();
+        call.selections = self.take_hiding_calls().requests;
+        self.alive = called.is_ok();
+        let (result,) = self.plugin.end_call(called, self.store.data(), JOB_MS)?;
+        result.map_err(|text| CallError::Verdict(one_line(&text, 512)))
     }
 
     /// Asks a topic policy whether a visit may join a topic. Runs
@@ -130,7 +201,7 @@ impl Instance {
         let time_ms = self.plugin.manifest.limits.time_ms;
         begin(&mut self.store, time_ms);
         let answer = may_visit.call(&mut self.store, (topic,)).map(|(answer,)| answer);
-        answer.map_err(|error| self.plugin.failure(&error, self.store.data(), time_ms))
+        self.plugin.end_call(answer, self.store.data(), time_ms)
     }
 
     /// Like [`Self::may_visit`], asks a rotation policy whether to rotate the secret of a topic.
@@ -141,13 +212,13 @@ impl Instance {
         let time_ms = self.plugin.manifest.limits.time_ms;
         begin(&mut self.store, time_ms);
         let decision = decide.call(&mut self.store, (topic,)).map(|(decision,)| decision);
-        decision.map_err(|error| self.plugin.failure(&error, self.store.data(), time_ms))
+        self.plugin.end_call(decision, self.store.data(), time_ms)
     }
 }
 
 /// Creates the wasmtime store of one instance, with all limits of the manifest. The time limit of `init`
 /// starts here, because creating the instance runs guest code too.
-fn store(plugin: &Plugin, shared: &Arc<Shared>, engine: &Engine) -> Store<Host> {
+fn store(plugin: &Plugin, shared: &Arc<Shared>, files: Arc<Files>) -> Store<Host> {
     let limits = &plugin.manifest.limits;
     let host = Host {
         limits: InstanceMemory::new(limits_of(limits), plugin.memory.clone()),
@@ -157,8 +228,13 @@ fn store(plugin: &Plugin, shared: &Arc<Shared>, engine: &Engine) -> Store<Host> 
         facts: Facts::default(),
         hiding: HidingCalls::default(),
         uncaught: None,
+        wasi: None,
+        files,
+        job: None,
+        awaited: None,
+        jobs_left: None,
     };
-    let mut store = Store::new(engine, host);
+    let mut store = Store::new(plugin.component.engine(), host);
     store.limiter(|host| &mut host.limits);
     store.set_hostcall_fuel(bytes(limits.output_bytes));
     store.epoch_deadline_callback(|mut context| Ok(context.data_mut().deadline.reached()));
@@ -188,13 +264,32 @@ fn begin(store: &mut Store<Host>, time_ms: u64) {
     let host = store.data_mut();
     host.deadline = deadline;
     host.uncaught = None;
+    host.jobs_left = None;
     host.facts = Facts::default();
     host.hiding = HidingCalls::default();
     host.lookups.begin(LookupQuota::CALL);
 }
 
 impl Plugin {
-    fn failure(&self, error: &wasmtime::Error, host: &Host, time_ms: u64) -> CallError {
+    fn end_call<T>(
+        &self,
+        result: wasmtime::Result<T>,
+        host: &Host,
+        time_ms: u64,
+    ) -> Result<T, CallError> {
+        let stderr = host.wasi.as_ref().map(|wasi| wasi.end_call()).unwrap_or_default();
+        result.map_err(|error| {
+            self.failure(&error, host, String::from_utf8_lossy(&stderr).trim(), time_ms)
+        })
+    }
+
+    fn failure(
+        &self,
+        error: &wasmtime::Error,
+        host: &Host,
+        stderr: &str,
+        time_ms: u64,
+    ) -> CallError {
         let limits = &self.manifest.limits;
         match error.downcast_ref::<Trap>() {
             Some(Trap::Interrupt) => return CallError::Time(time_ms),
@@ -209,6 +304,10 @@ impl Plugin {
         if root.contains("too much data") {
             return CallError::Output(limits.output_bytes);
         }
-        host.uncaught.clone().unwrap_or_else(|| CallError::trap(&root))
+        let has_aborted =
+            error.downcast_ref() == Some(&Trap::UnreachableCodeReached) && !stderr.is_empty();
+        host.uncaught
+            .clone()
+            .unwrap_or_else(|| CallError::trap(if has_aborted { stderr } else { &root }))
     }
 }

@@ -1,11 +1,11 @@
-//! Links a component with the host interfaces that its manifest lists, and no others.
+//! Links a component with WASI and the host interfaces that its manifest lists.
 
 use wasmtime::{
     Engine,
-    component::{Component, Linker, types::ComponentItem},
+    component::{Component, Linker, LinkerInstance, ResourceType, types::ComponentItem},
 };
 
-use super::{bindings, capabilities::Host};
+use super::{bindings, capabilities::Host, wasi};
 use crate::package::manifest::Capability;
 
 /// Why a component cannot be linked.
@@ -28,11 +28,48 @@ pub fn linker(
     component: &Component,
     granted: &[Capability],
 ) -> Result<Linker<Host>, LinkerError> {
-    for (name, item) in component.component_type().imports(engine) {
-        check(name, matches!(item.ty, ComponentItem::ComponentInstance(_)), granted)?;
+    let (mut linker, imports, mut resources) =
+        (Linker::new(engine), component.component_type(), Vec::new());
+    // Interpreters import a whole world, whatever their program uses.
+    let imports_all =
+        Capability::ALL.iter().filter(|capability| capability.link.is_some()).all(|capability| {
+            let prefix = format!("{}/{}@", bindings::PACKAGE, capability.name);
+            imports.imports(engine).any(|(name, _)| name.starts_with(&prefix))
+        });
+    for (name, item) in imports.imports(engine) {
+        let denial =
+            match check(name, matches!(item.ty, ComponentItem::ComponentInstance(_)), granted) {
+                Ok(()) => None,
+                Err(_) if wasi::PACKAGES.iter().any(|package| name.starts_with(package)) => None,
+                Err(LinkerError::Unknown(name)) if name.starts_with("wasi:") => {
+                    Some(format!("`{name}` is denied"))
+                }
+                Err(error @ LinkerError::NotGranted(..)) if imports_all => Some(error.to_string()),
+                Err(error) => return Err(error),
+            };
+        let ComponentItem::ComponentInstance(interface) = item.ty else { continue };
+        let mut denied = denial
+            .as_ref()
+            .map(|_| linker.instance(name))
+            .transpose()
+            .map_err(LinkerError::Link)?;
+        for (name, item) in interface.exports(engine) {
+            // Only the first interface that has a resource defines it.
+            if let ComponentItem::Resource(resource) = item.ty {
+                if resources.contains(&resource) {
+                    continue;
+                }
+                resources.push(resource);
+            }
+            if let Some((denied, why)) = denied.as_mut().zip(denial.clone()) {
+                deny(denied, name, &item.ty, why).map_err(LinkerError::Link)?;
+            }
+        }
     }
-    let mut linker = Linker::new(engine);
-    for capability in Capability::ALL.iter().filter(|capability| granted.contains(capability)) {
+    if imports.imports(engine).any(|(name, _)| name.starts_with("wasi:")) {
+        wasi::link(&mut linker).map_err(LinkerError::Link)?;
+    }
+    for capability in Capability::ALL.iter().filter(|capability| capability.is_among(granted)) {
         let Some(link) = capability.link else { continue };
         for version in bindings::VERSIONS {
             let name = format!("{}/{}@{version}", bindings::PACKAGE, capability.name);
@@ -43,6 +80,24 @@ pub fn linker(
         }
     }
     Ok(linker)
+}
+
+/// Defines an item of an interface so that its use ends the call.
+fn deny(
+    linker: &mut LinkerInstance<'_, Host>,
+    name: &str,
+    item: &ComponentItem,
+    why: String,
+) -> wasmtime::Result<()> {
+    match item {
+        ComponentItem::ComponentFunc(_) => {
+            linker.func_new(name, move |_, _, _, _| Err(wasmtime::format_err!("{why}")))
+        }
+        ComponentItem::Resource(_) => {
+            linker.resource(name, ResourceType::host::<()>(), |_, _| Ok(()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks one import, written `package/interface@version`.
@@ -63,7 +118,7 @@ fn check(import: &str, is_interface: bool, granted: &[Capability]) -> Result<(),
     let capability = Capability::parse(interface)
         .filter(|capability| capability.link.is_some())
         .ok_or_else(unknown)?;
-    if !granted.contains(&capability) {
+    if !capability.is_among(granted) {
         return Err(LinkerError::NotGranted(interface.to_owned(), capability.name));
     }
     Ok(())

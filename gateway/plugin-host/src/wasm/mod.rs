@@ -13,4 +13,6 @@ pub(super) mod instance;
 pub(super) mod linker;
 pub(super) mod memory;
 pub(super) mod plugin;
+pub(super) mod query;
 pub(super) mod version_check;
+pub(super) mod wasi;

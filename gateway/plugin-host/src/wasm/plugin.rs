@@ -80,8 +80,7 @@ pub fn read(file: &Path) -> Result<Vec<u8>, PluginError> {
 /// A plugin that can be instantiated.
 pub struct Plugin {
     pub manifest: Manifest,
-    /// Optional capabilities that are not granted.
-    pub denied: Vec<Capability>,
+
     pub component: LinkedComponent,
     pub shared: Arc<Shared>,
     /// Bytes of all instances.
@@ -97,21 +96,24 @@ impl Plugin {
     pub fn load(
         component: &Component,
         manifest: Manifest,
-        denied: Vec<Capability>,
+        granted: Vec<Capability>,
+        folder: &Path,
         log: Arc<PluginLog>,
         services: &HostServices,
     ) -> Result<Arc<Self>, PluginError> {
         version_check::check(component.engine(), component)?;
+
         let linker = linker::linker(component.engine(), component, &manifest.linked())?;
         let component = linker
             .instantiate_pre(component)
             .and_then(|component| LinkedComponent::new(component, manifest.world))
             .map_err(|error| PluginError::World(manifest.world.name(), brief(&error)))?;
-        let shared = Shared::new(&manifest, &denied, log, services).map_err(PluginError::Kv)?;
+        let shared =
+            Shared::new(&manifest, granted, folder, log, services).map_err(PluginError::Kv)?;
         let labels = PluginIdLabels { plugin: manifest.id.clone() };
         let memory = services.metrics.plugin_memory.get_or_create_owned(&labels);
         let shared = Arc::new(shared);
-        Ok(Arc::new(Self { manifest, denied, component, shared, memory }))
+        Ok(Arc::new(Self { manifest, component, shared, memory }))
     }
 }
 

@@ -104,6 +104,16 @@ pub fn invite_discovery(topic: &Topic, key: &TopicKey, invite: &[u8; 32]) -> Zer
     Derivation::new(&secret).key("invite discovery", topic, 0)
 }
 
+/// Replaces the topic key in the tags of a recovery. The admin key alone leads to it.
+pub fn recovery_key(topic: &Topic) -> TopicKey {
+    TopicKey(Derivation::new(&topic.admin).key("recovery", topic, 0))
+}
+
+/// Replaces the topic key in the tags of an introduction.
+pub fn introduction_key(topic: &Topic, key: &TopicKey) -> TopicKey {
+    TopicKey(Derivation::new(key.expose()).key("introduction", topic, 0))
+}
+
 struct Derivation(Hkdf<Sha256>);
 
 impl Derivation {

@@ -22,6 +22,7 @@ pub mod epochs;
 pub mod fuzz;
 pub mod invite;
 pub mod message;
+pub mod names;
 pub mod proof;
 pub mod roster;
 pub mod seal;

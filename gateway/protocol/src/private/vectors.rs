@@ -11,8 +11,9 @@ use super::{
     MemberId, Topic,
     admin_key::AdminKey,
     admission::Admission,
-    derive::{EpochKeys, EpochSecret, TopicKey, tag_key},
+    derive::{EpochKeys, EpochSecret, TopicKey, introduction_key, recovery_key, tag_key},
     invite::{Invite, Peer},
+    names::Names,
     proof::{Binding, Role},
     roster::{Body, Header, Roster, RosterHash, RosterPosition, Uses},
     seal::Sealer,
@@ -75,6 +76,17 @@ fn vectors() -> Value {
     };
 
     let admin_key = AdminKey { name: topic.name.clone(), key: admin.clone() };
+    let names = Names::sign(
+        &topic,
+        &admin,
+        2,
+        responder.to_string(),
+        [(initiator.to_string(), "Büro".to_owned())].into(),
+    );
+    assert!(names.replace(&Names::default(), &topic) && !names.replace(&names, &topic));
+    let mut forged = names.clone();
+    forged.version += 1;
+    assert!(!forged.replace(&names, &topic));
 
     json!({
         "given": {
@@ -99,6 +111,8 @@ fn vectors() -> Value {
             "membership proof": hex::encode(&*keys.proof),
             "commitment": hex::encode(&keys.commitment),
             "topic tag": hex::encode(&*tag_key(&topic, &topic_key)),
+            "introduction": hex::encode(introduction_key(&topic, &topic_key).expose()),
+            "recovery": hex::encode(recovery_key(&topic).expose()),
         },
         "frame": { "plain": frame, "sealed": hex::encode(&sealed) },
         "stream": { "initiator": side(Role::Initiator), "responder": side(Role::Responder) },
@@ -110,6 +124,7 @@ fn vectors() -> Value {
             "bytes": hex::encode(&admission_bytes),
             "rank": hex::encode(&admission.rank(&topic)),
         },
+        "names": names,
         "invite": invite.encode().as_str(),
         "admin key": admin_key.encode().as_str(),
     })

@@ -68,18 +68,25 @@ pub(crate) fn answer(
     };
     // Not from the `Host` header: another relay that passes the challenge on could choose that.
     let urls = here.iter().fold(OwnUrls::default(), |urls, here| {
+        let urls =
+            host_names().fold(urls, |urls, name| urls.and(&format!("ws://{name}:{}", here.port())));
         urls.and(&format!(
             "ws://{}",
             std::net::SocketAddr::new(here.ip().to_canonical(), here.port())
         ))
     });
     let is_app = is_app(headers, &urls, &relay);
-    let remote = Client { address, local: false, unnamed: false };
+    let remote = Client {
+        address,
+        local: false,
+        unnamed: false,
+        is_proxied: crate::forwarded::is_forwarded(headers),
+    };
     // The rights of a local client. The session uses them only after an owner has authenticated.
     let local = Client { local: true, ..remote };
     let queries = local.for_queries(connection, is_app, headers);
-    let viewer =
-        SharedViewer::new(queries, local.identity(is_app, headers), &relay.private).with_urls(urls);
+    let viewer = SharedViewer::new(queries, local.identity(is_app, headers, false), &relay.private)
+        .with_request(urls, super::client_headers(headers));
     let client = ClientInfo {
         connection,
         address,
@@ -95,6 +102,16 @@ pub(crate) fn answer(
         let _permit = permit;
         Box::pin(session::run_for_owner(stream, client, relay, shutdown, off)).await;
     })
+}
+
+/// The names of this machine in a home network.
+fn host_names() -> impl Iterator<Item = String> {
+    let full = nostr_gateway_sys::host_name::get().unwrap_or_else(|| "localhost".to_owned());
+    let short = full.split('.').next().unwrap_or_default();
+    ["", ".local", ".lan", ".home.arpa"]
+        .map(|domain| format!("{short}{domain}"))
+        .into_iter()
+        .chain([full])
 }
 
 /// Whether the client is an app and not a web page, or a page that counts as one. Some websocket libraries

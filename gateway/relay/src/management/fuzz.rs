@@ -60,7 +60,11 @@ pub fn forwarded(input: &[u8]) {
             return;
         };
         let headers = HeaderMap::from_iter([("x-forwarded-for".parse().unwrap(), line)]);
-        let client = Client::of(proxy, &headers, &[Network::host(proxy)]);
+        let config = crate::RelayConfig {
+            trusted_proxies: vec![Network::host(proxy)],
+            ..Default::default()
+        };
+        let client = Client::of(proxy.into(), &headers, &config);
         assert_eq!((client.address.to_string(), client.local), ("203.0.113.7".to_owned(), false));
     }
 }

@@ -128,14 +128,26 @@ impl Session {
     /// Why this connection may not publish the event, or `None`.
     pub(super) fn refusal_to_write(&self, event: &Event) -> Option<Reason> {
         let refusal = self.relay.access.refusal_to_publish(&self.viewer.load(), event);
-        refusal.or_else(|| self.refusal_of_topic())
+        refusal.filter(|_| !self.has_guest()).or_else(|| self.refusal_of_topic())
+    }
+
+    /// Whether the key may use the topic of this URL, whatever the access rules say.
+    pub(super) fn is_guest(&self, key: &PublicKey) -> bool {
+        matches!(&self.scope, Scope::Topic(name) if self.relay.private.guests(name).contains(key))
+            && !self.relay.moderation.rules().banned_pubkeys.contains_key(key)
+    }
+
+    fn has_guest(&self) -> bool {
+        self.viewer.load().keys().iter().any(|key| self.is_guest(key))
     }
 
     /// Why this connection may not run this query, or `None`. Queries for nothing but direct messages and
     /// gift wraps (NIP-04, NIP-59) need authentication, as one of the parties that they name.
     pub(super) fn refusal_to_read(&self, filters: &[Filter]) -> Option<Reason> {
         let refusal = self.relay.access.refusal(&self.viewer.load(), Action::Read);
-        if let Some(reason) = refusal.or_else(|| self.refusal_of_topic()) {
+        if let Some(reason) =
+            refusal.filter(|_| !self.has_guest()).or_else(|| self.refusal_of_topic())
+        {
             return Some(reason);
         }
         if !self.relay.reader.can_search() && filters.iter().any(|filter| filter.words().is_some())
@@ -174,9 +186,12 @@ impl Session {
             let (reader, viewer) = (self.relay.reader.clone(), self.viewer.load_full());
             let filters = filters.to_vec();
             async move {
+                let text = if viewer.is_visitor() {
+                    "these kinds are visible only to their author (access.open_drafts)"
+                } else {
+                    "these kinds are visible only to their author, and to the site that wrote them"
+                };
                 let hides = reader.hides_personal(filters, viewer).await.unwrap_or_default();
-                let text =
-                    "these kinds are visible only to their author, and to the site that wrote them";
                 hides.then(|| Reason::new(Prefix::AuthRequired, text))
             }
             .boxed()
@@ -186,7 +201,7 @@ impl Session {
 
     fn may_hide_personal(&self, filter: &Filter) -> bool {
         let viewer = self.viewer.load();
-        viewer.role() == Role::Page
+        (viewer.role() == Role::Page || viewer.is_visitor())
             && filter.kinds.iter().flatten().any(|kind| kinds::is_hidden_from_pages(*kind))
             && filter
                 .authors

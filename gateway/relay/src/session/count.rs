@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use nostr_gateway_pipeline::{Count, StoreError};
+use nostr_gateway_pipeline::{Count, QueryVerb, StoreError};
 use nostr_gateway_protocol::{Filter, Prefix, Reason, client_message};
 use nostr_gateway_sys::tasks::{self, OwnedTask};
 
@@ -56,9 +56,10 @@ impl Session {
     pub(super) async fn count(
         &mut self,
         id: Arc<str>,
-        filters: Vec<Filter>,
+        mut filters: Vec<Filter>,
     ) -> Result<(), SessionEnd> {
-        if let Some(reason) = self.refusal_to_count(&filters) {
+        let refusal = self.check_query(QueryVerb::Count, &mut filters).await;
+        if let Some(reason) = refusal.or_else(|| self.refusal_to_count(&filters)) {
             // NIP-45 answers a refused COUNT with CLOSED.
             return self.answer(Some(reason.prefix), client_message::closed(&id, &reason)).await;
         }
@@ -81,9 +82,6 @@ impl Session {
     }
 
     fn refusal_to_count(&self, filters: &[Filter]) -> Option<Reason> {
-        if let Some(reason) = self.refusal_to_read(filters) {
-            return Some(reason);
-        }
         let pending = self.counting.as_ref().map(|counting| &counting.pending);
         let max = self.relay.config.max_subscriptions;
         if pending.is_some_and(|pending| pending.len() >= max) {

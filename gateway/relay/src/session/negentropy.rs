@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use nostr_gateway_pipeline::QueryVerb;
 use nostr_gateway_protocol::{EventId, Filter, Prefix, Reason, client_message, id_set::IdSet};
 use nostr_gateway_sys::tasks::{self, OwnedTask};
 use tokio::{
@@ -118,11 +119,12 @@ impl Session {
     pub(super) async fn open_negentropy(
         &mut self,
         id: Arc<str>,
-        filters: Vec<Filter>,
+        mut filters: Vec<Filter>,
         message: Vec<u8>,
     ) -> Result<(), SessionEnd> {
         self.close_negentropy(&id);
-        if let Some(reason) = self.refusal_to_reconcile(&filters) {
+        let refusal = self.check_query(QueryVerb::NegOpen, &mut filters).await;
+        if let Some(reason) = refusal.or_else(|| self.refusal_to_reconcile(&filters)) {
             return self.answer(Some(reason.prefix), client_message::neg_error(&id, &reason)).await;
         }
         let query = match self.rates.as_ref().map(|rates| rates.long_query()) {
@@ -143,9 +145,6 @@ impl Session {
     }
 
     fn refusal_to_reconcile(&self, filters: &[Filter]) -> Option<Reason> {
-        if let Some(reason) = self.refusal_to_read(filters) {
-            return Some(reason);
-        }
         let open = self.negentropies.as_ref().map_or(0, |negentropies| negentropies.open.len());
         if open >= MAX_OPEN {
             let text = format!("more than {MAX_OPEN} reconciliations at once; close one first");

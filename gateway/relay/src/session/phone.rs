@@ -1,5 +1,5 @@
 //! Sessions on the port for phones. Nothing is served until an owner has authenticated (NIP-42); from then on
-//! the session is like that of a local client.
+//! the session is like that of a local client. A guest gets only the topic of the URL.
 //!
 //! Messages that arrive before AUTH are held briefly, because some clients (Damus) publish as soon as they
 //! connect, and give up after any `OK false`.
@@ -133,7 +133,10 @@ impl Session {
         else {
             return Ok(None);
         };
-        if key.as_ref().is_ok_and(|key| !self.relay.owners.contains(key)) {
+        let other = key.as_ref().ok().filter(|key| !self.relay.owners.contains(key));
+        if other.is_some_and(|key| self.is_guest(key)) {
+            self.viewer.make_visitor();
+        } else if other.is_some() {
             *refusal = Reason::restricted(OWNERS_ONLY);
             key = Err(refusal.clone());
         }
@@ -176,9 +179,10 @@ impl Session {
                 return end;
             }
         }
-        let owners = self.relay.owners.clone();
+        // `topic disallow` closes the connections of a guest.
+        let (owners, is_guest) = (self.relay.owners.clone(), self.viewer.load().is_visitor());
         let removed = async move {
-            while owners.contains(&owner) {
+            while is_guest || owners.contains(&owner) {
                 sleep(OWNER_CHECK_INTERVAL).await;
             }
         };

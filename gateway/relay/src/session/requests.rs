@@ -4,7 +4,8 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use nostr_gateway_pipeline::{
-    QueryClient, ScanItem, Scope, Seq, StoreError, neighbor_queries::missed_references,
+    ClientQuery, Origin, QueryClient, QueryVerb, ScanItem, Scope, Seq, StoreError,
+    neighbor_queries::missed_references,
 };
 use nostr_gateway_protocol::{
     Event, Filter, Prefix, Reason,
@@ -23,6 +24,32 @@ const GIFT_WRAP_FIELD: &str = r#""kind":1059,"#;
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
 impl Session {
+    /// Applies the access rules and the read hooks, which may narrow the filters. Returns why the query is refused.
+    pub(super) async fn check_query(
+        &mut self,
+        verb: QueryVerb,
+        filters: &mut Vec<Filter>,
+    ) -> Option<Reason> {
+        let (refusal, policy) = (self.refusal_to_read(filters), &self.relay.query_policy);
+        let Origin::Client { address, .. } = self.origin else { return refusal };
+        if refusal.is_some() || !policy.checks_queries() {
+            return refusal;
+        }
+        let topic = match &self.scope {
+            Scope::Topic(topic) => Some(topic.clone()),
+            Scope::All => None,
+        };
+        let viewer = self.viewer.load_full();
+        let checking = policy.check_query(ClientQuery {
+            verb,
+            filters: std::mem::take(filters),
+            topic,
+            address,
+            viewer,
+        });
+        checking.await.map(|narrowed| *filters = narrowed).err()
+    }
+
     pub(super) async fn open_subscription(
         &mut self,
         id: Arc<str>,
@@ -30,7 +57,7 @@ impl Session {
     ) -> Result<(), SessionEnd> {
         // NIP-01: a REQ with the id of an open subscription replaces it.
         self.close_subscription(&id);
-        if let Some(reason) = self.refusal_to_read(&filters) {
+        if let Some(reason) = self.check_query(QueryVerb::Req, &mut filters).await {
             return self.answer(Some(reason.prefix), client_message::closed(&id, &reason)).await;
         }
         if self.open.len() >= self.relay.config.max_subscriptions {

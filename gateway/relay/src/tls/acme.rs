@@ -1,27 +1,33 @@
 //! Gets and renews the certificate by ACME (RFC 8555). The server checks the name on the TLS port itself
 //! (TLS-ALPN-01), so port 80 is not needed.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+mod cache;
+mod orders;
+
+use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
 use anyhow::anyhow;
 use futures_util::{FutureExt, StreamExt};
-use nostr_gateway_sys::ca_certs;
+use nostr_gateway_sys::{ca_certs, clock::unix_now};
 use parking_lot::Mutex;
+use tokio::time::timeout;
 use tokio_rustls::rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use tokio_rustls_acme::{
     AcmeConfig, AcmeState, EventError, EventOk, OrderError, ResolvesServerCertAcme,
-    acme::AcmeError, caches::DirCache,
+    acme::{AcmeError, Problem},
 };
 use url::Url;
 
+use self::cache::Cache;
 use super::{ACME_PROTOCOL, Certificates, TlsHealth};
-use crate::config::{RelayConfig, TlsConfig};
+use crate::{RelayConfig, TlsConfig};
 
+/// The delays after failed orders.
+const RETRY_MINUTES: [u64; 4] = [1, 10, 100, 360];
+const MAX_BAD_NONCES: u32 = 8;
 /// The folder in the data directory for the account's key and the certificate.
 const FOLDER: &str = "acme";
 /// A silent client is replaced after this time, which is longer than its longest backoff. Its requests have no
@@ -62,78 +68,112 @@ pub(super) async fn start(
     data_dir: &Path,
     health: TlsHealth,
 ) -> anyhow::Result<Certificates> {
-    let client = client_config(&config.acme_ca_file).await;
-    let client = client.map_err(|error| anyhow!("tls.acme_ca_file: {error}"))?;
-    let (directory, folder) = (config.acme_directory.clone(), data_dir.join(FOLDER));
-    let resolvers = Arc::new(Resolvers::default());
+    let own = ca_certs::read(&config.acme_ca_file)
+        .await
+        .map_err(|error| anyhow!("tls.acme_ca_file: {error}"))?;
+    let client = ca_certs::client_config(ca_certs::verifier(own, Vec::new()));
+    let (directory, resolvers) = (config.acme_directory.clone(), Arc::new(Resolvers::default()));
     let resolver: Arc<dyn ResolvesServerCert> = resolvers.clone();
     *health.0.lock() = Some(format!("ACME: waiting for the first certificate from {directory}"));
-    let renew = async move {
-        loop {
-            let state = AcmeConfig::new_with_client_tls_config(domains.clone(), client.clone())
-                .directory(&directory)
-                .cache(DirCache::new(folder.clone()))
-                .state();
-            run(state, &resolvers, &health).await;
-        }
+    let cache = Cache {
+        folder: data_dir.join(FOLDER),
+        domains,
+        directory,
+        client,
+        health,
+        written: Arc::default(),
+        not_before: 0,
     };
-    Ok((resolver, renew.boxed()))
+    Ok((resolver, renew(cache, resolvers).boxed()))
 }
 
-async fn client_config(ca_file: &Path) -> anyhow::Result<Arc<ClientConfig>> {
-    let authorities = ca_certs::read(ca_file).await.map_err(anyhow::Error::msg)?;
-    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    for authority in authorities {
-        roots.add(authority)?;
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config))
-}
-
-/// Runs a client until it has been silent for [`RESTART_INTERVAL`].
-async fn run(mut state: AcmeState<io::Error>, resolvers: &Resolvers, health: &TlsHealth) {
-    *resolvers.ordering.lock() = Some(state.resolver());
-    // Without the saved certificate a new client would order another one, and servers limit that.
-    let mut is_saved = true;
+/// Gives each order a client of its own, because the library would repeat a failed one within seconds.
+async fn renew(mut cache: Cache, resolvers: Arc<Resolvers>) {
+    let (mut failures, mut bad_nonces) = (0, 0);
     loop {
-        let event = match tokio::time::timeout(RESTART_INTERVAL, state.next()).await {
-            Ok(Some(event)) => event,
-            Err(_) if !is_saved => continue,
-            Ok(None) | Err(_) => return,
-        };
-        match event {
-            Ok(EventOk::DeployedCachedCert | EventOk::DeployedNewCert) => {
-                *resolvers.serving.lock() = Some(state.resolver());
-                health.recover();
+        let config =
+            AcmeConfig::new_with_client_tls_config(cache.domains.clone(), cache.client.clone());
+        let state = config.directory(&cache.directory).cache(cache.clone()).state();
+        match timeout(RESTART_INTERVAL, order(state, &resolvers, &cache.health)).await {
+            Err(_) => {}
+            Ok(Ok(())) => (failures, bad_nonces) = (0, 0),
+            // Servers may refuse any nonce, and expect the request again (RFC 8555 §6.5).
+            Ok(Err(why)) if why.contains("badNonce") && bad_nonces < MAX_BAD_NONCES => {
+                bad_nonces += 1;
+                cache.change_orders(|orders| _ = orders.failed.pop()).await;
             }
-            Ok(EventOk::CertCacheStore) => {
-                is_saved = true;
-                tracing::info!("got a TLS certificate by ACME");
-            }
-            Ok(EventOk::AccountCacheStore) => {}
-            Err(EventError::Order(error)) => {
-                let effect = if resolvers.serving.lock().is_some() {
-                    "the previous certificate stays in use until it expires"
-                } else {
-                    "wss:// does not work yet"
-                };
-                let why = if matches!(error, OrderError::Acme(AcmeError::HttpRequest(_))) {
-                    "the ACME server is unreachable, or refuses the request"
-                } else {
-                    "the ACME server must reach tls.listen at port 443 of the name in relay.url"
-                };
-                // The library's text is long and technical, so it comes last.
-                health.fail(format!(
-                    "cannot get a certificate by ACME: {why}; retrying; {effect} ({error})"
-                ));
-            }
-            Err(error) => {
-                is_saved &= !matches!(error, EventError::CertCacheStore(_));
-                health.fail(format!("ACME, folder {FOLDER} of the data directory: {error}"));
+            Ok(Err(why)) => {
+                let minutes = RETRY_MINUTES[failures.min(RETRY_MINUTES.len() - 1)];
+                (failures, cache.not_before) = (failures + 1, unix_now() + 60 * minutes);
+                cache.report(&format!("{why}; retrying in {minutes} min")).await;
             }
         }
+    }
+}
+
+/// Serves the saved certificate, and orders a new one when that is due.
+async fn order(
+    mut state: AcmeState<Infallible>,
+    resolvers: &Resolvers,
+    health: &TlsHealth,
+) -> Result<(), String> {
+    *resolvers.ordering.lock() = Some(state.resolver());
+    while let Some(event) = state.next().await {
+        match event {
+            Ok(event @ (EventOk::DeployedCachedCert | EventOk::DeployedNewCert)) => {
+                let is_first = resolvers.serving.lock().replace(state.resolver()).is_none();
+                if is_first || matches!(event, EventOk::DeployedNewCert) {
+                    health.recover();
+                }
+            }
+            Ok(EventOk::CertCacheStore) => break,
+            Ok(EventOk::AccountCacheStore) | Err(EventError::CachedCertParse(_)) => {}
+            Err(EventError::Order(error)) => return Err(explain(error)),
+            Err(EventError::NewCertParse(_)) => {
+                return Err("the server has sent an invalid certificate".to_owned());
+            }
+        }
+    }
+    tracing::info!("got a TLS certificate by ACME");
+    Ok(())
+}
+
+fn explain(error: OrderError) -> String {
+    let problem = match error {
+        OrderError::BadAuth(auth) => {
+            auth.challenges.into_iter().find_map(|challenge| challenge.error)
+        }
+        OrderError::BadOrder(order) | OrderError::ProcessingTimeout(order) => order.error,
+        OrderError::Acme(AcmeError::HttpRequest(error)) => {
+            return explain_request(&error.to_string());
+        }
+        error => return error.to_string(),
+    };
+    let detail = problem.and_then(|problem| problem.detail).map(|detail| format!(" ({detail})"));
+    format!(
+        "the ACME server must reach tls.listen at port 443 of the name in relay.url{}",
+        detail.unwrap_or_default()
+    )
+}
+
+/// The library does not export the type of this error.
+fn explain_request(error: &str) -> String {
+    if let Some((status, body)) =
+        error.strip_prefix("non 2xx http status: ").and_then(|rest| rest.split_once(' '))
+    {
+        let problem = serde_json::from_str::<String>(body)
+            .and_then(|body| serde_json::from_str::<Problem>(&body));
+        let parts = problem.into_iter().flat_map(|problem| [problem.typ, problem.detail]).flatten();
+        parts.fold(
+            format!("the ACME server refuses the request with HTTP {status}"),
+            |text, part| format!("{text}, {part}"),
+        )
+    } else if error.contains("InvalidCertificate") {
+        format!(
+            "the ACME server is not trusted: {}",
+            ca_certs::explain(error).replace("ca_file", "tls.acme_ca_file")
+        )
+    } else {
+        "the ACME server is unreachable".to_owned()
     }
 }

@@ -3,15 +3,14 @@
 //! The files are compared by content, because tools replace them in many ways: in place, by renaming, or by
 //! changing a link.
 
-use std::{fs, io, path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
-use nostr_gateway_sys::{clock::unix_now, tasks};
+use nostr_gateway_sys::{ca_certs, clock::unix_now, pem, tasks};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::{
     Error,
     crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
@@ -21,7 +20,6 @@ use super::{Certificates, TlsHealth};
 use crate::config::TlsConfig;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The last certificate that was usable.
 #[derive(Debug, Default)]
@@ -106,16 +104,15 @@ impl Watcher {
 impl Files {
     fn read(config: &TlsConfig) -> Result<Self, String> {
         Ok(Self {
-            chain: read(&config.certificate).map_err(|error| about_chain(config, error))?,
-            key: read(&config.key).map_err(|error| about_key(config, error))?,
+            chain: pem::read(&config.certificate).map_err(|error| about_chain(config, error))?,
+            key: pem::read(&config.key).map_err(|error| about_key(config, error))?,
         })
     }
 
     /// Returns the certificate with its key, and when it expires.
     fn parse(&self, config: &TlsConfig) -> Result<(CertifiedKey, ASN1Time), String> {
         let incomplete = || about_chain(config, "not a complete certificate in PEM format");
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.chain).collect();
-        let chain = chain.map_err(|_| incomplete())?;
+        let chain = pem::certificates(&self.chain).map_err(|why| about_chain(config, why))?;
         let (begins, expires) = {
             let first = chain.first().ok_or_else(incomplete)?;
             let (_, first) =
@@ -129,27 +126,18 @@ impl Files {
             let why = format!("the certificate is not valid before {begins}; check the clock");
             return Err(about_chain(config, why));
         }
-        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|_| {
-            about_key(config, "not a complete private key in PEM format, without a password")
-        })?;
+        let key = pem::private_key(&self.key).map_err(|why| about_key(config, why))?;
         match CertifiedKey::from_der(chain, key, &ring::default_provider()) {
             Ok(certificate) => Ok((certificate, expires)),
             Err(Error::InconsistentKeys(_)) => {
                 Err(about_key(config, "the key does not match the certificate"))
             }
-            Err(error @ Error::InvalidCertificate(_)) => Err(about_chain(config, error)),
+            Err(error @ Error::InvalidCertificate(_)) => {
+                Err(about_chain(config, ca_certs::explain(&error.to_string()).replace("peer ", "")))
+            }
             Err(error) => Err(about_key(config, error)),
         }
     }
-}
-
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let found = fs::metadata(path)?;
-    // Reading a pipe or a device might never end.
-    if !found.is_file() || found.len() > MAX_FILE_BYTES {
-        return Err(io::Error::other("not a regular file of at most 1 MiB"));
-    }
-    fs::read(path)
 }
 
 fn is_past(time: &ASN1Time) -> bool {

@@ -67,8 +67,8 @@ impl World {
         let writer = Some(WriterId::of(&site));
         let identity = match client {
             Client::Program => Role::Program.into(),
-            Client::Phone => Identity { role: Role::Remote, writer, site: None },
-            _ => Identity { role: Role::Page, writer, site: Some(site.into()) },
+            Client::Phone => Identity { role: Role::Remote, writer, site: None, is_visitor: false },
+            _ => Identity { role: Role::Page, writer, site: Some(site.into()), is_visitor: false },
         };
         let keys = (client == Client::Author).then(|| Author::new(1).pubkey());
         Viewer::new(identity, keys.into_iter().collect(), &self.core.private)

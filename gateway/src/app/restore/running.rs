@@ -35,7 +35,8 @@ impl RestoreService {
     pub fn hand_over(&self, backup: Prepared, replied: CancellationToken) -> Option<Restored> {
         let before = Some(backup.before.clone().into());
         let (files, left_topics) = (backup.files.clone(), backup.left_topics.clone());
-        let restored = Restored { events: backup.events, files, before, left_topics };
+        let Prepared { events, topic_files, .. } = backup;
+        let restored = Restored { events, topic_files, files, before, left_topics };
         self.ready.try_send((backup, replied)).ok().map(|()| restored)
     }
 }

@@ -32,7 +32,11 @@ pub(super) fn check(loaded: &Loaded, gateway: &Examined) -> Vec<CheckResult> {
         CheckStatus::Warning,
         gateway,
     );
-    relay.chain([admin]).collect()
+    let proxies = config.relay.proxy_listen.iter().filter(|_| matches!(gateway, Examined::Stopped));
+    let proxies = proxies.map(|address| {
+        port("proxy port", |_| None, "relay.proxy_listen", *address, CheckStatus::Failed, gateway)
+    });
+    relay.chain(proxies).chain([admin]).collect()
 }
 
 fn port(

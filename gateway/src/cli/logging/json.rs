@@ -4,7 +4,7 @@
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     fmt::Debug,
-    io::{self, Write as _},
+    io::Write as _,
     panic,
 };
 
@@ -52,7 +52,8 @@ impl<'a> LogLine<'a> {
     /// Uses one write, so that lines of threads do not mix. A failure cannot be reported anywhere.
     fn print(&self) {
         if let Ok(line) = serde_json::to_string(self) {
-            let _ = io::stderr().write_all(terminal::escape(&(line + "\n")).as_bytes());
+            let _ =
+                crate::log_queue::writer().write_all(terminal::escape(&(line + "\n")).as_bytes());
         }
     }
 }
@@ -162,6 +163,7 @@ mod tests {
         const TEXT: &str = "two\n\"lines\" \u{1b}[2J \u{9b}2J \u{2028} \u{202e} é";
         if std::env::var_os(CHILD).is_some() {
             super::super::init(LogFormat::Json).unwrap();
+            let _log = crate::log_queue::start();
             let span = tracing::info_span!("topic", name = "cats", peers = tracing::field::Empty);
             let _span = span.record("peers", 2).enter();
             tracing::debug!("filtered");

@@ -16,9 +16,12 @@ use crate::{
     plugins::package::manifest::{FILE_NAME, Manifest},
 };
 
+const WASI: &str = "wasm32-wasip2";
 /// A target without any system interface.
-const TARGET: &str = "wasm32-unknown-unknown";
-
+const BARE: &str = "wasm32-unknown-unknown";
+/// Where Debian's package `wasi-libc` has the C library, which a standard library from source needs.
+const WASI_LIBC: &str = "/usr/lib/wasm32-wasi";
+const C_FLAGS: &str = "CFLAGS_wasm32_wasip2";
 /// Windows adds only `.exe` to a name, and Python's installer creates no `python3` there.
 const NPM: &str = if cfg!(windows) { "npm.cmd" } else { "npm" };
 const PYTHON: &str = if cfg!(windows) { "python" } else { "python3" };
@@ -39,8 +42,7 @@ pub(super) fn build(args: &BuildArgs) -> Result<CommandOutput, CommandFailure> {
         .map_err(|error| CommandFailure(format!("{}: {error}", file.display())))?;
     let out = in_folder(dir, &manifest.file);
     if dir.join("Cargo.toml").is_file() {
-        let module = compile(dir)?;
-        let component = encode(&module)?;
+        let component = compile(dir)?;
         write(&out, &component)
             .map_err(|error| CommandFailure(format!("{}: {error}", out.display())))?;
     } else if dir.join("package.json").is_file() {
@@ -67,25 +69,48 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     crate::files::rename(&draft, path)
 }
 
-/// Where the standard library for the target comes from.
-enum Target {
-    Installed,
-    /// Compiled from source. This needs an unstable option of cargo.
-    FromSource,
+#[derive(Debug, PartialEq)]
+struct Target {
+    name: &'static str,
+    /// Its standard library is compiled, which needs an unstable option of cargo.
+    is_from_source: bool,
 }
 
-/// Compiles the crate in this folder and returns its core module.
+/// Compiles the crate in this folder and returns its component.
 fn compile(dir: &Path) -> Result<Vec<u8>, CommandFailure> {
     let sysroot = sysroot(dir)?;
+    // The SDK of earlier versions has an allocator that does not work with WASI.
+    let is_old = dir.join("sdk/wit").exists() && !dir.join("sdk/wit/background.wit").exists();
+    let wanted = if is_old { &[BARE][..] } else { &[WASI, BARE] };
+    let missing = format!(
+        "the Rust toolchain in {} has no target {1}: run `rustup target add {1}`",
+        sysroot.display(),
+        wanted[0]
+    );
+    let Some(target) = choose(&sysroot, wanted, Path::new(WASI_LIBC).is_dir()) else {
+        return Err(CommandFailure(missing));
+    };
+    if target.name != wanted[0] {
+        eprintln!(
+            "warning: println!, the system clock and some libraries will not work; {missing}"
+        );
+    }
     let mut cargo = cargo(dir);
-    cargo.args(["build", "--release", "--target", TARGET]);
+    cargo.args(["build", "--release", "--target", target.name]);
     // Prints JSON messages to standard output, and errors for people to standard error.
     cargo.arg("--message-format=json-render-diagnostics");
-    if let Target::FromSource = target(&sysroot)? {
+    if target.is_from_source {
         cargo.arg("-Zbuild-std=std,panic_abort").env("RUSTC_BOOTSTRAP", "1");
     }
-    let flags = rust_flags(&sysroot);
+    // For libraries with C code, such as `nostr`: without an SDK, clang would read this system's headers.
+    if ["WASI_SDK_PATH", "WASI_SYSROOT", C_FLAGS].iter().all(|name| env::var_os(name).is_none()) {
+        cargo.env(C_FLAGS, "-nostdlibinc -isystem /usr/include/wasm32-wasi");
+    }
+    let mut flags = rust_flags(&sysroot);
     if !flags.is_empty() {
+        if target.name == WASI && target.is_from_source {
+            flags.extend([format!("-L{WASI_LIBC}"), "-Clink-self-contained=no".to_owned()]);
+        }
         cargo.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\u{1f}"));
     }
     let output =
@@ -94,7 +119,9 @@ fn compile(dir: &Path) -> Result<Vec<u8>, CommandFailure> {
         return Err(CommandFailure("not built: cargo failed".to_owned()));
     }
     let file = module(&String::from_utf8_lossy(&output.stdout), dir)?;
-    fs::read(&file).map_err(|error| CommandFailure(format!("{}: {error}", file.display())))
+    let built =
+        fs::read(&file).map_err(|error| CommandFailure(format!("{}: {error}", file.display())))?;
+    if target.name == WASI { Ok(built) } else { encode(&built) }
 }
 
 fn cargo(dir: &Path) -> Command {
@@ -121,23 +148,14 @@ fn sysroot(dir: &Path) -> Result<PathBuf, CommandFailure> {
     Ok(PathBuf::from(String::from_utf8_lossy(&sysroot.stdout).trim()))
 }
 
-/// # Errors
-/// With the target to install.
-fn target(sysroot: &Path) -> Result<Target, CommandFailure> {
-    choose(sysroot).ok_or_else(|| {
-        CommandFailure(format!(
-            "the Rust toolchain in {} has no target {TARGET}: run `rustup target add {TARGET}`",
-            sysroot.display()
-        ))
-    })
-}
-
-fn choose(sysroot: &Path) -> Option<Target> {
+/// Returns the first of these targets that can be built.
+fn choose(sysroot: &Path, names: &[&'static str], has_libc: bool) -> Option<Target> {
     let rustlib = sysroot.join("lib/rustlib");
-    if rustlib.join(TARGET).join("lib").is_dir() {
-        return Some(Target::Installed);
-    }
-    rustlib.join("src/rust/library/std").is_dir().then_some(Target::FromSource)
+    let has_source = rustlib.join("src/rust/library/std").is_dir();
+    let mut targets = names
+        .iter()
+        .map(|name| Target { name, is_from_source: !rustlib.join(name).join("lib").is_dir() });
+    targets.find(|target| !target.is_from_source || has_source && (target.name == BARE || has_libc))
 }
 
 /// Removes paths of this machine from panic messages; paths of the plugin itself are relative. All plugins
@@ -215,10 +233,10 @@ fn python(dir: &Path, file: &str) -> Result<(), CommandFailure> {
         ["pip", "componentize-py"].map(|name| format!("{tools}/{name}{}", env::consts::EXE_SUFFIX));
     if !dir.join(&componentize).is_file() {
         step(dir, PYTHON, &["-m", "venv", "venv"], "install Python 3 with venv")?;
-        let install = ["install", "--quiet", "--only-binary", ":all:", "-r", "requirements.txt"];
-        step(dir, &pip, &install, "it is part of venv")?;
     }
-    let arguments = ["--wit-path", "wit", "--world", "plugin", "componentize", "--stub-wasi"];
+    let install = ["install", "--quiet", "--disable-pip-version-check", "-r", "requirements.txt"];
+    step(dir, &pip, &install, "it is part of venv")?;
+    let arguments = ["--wit-path", "wit", "--world", "plugin", "componentize"];
     let arguments = [&arguments, [module.as_str(), "--output", file].as_slice()].concat();
     step(dir, &componentize, &arguments, "add it to requirements.txt")?;
     check_output_exists(&in_folder(dir, file))
@@ -237,6 +255,8 @@ fn step(
     let found = std::path::absolute(dir.join(program))?;
     let mut command =
         Command::new(if found.is_file() { found.as_path() } else { Path::new(program) });
+    // componentize-py finds the installed packages by it.
+    command.env("VIRTUAL_ENV", std::path::absolute(dir.join("venv"))?);
     let status = command.args(arguments).current_dir(dir).stdout(io::stderr()).status();
     let status = status
         .map_err(|error| CommandFailure(format!("cannot start {program}: {error}; {missing}")))?;
@@ -262,12 +282,17 @@ mod tests {
     #[test]
     fn the_target_or_its_source_is_found() {
         let sysroot = tempfile::tempdir().unwrap();
-        assert!(choose(sysroot.path()).is_none());
-        fs::create_dir_all(sysroot.path().join("lib/rustlib/src/rust/library/std")).unwrap();
-        assert!(matches!(choose(sysroot.path()), Some(Target::FromSource)));
-        let target = sysroot.path().join("lib/rustlib").join(TARGET).join("lib");
-        fs::create_dir_all(target).unwrap();
-        assert!(matches!(choose(sysroot.path()), Some(Target::Installed)));
+        let add =
+            |path: &str| fs::create_dir_all(sysroot.path().join("lib/rustlib").join(path)).unwrap();
+        let chosen = |has_libc| {
+            choose(sysroot.path(), &[WASI, BARE], has_libc)
+                .map(|target| (target.name, target.is_from_source))
+        };
+        assert_eq!(chosen(true), None);
+        add("src/rust/library/std");
+        assert_eq!([chosen(false), chosen(true)], [Some((BARE, true)), Some((WASI, true))]);
+        add("wasm32-wasip2/lib");
+        assert_eq!(chosen(false), Some((WASI, false)));
     }
 
     #[test]

@@ -34,6 +34,8 @@ enum Language {
     Rust,
     #[value(alias = "javascript")]
     Js,
+    #[value(alias = "typescript")]
+    Ts,
     Python,
 }
 
@@ -87,13 +89,18 @@ macro_rules! example {
 }
 
 const JAVASCRIPT: &[(&str, &str)] = example!(
-    "javascript", "mentions.js": "_console.js", "_entry.js",
-    ".npmrc", "package.json", "package-lock.json", "plugin.toml",
+    "javascript", "mentions.js": "_glue/build.mjs", "_glue/console.ts", "_glue/entry.ts",
+    "_glue/events.ts", "_glue/tasks.ts", "_glue/web.ts",
+    ".npmrc", "package.json", "package-lock.json", "plugin.toml", "tsconfig.json",
     "wit/world.wit",
 );
 
+/// Replaces the first file of [`JAVASCRIPT`]; the others are shared.
+const TYPESCRIPT: &[(&str, &str)] = example!("typescript", "mentions.ts":);
+
 const PYTHON: &[(&str, &str)] = example!(
-    "python", "mentions.py": "_entry.py", "requirements.txt", "plugin.toml", "wit/world.wit",
+    "python", "mentions.py": "_entry.py", "_fetch.py", "requirements.txt", "plugin.toml",
+    "wit/world.wit",
 );
 
 /// Test events and expected output for these examples.
@@ -132,6 +139,9 @@ pub(super) fn new(args: &NewArgs) -> Result<CommandOutput, CommandFailure> {
     let files = match args.lang {
         Language::Rust => of_rust(name, args.world),
         Language::Js => of_example(name, JAVASCRIPT, &format!("{name}.js")),
+        Language::Ts => {
+            of_example(name, &[TYPESCRIPT, &JAVASCRIPT[1..]].concat(), &format!("{name}.ts"))
+        }
         Language::Python => of_example(name, PYTHON, &format!("{}.py", name.replace('-', "_"))),
     };
     let add = format!("plugin add .{}", grant_flags(&files));
@@ -140,7 +150,7 @@ pub(super) fn new(args: &NewArgs) -> Result<CommandOutput, CommandFailure> {
     let shown = dir.display();
     let own_tests = match args.lang {
         Language::Rust => "cargo test                     # runs its tests natively\n",
-        Language::Js | Language::Python => "",
+        Language::Js | Language::Ts | Language::Python => "",
     };
     let text = format!(
         "created {shown}. Next steps:\n\ncd {shown}\n{own_tests}\
@@ -261,7 +271,7 @@ mod tests {
         }
         let package = of_example("a-b", JAVASCRIPT, "a-b.js");
         let package = &package.iter().find(|(path, _)| path == "package.json").unwrap().1;
-        assert!(package.contains("--js _entry.js --output a-b.wasm"), "{package}");
+        assert!(package.contains("build.mjs a-b.wasm"), "{package}");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! this gateway's interface, works without a network and stays with the project.
 
 /// The path of the interface in this repository, and in a plugin project.
-const WIT_HERE: &str = "\"../../wit/0.3.0\"";
+const WIT_HERE: &str = "\"../../wit/0.4.0\"";
 const WIT_THERE: &str = "\"wit\"";
 
 macro_rules! files {
@@ -19,17 +19,25 @@ const SOURCES: &[(&str, &str)] = files!(
     "src/allocator.rs",
     "src/config.rs",
     "src/config/table.rs",
+    "src/downloads.rs",
     "src/export.rs",
     "src/facts.rs",
     "src/hiding.rs",
     "src/host.rs",
+    "src/http.rs",
+    "src/jobs.rs",
     "src/known_authors.rs",
     "src/kv.rs",
     "src/lib.rs",
     "src/log.rs",
     "src/lookup.rs",
+    "src/mutes.rs",
+    "src/queries.rs",
+    "src/references.rs",
+    "src/reports.rs",
     "src/rotation.rs",
     "src/testing.rs",
+    "src/testing/background.rs",
     "src/testing/events.rs",
     "src/testing/host.rs",
     "src/testing/manifest.rs",
@@ -38,13 +46,19 @@ const SOURCES: &[(&str, &str)] = files!(
     "src/testing/running.rs",
     "src/testing/store.rs",
     "src/testing/tests.rs",
+    "src/tests.rs",
+    "src/text.rs",
     "src/topics.rs",
+    "src/traffic.rs",
+    "src/words.rs",
 );
 
 const INTERFACE: &[(&str, &str)] = files!(
-    "wit/0.3.0":
+    "wit/0.4.0":
+    "background.wit",
     "event-filter.wit",
     "host.wit",
+    "queries.wit",
     "secret-rotation.wit",
     "topic-policy.wit",
     "types.wit",
@@ -86,7 +100,7 @@ mod tests {
     #[test]
     fn all_files_of_the_sdk_are_embedded() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for (place, listed) in [("plugins/sdk", SOURCES), ("wit/0.3.0", INTERFACE)] {
+        for (place, listed) in [("plugins/sdk", SOURCES), ("wit/0.4.0", INTERFACE)] {
             let place = root.join(place);
             let there: BTreeSet<_> = below(&place)
                 .iter()
@@ -99,7 +113,7 @@ mod tests {
         let moved = files().filter(|(_, text)| text.contains("path: \"wit\"")).count();
         assert_eq!(
             (paths, moved),
-            (3, 3),
+            (5, 5),
             "each world finds the interface in the SDK's own folder"
         );
     }

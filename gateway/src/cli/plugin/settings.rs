@@ -1,4 +1,4 @@
-//! `nostr-gateway plugin config`: shows and changes the settings of a plugin. Its schema decides how the text
+//! `nostr-gateway plugin config` and `set`: show and change the settings of a plugin. Its schema decides how the text
 //! of a value is read.
 
 use std::path::Path;
@@ -34,6 +34,47 @@ pub struct ConfigArgs {
     /// Remove this key, so that the plugin's default applies. Repeatable
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct SetArgs {
+    #[command(flatten)]
+    plugin: Plugin,
+    /// Lists, like topics=cats,dogs or topics= for all: topics, kinds, origins, directions. Others: order,
+    /// on_failure (stop or pass), shadow (true or false), time_ms, memory_mib, output_bytes, kv_bytes, kv_keys,
+    /// timer_s, download_interval_s
+    #[arg(value_name = "KEY=VALUE", required = true, value_parser = choice)]
+    changes: Vec<(String, Value)>,
+}
+
+fn choice(text: &str) -> Result<(String, Value), &'static str> {
+    let (key, text) = text.split_once('=').ok_or("write it like KEY=VALUE")?;
+    let value = match key.trim_start_matches("applies_to.") {
+        "topics" => read_list(&json!({ "items": { "type": "string" } }), text),
+        "kinds" | "origins" | "directions" => read_list(&Value::Null, text),
+        _ => read(&Value::Null, text),
+    };
+    Ok((key.to_owned(), value?))
+}
+
+pub(super) fn choose(args: &SetArgs, dirs: &PluginDirs) -> Outcome {
+    let (Plugin { id, output }, values) = (&args.plugin, args.changes.iter().cloned().collect());
+    let failed = |failure: super::CommandFailure| Failure::other(failure.0);
+    let folder = dirs.details(id).map_err(failed)?.folder;
+    crate::commands::plugin::choices::set(&folder, &values)?;
+    Audit::new(&dirs.data_dir).record(
+        Actor::Operator,
+        "plugin_set",
+        json!({ "id": id, "set": values }),
+    );
+    let CommandOutput { json, text } = dirs
+        .after(
+            id,
+            Some(&folder),
+            format!("saved for new events; `plugin apply {id}` judges the stored ones\n"),
+        )
+        .map_err(failed)?;
+    output.print(json, || text)
 }
 
 pub(super) fn run(args: &ConfigArgs, dirs: &PluginDirs) -> Outcome {

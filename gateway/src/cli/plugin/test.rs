@@ -30,7 +30,10 @@ use crate::{
     pipeline::{Audience, EventWriter, Placement, Write},
     plugins::{
         HostServices,
-        package::{install::Package, manifest::World},
+        package::{
+            install::{InstallError, Package},
+            manifest::World,
+        },
         test_run::{Answer, TestAnswer, TestCase, TestQuery, TestRun},
     },
     plural::pluralize,
@@ -64,6 +67,9 @@ pub struct TestArgs {
     /// Events that are in the store from the start, for plugins that query it
     #[arg(long, value_name = "FILE")]
     store: Option<PathBuf>,
+    /// `program` allows a program to run, without a sandbox
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = super::capability)]
+    grant: Vec<super::Capability>,
     #[command(flatten)]
     output: Output,
 }
@@ -79,6 +85,9 @@ fn run(args: &TestArgs) -> Result<(String, bool), CommandFailure> {
     // Shows the log messages of the plugin.
     logging::init_for_plugins()?;
     let package = Package::read(&args.path)?;
+    if package.manifest.is_program() && !args.grant.contains(&super::Capability::PROGRAM) {
+        return Err(InstallError::Program.into());
+    }
     let folder = if args.path.is_dir() {
         args.path.clone()
     } else {
@@ -232,7 +241,11 @@ fn ask(
         let answer = trial.ask(&asked.query);
         if matches!(
             answer.outcome,
-            TestAnswer::Accept | TestAnswer::Route(_) | TestAnswer::Hide(_) | TestAnswer::NotAsked
+            TestAnswer::Accept
+                | TestAnswer::Route(_)
+                | TestAnswer::Released
+                | TestAnswer::Hide(_)
+                | TestAnswer::NotAsked
         ) {
             place.hold(&asked.query)?;
         }
@@ -427,8 +440,7 @@ impl std::fmt::Display for Times {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plugins::package::manifest::World;
-    use crate::plugins::test_run::parse;
+    use crate::plugins::{package::manifest::World, test_run::parse};
 
     #[test]
     fn a_difference_names_the_line_of_the_event() {

@@ -51,6 +51,10 @@ pub struct Written {
     events: u64,
     holds: Vec<String>,
     plugin_files: u64,
+    #[serde(default)]
+    topic_files: u64,
+    #[serde(default)]
+    damaged_files: Vec<String>,
     secrets: Secrets,
 }
 
@@ -115,6 +119,8 @@ impl Command for Backup {
             events: copied.events,
             holds,
             plugin_files,
+            topic_files: copied.topic_files,
+            damaged_files: copied.damaged_files,
             secrets,
         })
     }
@@ -135,6 +141,15 @@ impl Command for Backup {
         if reply.plugin_files > 0 {
             text +=
                 &format!("with {} of plugins\n", pluralize(reply.plugin_files, "file", "files"));
+        }
+        if reply.topic_files > 0 {
+            text += &format!(
+                "with {} of private topics\n",
+                pluralize(reply.topic_files, "file", "files")
+            );
+        }
+        for name in &reply.damaged_files {
+            text += &format!("skipped files/{name}: damaged; run `nostr-gateway repair`\n");
         }
         text + match reply.secrets {
             Secrets::WithKey => {
@@ -232,13 +247,17 @@ impl Command for Restore {
         Some((Self::NAME, details))
     }
 
-    fn text(&self, Restored { events, files, before, left_topics }: &Restored) -> String {
+    fn text(&self, reply: &Restored) -> String {
+        let Restored { events, topic_files, files, before, left_topics } = reply;
         let (plugins, others): (Vec<_>, Vec<_>) =
             files.iter().partition(|name| name.starts_with(PLUGINS));
         let mut text = format!("restored {}", pluralize(*events, "event", "events"));
         text.extend(others.iter().map(|name| format!(", {name}")));
         if !plugins.is_empty() {
             text += &format!(", {} of plugins", pluralize(plugins.len() as u64, "file", "files"));
+        }
+        if *topic_files > 0 {
+            text += &format!(", {} of private topics", pluralize(*topic_files, "file", "files"));
         }
         text.push('\n');
         if let Some(before) = before {

@@ -27,9 +27,9 @@ use crate::{
 };
 
 pub(super) struct Marks {
-    /// The public key of each private topic's admin: two admins may use the same name. A topic that is only in
-    /// the configuration has none.
-    admins: BTreeMap<TopicName, String>,
+    /// The mark of each private topic: its name and its admin's public key, whatever it is called here. A topic that
+    /// is only in the configuration has none.
+    admins: BTreeMap<TopicName, Value>,
     private: PrivateTopics,
     /// The only topic that is listed. Its public events then name no other private topic.
     only: Option<TopicName>,
@@ -80,8 +80,9 @@ impl Marks {
             saved => saved?,
         };
         let admins = saved.into_iter().map(|topic| {
-            let admin = Epochs::topic_of(&topic.state).map(|topic| hex::encode(&topic.admin));
-            (topic.name, admin.unwrap_or_default())
+            let own = Epochs::topic_of(&topic.state).map(|own| (own.name, hex::encode(&own.admin)));
+            let (name, admin) = own.unwrap_or_else(|_| (topic.name.clone(), String::new()));
+            (topic.name, json!({ "topic": name, "admin": admin }))
         });
         Ok(Self {
             admins: admins.collect(),
@@ -132,8 +133,12 @@ impl Marks {
         pool: Option<Pool>,
         answers_private: bool,
     ) -> Arc<str> {
-        let with_admin =
-            |name: &TopicName| json!({ "topic": name, "admin": self.admins.get(name) });
+        let with_admin = |name: &TopicName| {
+            self.admins
+                .get(name)
+                .cloned()
+                .unwrap_or_else(|| json!({ "topic": name, "admin": null }))
+        };
         let audience = match placement.audience {
             Audience::Public => {
                 let topics = Value::from_iter(placement.topics.iter().filter_map(|name| {
@@ -228,7 +233,8 @@ impl Marks {
                 } else {
                     self.private_topic(mark).is_some()
                 };
-                if is_joined { &mut topics } else { &mut not_joined }.insert(name);
+                if is_joined { &mut topics } else { &mut not_joined }
+                    .insert(self.private_topic(mark).unwrap_or(name));
             }
             Target::Restored(Vec::from_iter(topics))
         } else {
@@ -249,9 +255,18 @@ impl Marks {
 
     /// The private topic of this gateway that has the name and the admin of a mark.
     fn private_topic(&self, mark: &Value) -> Option<TopicName> {
-        let name = TopicName::new(mark["topic"].as_str()?).ok()?;
-        let is_same = self.admins.get(&name).map(String::as_str) == mark["admin"].as_str();
-        (is_same && self.private.contains(&name)).then_some(name)
+        let name = if mark["admin"].is_string() {
+            self.admins
+                .iter()
+                .find(|(_, own)| own["topic"] == mark["topic"] && own["admin"] == mark["admin"])?
+                .0
+                .clone()
+        } else {
+            TopicName::new(mark["topic"].as_str()?)
+                .ok()
+                .filter(|name| !self.admins.contains_key(name))?
+        };
+        self.private.contains(&name).then_some(name)
     }
 }
 

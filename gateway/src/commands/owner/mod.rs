@@ -149,6 +149,9 @@ pub struct OwnerRemove {
 
 #[derive(Serialize, Deserialize)]
 pub struct Removed {
+    /// The timeline still follows this key.
+    #[serde(default)]
+    timeline: bool,
     npub: String,
 }
 
@@ -158,7 +161,11 @@ impl Command for OwnerRemove {
 
     async fn run(&self, gateway: &Context) -> Result<Removed, CommandError> {
         gateway.running()?.owners.remove(self.key).await?;
-        Ok(Removed { npub: self.key.npub() })
+        let streams = gateway.running()?.streams.all();
+        let timeline = streams
+            .iter()
+            .any(|(config, _)| config.is_timeline() && config.follow.contains(&self.key));
+        Ok(Removed { npub: self.key.npub(), timeline })
     }
 
     fn audit(&self, _: Option<&Removed>) -> Audited {
@@ -170,7 +177,12 @@ impl Command for OwnerRemove {
     }
 
     fn text(&self, reply: &Removed) -> String {
-        format!("{} is no longer an owner\n", reply.npub)
+        let rest = if reply.timeline {
+            "; their timeline runs until `nostr-gateway timeline off`"
+        } else {
+            ""
+        };
+        format!("{} is no longer an owner{rest}\n", reply.npub)
     }
 }
 

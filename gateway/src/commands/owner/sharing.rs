@@ -17,6 +17,10 @@ use crate::{
 pub struct Where {
     /// The event: 64 hex digits, note1… or nevent1…
     id: String,
+    /// Do not ask neighbors and streams. The page needs only the audience of its notes.
+    #[arg(skip)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    brief: bool,
 }
 
 impl Command for Where {
@@ -24,7 +28,7 @@ impl Command for Where {
     type Reply = EventLocation;
 
     async fn run(&self, gateway: &Context) -> Result<EventLocation, CommandError> {
-        Ok(gateway.running()?.owners.locate(event_id(&self.id)?).await?)
+        Ok(gateway.running()?.owners.locate(event_id(&self.id)?, self.brief).await?)
     }
 
     fn audit(&self, _: Option<&EventLocation>) -> Audited {

@@ -15,9 +15,10 @@ use crate::{
     commands::{Audited, Command, CommandError, Context},
     page::Role,
     plugins::{
-        PluginChain, PluginState,
+        ManifestSummary, PluginChain, PluginState,
         package::{
             grant_changes::{self, GrantChange},
+            grants::Grants,
             install::Package,
             installed,
             manifest::{Capability, Manifest},
@@ -32,7 +33,7 @@ const SECRET_NAMES: [&str; 7] =
     ["credential", "key", "passphrase", "password", "salt", "secret", "token"];
 
 /// Blocks.
-fn folder_of(plugins: &PluginChain, id: &str) -> Result<PathBuf, CommandError> {
+pub(super) fn folder_of(plugins: &PluginChain, id: &str) -> Result<PathBuf, CommandError> {
     installed::find(plugins.dir(), id).ok().flatten().ok_or_else(|| unknown(plugins, id))
 }
 
@@ -125,13 +126,13 @@ pub struct PluginConfigure {
 
 #[derive(Serialize, Deserialize)]
 pub struct Changed {
-    id: String,
-    changed: bool,
-    state: Option<PluginState>,
+    pub id: String,
+    pub changed: bool,
+    pub state: Option<PluginState>,
 }
 
 /// Waits until the chain has loaded the folder, and returns the state of its plugin. Blocks.
-fn load(
+pub(super) fn load(
     plugins: &PluginChain,
     id: &str,
     folder: &Path,
@@ -210,6 +211,7 @@ struct ShippedPlugin {
     installed: bool,
     grants: Vec<Capability>,
     optional_grants: Vec<Capability>,
+    notices: Vec<String>,
 }
 
 /// The first sentence of the comment with which a manifest begins.
@@ -220,7 +222,7 @@ fn description(manifest: &str) -> String {
 }
 
 fn needing_grant(capabilities: &[Capability]) -> Vec<Capability> {
-    capabilities.iter().copied().filter(|capability| capability.needs_grant).collect()
+    capabilities.iter().filter(|capability| capability.needs_grant).cloned().collect()
 }
 
 impl Command for PluginShipped {
@@ -236,6 +238,7 @@ impl Command for PluginShipped {
                 installed: present.iter().any(|other| other.id == plugin.id),
                 grants: needing_grant(&manifest.capabilities),
                 optional_grants: needing_grant(&manifest.optional_capabilities),
+                notices: ManifestSummary::new(&manifest, &Grants::default()).notices,
                 id: manifest.id,
                 version: manifest.version,
             });
@@ -260,6 +263,8 @@ pub struct PluginInstall {
     /// Also grant those that it can do without.
     #[serde(default)]
     optional_grants: bool,
+    #[serde(default)]
+    shadow: bool,
 }
 
 impl Command for PluginInstall {
@@ -267,15 +272,18 @@ impl Command for PluginInstall {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (plugins, Self { id, optional_grants }) =
+        let (plugins, Self { id, optional_grants, shadow }) =
             (gateway.core()?.plugins.clone(), self.clone());
         let (data_dir, actor) = (gateway.data_dir.clone(), gateway.actor);
         let install = move || -> Result<Changed, CommandError> {
-            let package = Package::shipped(Path::new(&id)).map_err(|_| {
+            let mut package = Package::shipped(Path::new(&id)).map_err(|_| {
                 CommandError::unknown(format!("the shipped plugins are {}", shipped::listed()))
             })?;
             if folder_of(&plugins, &id).is_ok() {
                 return Err(CommandError::refused(format!("{id} is already installed")));
+            }
+            if shadow {
+                package.make_shadow(false).map_err(CommandError::failed)?;
             }
             let manifest = &package.manifest;
             let grants =

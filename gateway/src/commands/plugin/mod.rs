@@ -1,6 +1,8 @@
 //! Commands for the plugins of a running gateway. Installing and removing them only changes files.
 
+pub mod choices;
 mod forms;
+mod log;
 pub mod settings;
 mod text;
 
@@ -9,6 +11,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+pub use log::PluginLog;
 pub use text::{details, requirements, state, table_of};
 
 use super::{Audited, Command, CommandError, Context, Entry, entry};
@@ -37,7 +40,11 @@ pub const ALL: &[Entry] = &[
     entry::<forms::PluginSettings>("`id`; the schema, and the values that are not secret"),
     entry::<forms::PluginConfigure>("`id` [`set`: values by key, `unset`: keys]"),
     entry::<forms::PluginShipped>(""),
-    entry::<forms::PluginInstall>("`id` of a shipped plugin [`optional_grants`: true]"),
+    entry::<forms::PluginInstall>("`id` of a shipped plugin [`optional_grants`, `shadow`: true]"),
+    entry::<choices::PluginSet>("`id`, `set`: values by key"),
+    entry::<choices::ChangeVersion<true>>("`id`"),
+    entry::<choices::ChangeVersion<false>>("`id`"),
+    entry::<PluginLog>("`id` [`failed`: true, `limit`]"),
 ];
 
 fn unknown(plugins: &PluginChain, id: &str) -> CommandError {

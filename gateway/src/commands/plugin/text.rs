@@ -30,6 +30,7 @@ pub fn requirements(plugin: &ManifestSummary) -> String {
         ("limits", format!("{} ms{memory}", plugin.limits.time_ms)),
         ("when it fails", on_failure.to_owned()),
     ];
+    rows.extend(plugin.notices.iter().map(|notice| ("note", notice.clone())));
     if plugin.dry_run {
         rows.push(("dry run", "verdicts are only logged and counted".to_owned()));
     }
@@ -104,8 +105,14 @@ pub fn state(plugin: &PluginSummary) -> String {
         state => state.name().to_owned(),
     };
     text.extend((!plugin.sandboxed).then_some(" (not sandboxed)"));
-    text.extend(plugin.dry_run.then_some(" (dry run)"));
+    text.extend(plugin.dry_run.then_some(" in shadow mode (dry run)"));
     text.extend(plugin.passes_all.iter().map(|why| format!("; {why}")));
+    text.extend(
+        plugin
+            .outdated
+            .iter()
+            .map(|version| format!("; outdated: `nostr-gateway plugin update` installs {version}")),
+    );
     match &plugin.update {
         Some(why) => format!("{text}; the new version in its folder does not start: {why}"),
         None => text,

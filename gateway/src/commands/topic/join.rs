@@ -112,6 +112,10 @@ pub struct TopicJoin {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_moderators: bool,
+    /// For an invite: the topic's name on this gateway, if another topic has its own
+    #[arg(long = "as", value_name = "NAME", value_parser = name)]
+    #[serde(default, rename = "as", skip_serializing_if = "Option::is_none")]
+    local_name: Option<TopicName>,
 }
 
 impl Command for TopicJoin {
@@ -124,12 +128,15 @@ impl Command for TopicJoin {
         let joinable = Joinable::parse(&self.topic).map_err(CommandError::invalid)?;
         let mut suggested = joinable.moderators();
         let (name, joining) = match joinable {
+            Joinable::Name(_) | Joinable::Link(_) if self.local_name.is_some() => {
+                return Err(CommandError::invalid("--as is only for invites"));
+            }
             Joinable::Name(name) => {
                 (name.clone(), membership.join(name, JoinSource::Command).await?)
             }
             Joinable::Link(link) => (link.name.clone(), membership.join_by_link(link).await?),
             Joinable::Invite(invite) => {
-                (invite.topic.name.clone(), membership.join_by_invite(invite).await?)
+                membership.join_by_invite(invite, self.local_name.clone()).await?
             }
         };
         let mut joined = Joined::new(gateway, name.clone(), joining)?;

@@ -2,6 +2,7 @@
 
 mod differences;
 mod join;
+mod members;
 mod moderators;
 mod private;
 mod sync;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub use join::{TopicCreate, TopicJoin};
+pub use members::{TopicConfirm, TopicMembers, TopicRemove};
 pub use moderators::TopicModerators;
 pub use private::{
     TopicAllow, TopicDisallow, TopicExportAdmin, TopicImportAdmin, TopicInvite, TopicRotate,
@@ -43,14 +45,17 @@ pub const ALL: &[Entry] = &[
     entry::<TopicExportAdmin>("`name`"),
     entry::<TopicLink>("`name` [`moderators`: list of keys, `no_moderators`: true]"),
     entry::<TopicCreate>("`name` [`private`: true]"),
-    entry::<TopicJoin>("`topic`: a name, a link or an invite [`accept_moderators`: true]"),
+    entry::<TopicJoin>("`topic`: a name, a link or an invite [`accept_moderators`: true, `as`]"),
     entry::<TopicModerators>("`name` [`add`, `remove`: lists of keys]"),
     entry::<TopicLeave>("`name` [`forget_admin_key`: true]"),
     entry::<TopicInvite>(
-        "`name` [`once`: true, `moderators`: list of keys, `no_moderators`: true]",
+        "`name` [`once`: true, `for`, `moderators`: list of keys, `no_moderators`: true]",
     ),
     entry::<TopicRotate>("`name` [`exclude`: list of endpoint ids, `grace_s`]"),
-    entry::<TopicImportAdmin>("`key`"),
+    entry::<TopicMembers>("`name`"),
+    entry::<TopicRemove>("`name`, `member`"),
+    entry::<TopicConfirm>("`name` [`remove`, `keep`: lists of members, `share_answers`: true]"),
+    entry::<TopicImportAdmin>("`key` [`link`, `as`]"),
     entry::<TopicAllow>("`name`, `origin`"),
     entry::<TopicDisallow>("`name`, `origin`"),
 ];
@@ -92,7 +97,7 @@ pub struct TopicList {}
 
 #[derive(Serialize, Deserialize)]
 pub struct Topics {
-    topics: Vec<TopicStatus>,
+    pub topics: Vec<TopicStatus>,
 }
 
 impl Command for TopicList {

@@ -4,15 +4,21 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Named, moderators, name, status};
+use super::{members::Members, moderators, name, status};
 use crate::{
     app::SiteChange,
-    commands::{Audited, Command, CommandError, Context, times},
-    gossip::Joining,
+    commands::{
+        Audited, Command, CommandError, Context,
+        format::{escaped, qr_code},
+        peer_names::checked_name,
+        times,
+    },
+    gossip::{Joining, MemberList},
     page::Role,
     protocol::{
         PublicKey, TopicName,
         private::{admin_key::AdminKey, invite::Invite},
+        topic_link::TopicLink,
     },
 };
 
@@ -26,6 +32,10 @@ pub struct TopicInvite {
     #[arg(long)]
     #[serde(default)]
     once: bool,
+    /// Valid for one gateway, which gets this name. All members see it
+    #[arg(long = "for", value_name = "NAME")]
+    #[serde(default, rename = "for", skip_serializing_if = "Option::is_none")]
+    holder: Option<String>,
     /// Suggest this moderator instead of those that you have chosen. Repeatable, up to four times
     #[arg(long = "moderator", value_name = "KEY", value_parser = crate::commands::owner::KeyParser)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -52,7 +62,12 @@ impl Command for TopicInvite {
         let name = status(gateway, &self.name)?.name;
         let suggested =
             moderators::to_suggest(gateway, &name, &self.moderators, self.no_moderators).await?;
-        let text = gateway.gossip()?.membership().invite(&name, self.once).await?;
+        let holder = self.holder.as_deref().map(checked_name).transpose()?;
+        let text = gateway
+            .gossip()?
+            .membership()
+            .invite(&name, self.once || holder.is_some(), holder.filter(|name| !name.is_empty()))
+            .await?;
         let mut invite = Invite::parse(&text).map_err(CommandError::failed)?;
         invite.suggest(&suggested);
         Ok(Invited { name, invite: invite.encode().to_string(), moderators: invite.moderators() })
@@ -71,7 +86,11 @@ impl Command for TopicInvite {
     }
 
     fn advice(&self, reply: &Invited) -> Option<String> {
-        let admits = if self.once { "one gateway" } else { "any number of gateways" };
+        let admits = if self.once || self.holder.is_some() {
+            "one gateway"
+        } else {
+            "any number of gateways"
+        };
         let mut lines = vec![format!(
             "Keep this invite secret: it lets {admits} join the topic and read all its events."
         )];
@@ -97,25 +116,25 @@ pub struct TopicRotate {
 
 impl Command for TopicRotate {
     const NAME: &str = "topic_rotate";
-    type Reply = Named;
+    type Reply = Members;
 
-    async fn run(&self, gateway: &Context) -> Result<Named, CommandError> {
+    async fn run(&self, gateway: &Context) -> Result<Members, CommandError> {
         let name = status(gateway, &self.name)?.name;
         gateway.gossip()?.membership().rotate(&name, &self.exclude, self.grace_s).await?;
-        Ok(Named { name })
+        Members::after_removal(gateway, &name).await
     }
 
-    fn audit(&self, _: Option<&Named>) -> Audited {
+    fn audit(&self, _: Option<&Members>) -> Audited {
         Some((Self::NAME, json!(self)))
     }
 
-    fn text(&self, reply: &Named) -> String {
+    fn text(&self, reply: &Members) -> String {
         let mut text = format!("{} has a new secret\n", reply.name);
         text.extend(self.exclude.iter().map(|member| format!("excluded {member}\n")));
         if !self.exclude.is_empty() {
             text += "all open invites have ended; `topic invite` makes a new one\n";
         }
-        text
+        text + &reply.removals()
     }
 }
 
@@ -158,12 +177,23 @@ pub struct TopicImportAdmin {
     /// cannot see it
     #[arg(value_name = "ADMIN-KEY")]
     pub key: String,
+    /// On a new machine: the output of `topic link global` on a member's gateway, unless that is a neighbor
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<String>,
+    /// The topic's name on this gateway
+    #[arg(long = "as", value_name = "NAME", value_parser = name)]
+    #[serde(default, rename = "as", skip_serializing_if = "Option::is_none")]
+    pub local_name: Option<TopicName>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Imported {
     name: TopicName,
     already: bool,
+    /// If they must be confirmed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    members: Option<Members>,
 }
 
 impl Command for TopicImportAdmin {
@@ -172,9 +202,21 @@ impl Command for TopicImportAdmin {
 
     async fn run(&self, gateway: &Context) -> Result<Imported, CommandError> {
         let key = AdminKey::parse(&self.key).map_err(CommandError::invalid)?;
-        let name = key.name.clone();
-        let joining = gateway.gossip()?.membership().import_admin(key).await?;
-        Ok(Imported { name, already: joining == Joining::Already })
+        let link = self
+            .link
+            .as_deref()
+            .map(TopicLink::parse)
+            .transpose()
+            .map_err(CommandError::invalid)?;
+        let (name, joining) =
+            gateway.gossip()?.membership().import_admin(key, link, self.local_name.clone()).await?;
+        let is_ready = |list: &MemberList| {
+            list.paused.is_none()
+                || list.members.iter().any(|member| member.online && !member.is_self)
+        };
+        let members = Some(Members::wait_for(gateway, &name, is_ready).await?)
+            .filter(|members| members.list.paused.is_some());
+        Ok(Imported { members, name, already: joining == Joining::Already })
     }
 
     fn audit(&self, reply: Option<&Imported>) -> Audited {
@@ -182,11 +224,14 @@ impl Command for TopicImportAdmin {
         reply.is_none_or(|reply| !reply.already).then_some((Self::NAME, details))
     }
 
-    fn text(&self, Imported { name, already }: &Imported) -> String {
+    fn text(&self, Imported { name, already, members }: &Imported) -> String {
         if *already {
             format!("this gateway already has the admin key of {name}\n")
         } else {
-            format!("this gateway is an admin of {name} now\n")
+            format!(
+                "this gateway is an admin of {name} now\n{}",
+                members.as_ref().map(Members::text).unwrap_or_default()
+            )
         }
     }
 }
@@ -200,16 +245,47 @@ pub struct SiteAccess<const ALLOW: bool> {
     /// The private topic's name
     #[arg(value_parser = name)]
     name: TopicName,
-    /// The client's address, like https://client.example
+    /// A web client's address, like https://client.example, or a guest's npub
     origin: String,
 }
 
 impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
     const NAME: &str = if ALLOW { "topic_allow" } else { "topic_disallow" };
+    const HAS_COLORS: bool = true;
     type Reply = SiteChange;
 
     async fn run(&self, gateway: &Context) -> Result<SiteChange, CommandError> {
-        gateway.running()?.sites.change(self.name.clone(), &self.origin, ALLOW).await
+        let (running, guest) = (gateway.running()?, PublicKey::from_text(self.origin.trim()));
+        let was_guest = guest.filter(|key| gateway.private.guests(&self.name).contains(key));
+        let changed = running.sites.change(self.name.clone(), &self.origin, ALLOW).await;
+        if let Some(key) = was_guest.filter(|_| !ALLOW) {
+            gateway
+                .moderator()?
+                .connections
+                .close_where(|_, viewer| !viewer.is_trusted() && viewer.keys().contains(&key));
+        }
+        let mut changed = changed?;
+        if ALLOW && guest.is_some() {
+            let mut relay = running.relay_url.trim_end_matches('/').to_owned();
+            if relay.is_empty() {
+                running.phone.on().await.map_err(|error| {
+                    CommandError::failed(format!(
+                        "the guest is allowed, but cannot connect: {error:#}"
+                    ))
+                })?;
+                relay = running
+                    .phone
+                    .state()
+                    .await
+                    .urls
+                    .into_iter()
+                    .next()
+                    .unwrap_or_else(|| running.relay.clone());
+            }
+            changed.url =
+                Some(super::url(gateway, &self.name)?.replacen(&running.relay, &relay, 1));
+        }
+        Ok(changed)
     }
 
     fn audit(&self, reply: Option<&SiteChange>) -> Audited {
@@ -222,7 +298,21 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
         Some(Role::Operator)
     }
 
-    fn text(&self, SiteChange { name, origin, .. }: &SiteChange) -> String {
-        format!("{origin} may {}use {name}\n", if ALLOW { "" } else { "not " })
+    fn text(&self, SiteChange { name, origin, url, .. }: &SiteChange) -> String {
+        let url = url
+            .as_ref()
+            .map(|url| format!("{}\n{}", escaped(url), qr_code(url)))
+            .unwrap_or_default();
+        format!(
+            "{origin} may {}use {}\n{url}",
+            if ALLOW { "" } else { "not " },
+            escaped(name.as_str())
+        )
+    }
+
+    fn advice(&self, reply: &SiteChange) -> Option<String> {
+        let text = "Warning: ws:// is not encrypted. Without relay.url, this is the port for phones, which is open now; \
+                    `nostr-gateway phone off` closes it.";
+        reply.url.as_ref().filter(|url| url.starts_with("ws://")).map(|_| text.to_owned())
     }
 }

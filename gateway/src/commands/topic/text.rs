@@ -30,6 +30,7 @@ pub fn table_of(topics: &[TopicStatus]) -> String {
 fn state(topic: &TopicStatus) -> String {
     let state = plain(topic.state);
     match (topic.state, &topic.reason) {
+        _ if topic.paused.is_some() => format!("{state}, paused"),
         (TopicPhase::Failed, Some(reason)) => format!("{state}: {reason}"),
         (TopicPhase::Joined | TopicPhase::Syncing, _) => {
             format!("{state} {}", topic.neighbors.len())
@@ -50,6 +51,7 @@ pub fn details(details: &TopicDetails) -> String {
         ("private", yes_or_no(topic.private)),
         ("first neighbor", first.unwrap_or_else(|| "none so far".to_owned())),
     ];
+    rows.extend(topic.paused.clone().map(|why| ("paused", why)));
     rows.extend(strangers_since.map(|since| ("history", left_out(since))));
     rows.extend(["sync", "", ""].into_iter().zip(agreement.summary.iter().cloned()));
     rows.extend(private.iter().flat_map(private_rows));
@@ -73,11 +75,12 @@ pub fn details(details: &TopicDetails) -> String {
 fn private_rows(private: &PrivateStatus) -> Vec<(&'static str, String)> {
     let no_epoch = "none; waiting for a member to admit this gateway";
     let roster = match private.valid_until {
-        _ if !private.is_confirmed => {
+        Some(end) if end <= unix_now() && !private.is_confirmed => {
             "expired; no events are sent until the admin or two members confirm it"
         }
         Some(end) if end <= unix_now() => "expired, but confirmed by members",
         _ if !private.is_admitted => "none",
+        _ if !private.is_confirmed => "not confirmed",
         _ => "valid",
     };
     let mut rows = vec![

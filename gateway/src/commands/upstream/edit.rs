@@ -31,7 +31,7 @@ use crate::{
 pub struct UpstreamAdd {
     /// The relay, e.g. wss://relay.example.org
     #[arg(value_name = "URL")]
-    url: String,
+    pub url: String,
     /// The topic that gets the relay's events, or whose events are sent to it. It is joined if necessary.
     /// Repeatable
     #[arg(long = "topic", value_name = "NAME", value_parser = topic::name)]

@@ -109,7 +109,7 @@ pub type UpstreamResume = SetPaused<false>;
 #[serde(deny_unknown_fields)]
 pub struct SetPaused<const PAUSE: bool> {
     /// The stream's name in the configuration
-    name: String,
+    pub name: String,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -45,7 +45,12 @@ impl TomlFile {
         let document = text.parse::<DocumentMut>().map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             let line = before.matches('\n').count() + 1;
-            EditError::Invalid(format!("{}:{line}: not TOML: {}", path.display(), error.message()))
+            let hint = crate::text_encoding::invisible_hint(&text, error.span());
+            EditError::Invalid(format!(
+                "{}:{line}: not TOML: {}{hint}",
+                path.display(),
+                error.message()
+            ))
         })?;
         Ok(Self { stored, document, is_changed: false, last_position: isize::MAX / 2 })
     }

@@ -8,27 +8,27 @@ let keyOfThisTab = "";
 
 /** The gateway did not answer. */
 export class Unreachable extends Error {
-    constructor() {
-        super("The gateway does not answer.");
-    }
+	constructor() {
+		super("The gateway does not answer.");
+	}
 }
 
 /** @returns {string} Empty without a session. */
 export function sessionKey() {
-    try {
-        return localStorage.getItem(STORAGE_KEY) ?? "";
-    } catch {
-        return keyOfThisTab;
-    }
+	try {
+		return localStorage.getItem(STORAGE_KEY) ?? "";
+	} catch {
+		return keyOfThisTab;
+	}
 }
 
 /** @param {string} key */
 export function saveSessionKey(key) {
-    try {
-        localStorage.setItem(STORAGE_KEY, key);
-    } catch {
-        keyOfThisTab = key;
-    }
+	try {
+		localStorage.setItem(STORAGE_KEY, key);
+	} catch {
+		keyOfThisTab = key;
+	}
 }
 
 /**
@@ -38,19 +38,19 @@ export function saveSessionKey(key) {
  * @returns {Promise<any>}
  */
 export async function request(name, body = {}, signal) {
-    const headers = { "Content-Type": "application/json", "X-Session-Key": sessionKey() };
-    const options = { method: "POST", headers, body: JSON.stringify(body), signal };
-    let response, text;
-    try {
-        response = await fetch(new URL(`page/${name}`, base), options);
-        text = await response.text();
-    } catch {
-        throw new Unreachable();
-    }
-    if (response.ok) return JSON.parse(text);
-    // A proxy says so with these.
-    if (response.status > 500) throw new Unreachable();
-    throw new Error(response.headers.get("Content-Type") === "application/json" ? JSON.parse(text).error : text);
+	const headers = { "Content-Type": "application/json", "X-Session-Key": sessionKey() };
+	const options = { method: "POST", headers, body: JSON.stringify(body), signal };
+	let response, text;
+	try {
+		response = await fetch(new URL(`page/${name}`, base), options);
+		text = await response.text();
+	} catch {
+		throw new Unreachable();
+	}
+	if (response.ok) return JSON.parse(text);
+	// A proxy says so with these.
+	if (response.status > 500) throw new Unreachable();
+	throw new Error(response.headers.get("Content-Type") === "application/json" ? JSON.parse(text).error : text);
 }
 
 /**
@@ -67,8 +67,8 @@ export const ownerCommand = (action, fields = {}) => command("owner", { request:
  * @type {(topic?: string) => string}
  */
 export function socketUrl(topic) {
-    const root = base.href.replace(/^http/, "ws");
-    return topic === undefined ? root.replace(/\/$/, "") : `${root}topic/${encodeURIComponent(topic)}`;
+	const root = base.href.replace(/^http/, "ws");
+	return topic === undefined ? root.replace(/\/$/, "") : `${root}topic/${encodeURIComponent(topic)}`;
 }
 
 /**

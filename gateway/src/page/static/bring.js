@@ -6,57 +6,55 @@ import { publicKey } from "./keys.js";
 import { person } from "./people.js";
 import { Relay, signer } from "./relay.js";
 import { relayUrl } from "./streams.js";
-import { button, dialog, field, form, messageOf, muted, notice, p, row, stack, toast } from "./widgets.js";
+import { button, dialog, form, keyField, messageOf, muted, notice, p, row, stack, toast } from "./widgets.js";
 
 const MAX_RELAYS = 10;
 
-/** @typedef {{url: string, error?: string, counts?: {added: number, known: number, refused: number}}} Brought */
-
 /** @type {(url: string, results: Brought[]) => Child} */
 function outcomeAt(url, results) {
-    const error = results.find((result) => result.error)?.error;
-    /** @type {(name: "added" | "known" | "refused") => number} */
-    const total = (name) => sum(results.map(({ counts }) => counts?.[name] ?? 0));
-    const counts = `${plural(total("added"), "new event")}, ${total("known")} known, ${total("refused")} refused.`;
-    return notice(error ? "warn" : "good", `${url}: `, error ? [messageOf(error), total("added") > 0 && `. ${counts}`] : counts);
+	const error = results.find((result) => result.error)?.error;
+	/** @type {(name: "added" | "known" | "refused") => number} */
+	const total = (name) => sum(results.map(({ counts }) => counts?.[name] ?? 0));
+	const counts = `${plural(total("added"), "new event")}, ${total("known")} known, ${total("refused")} refused.`;
+	return notice(error ? "warn" : "good", `${url}: `, error ? [messageOf(error), total("added") > 0 && `. ${counts}`] : counts);
 }
 
-/** @type {(key: string, refresh: () => Promise<void>) => void} */
+/** @type {(key: string, refresh: Refresh) => void} */
 export function offerToBring(key, refresh) {
-    const closed = new AbortController();
-    const relays = h("textarea", { name: "relays", rows: 3, required: true, spellcheck: "false", autocapitalize: "off", placeholder: "wss://relay.example.org" });
-    const outcome = h("div", { class: "stack", "aria-live": "polite" });
-    const bring = form([h("label", {}, "Relays that you use, one per line", relays)], "Bring them", async (values) => {
-        const urls = values.relays.split(/[\s,]+/).filter(Boolean).map(relayUrl);
-        fill(outcome, muted("Copying. Closing this stops it, and keeps what has arrived."));
-        /** @type {{done: {results: Brought[]}}} */
-        const { done } = await request("command", { command: "owner", request: { action: "bring", key, relays: urls } }, closed.signal).finally(() => fill(outcome));
-        fill(outcome, [...new Set(done.results.map(({ url }) => url))].map((url) => outcomeAt(url, done.results.filter((result) => result.url === url))));
-        await refresh();
-    });
-    bring.children[0].className = "stack";
-    const text = p("The gateway can copy them from your relays, with the notes that mention you. It then knows your name and the people you follow. The copies are not shared.");
-    const element = dialog("Bring your profile, lists and notes?", [p(person(key)), text, bring, outcome]);
-    element.addEventListener("close", () => closed.abort());
-    bring.append(row(bring.querySelector("button"), element.querySelector(".dismiss")));
-    // Their relay list (NIP-65) may be here already.
-    new Relay(undefined, closed.signal).query({ kinds: [10002], authors: [key] }).then(([list]) => {
-        const written = list?.tags.filter(([name, url, marker]) => name === "r" && url?.startsWith("wss://") && marker !== "read") ?? [];
-        relays.value ||= written.slice(0, MAX_RELAYS).map(([, url]) => url).join("\n");
-    }, () => {});
+	const closed = new AbortController();
+	const relays = h("textarea", { name: "relays", rows: 3, required: true, spellcheck: "false", autocapitalize: "off", placeholder: "wss://relay.example.org" });
+	const outcome = h("div", { class: "stack", "aria-live": "polite" });
+	const bring = form([h("label", {}, "Relays that you use, one per line", relays)], "Bring them", async (values) => {
+		const urls = values.relays.split(/[\s,]+/).filter(Boolean).map(relayUrl);
+		fill(outcome, muted("Copying. Closing this stops it, and keeps what has arrived."));
+		/** @type {{done: {results: Brought[]}}} */
+		const { done } = await request("command", { command: "owner", request: { action: "bring", key, relays: urls } }, closed.signal).finally(() => fill(outcome));
+		fill(outcome, [...new Set(done.results.map(({ url }) => url))].map((url) => outcomeAt(url, done.results.filter((result) => result.url === url))));
+		await refresh();
+	});
+	bring.children[0].className = "stack";
+	const text = p("The gateway can copy them from your relays, with the notes that mention you. It then knows your name and the people you follow. The copies are not shared.");
+	const element = dialog("Bring your profile, lists and notes?", [p(person(key)), text, bring, outcome]);
+	element.addEventListener("close", () => closed.abort());
+	bring.append(row(bring.querySelector("button"), element.querySelector(".dismiss")));
+	// Their relay list (NIP-65) may be here already.
+	new Relay(undefined, closed.signal).query({ kinds: [10002], authors: [key] }).then(([list]) => {
+		const written = list?.tags.filter(([name, url, marker]) => name === "r" && url?.startsWith("wss://") && marker !== "read") ?? [];
+		relays.value ||= written.slice(0, MAX_RELAYS).map(([, url]) => url).join("\n");
+	}, () => {});
 }
 
 /** @type {(context: Context) => HTMLElement} */
 export function addOwnerForm({ refresh }) {
-    /** @type {(text: string) => Promise<void>} */
-    async function add(text) {
-        const key = publicKey(text);
-        await ownerCommand("add", { key });
-        toast("Added the owner.");
-        await refresh();
-        offerToBring(key, refresh);
-    }
-    return stack(
-        form([field("Your public key", "key", { required: true, placeholder: "npub1…" })], "Add owner", ({ key }, element) => add(key).then(() => element.reset())),
-        button("Ask my browser extension for it", async () => add(await signer().getPublicKey())));
+	/** @param {string} text */
+	async function add(text) {
+		const key = publicKey(text);
+		await ownerCommand("add", { key });
+		toast("Added the owner.");
+		await refresh();
+		offerToBring(key, refresh);
+	}
+	return stack(
+		form([keyField("Your public key")], "Add owner", ({ key }, element) => add(key).then(() => element.reset())),
+		button("Ask my browser extension for it", async () => add(await signer().getPublicKey())));
 }

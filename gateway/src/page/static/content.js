@@ -1,9 +1,10 @@
 // Shows the text of a note, with its links, mentions and quotes.
 import { h } from "./dom.js";
+import { fileView, filesOf, hashIn, mediaOf } from "./files.js";
 import { cut, short } from "./format.js";
 import { bech32, decode } from "./keys.js";
 import { mention, pictureUrl } from "./people.js";
-import { button } from "./widgets.js";
+import { bdi, button } from "./widgets.js";
 
 const PREVIEW_CHARS = 600;
 const PREVIEW_LINES = 10;
@@ -18,54 +19,59 @@ const referencesIn = (text) => [...text.matchAll(REFERENCE)].slice(0, MAX_REFERE
 
 /** @type {(text: string) => string[]} The keys that a text mentions. */
 export const mentionedIn = (text) => referencesIn(text).flatMap((reference) => {
-    const decoded = decode(reference.text);
-    return decoded?.isKey ? [decoded.hex] : [];
+	const decoded = decode(reference.text);
+	return decoded?.isKey ? [decoded.hex] : [];
 });
 
 /** @type {(text: string, openNote?: (id: string) => unknown) => Child} */
 function referenceTo(text, openNote) {
-    if (/^http/i.test(text)) {
-        const url = URL.canParse(text) ? new URL(text) : undefined;
-        // In https://bank.example@evil.example, the beginning is a user name.
-        if (!url || url.username || url.password) return text;
-        const shown = url.host + cut(url.href.slice(url.origin.length).replace(/^\/$/, ""), 30);
-        return h("a", { href: url.href, target: "_blank", rel: "noopener noreferrer", dir: "ltr" }, shown);
-    }
-    const decoded = decode(text);
-    if (!decoded) return text;
-    if (decoded.isKey) return mention(decoded.hex);
-    const name = short(bech32("note", decoded.hex));
-    return openNote ? button(name, () => openNote(decoded.hex), { style: "link" }) : name;
+	if (/^http/i.test(text)) {
+		const url = URL.canParse(text) ? new URL(text) : undefined;
+		// In https://bank.example@evil.example, the beginning is a user name.
+		if (!url || url.username || url.password) return text;
+		const shown = url.host + cut(url.href.slice(url.origin.length).replace(/^\/$/, ""), 30);
+		return h("a", { href: url.href, target: "_blank", rel: "noopener noreferrer", dir: "ltr" }, shown);
+	}
+	const decoded = decode(text);
+	if (!decoded) return text;
+	if (decoded.isKey) return mention(decoded.hex);
+	const name = short(bech32("note", decoded.hex));
+	return openNote ? button(name, () => openNote(decoded.hex), { style: "link" }) : name;
 }
 
 /** @type {(text: string, length: number, openNote?: (id: string) => unknown) => {parts: Child[], isCut: boolean}} */
 function partsOf(text, length, openNote) {
-    /** @type {Child[]} */
-    const parts = [];
-    let [position, end] = [0, length];
-    for (const reference of referencesIn(text)) {
-        if (reference.index >= end) break;
-        parts.push(text.slice(position, reference.index), referenceTo(reference.text, openNote));
-        position = reference.index + reference.text.length;
-        end = Math.max(end, position);
-    }
-    const isCut = end < text.length;
-    return { parts: [parts, text.slice(position, end), isCut && "…"], isCut };
+	/** @type {Child[]} */
+	const parts = [];
+	let [position, end] = [0, length];
+	for (const reference of referencesIn(text)) {
+		if (reference.index >= end) break;
+		parts.push(text.slice(position, reference.index), referenceTo(reference.text, openNote));
+		position = reference.index + reference.text.length;
+		end = Math.max(end, position);
+	}
+	const isCut = end < text.length;
+	return { parts: [parts, text.slice(position, end), isCut && "…"], isCut };
 }
 
 /** @type {(text: string) => Child} One line. */
-export const excerpt = (text) => h("bdi", {}, partsOf(text.slice(0, MAX_CHARS).replace(/\s+/g, " "), 100).parts);
+export const excerpt = (text) => bdi(partsOf(text.slice(0, MAX_CHARS).replace(REFERENCE, (link) => (hashIn(link) ? "(file)" : link)).replace(/\s+/g, " "), 100).parts);
 
-/** @type {(content: string, openNote?: (id: string) => unknown) => HTMLElement} */
-export function noteText(content, openNote) {
-    const text = cut(content.trim(), MAX_CHARS);
-    const { parts, isCut } = partsOf(text, Math.min(PREVIEW_CHARS, text.split("\n", PREVIEW_LINES).join("\n").length), openNote);
-    const paragraph = h("p", { class: "content", dir: "auto" }, parts);
-    const more = isCut && button("Show all", () => {
-        paragraph.replaceWith(h("p", { class: "content", dir: "auto" }, partsOf(text, text.length, openNote).parts));
-        if (more) more.remove();
-    }, { style: "link" });
-    const pictures = referencesIn(text).map((reference) => /\.(avif|gif|jpe?g|png|webp)(\?|$)/i.test(reference.text) && pictureUrl(reference.text));
-    return h("div", { class: "text" }, paragraph, more, pictures.filter(Boolean).slice(0, MAX_PICTURES).map((src) =>
-        h("img", { class: "picture", alt: "Picture in the note", loading: "lazy", src, onerror: ({ target }) => /** @type {Element} */ (target).remove() })));
+/** @type {(content: string, openNote?: (id: string) => unknown, tags?: string[][], isPrivate?: boolean) => HTMLElement} */
+export function noteText(content, openNote, tags = [], isPrivate = false) {
+	// A picture post (NIP-68) has its links only in tags.
+	const unlinked = mediaOf(tags).map(({ url }) => url).filter((url) => url && !content.includes(url));
+	const whole = cut([content.trim(), ...unlinked].join("\n"), MAX_CHARS);
+	const files = isPrivate ? filesOf(tags, referencesIn(whole).map((reference) => reference.text)) : [];
+	const text = whole.replace(REFERENCE, (link) => (files.some(({ url, hash }) => url === link || hash === hashIn(link)) ? "" : link)).trim();
+	const { parts, isCut } = partsOf(text, Math.min(PREVIEW_CHARS, text.split("\n", PREVIEW_LINES).join("\n").length), openNote);
+	const paragraph = h("p", { class: "content", dir: "auto" }, parts);
+	const more = isCut && button("Show all", () => {
+		paragraph.replaceWith(h("p", { class: "content", dir: "auto" }, partsOf(text, text.length, openNote).parts));
+		if (more) more.remove();
+	}, { style: "link" });
+	const pictures = referencesIn(text).map((reference) => !isPrivate && /\.(avif|gif|jpe?g|png|webp)(\?|$)/i.test(reference.text) && pictureUrl(reference.text));
+	const shown = files.length > 0 && h("div", { class: "files" }, files.map((file) => fileView(file, file.url?.startsWith("https:") && referenceTo(file.url))));
+	return h("div", { class: "text" }, paragraph, more, shown, pictures.filter(Boolean).slice(0, MAX_PICTURES).map((src) =>
+		h("img", { class: "picture", alt: "Picture in the note", loading: "lazy", src, onerror: ({ target }) => /** @type {Element} */ (target).remove() })));
 }

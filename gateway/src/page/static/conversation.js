@@ -1,14 +1,16 @@
 // The notes of a topic or the timeline with their replies and reactions, its threads, and the form for a new note.
 import { ownerCommand } from "./api.js";
-import { composer, threadOf } from "./compose.js";
+import { NOTE_KINDS, composer, publish, threadOf } from "./compose.js";
 import { excerpt } from "./content.js";
 import { fill, h, replaceIfChanged } from "./dom.js";
 import { feed } from "./feed.js";
 import { cut, plural } from "./format.js";
 import { askToModerate } from "./moderate.js";
 import { noteItem } from "./notes.js";
+import { ownControls } from "./own.js";
 import { mention } from "./people.js";
 import { Relay, watcher } from "./relay.js";
+import { readNotes } from "./unread.js";
 import { badge, button, dialog, muted, notice, row, stack, topicLink } from "./widgets.js";
 
 const MAX_THREAD_NOTES = 300;
@@ -16,44 +18,61 @@ const MAX_INDENT = 3;
 const MAX_COUNTED = 100;
 const REREAD_MS = 5000;
 const HELD_RETRY_MS = 1000;
+const EMOJIS = ["👍", "❤️", "😂", "🎉", "😮", "😢"];
 
 /**
  * Returns a label unless the note may be answered in public. At "/", the page also gets private notes, and only the gateway can tell.
  * @type {(id: string) => Promise<Child>}
  */
 async function restriction(id) {
-    /** @type {Whereabouts | undefined} */
-    const found = await ownerCommand("where", { id }).catch(() => {});
-    if (!found) return badge("May be private", "warn");
-    const { audience, local, topics } = found;
-    // Its client may still send it to a private topic.
-    if (local?.reason === "held") return new Promise((resolve) => setTimeout(() => resolve(restriction(id)), HELD_RETRY_MS));
-    const isOpen = audience === "public" || (audience === "local" && local?.reason !== "group");
-    return !isOpen && row(badge("Private", "warn"), topics.map(({ name }) => topicLink(name)));
+	/** @type {Whereabouts | undefined} */
+	const found = await ownerCommand("where", { id, brief: true }).catch(() => {});
+	if (!found) return badge("May be private", "warn");
+	const { audience, local, topics } = found;
+	// Its client may still send it to a private topic.
+	if (local?.reason === "held") return new Promise((resolve) => setTimeout(() => resolve(restriction(id)), HELD_RETRY_MS));
+	const isOpen = audience === "public" || (audience === "local" && local?.reason !== "group");
+	return !isOpen && row(badge("Private", "warn"), topics.map(({ name }) => topicLink(name)));
 }
 
 /**
- * Shows how many different values the answers to a note have, up to a limit.
+ * Collects the answers to notes, one for each value, up to a limit.
  * @param {Relay} relay
- * @param {number} kind
+ * @param {number[]} kinds
  * @param {(event: NostrEvent) => {notes: (string | undefined)[], value: string}} read
- * @returns {(id: string, show: (count: number) => void) => void}
+ * @param {(contents: string[]) => string} describe
+ * @returns {(id: string, element: HTMLElement) => HTMLElement} Keeps an element up to date.
  */
-function counter(relay, kind, read) {
-    /** @type {Map<string, {values: Set<string>, show: (count: number) => void}>} */
-    const counts = new Map();
-    const watch = watcher(relay, (ids) => ({ kinds: [kind], "#e": ids }), (event) => {
-        const { notes, value } = read(event);
-        for (const count of notes.map((id) => counts.get(id ?? ""))) {
-            if (count && count.values.size < MAX_COUNTED) count.show(count.values.add(value).size);
-        }
-    }, { limitEach: MAX_COUNTED, forget: (id) => counts.delete(id) });
-    return (id, show) => {
-        const values = counts.get(id)?.values ?? new Set();
-        counts.set(id, { values, show });
-        if (values.size > 0) show(values.size);
-        watch([id]);
-    };
+function counter(relay, kinds, read, describe) {
+	/** @type {Map<string, {values: Map<string, {at: number, content: string}>, elements: HTMLElement[]}>} */
+	const counts = new Map();
+	/** @param {string} id */
+	function show(id) {
+		const { values, elements = [] } = counts.get(id) ?? {};
+		if (values?.size) for (const element of elements) [element.hidden, element.textContent] = [false, describe([...values.values()].map(({ content }) => content))];
+	}
+	const watch = watcher(relay, (ids) => ({ kinds, "#e": ids }), (event) => {
+		const { notes, value } = read(event);
+		for (const id of notes) {
+			const values = counts.get(id ?? "")?.values;
+			if (!id || !values || values.size >= MAX_COUNTED || event.created_at < (values.get(value)?.at ?? 0)) continue;
+			values.set(value, { at: event.created_at, content: event.content.length <= 8 ? event.content : "" });
+			show(id);
+		}
+	}, { limitEach: MAX_COUNTED, forget: (id) => counts.delete(id) });
+	return (id, element) => {
+		const { values = new Map(), elements = [] } = counts.get(id) ?? {};
+		counts.set(id, { values, elements: [...elements.filter((other) => other.isConnected), element] });
+		show(id);
+		watch([id]);
+		return element;
+	};
+}
+
+/** @type {(contents: string[]) => string} */
+function describeReactions(contents) {
+	const emojis = contents.map((content) => (content === "+" ? EMOJIS[0] : /^\p{Extended_Pictographic}\ufe0f?/u.exec(content)?.[0]));
+	return `${[...new Set(emojis)].slice(0, EMOJIS.length).join("")} ${counted(contents.length, "reaction")}`;
 }
 
 /** @type {(count: number, one: string, many?: string) => string} */
@@ -64,132 +83,144 @@ const counted = (count, one, many = `${one}s`) => (count < MAX_COUNTED ? plural(
  * @type {(place: Place, id: string, isReplying?: boolean) => Promise<void>}
  */
 async function openThread(place, id, isReplying) {
-    const [chosen] = await place.relay.query({ ids: [id] });
-    if (!chosen) throw new Error("This note is not here, or it is hidden.");
-    const root = threadOf(chosen).root ?? id;
-    const list = h("ol", { class: "notes" });
-    const remark = muted();
-    /** @type {Map<string, HTMLElement>} */
-    const elements = new Map();
-    /** @type {Map<string, NostrEvent>} */
-    let notes = new Map();
-    /** @type {HTMLElement | undefined} */
-    let reply;
+	const [chosen] = await place.relay.query({ ids: [id] });
+	if (!chosen) throw new Error("This note is not here, or it is hidden.");
+	const root = threadOf(chosen).root ?? id;
+	const list = h("ol", { class: "notes" });
+	const remark = muted();
+	/** @type {Map<string, HTMLElement>} */
+	const elements = new Map();
+	/** @type {Map<string, NostrEvent>} */
+	let notes = new Map();
+	/** @type {HTMLElement | undefined} */
+	let reply;
 
-    /** @type {(event: NostrEvent) => void} */
-    function replyTo(event) {
-        reply?.remove();
-        reply = composer(place, () => (reply?.remove(), read()), event);
-        elements.get(event.id)?.append(reply);
-        reply.querySelector("textarea")?.focus();
-    }
+	/** @param {NostrEvent} event */
+	function replyTo(event) {
+		reply?.remove();
+		reply = composer(place, () => (reply?.remove(), read()), event);
+		elements.get(event.id)?.append(reply);
+		reply.querySelector("textarea")?.focus();
+	}
 
-    function render() {
-        const all = [...notes.values()].sort((a, b) => a.created_at - b.created_at);
-        /** @type {Map<string, NostrEvent[]>} By parent. Notes whose parent is missing are at the top. */
-        const children = new Map();
-        for (const event of all) {
-            const { parent = "" } = threadOf(event);
-            const key = notes.has(parent) ? parent : "";
-            children.set(key, [...(children.get(key) ?? []), event]);
-        }
-        /** @type {(parent: string, depth: number) => HTMLElement[]} */
-        const below = (parent, depth) => (children.get(parent) ?? []).flatMap((event) => {
-            const element = elements.get(event.id) ?? noteItem(event, {
-                below: actions(place, event, button("Reply", () => replyTo(event), { about: cut(event.content, 30), style: "quiet" })),
-                openNote: (quoted) => openThread(place, quoted),
-            });
-            elements.set(event.id, element);
-            element.dataset.depth = String(Math.min(depth, MAX_INDENT));
-            return [element, ...below(event.id, depth + 1)];
-        });
-        replaceIfChanged(list, below("", 0));
-        fill(remark, !notes.has(root) && "The first note is not here, or it is hidden. ", notes.size >= MAX_THREAD_NOTES && `Only the newest ${MAX_THREAD_NOTES} replies are shown.`);
-    }
+	function render() {
+		const all = [...notes.values()].sort((a, b) => a.created_at - b.created_at);
+		/** @type {Map<string, NostrEvent[]>} By parent. Notes whose parent is missing are at the top. */
+		const children = new Map();
+		for (const event of all) {
+			const { parent = "" } = threadOf(event);
+			const key = notes.has(parent) ? parent : "";
+			children.set(key, [...(children.get(key) ?? []), event]);
+		}
+		/** @type {(parent: string, depth: number) => HTMLElement[]} */
+		const below = (parent, depth) => (children.get(parent) ?? []).flatMap((event) => {
+			const element = elements.get(event.id) ?? noteItem(event, {
+				below: actions(place, event, button("Reply", () => replyTo(event), { about: cut(event.content, 30), style: "quiet" })),
+				openNote: (quoted) => openThread(place, quoted),
+				isPrivate: place.topic ? place.isPrivate : undefined,
+			});
+			elements.set(event.id, element);
+			element.dataset.depth = String(Math.min(depth, MAX_INDENT));
+			return [element, ...below(event.id, depth + 1)];
+		});
+		replaceIfChanged(list, below("", 0));
+		fill(remark, !notes.has(root) && "The first note is not here, or it is hidden. ", notes.size >= MAX_THREAD_NOTES && `Only the newest ${MAX_THREAD_NOTES} replies are shown.`);
+	}
 
-    async function read() {
-        const found = await place.relay.query([{ ids: [root, id] }, { kinds: [1], "#e": [root, id], limit: MAX_THREAD_NOTES }]);
-        notes = new Map(found.map((event) => [event.id, event]));
-        render();
-    }
-    await read();
-    const closed = new AbortController();
-    // A failure keeps what is shown.
-    const reread = () => read().catch(() => {});
-    const timer = setInterval(() => document.hidden || reread(), REREAD_MS);
-    document.addEventListener("moderated", reread, { signal: closed.signal });
-    const element = dialog("Thread", [remark, list]);
-    element.classList.add("thread");
-    element.addEventListener("close", () => (closed.abort(), clearInterval(timer)));
-    elements.get(id)?.scrollIntoView({ block: "nearest" });
-    if (isReplying) replyTo(chosen);
+	async function read() {
+		const replies = [{ kinds: NOTE_KINDS, "#e": [root, id] }, { kinds: [1111], "#E": [root] }, { kinds: [9], "#q": [root, id] }];
+		const found = await place.relay.query([{ ids: [root, id] }, ...replies.map((filter) => ({ ...filter, limit: MAX_THREAD_NOTES }))]);
+		notes = new Map(found.map((event) => [event.id, event]));
+		render();
+	}
+	await read();
+	const closed = new AbortController();
+	// A failure keeps what is shown.
+	const reread = () => read().catch(() => {});
+	const timer = setInterval(() => document.hidden || reread(), REREAD_MS);
+	document.addEventListener("moderated", reread, { signal: closed.signal });
+	const element = dialog(place.isPrivate ? "Private thread" : "Thread", [remark, list]);
+	element.classList.add("thread");
+	element.addEventListener("close", () => (closed.abort(), clearInterval(timer)));
+	elements.get(id)?.scrollIntoView({ block: "nearest" });
+	if (isReplying) replyTo(chosen);
 }
 
 /** @type {(place: Place, event: NostrEvent, ...controls: Child[]) => HTMLElement} */
 function actions(place, event, ...controls) {
-    const element = h("div", { class: "actions" });
-    controls.push(place.isOperator && button("Moderate", () => askToModerate(place, event), { about: cut(event.content, 30), style: "quiet last" }));
-    // The style sheet hides the note while this is empty.
-    if (place.topic) fill(element, controls);
-    else restriction(event.id).then((label) => fill(element, label || controls));
-    return element;
+	const element = h("div", { class: "actions" });
+	const react = () => {
+		const picker = dialog("React", row(EMOJIS.map((emoji, index) => button(emoji, async () => {
+			await publish(place, 7, [["e", event.id], ["p", event.pubkey], ["k", String(event.kind)]], index ? emoji : "+");
+			picker.close();
+		}))), "Cancel");
+		picker.classList.add("emojis");
+	};
+	controls.push(button("React", react, { about: cut(event.content, 30), style: "quiet" }),
+		place.countReactions?.(event.id, h("span", { class: "muted" })),
+		place.isOperator && button("Moderate", () => askToModerate(place, event), { about: cut(event.content, 30), style: "quiet last" }),
+		ownControls(place, event));
+	// The style sheet hides the note while this is empty.
+	if (place.topic) fill(element, controls);
+	else restriction(event.id).then((label) => fill(element, label || controls));
+	return element;
 }
 
 /** @type {(context: Context, topic: {name?: string, private: boolean}, filters?: () => object[]) => {element: HTMLElement, read: () => void}} */
 export function conversation({ overview, signal }, { name, private: isPrivate }, filters) {
-    const relay = new Relay(name, signal);
-    /** @type {Place} */
-    const place = { relay, topic: name, isPrivate, isOperator: overview.role === "operator" };
-    const countReplies = counter(relay, 1, (event) => ({ notes: Object.values(threadOf(event)), value: event.id }));
-    // Clients send their reactions to "/", from where they enter other topics.
-    const everywhere = name ? new Relay(undefined, signal) : relay;
-    const countReactions = counter(everywhere, 7, ({ tags, pubkey, content }) =>
-        ({ notes: content === "-" ? [] : [tags.filter(([tag]) => tag === "e").at(-1)?.[1]], value: pubkey }));
-    /** @type {Map<string, HTMLElement[]>} The lines that wait for the note that they quote. */
-    const quotes = new Map();
+	const relay = new Relay(name, signal);
+	const countReplies = counter(relay, NOTE_KINDS, (event) => ({ notes: Object.values(threadOf(event)), value: event.id }), ({ length }) => counted(length, "reply", "replies"));
+	// Clients send their reactions to "/", from where they enter other topics.
+	const everywhere = name ? new Relay(undefined, signal) : relay;
+	const countReactions = counter(everywhere, [7], ({ tags, pubkey, content }) =>
+		({ notes: content === "-" ? [] : [tags.filter(([tag]) => tag === "e").at(-1)?.[1]], value: pubkey }), describeReactions);
+	const isOperator = overview.role === "operator";
+	const owners = isOperator ? ownerCommand("list").then((reply) => reply.owners, () => []) : undefined;
+	/** @type {Place} */
+	const place = { relay, everywhere, topic: name, isPrivate, isOperator, owners, countReactions };
+	/** @type {Map<string, HTMLElement[]>} The lines that wait for the note that they quote. */
+	const quotes = new Map();
 
-    /** @type {(id: string) => HTMLElement} */
-    function quote(id) {
-        const line = h("p", { class: "muted quote" }, "Reply to a note that is not here");
-        if (quotes.size === 0) queueMicrotask(() => {
-            const lines = new Map(quotes);
-            quotes.clear();
-            relay.query({ ids: [...lines.keys()] }).then((parents) => parents.forEach(async ({ id, pubkey, content }) => {
-                const isRestricted = !name && await restriction(id);
-                for (const waiting of lines.get(id) ?? []) fill(waiting, "Reply to ", isRestricted ? "a private note" : [mention(pubkey), ": ", excerpt(content)]);
-            }), () => {});
-        });
-        quotes.set(id, [...(quotes.get(id) ?? []), line]);
-        return line;
-    }
+	/** @type {(id: string) => HTMLElement} */
+	function quote(id) {
+		const line = h("p", { class: "muted quote" }, "Reply to a note that is not here");
+		if (quotes.size === 0) queueMicrotask(() => {
+			const lines = new Map(quotes);
+			quotes.clear();
+			relay.query({ ids: [...lines.keys()] }).then((parents) => parents.forEach(async ({ id, pubkey, content }) => {
+				const isRestricted = !name && await restriction(id);
+				for (const waiting of lines.get(id) ?? []) fill(waiting, "Reply to ", isRestricted ? "a private note" : [mention(pubkey), content && ": ", excerpt(content)]);
+			}), () => {});
+		});
+		quotes.set(id, [...(quotes.get(id) ?? []), line]);
+		return line;
+	}
 
-    /** @type {(event: NostrEvent) => HTMLElement} */
-    function item(event) {
-        const { parent } = threadOf(event);
-        const thread = button("Thread", () => openThread(place, event.id), { style: "quiet" });
-        const reactions = h("span", { class: "muted" });
-        thread.hidden = !parent;
-        countReplies(event.id, (count) => ([thread.hidden, thread.textContent] = [false, counted(count, "reply", "replies")]));
-        countReactions(event.id, (count) => fill(reactions, counted(count, "reaction")));
-        const reply = button("Reply", () => openThread(place, event.id, true), { about: cut(event.content, 30), style: "quiet" });
-        return noteItem(event, { above: parent && quote(parent), below: actions(place, event, reply, thread, reactions), openNote: (id) => openThread(place, id) });
-    }
-    const notes = feed(relay, signal, { filters, item, hasSearch: true });
-    const offer = stack();
+	/** @type {(event: NostrEvent) => HTMLElement} */
+	function item(event) {
+		const { parent } = threadOf(event);
+		const thread = button("Thread", () => openThread(place, event.id), { style: "quiet" });
+		thread.hidden = !parent;
+		countReplies(event.id, thread);
+		const reply = button("Reply", () => openThread(place, event.id, true), { about: cut(event.content, 30), style: "quiet" });
+		return noteItem(event, { above: parent && quote(parent), below: actions(place, event, reply, thread), openNote: (id) => openThread(place, id), isPrivate: name ? isPrivate : undefined });
+	}
+	const notes = feed(relay, signal, { filters, item, hasSearch: true, showsNewest: name ? readNotes(name).add : undefined });
+	const offer = stack();
 
-    /**
-     * A profile that was brought from other relays is not shared, so members would see only the npub.
-     * @type {(author: string) => Promise<void>}
-     */
-    async function offerProfile(author) {
-        const [[profile], [shared]] = await Promise.all([everywhere, relay].map((source) => source.query({ kinds: [0], authors: [author] })));
-        fill(offer, profile && !shared && notice("", "The others may not know your name, because your profile is not in this topic. ",
-            button("Publish it here", () => relay.publish(profile).then(() => fill(offer)), { style: "link" })));
-    }
-    /** @type {(event: NostrEvent) => void} */
-    function posted({ pubkey }) {
-        notes.showNewest();
-        offerProfile(pubkey).catch(() => {});
-    }
-    return { element: stack(composer(place, posted), offer, notes.element), read: notes.read };
+	/**
+	 * A profile that was brought from other relays is not shared, so members would see only the npub.
+	 * @type {(author: string) => Promise<void>}
+	 */
+	async function offerProfile(author) {
+		const [[profile], [shared]] = await Promise.all([everywhere, relay].map((source) => source.query({ kinds: [0], authors: [author] })));
+		fill(offer, profile && !shared && notice("", "The others may not know your name, because your profile is not in this topic. ",
+			button("Publish it here", () => relay.publish(profile).then(() => fill(offer)), { style: "link" })));
+	}
+	/** @type {(event: NostrEvent) => void} */
+	function posted({ pubkey }) {
+		notes.showNewest();
+		offerProfile(pubkey).catch(() => {});
+	}
+	return { element: stack(composer(place, posted), offer, notes.element), read: notes.read };
 }

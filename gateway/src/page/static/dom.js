@@ -8,19 +8,19 @@
  * @returns {T}
  */
 function complete(element, attributes, children) {
-    for (const [name, value] of Object.entries(attributes)) {
-        if (typeof value === "function") element.addEventListener(name.slice(2), value);
-        else if (value !== false && value !== undefined) element.setAttribute(name, value === true ? "" : String(value));
-    }
-    element.append(...nodes(children));
-    return element;
+	for (const [name, value] of Object.entries(attributes)) {
+		if (typeof value === "function") element.addEventListener(name.slice(2), value);
+		else if (value !== false && value !== undefined) element.setAttribute(name, value === true ? "" : String(value));
+	}
+	element.append(...nodes(children));
+	return element;
 }
 
 /** @type {(child: Child) => (Node | string)[]} */
 function nodes(child) {
-    if (Array.isArray(child)) return child.flatMap(nodes);
-    if (child === false || child === null || child === undefined) return [];
-    return [child instanceof Node ? child : String(child)];
+	if (Array.isArray(child)) return child.flatMap(nodes);
+	if (child === false || child === null || child === undefined) return [];
+	return [child instanceof Node ? child : String(child)];
 }
 
 /** @type {<K extends keyof HTMLElementTagNameMap>(tag: K, attributes?: Attributes, ...children: Child[]) => HTMLElementTagNameMap[K]} */
@@ -28,7 +28,7 @@ export const h = (tag, attributes = {}, ...children) => complete(document.create
 
 /** @type {(tag: string, attributes?: Attributes, ...children: Child[]) => SVGElement} */
 export const svg = (tag, attributes = {}, ...children) =>
-    complete(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+	complete(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
 
 /** @type {(id: string) => HTMLElement} */
 export const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -42,14 +42,14 @@ const nameOf = (element) => element.getAttribute("aria-label") ?? element.textCo
  * @param {Child[]} children
  */
 export function fill(element, ...children) {
-    const focused = document.activeElement;
-    const hadFocus = focused && focused !== element && element.contains(focused);
-    element.replaceChildren(...nodes(children));
-    if (!hadFocus) return;
-    const controls = /** @type {HTMLElement[]} */ ([...element.querySelectorAll("a, button")]);
-    const successor = controls.find((control) => control === focused) ?? controls.find((control) => nameOf(control) === nameOf(focused));
-    if (!successor) element.tabIndex = -1;
-    (successor ?? element).focus({ preventScroll: true });
+	const focused = document.activeElement;
+	const hadFocus = focused && focused !== element && element.contains(focused);
+	element.replaceChildren(...nodes(children));
+	if (!hadFocus) return;
+	const controls = /** @type {HTMLElement[]} */ ([...element.querySelectorAll("a, button")]);
+	const successor = controls.find((control) => control === focused) ?? controls.find((control) => nameOf(control) === nameOf(focused));
+	if (!successor) element.tabIndex = -1;
+	(successor ?? element).focus({ preventScroll: true });
 }
 
 /**
@@ -57,9 +57,9 @@ export function fill(element, ...children) {
  * @type {(element: HTMLElement, children: HTMLElement[]) => void}
  */
 export function replaceIfChanged(element, children) {
-    const wanted = new Set(/** @type {Element[]} */ (children));
-    for (const child of Array.from(element.children)) if (!wanted.has(child)) child.remove();
-    children.forEach((child, index) => element.children[index] === child || element.insertBefore(child, element.children[index] ?? null));
+	const wanted = new Set(/** @type {Element[]} */ (children));
+	for (const child of Array.from(element.children)) if (!wanted.has(child)) child.remove();
+	children.forEach((child, index) => element.children[index] === child || element.insertBefore(child, element.children[index] ?? null));
 }
 
 /**
@@ -67,15 +67,14 @@ export function replaceIfChanged(element, children) {
  * @template T
  * @param {(data: T) => Child} render
  * @param {HTMLElement} element
- * @returns {{element: HTMLElement, show: (data: T) => void}}
  */
 export function region(render, element = h("div", { class: "stack" })) {
-    let shown = "";
-    /** @param {T} data */
-    const show = (data) => {
-        const text = JSON.stringify(data);
-        if (text !== shown) fill(element, render(data));
-        shown = text;
-    };
-    return { element, show };
+	let shown = "";
+	/** @param {T} data */
+	const show = (data) => {
+		const text = JSON.stringify(data);
+		if (text !== shown) fill(element, render(data));
+		shown = text;
+	};
+	return { element, show };
 }

@@ -15,8 +15,8 @@ export const sum = (values) => values.reduce((total, value) => total + value, 0)
 
 /** @type {(bytes: number) => string} */
 export function size(bytes) {
-    const power = Math.min(4, Math.floor(Math.log10(Math.max(bytes, 1)) / 3));
-    return `${(bytes / 1000 ** power).toFixed(power ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+	const power = Math.min(4, Math.floor(Math.log10(Math.max(bytes, 1)) / 3));
+	return `${(bytes / 1000 ** power).toFixed(power ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 }
 
 /** @type {(events: number, bytes: number) => string} */
@@ -24,9 +24,9 @@ export const amount = (events, bytes) => `${plural(events, "event")}, ${size(byt
 
 /** @type {(seconds: number) => string} */
 export function duration(seconds) {
-    if (seconds < 60) return "less than a minute";
-    if (seconds < 7200) return plural(Math.floor(seconds / 60), "minute");
-    return seconds < 172_800 ? plural(Math.floor(seconds / 3600), "hour") : plural(Math.floor(seconds / 86_400), "day");
+	if (seconds < 60) return "less than a minute";
+	if (seconds < 7200) return plural(Math.floor(seconds / 60), "minute");
+	return seconds < 172_800 ? plural(Math.floor(seconds / 3600), "hour") : plural(Math.floor(seconds / 86_400), "day");
 }
 
 /**
@@ -34,9 +34,9 @@ export function duration(seconds) {
  * @type {(seconds: number) => string}
  */
 export function moment(seconds) {
-    const date = new Date(seconds * 1000);
-    if (Number.isNaN(date.getTime())) return "an impossible date";
-    return (date.toDateString() === new Date().toDateString() ? CLOCK : DATE).format(date);
+	const date = new Date(seconds * 1000);
+	if (Number.isNaN(date.getTime())) return "an impossible date";
+	return (date.toDateString() === new Date().toDateString() ? CLOCK : DATE).format(date);
 }
 
 /** @type {(text: string, length: number) => string} */

@@ -10,31 +10,32 @@ import { plugins } from "./plugins.js";
 import { refused } from "./refused.js";
 import { siteRequest } from "./sites.js";
 import { start } from "./start.js";
+import { deleteSaved } from "./storage.js";
 import { timeline } from "./timeline.js";
 import { topic } from "./topic.js";
 import { topics } from "./topics.js";
-import { button, code, messageOf, notice, signInNotice } from "./widgets.js";
+import { aside, bdi, button, code, messageOf, notice, signInNotice } from "./widgets.js";
 
 const UPDATE_MS = 5000;
 const COSTLY_UPDATE_EVERY = 3;
 const TIMEOUT_MS = 10_000;
 
-/** @type {{path: string, name: string, open: (context: Context) => View, needsSession?: string}[]} */
+/** @type {Route[]} */
 const VIEWS = [
-    { path: "start", name: "Start", open: start },
-    { path: "overview", name: "Overview", open: overviewView },
-    { path: "timeline", name: "Timeline", open: timeline, needsSession: "read your timeline" },
-    { path: "topics", name: "Topics", open: (context) => (context.argument ? topic : topics)(context) },
-    { path: "activity", name: "Activity", open: activity },
-    { path: "owners", name: "Owners", open: owners, needsSession: "see where your notes went, or restore a list" },
-    { path: "refused", name: "Refused", open: refused, needsSession: "see what was refused" },
-    { path: "moderation", name: "Moderation", open: moderation, needsSession: "see held events and bans" },
-    { path: "plugins", name: "Plugins", open: plugins },
+	{ path: "start", name: "Start", open: start },
+	{ path: "overview", name: "Overview", open: overviewView },
+	{ path: "timeline", name: "Timeline", open: timeline, needsSession: "read your timeline" },
+	{ path: "topics", name: "Topics", open: (context) => (context.argument ? topic : topics)(context) },
+	{ path: "activity", name: "Activity", open: activity },
+	{ path: "owners", name: "Owners", open: owners, needsSession: "see where your notes went, or restore a list" },
+	{ path: "refused", name: "Refused", open: refused, needsSession: "see what was refused" },
+	{ path: "moderation", name: "Moderation", open: moderation, needsSession: "see held events and bans" },
+	{ path: "plugins", name: "Plugins", open: plugins },
 ];
 
 /** @type {Overview} */
 let overview = { role: "visitor", now: 0 };
-/** @type {{key: string, path: string, role: string, view: View, closed: AbortController} | undefined} */
+/** @type {OpenView | undefined} */
 let current;
 let about = { name: "nostr-gateway", description: "" };
 /** Why the last attempt to sign in failed, or that the session has ended. */
@@ -43,32 +44,33 @@ let lastUpdate = 0;
 let timer = 0;
 
 const alerts = region((/** @type {string[][]} */ all) => all.map(([tone, text]) =>
-    notice(tone, text.split("`").map((part, index) => (index % 2 ? code(part) : part)))), byId("alerts"));
-const requests = region((/** @type {{sites: Site[], role: Overview["role"]}} */ { sites, role }) =>
-    sites.map((site) => siteRequest(site, role, () => update())), byId("requests"));
+	notice(tone, text.split("`").map((part, index) => (index % 2 ? code(part) : part)))), byId("alerts"));
+const requests = region((/** @type {{sites: Site[], role: Role}} */ { sites, role }) =>
+	sites.map((site) => siteRequest(site, role, () => update())), byId("requests"));
 const navigation = region((/** @type {{path: string, name: string, isCurrent: boolean}[]} */ all) =>
-    all.map(({ path, name, isCurrent }) => h("a", { href: `#/${path}`, "aria-current": isCurrent && "page" }, name)), byId("nav"));
+	all.map(({ path, name, isCurrent }) => h("a", { href: `#/${path}`, "aria-current": isCurrent && "page" }, name)), byId("nav"));
 const health = region((/** @type {string[]} */ [tone, text]) => {
-    byId("health").className = `badge ${tone}`;
-    return text;
+	byId("health").className = `badge ${tone}`;
+	return text;
 }, byId("health"));
-const session = region((/** @type {Overview["role"]} */ role) =>
-    role === "operator" ? button("Sign out", signOut) : h("span", { class: "muted" }, "Not signed in"), byId("session"));
+const session = region((/** @type {Role} */ role) =>
+	role === "operator" ? button("Sign out", signOut) : aside("Not signed in"), byId("session"));
 
 async function signOut() {
-    await request("sign-out");
-    saveSessionKey("");
-    await update();
+	await request("sign-out");
+	saveSessionKey("");
+	deleteSaved();
+	await update();
 }
 
 /** @returns {{path: string, argument: string}} */
 function route() {
-    const [, path = "", argument = ""] = /^#\/([^/]*)\/?(.*)/.exec(location.hash) ?? [];
-    try {
-        return { path, argument: decodeURIComponent(argument) };
-    } catch {
-        return { path, argument };
-    }
+	const [, path = "", argument = ""] = /^#\/([^/]*)\/?(.*)/.exec(location.hash) ?? [];
+	try {
+		return { path, argument: decodeURIComponent(argument) };
+	} catch {
+		return { path, argument };
+	}
 }
 
 /**
@@ -76,112 +78,113 @@ function route() {
  * @returns {View}
  */
 function openView() {
-    const { path, argument } = route();
-    const [first, second, ...others] = VIEWS;
-    const home = isSetUp(overview) ? second : first;
-    const offered = overview.role === "visitor" ? [first] : [home, ...others];
-    // The first steps stay open while the user takes them.
-    const named = path || (current?.role === overview.role ? current.path : "");
-    const chosen = (overview.role === "visitor" ? offered : VIEWS).find((view) => view.path === named) ?? home;
-    navigation.show(offered.map((other) => ({ path: other.path, name: other.name, isCurrent: other === chosen })));
-    const isJoined = overview.status?.topics.some(({ name }) => name === argument);
-    const key = JSON.stringify([chosen.path, argument, overview.role, isJoined]);
-    if (current?.key === key) return current.view;
-    current?.closed.abort();
-    const closed = new AbortController();
-    startPeople(overview, closed.signal);
-    const view = chosen.needsSession && overview.role !== "operator"
-        ? { title: chosen.name, content: signInNotice(chosen.needsSession) }
-        : chosen.open({ overview, argument, description: about.description, signal: closed.signal, refresh: () => update() });
-    current = { key, path: chosen.path, role: overview.role, view, closed };
-    fill(byId("view"), h("h1", {}, h("bdi", {}, view.title)), view.content);
-    document.title = `${view.title} · ${about.name}`;
-    return view;
+	const { path, argument } = route();
+	const [first, second, ...others] = VIEWS;
+	const home = isSetUp(overview) ? second : first;
+	const offered = overview.role === "visitor" ? [first] : [home, ...others];
+	// The first steps stay open while the user takes them.
+	const named = path || (current?.role === overview.role ? current.path : "");
+	const chosen = (overview.role === "visitor" ? offered : VIEWS).find((view) => view.path === named) ?? home;
+	navigation.show(offered.map((other) => ({ path: other.path, name: other.name, isCurrent: other === chosen })));
+	const joined = overview.status?.topics.find(({ name }) => name === argument);
+	const key = JSON.stringify([chosen.path, argument, overview.role, joined?.private]);
+	if (current?.key === key) return current.view;
+	current?.closed.abort();
+	const closed = new AbortController();
+	startPeople(overview, closed.signal);
+	const view = chosen.needsSession && overview.role !== "operator"
+		? { title: chosen.name, content: signInNotice(chosen.needsSession) }
+		: chosen.open({ overview, argument, description: about.description, signal: closed.signal, refresh: () => update() });
+	current = { key, path: chosen.path, role: overview.role, view, closed };
+	fill(byId("view"), h("h1", {}, bdi(view.title)), view.content);
+	document.title = `${view.title} · ${about.name}`;
+	return view;
 }
 
 /** @type {(status?: Status) => string[][]} */
 function problemsOf(status) {
-    const { errors = [], needs_restart = [] } = status?.config ?? {};
-    return [
-        ["bad", status?.trouble ? messageOf(status.trouble) : ""],
-        ["warn", status?.tls_problem ? `TLS: ${status.tls_problem}` : ""],
-        ["warn", errors.length ? `The configuration has an error, so the previous one is in effect: ${errors[0]}` : ""],
-        ["warn", needs_restart.length ? `Restart the gateway to apply: ${needs_restart.join(", ")}.` : ""],
-        ["warn", sessionProblem],
-    ].filter(([, text]) => text);
+	const { errors = [], needs_restart = [] } = status?.config ?? {};
+	return [
+		["bad", status?.trouble ? messageOf(status.trouble) : ""],
+		["warn", status?.tunnel_warning ? `Tunnel: ${status.tunnel_warning}.` : ""],
+		["warn", status?.tls_problem ? `TLS: ${status.tls_problem}` : ""],
+		["warn", errors.length ? `The configuration has an error, so the previous one is in effect: ${errors[0]}` : ""],
+		["warn", needs_restart.length ? `Restart the gateway to apply: ${needs_restart.join(", ")}.` : ""],
+		["warn", sessionProblem],
+	].filter(([, text]) => text);
 }
 
 /** @param {boolean} isPeriodic */
 async function update(isPeriodic = false) {
-    clearTimeout(timer);
-    const number = ++lastUpdate;
-    /** @type {unknown} */
-    let failure;
-    try {
-        const key = sessionKey();
-        const [latest] = await Promise.all([request("overview", {}, AbortSignal.timeout(TIMEOUT_MS)), described]);
-        if (number === lastUpdate) overview = latest;
-        if (latest.role === "operator") sessionProblem = "";
-        else if (key && key === sessionKey()) {
-            saveSessionKey("");
-            sessionProblem ||= "Your session has ended, perhaps because the gateway restarted. Run `nostr-gateway open` to sign in again.";
-        }
-    } catch (error) {
-        failure = error;
-    }
-    session.show(overview.role);
-    requests.show({ sites: overview.status?.sites.filter(({ state }) => state === "requested") ?? [], role: overview.role });
-    const before = current?.view;
-    const view = openView();
-    const isDue = !isPeriodic || !view.isCostly || view !== before || number % COSTLY_UPDATE_EVERY === 0;
-    // A slow view must not keep the page from noticing that the gateway is gone.
-    const updated = Promise.resolve(failure || !isDue ? undefined : view.update?.(overview)).catch((error) => (failure = error));
-    await Promise.race([updated, new Promise((resolve) => setTimeout(resolve, TIMEOUT_MS))]);
-    if (number !== lastUpdate) return;
-    const isGone = failure instanceof Unreachable;
-    health.show(isGone ? ["bad", "not reachable"] : overview.status?.trouble ? ["bad", "has a problem"] : ["good", "running"]);
-    alerts.show(isGone
-        ? [["bad", "The gateway does not answer. This page shows what it knew last, and continues when the gateway is back."]]
-        : [...problemsOf(overview.status), ...(failure ? [["warn", messageOf(failure)]] : [])]);
-    if (!document.hidden) timer = window.setTimeout(update, UPDATE_MS, true);
+	clearTimeout(timer);
+	const number = ++lastUpdate;
+	/** @type {unknown} */
+	let failure;
+	try {
+		const key = sessionKey();
+		const [latest] = await Promise.all([request("overview", {}, AbortSignal.timeout(TIMEOUT_MS)), described]);
+		if (number === lastUpdate) overview = latest;
+		if (latest.role === "operator") sessionProblem = "";
+		else if (key && key === sessionKey()) {
+			saveSessionKey("");
+			sessionProblem ||= "Your session has ended, perhaps because the gateway restarted. Run `nostr-gateway open` to sign in again.";
+		}
+	} catch (error) {
+		failure = error;
+	}
+	session.show(overview.role);
+	requests.show({ sites: overview.status?.sites.filter(({ state }) => state === "requested") ?? [], role: overview.role });
+	const before = current?.view;
+	const view = openView();
+	const isDue = !isPeriodic || !view.isCostly || view !== before || number % COSTLY_UPDATE_EVERY === 0;
+	// A slow view must not keep the page from noticing that the gateway is gone.
+	const updated = Promise.resolve(failure || !isDue ? undefined : view.update?.(overview)).catch((error) => (failure = error));
+	await Promise.race([updated, new Promise((resolve) => setTimeout(resolve, TIMEOUT_MS))]);
+	if (number !== lastUpdate) return;
+	const isGone = failure instanceof Unreachable;
+	health.show(isGone ? ["bad", "not reachable"] : overview.status?.trouble ? ["bad", "has a problem"] : ["good", "running"]);
+	alerts.show(isGone
+		? [["bad", "The gateway does not answer. This page shows what it knew last, and continues when the gateway is back."]]
+		: [...problemsOf(overview.status), ...(failure ? [["warn", messageOf(failure)]] : [])]);
+	if (!document.hidden) timer = window.setTimeout(update, UPDATE_MS, true);
 }
 
 /** Uses the token of `nostr-gateway open`, if the address has one, and removes it from the history. */
 async function signIn() {
-    const token = /^#token=(\w*)/.exec(location.hash)?.[1];
-    if (token === undefined) return;
-    history.replaceState(null, "", base);
-    try {
-        saveSessionKey((await request("sign-in", { text: token })).key);
-    } catch (error) {
-        sessionProblem = `${messageOf(error)}.`;
-    }
+	const token = /^#token=(\w*)/.exec(location.hash)?.[1];
+	if (token === undefined) return;
+	history.replaceState(null, "", base);
+	try {
+		saveSessionKey((await request("sign-in", { text: token })).key);
+	} catch (error) {
+		sessionProblem = `${messageOf(error)}.`;
+	}
 }
 
 async function describe() {
-    try {
-        const response = await fetch(base, { headers: { Accept: "application/nostr+json" }, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
-        about = { ...about, ...(await response.json()) };
-        fill(byId("name"), about.name);
-    } catch {
-        // The first update reports that the gateway does not answer.
-    }
+	try {
+		const response = await fetch(base, { headers: { Accept: "application/nostr+json" }, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+		about = { ...about, ...(await response.json()) };
+		fill(byId("name"), about.name);
+	} catch {
+		// The first update reports that the gateway does not answer.
+	}
 }
 
 byId("skip").onclick = (event) => {
-    event.preventDefault();
-    byId("view").focus();
+	event.preventDefault();
+	byId("view").focus();
 };
 const described = describe();
 await signIn();
 document.addEventListener("visibilitychange", () => document.hidden || update());
 window.addEventListener("hashchange", async () => {
-    for (const open of document.querySelectorAll("dialog")) open.close();
-    await signIn();
-    if (current && !route().path) current.path = "";
-    openView();
-    byId("view").focus({ preventScroll: true });
-    scrollTo(0, 0);
-    await update();
+	for (const open of document.querySelectorAll("dialog")) open.close();
+	await signIn();
+	if (current && !route().path) current.path = "";
+	openView();
+	byId("view").focus({ preventScroll: true });
+	scrollTo(0, 0);
+	await update();
 });
 await update();

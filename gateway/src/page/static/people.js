@@ -20,10 +20,10 @@ let mayLoadPictures = false;
  * @type {(overview: Overview, signal: AbortSignal) => void}
  */
 export function startPeople({ pictures }, signal) {
-    mayLoadPictures = pictures === true;
-    /** @type {typeof watch | undefined} */
-    let add;
-    watch = (keys) => (add ??= watcher(new Relay(undefined, signal), (authors) => ({ kinds: [0], authors }), learn))(keys);
+	mayLoadPictures = pictures === true;
+	/** @type {typeof watch | undefined} */
+	let add;
+	watch = (keys) => (add ??= watcher(new Relay(undefined, signal), (authors) => ({ kinds: [0], authors }), learn))(keys);
 }
 
 /**
@@ -31,10 +31,10 @@ export function startPeople({ pictures }, signal) {
  * @type {(address: unknown) => string | undefined}
  */
 export function pictureUrl(address) {
-    if (!mayLoadPictures || typeof address !== "string" || !URL.canParse(address)) return undefined;
-    const { protocol, hostname, href } = new URL(address);
-    const isPublic = /\.[a-z][a-z\d-]+$/.test(hostname) && !/\.(localhost|local|lan|internal|arpa)$/.test(hostname);
-    return protocol === "https:" && isPublic ? href : undefined;
+	if (!mayLoadPictures || typeof address !== "string" || !URL.canParse(address)) return undefined;
+	const { protocol, hostname, href } = new URL(address);
+	const isPublic = /\.[a-z][a-z\d-]+$/.test(hostname) && !/\.(localhost|local|lan|internal|arpa)$/.test(hostname);
+	return protocol === "https:" && isPublic ? href : undefined;
 }
 
 /**
@@ -42,25 +42,25 @@ export function pictureUrl(address) {
  * @type {(name: unknown) => string}
  */
 function cleanName(name) {
-    if (typeof name !== "string") return "";
-    // The joiner stays, because emoji and some scripts need it.
-    const visible = name.slice(0, 200).replace(/\s/g, " ").replace(/(?!\u200d)[\p{Cc}\p{Cf}]/gu, "").replace(/(\p{M}{2})\p{M}+/gu, "$1");
-    const letters = [...visible.replace(/npub1\S*/gi, "").replace(/ +/g, " ").trim()];
-    return letters.slice(0, MAX_NAME_CHARS).join("") + (letters.length > MAX_NAME_CHARS ? "…" : "");
+	if (typeof name !== "string") return "";
+	// The joiner stays, because emoji and some scripts need it.
+	const visible = name.slice(0, 200).replace(/\s/g, " ").replace(/(?!\u200d)[\p{Cc}\p{Cf}]/gu, "").replace(/(\p{M}{2})\p{M}+/gu, "$1");
+	const letters = [...visible.replace(/npub1\S*/gi, "").replace(/ +/g, " ").trim()];
+	return letters.slice(0, MAX_NAME_CHARS).join("") + (letters.length > MAX_NAME_CHARS ? "…" : "");
 }
 
 /** @param {NostrEvent} profile */
 function learn({ pubkey, created_at: at, content }) {
-    if (at <= (profiles.get(pubkey)?.at ?? -1)) return;
-    let fields;
-    try {
-        fields = JSON.parse(content);
-    } catch {
-        // An author without a name.
-    }
-    profiles.set(pubkey, { at, name: cleanName(fields?.display_name) || cleanName(fields?.name), picture: fields?.picture });
-    if (profiles.size > MAX_PROFILES) profiles.delete(profiles.keys().next().value ?? "");
-    for (const element of document.querySelectorAll(`[data-key="${pubkey}"]`)) draw(/** @type {HTMLElement} */ (element), pubkey);
+	if (at <= (profiles.get(pubkey)?.at ?? -1)) return;
+	let fields;
+	try {
+		fields = JSON.parse(content);
+	} catch {
+		// An author without a name.
+	}
+	profiles.set(pubkey, { at, name: cleanName(fields?.display_name) || cleanName(fields?.name), picture: fields?.picture });
+	if (profiles.size > MAX_PROFILES) profiles.delete(profiles.keys().next().value ?? "");
+	for (const element of document.querySelectorAll(`[data-key="${pubkey}"]`)) draw(/** @type {HTMLElement} */ (element), pubkey);
 }
 
 /**
@@ -68,30 +68,30 @@ function learn({ pubkey, created_at: at, content }) {
  * @type {(hex: string) => SVGElement}
  */
 export function avatar(hex) {
-    const [hue, cells] = [parseInt(hex.slice(-4), 16) % 360, parseInt(hex.slice(-8, -4), 16)];
-    const squares = Array.from({ length: 15 }, (_, cell) => {
-        const [x, y] = [cell % 3, Math.floor(cell / 3)];
-        return (cells >> cell) & 1 ? [...new Set([x, 4 - x])].map((column) => `M${column} ${y}h1v1h-1z`).join("") : "";
-    });
-    return svg("svg", { class: "avatar", viewBox: "-1.5 -1.5 8 8", "aria-hidden": "true" },
-        svg("circle", { cx: 2.5, cy: 2.5, r: 4, fill: `hsl(${hue} 55% 40%)` }),
-        svg("path", { d: squares.join(""), fill: `hsl(${hue} 80% 90%)` }));
+	const [hue, cells] = [parseInt(hex.slice(-4), 16) % 360, parseInt(hex.slice(-8, -4), 16)];
+	const squares = Array.from({ length: 15 }, (_, cell) => {
+		const [x, y] = [cell % 3, Math.floor(cell / 3)];
+		return (cells >> cell) & 1 ? [...new Set([x, 4 - x])].map((column) => `M${column} ${y}h1v1h-1z`).join("") : "";
+	});
+	return svg("svg", { class: "avatar", viewBox: "-1.5 -1.5 8 8", "aria-hidden": "true" },
+		svg("circle", { cx: 2.5, cy: 2.5, r: 4, fill: `hsl(${hue} 55% 40%)` }),
+		svg("path", { d: squares.join(""), fill: `hsl(${hue} 80% 90%)` }));
 }
 
 /** @type {(element: HTMLElement, key: string) => HTMLElement} */
 function draw(element, key) {
-    const { name, picture } = profiles.get(key) ?? {};
-    const hasAvatar = element.className === "person";
-    const src = hasAvatar && pictureUrl(picture);
-    const image = src && h("img", { class: "avatar", alt: "", loading: "lazy", src, onerror: () => image && image.replaceWith(avatar(key)) });
-    fill(element, hasAvatar && (image || avatar(key)), name && [h("bdi", { class: "name" }, !hasAvatar && "@", name), " "], identifier("npub", key));
-    return element;
+	const { name, picture } = profiles.get(key) ?? {};
+	const hasAvatar = element.className === "person";
+	const src = hasAvatar && pictureUrl(picture);
+	const image = src && h("img", { class: "avatar", alt: "", loading: "lazy", src, onerror: () => image && image.replaceWith(avatar(key)) });
+	fill(element, hasAvatar && (image || avatar(key)), name && [h("bdi", { class: "name" }, !hasAvatar && "@", name), " "], identifier("npub", key));
+	return element;
 }
 
 /** @type {(key: string, style: string) => HTMLElement} */
 function author(key, style) {
-    watch([key]);
-    return draw(h("span", { class: style, "data-key": key }), key);
+	watch([key]);
+	return draw(h("span", { class: style, "data-key": key }), key);
 }
 
 /**
@@ -109,15 +109,15 @@ export const mention = (key) => author(key, "mention");
 /** @type {(key: string) => string} */
 export const shortKey = (key) => short(bech32("npub", key));
 
-/** @type {(overview: Overview) => Promise<Record<string, string>>} By endpoint id. */
+/** @type {(overview: Overview) => Promise<Strings>} By endpoint id. */
 export const peerNames = async ({ role }) => (role === "operator" ? (await command("peer_names")).names : {});
 
-/** @type {(peer: {id: string, name?: string}) => HTMLElement} */
+/** @type {(peer: Named) => HTMLElement} */
 export const peerLabel = ({ id, name }) =>
-    h("span", { class: "person" }, name && [h("bdi", { class: "name" }, name), " "], h("code", { title: id }, short(id)));
+	h("span", { class: "person" }, name && [h("bdi", { class: "name" }, name), " "], h("code", { title: id }, short(id)));
 
-/** @type {(peer: {id: string, name?: string}, refresh: () => Promise<void>) => HTMLElement} */
-export const renameButton = ({ id, name }, refresh) => button(name ? "Rename" : "Name", () =>
-    confirm(`Name the gateway ${short(id)}`, "Only this gateway knows the name. Leave it empty to remove it.", "Save",
-        (values) => command("peer_name", { peer: id, name: values.name }).then(refresh),
-        [field("Name", "name", { value: name, maxlength: 40, placeholder: "Ada's laptop" })]), { about: short(id) });
+/** @type {(peer: Named, refresh: Refresh, about?: string) => HTMLElement} */
+export const renameButton = ({ id, name }, refresh, about = short(id)) => button(name ? "Rename" : "Name", () =>
+	confirm(`Name the gateway ${about}`, "Only this gateway knows the name. Leave it empty to remove it.", "Save",
+		(values) => command("peer_name", { peer: id, name: values.name }).then(refresh),
+		[field("Name", "name", { value: name ?? "", maxlength: 40, placeholder: "Ada's laptop" })]), { about });

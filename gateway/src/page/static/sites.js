@@ -1,27 +1,26 @@
 // Web sites that use private topics, or want to.
 import { command } from "./api.js";
-import { h } from "./dom.js";
-import { button, code, muted, notice, row, toast } from "./widgets.js";
+import { bdi, button, code, muted, notice, row, toast } from "./widgets.js";
 
-/** @type {(site: Site, isAllowed: boolean, refresh: () => Promise<void>) => Promise<void>} */
+/** @type {(site: Site, isAllowed: boolean, refresh: Refresh) => Promise<void>} */
 async function change({ origin, topic }, isAllowed, refresh) {
-    await command(isAllowed ? "topic_allow" : "topic_disallow", { name: topic, origin });
-    toast(isAllowed ? `${origin} may use ${topic}. Reload it.` : `${origin} may not use ${topic}.`);
-    await refresh();
+	await command(isAllowed ? "topic_allow" : "topic_disallow", { name: topic, origin });
+	toast(isAllowed ? `${origin} may use ${topic}. Reload it.` : `${origin} may not use ${topic}.`);
+	await refresh();
 }
 
-/** @type {(site: Site, role: Overview["role"], refresh: () => Promise<void>) => Child} */
+/** @type {(site: Site, role: Role, refresh: Refresh) => Child} */
 export function siteRequest(site, role, refresh) {
-    const about = `${site.origin} in ${site.topic}`;
-    return notice("warn", code(site.origin), " wants to use ", h("bdi", {}, site.topic), ". It could then read the whole topic, and write to it. ",
-        role === "operator"
-            ? [button("Allow", () => change(site, true, refresh), { about }), " ", button("Dismiss", () => change(site, false, refresh), { about })]
-            : ["To answer, sign in with ", code("nostr-gateway open"), "."]);
+	const about = `${site.origin} in ${site.topic}`;
+	return notice("warn", code(site.origin), " wants to use ", bdi(site.topic), ". It could then read the whole topic, and write to it. ",
+		role === "operator"
+			? [button("Allow", () => change(site, true, refresh), { about }), " ", button("Dismiss", () => change(site, false, refresh), { about })]
+			: ["To answer, sign in with ", code("nostr-gateway open"), "."]);
 }
 
-/** @type {(sites: Site[], role: Overview["role"], refresh: () => Promise<void>) => Child} */
+/** @type {(sites: Site[], role: Role, refresh: Refresh) => Child} */
 export function allowedSites(sites, role, refresh) {
-    if (sites.length === 0) return muted("Apps on this machine can use this topic. For a web client, open the URL in it; its request then appears at the top of this page.");
-    return sites.map((site) => row([code(site.origin), " may use this topic."],
-        role === "operator" && button("Disallow", () => change(site, false, refresh), { about: site.origin })));
+	if (sites.length === 0) return muted("Apps on this machine can use this topic. For a web client, open the URL in it; its request then appears at the top of this page.");
+	return sites.map((site) => row([code(site.origin), " may use this topic."],
+		role === "operator" && button("Disallow", () => change(site, false, refresh), { about: site.origin })));
 }

@@ -11,31 +11,35 @@ let toastTimer = 0;
  * @param {string} message
  */
 export function toast(message) {
-    fill(byId("toast"), h("p", {}, message));
-    clearTimeout(toastTimer);
-    toastTimer = window.setTimeout(() => fill(byId("toast")), TOAST_MS);
+	fill(byId("toast"), h("p", {}, message));
+	clearTimeout(toastTimer);
+	toastTimer = window.setTimeout(() => fill(byId("toast")), TOAST_MS);
 }
 
 /** @type {(error: unknown) => string} */
 export function messageOf(error) {
-    const message = (error instanceof Error ? error.message : String(error)).trim();
-    return message.charAt(0).toUpperCase() + message.slice(1);
+	const message = (error instanceof Error ? error.message : String(error)).trim();
+	return message.charAt(0).toUpperCase() + message.slice(1);
 }
 
-/** @type {(title: Child, ...children: Child[]) => HTMLElement} */
+/** @type {Container} */
 export const card = (title, ...children) => h("section", { class: "card" }, h("h2", {}, title), children);
-/** @type {(...children: Child[]) => HTMLElement} */
+/** @type {Container} */
 export const columns = (...children) => h("div", { class: "columns" }, children);
-/** @type {(...children: Child[]) => HTMLElement} */
+/** @type {Container} */
 export const stack = (...children) => h("div", { class: "stack" }, children);
-/** @type {(...children: Child[]) => HTMLElement} */
+/** @type {Container} */
 export const row = (...children) => h("div", { class: "row" }, children);
-/** @type {(...children: Child[]) => HTMLElement} */
+/** @type {Container} */
 export const spread = (...children) => h("div", { class: "spread" }, children);
-/** @type {(...children: Child[]) => HTMLElement} */
+/** @type {Container} */
 export const p = (...children) => h("p", {}, children);
-/** @type {(...children: Child[]) => HTMLElement} */
+/** @type {Container} */
 export const muted = (...children) => h("p", { class: "muted" }, children);
+/** @type {Container} */
+export const aside = (...children) => h("span", { class: "muted" }, children);
+/** @type {Container} */
+export const bdi = (...children) => h("bdi", {}, children);
 /** @type {(text: string) => HTMLElement} */
 export const code = (text) => h("code", {}, text);
 /** @type {(text: string, tone: string) => HTMLElement} */
@@ -47,35 +51,35 @@ export const time = (seconds) => h("time", {}, moment(seconds));
 /** @type {(target: string, text: Child) => HTMLElement} */
 export const link = (target, text) => h("a", { href: `#/${target}` }, text);
 /** @type {(name: string) => HTMLElement} */
-export const topicLink = (name) => link(`topics/${encodeURIComponent(name)}`, h("bdi", {}, name));
+export const topicLink = (name) => link(`topics/${encodeURIComponent(name)}`, bdi(name));
 
 /** @type {(prefix: "npub" | "note", hex: string) => HTMLElement} */
 export function identifier(prefix, hex) {
-    const text = bech32(prefix, hex);
-    return h("code", { title: text }, short(text));
+	const text = bech32(prefix, hex);
+	return h("code", { title: text }, short(text));
 }
 
 /** @type {(purpose: string) => HTMLElement} */
 export const signInNotice = (purpose) =>
-    notice("", `To ${purpose}, sign in: run `, h("code", { class: "unbroken" }, "nostr-gateway open"), " on the gateway's machine.");
+	notice("", `To ${purpose}, sign in: run `, h("code", { class: "unbroken" }, "nostr-gateway open"), " on the gateway's machine.");
 
 /** @type {(entries: [string, Child][]) => HTMLElement} */
 export const facts = (entries) =>
-    h("dl", { class: "facts" }, entries.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+	h("dl", { class: "facts" }, entries.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
 
 /**
  * On narrow screens, each row of a wide table becomes a list. The roles keep it a table for screen readers.
  * @type {(names: string[], rows: Child[][], ifEmpty: Child) => HTMLElement}
  */
 export function table(names, rows, ifEmpty) {
-    if (rows.length === 0) return muted(ifEmpty);
-    /** @type {(name: string) => Child} */
-    const header = (name) => h("th", { role: "columnheader" }, name || h("span", { class: "unseen" }, "Actions"));
-    /** @type {(value: Child, index: number) => Child} */
-    const cell = (value, index) => h("td", { role: "cell", "data-label": names[index] }, h("div", {}, value));
-    return h("table", { role: "table", class: names.length > 3 && "wide" },
-        h("thead", {}, h("tr", { role: "row" }, names.map(header))),
-        h("tbody", {}, rows.map((cells) => h("tr", { role: "row" }, cells.map(cell)))));
+	if (rows.length === 0) return muted(ifEmpty);
+	/** @type {(name: string) => Child} */
+	const header = (name) => h("th", { role: "columnheader" }, name || h("span", { class: "unseen" }, "Actions"));
+	/** @type {(value: Child, index: number) => Child} */
+	const cell = (value, index) => h("td", { role: "cell", "data-label": names[index] }, h("div", {}, value));
+	return h("table", { role: "table", class: names.length > 3 && "wide" },
+		h("thead", {}, h("tr", { role: "row" }, names.map(header))),
+		h("tbody", {}, rows.map((cells) => h("tr", { role: "row" }, cells.map(cell)))));
 }
 
 /**
@@ -83,36 +87,38 @@ export function table(names, rows, ifEmpty) {
  * @type {(control: HTMLElement, action: () => unknown, failed: (message: string) => void) => Promise<void>}
  */
 async function perform(control, action, failed) {
-    if (control.getAttribute("aria-disabled") === "true") return;
-    control.setAttribute("aria-disabled", "true");
-    try {
-        await action();
-    } catch (error) {
-        failed(messageOf(error));
-    }
-    control.removeAttribute("aria-disabled");
+	if (control.getAttribute("aria-disabled") === "true") return;
+	control.setAttribute("aria-disabled", "true");
+	try {
+		await action();
+	} catch (error) {
+		failed(messageOf(error));
+	}
+	control.removeAttribute("aria-disabled");
 }
 
 /**
  * @param {string} text
  * @param {() => unknown} action
  * @param {{about?: string, style?: string}} options `about` tells buttons with the same text apart.
- * @returns {HTMLButtonElement}
  */
 export function button(text, action, { about, style } = {}) {
-    const attributes = { type: "button", class: style, "aria-label": about && `${text}: ${about}` };
-    const element = h("button", attributes, text);
-    element.onclick = () => perform(element, action, (message) => dialog("That did not work", p(message)));
-    return element;
+	const attributes = { type: "button", class: style, "aria-label": about && `${text}: ${about}` };
+	const element = h("button", attributes, text);
+	element.onclick = () => perform(element, action, (message) => dialog("That did not work", p(message)));
+	return element;
 }
 
 /** @type {(label: string, name: string, attributes?: Attributes, isLabelUnseen?: boolean) => HTMLElement} */
 export const field = (label, name, attributes = {}, isLabelUnseen = false) =>
-    h("label", {}, h("span", { class: isLabelUnseen && "unseen" }, label), h("input", { name, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...attributes }));
+	h("label", {}, h("span", { class: isLabelUnseen && "unseen" }, label), h("input", { name, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...attributes }));
+
+/** @type {(label: string, isLabelUnseen?: boolean) => HTMLElement} */
+export const keyField = (label, isLabelUnseen) => field(label, "key", { required: true, placeholder: "npub1…" }, isLabelUnseen);
 
 /** @type {(label: Child, name: string, attributes?: Attributes) => HTMLElement} */
 export const checkbox = (label, name, attributes = {}) =>
-    h("label", { class: "check" }, h("input", { type: "checkbox", name, ...attributes }), h("span", {}, label));
+	h("label", { class: "check" }, h("input", { type: "checkbox", name, ...attributes }), h("span", {}, label));
 
 /** @type {(options: string[][]) => Child} */
 export const choices = (options) => options.map(([value, text]) => h("option", { value }, text));
@@ -124,58 +130,58 @@ export const select = (label, name, options) => h("label", {}, label, h("select"
  * A form that shows errors below its fields.
  * @param {Child[]} fields
  * @param {string} verb
- * @param {(values: Record<string, string>, form: HTMLFormElement) => unknown} action
+ * @param {(values: Strings, form: HTMLFormElement) => unknown} action
  * @param {string} style Of its button.
- * @returns {HTMLFormElement}
  */
 export function form(fields, verb, action, style = "primary") {
-    const submit = h("button", { class: style }, verb);
-    const error = h("p", { class: "bad", role: "alert" });
-    const element = h("form", { class: "stack" }, row(fields, submit), error);
-    element.onsubmit = (event) => {
-        event.preventDefault();
-        fill(error);
-        const values = Object.fromEntries([...new FormData(element)].map(([name, value]) => [name, String(value).trim()]));
-        perform(submit, () => action(values, element), (message) => fill(error, message));
-    };
-    return element;
+	const submit = h("button", { class: style }, verb);
+	const error = h("p", { class: "bad", role: "alert" });
+	const element = h("form", { class: "stack" }, row(fields, submit), error);
+	element.onsubmit = (event) => {
+		event.preventDefault();
+		fill(error);
+		const values = Object.fromEntries([...new FormData(element)].map(([name, value]) => [name, String(value).trim()]));
+		perform(submit, () => action(values, element), (message) => fill(error, message));
+	};
+	return element;
 }
 
 /** @type {(text: string, what: string) => HTMLElement} */
 export function copyable(text, what) {
-    const shown = code(text);
-    const copy = button("Copy", async () => {
-        getSelection()?.selectAllChildren(shown);
-        // The clipboard API is missing on http pages of other machines.
-        const copied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
-        copy.textContent = copied || document.execCommand("copy") ? "Copied" : "Selected";
-        setTimeout(() => (copy.textContent = "Copy"), 2000);
-    }, { about: what });
-    return h("div", { class: text.length > 80 ? "copy long" : "copy" }, shown, copy);
+	// A long text scrolls, also by keyboard.
+	const shown = h("code", { tabindex: 0 }, text);
+	const copy = button("Copy", async () => {
+		getSelection()?.selectAllChildren(shown);
+		// The clipboard API is missing on http pages of other machines.
+		const copied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
+		copy.textContent = copied || document.execCommand("copy") ? "Copied" : "Selected";
+		setTimeout(() => (copy.textContent = "Copy"), 2000);
+	}, { about: what });
+	return h("div", { class: text.length > 80 ? "copy long" : "copy" }, shown, copy);
 }
 
 /** @type {(title: string, content: Child, dismiss?: string) => HTMLDialogElement} */
 export function dialog(title, content, dismiss = "Close") {
-    const element = h("dialog", { "aria-label": title, onclose: () => element.remove() });
-    element.append(card(title, content, button(dismiss, () => element.close(), { style: "dismiss" })));
-    document.body.append(element);
-    element.showModal();
-    return element;
+	const element = h("dialog", { "aria-label": title, onclose: () => element.remove() });
+	element.append(card(title, content, button(dismiss, () => element.close(), { style: "dismiss" })));
+	document.body.append(element);
+	element.showModal();
+	return element;
 }
 
 /**
  * Asks before an action. The dialog stays open if the action fails.
- * @type {(title: string, text: Child, verb: string, action: (values: Record<string, string>) => unknown, fields?: Child[], dismiss?: string) => void}
+ * @type {(title: string, text: Child, verb: string, action: (values: Strings) => unknown, fields?: Child[], dismiss?: string) => void}
  */
 export function confirm(title, text, verb, action, fields = [], dismiss = "Cancel") {
-    const confirmed = form(fields, verb, async (values) => {
-        await action(values);
-        element.close();
-    });
-    const element = dialog(title, [h("div", {}, text), confirmed], dismiss);
-    // The error goes between the fields and the buttons, where it is in view.
-    const [inputs, submit] = [confirmed.children[0], confirmed.children[0].lastElementChild];
-    confirmed.append(row(submit, element.querySelector(".dismiss")));
-    inputs.className = "stack";
-    confirmed.querySelector(/** @type {"input"} */ ("input, select, textarea, button"))?.focus();
+	const confirmed = form(fields, verb, async (values) => {
+		await action(values);
+		element.close();
+	});
+	const element = dialog(title, [h("div", {}, text), confirmed], dismiss);
+	// The error goes between the fields and the buttons, where it is in view.
+	const [inputs, submit] = [confirmed.children[0], confirmed.children[0].lastElementChild];
+	confirmed.append(row(submit, element.querySelector(".dismiss")));
+	inputs.className = "stack";
+	confirmed.querySelector(/** @type {"input"} */ ("input, select, textarea, button"))?.focus();
 }

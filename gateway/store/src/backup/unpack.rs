@@ -10,14 +10,15 @@ use std::{
 use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
-use super::{BackupError, BackupFile, TABLE, copy_all};
+use super::{BackupError, BackupFile, TABLE, copy_all, topic_files};
 use crate::{damage, sqlite};
 
 /// The files with the secrets of a gateway.
 const SECRETS: [&str; 3] = ["secrets.age", "secrets.key", "keyring.json"];
 
 /// Restores a backup into an empty directory, after checking its integrity and version. Also accepts the
-/// database of another data directory. Returns the number of events and the names of the files. Blocks.
+/// database of another data directory. Returns the numbers of events and of files of private topics, and the
+/// names of the other files. Blocks.
 ///
 /// The file must not be a live one ([`sqlite::is_live`]).
 ///
@@ -28,7 +29,7 @@ pub fn unpack(
     file: &Path,
     directory: &Path,
     mut progress: impl FnMut(u64, u64) -> ControlFlow<()>,
-) -> Result<(u64, Vec<String>), BackupError> {
+) -> Result<(u64, u64, Vec<String>), BackupError> {
     let no_backup =
         |why: rusqlite::Error| BackupError::NotOne { path: file.to_owned(), why: why.to_string() };
     let database = directory.join("gateway.db");
@@ -37,9 +38,12 @@ pub fn unpack(
     let source = sqlite::open_foreign(file).map_err(no_backup)?;
     check_version(file, &source)?;
     let mut copy = Connection::open(&database).map_err(uncopied)?;
-    let events = copy_all(&source, &mut copy, &mut progress);
+    let mut size = 0;
+    let events = copy_all(&source, &mut copy, &mut |done: u64, of: u64| {
+        size = of;
+        progress(done, of)
+    });
     let events = events.map_err(|error| error.map_or(BackupError::GivenUp, no_backup))?;
-    drop(source);
     // Check the copy and not the file, because the copy is what will be used.
     let damaged = |why: String| BackupError::Damaged { path: file.to_owned(), why };
     let finding = damage::first_finding(&copy, "integrity_check");
@@ -49,6 +53,7 @@ pub fn unpack(
     let entries = take_files(&copy).map_err(|error| damaged(error.to_string()))?;
     let entries =
         entries.ok_or_else(|| damaged("the checksum of a file does not match".to_owned()))?;
+    let topic_files = topic_files::take(file, &source, &copy, directory, || progress(size, size))?;
     copy.close().map_err(|(_, error)| uncopied(error))?;
     let (mut names, mut folders) = (Vec::new(), BTreeSet::new());
     for entry in entries {
@@ -66,7 +71,7 @@ pub fn unpack(
     for path in folders {
         sqlite::flush_folder(&path).map_err(|error| BackupError::Write { path, error })?;
     }
-    Ok((events, names))
+    Ok((events, topic_files, names))
 }
 
 /// Takes the identity out of an unpacked backup: deletes its secrets, also from `files`, and leaves its private

@@ -17,6 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use nostr_gateway_pipeline::files::FOLDER;
 use nostr_gateway_sys::{clock::unix_now, files::rename};
 
 use crate::sqlite;
@@ -37,7 +38,7 @@ const INCOMING: &str = ".restore";
 const OF_DATABASE: [&str; 5] =
     [DATABASE, "gateway.db-wal", "gateway.db-shm", "gateway.db-journal", "import.json"];
 /// Other files that a restored data directory has only if the backup contains them.
-const OF_BACKUP: [&str; 4] = ["secrets.age", "keyring.json", "grants.toml", "plugins"];
+const OF_BACKUP: [&str; 5] = ["secrets.age", "keyring.json", "grants.toml", "plugins", FOLDER];
 /// Deleted, because it can be rebuilt.
 const INDEX: &str = "search.db";
 

@@ -12,6 +12,7 @@ use nostr_gateway_pipeline::{Seq, metrics::Metrics};
 use nostr_gateway_sys::tasks;
 use rusqlite::{Connection, OpenFlags, config::DbConfig};
 
+use super::vacuum::file_size;
 use crate::{
     config::Durability,
     memory::recent_log::RecentLog,
@@ -26,6 +27,10 @@ const CHECKPOINT_BYTES: u64 = 8 << 20;
 /// At this length in bytes, the log is restarted from its beginning. This blocks the writer for a few
 /// milliseconds.
 const RESTART_BYTES: u64 = 16 << 20;
+/// Under load, both wait for up to this time and length, because a checkpoint writes a page only once, however
+/// many commits have changed it. Otherwise the log stays short, which makes queries faster.
+const MAX_DEFERRAL: Duration = Duration::from_secs(10);
+const MAX_DEFERRED_BYTES: u64 = 64 << 20;
 /// Number of attempts to restart the log before a longer break, and the delay between them. Together they
 /// take less time than long queries pause.
 const TRIES_IN_A_ROW: u32 = 10;
@@ -41,8 +46,6 @@ const FAILURE_DELAY: Duration = Duration::from_secs(10);
 /// Number of attempts to get a lock, [`POLL_INTERVAL`] apart: about ten milliseconds in total.
 const TRIES: i32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
-/// SQLite's default page size, which all databases of the gateway have.
-const PAGE: u64 = 4_096;
 
 /// A handle to the running thread.
 pub(crate) struct Checkpointing {
@@ -121,7 +124,7 @@ impl Checkpointer {
         let connection = connect(&self.database, self.durability)?;
         let (mut refused_at, mut seen) = (0, 0);
         let mut wal_restart = WalRestart::default();
-        let mut last_commit = Instant::now();
+        let (mut last_commit, mut last_copy) = (Instant::now(), Instant::now());
         while !self.stop.is_set() {
             let committed =
                 self.committed(seen, if wal_restart.wanted { RETRY_DELAY } else { IDLE_AFTER });
@@ -144,16 +147,25 @@ impl Checkpointer {
                     continue;
                 }
             }
-            if log.length.saturating_sub(log.copied) >= CHECKPOINT_BYTES {
+            let is_deferred = log.length >= CHECKPOINT_BYTES
+                && last_copy.elapsed() < MAX_DEFERRAL
+                && log.may_grow(size(&self.database), file_size(&connection)?.pages);
+            let is_long = !is_deferred && log.length >= RESTART_BYTES;
+            if !is_deferred && log.length.saturating_sub(log.copied) >= CHECKPOINT_BYTES {
                 self.copy(&connection, "PASSIVE")?;
+                if log.length >= 2 * RESTART_BYTES {
+                    // A second pass copies the newest commits, because the restart blocks the writer while it copies.
+                    self.copy(&connection, "PASSIVE")?;
+                }
+                last_copy = Instant::now();
             }
-            if log.length >= RESTART_BYTES && log.length >= refused_at {
+            if is_long && log.length >= refused_at {
                 if self.restart_wal(&connection, "RESTART", &mut wal_restart)? {
                     refused_at = 0;
                 } else if !wal_restart.wanted {
                     refused_at = log.length + CHECKPOINT_BYTES / 2;
                 }
-            } else if wal_restart.wanted && log.length < RESTART_BYTES {
+            } else if wal_restart.wanted && !is_long {
                 // The restart was only wanted while no events arrived.
                 wal_restart = WalRestart::default();
                 self.query_throttle.set_paused(false);
@@ -167,10 +179,8 @@ impl Checkpointer {
 
     /// Whether the log file is large, or a vacuum needs a checkpoint to shrink the database file.
     fn frees_space(&self, connection: &Connection) -> rusqlite::Result<bool> {
-        let size = |path: &Path| fs::metadata(path).map_or(0, |file| file.len());
-        let pages: u32 = connection.query_row("PRAGMA page_count", [], |row| row.get(0))?;
         Ok(size(&sqlite::log_of(connection)) >= CHECKPOINT_BYTES
-            || size(&self.database) > u64::from(pages) * PAGE)
+            || size(&self.database) > file_size(connection)?.pages)
     }
 
     /// Tries to restart the log, and pauses long queries until that succeeds or is given up.
@@ -220,6 +230,10 @@ struct WalRestart {
     refused: u32,
 }
 
+fn size(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |file| file.len())
+}
+
 fn connect(path: &Path, durability: Durability) -> rusqlite::Result<Connection> {
     let connection = Connection::open_with_flags(
         path,
@@ -251,6 +265,16 @@ struct WalStatus {
     copied: u64,
 }
 
+impl WalStatus {
+    /// Whether the log may get longer, given the size of the database file before and after a checkpoint. In a
+    /// large database, it takes more commits until they change the same pages again.
+    fn may_grow(self, before: u64, after: u64) -> bool {
+        // On a full disk, the reserve must hold what the checkpoint adds to the file.
+        let fits_reserve = after < before + CHECKPOINT_BYTES;
+        self.copied == 0 && self.length < MAX_DEFERRED_BYTES.min(before / 4) && fits_reserve
+    }
+}
+
 /// Runs a checkpoint. The mode `NOOP` only returns the state.
 fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus> {
     let started = Instant::now();
@@ -259,8 +283,25 @@ fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus
         .query_row([], |row| {
             Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?, row.get::<_, i64>(2)?))
         })?;
-    let bytes = |frames: i64| frames.max(0).unsigned_abs() * PAGE;
+    let page = sqlite::page_size(connection)?;
+    let bytes = |frames: i64| frames.max(0).unsigned_abs() * page;
     let log = WalStatus { done: busy == 0, length: bytes(length), copied: bytes(copied) };
     tracing::trace!(mode, ?log, elapsed = ?started.elapsed(), "checkpoint");
     Ok(log)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_database_that_grows_slowly_gets_a_long_log() {
+        let longest = |copied: u64, before: u64, after: u64| {
+            let log = |length: u64| WalStatus { done: true, length: length << 20, copied };
+            (8..).find(|length| !log(*length).may_grow(before << 20, after << 20)).unwrap()
+        };
+        assert_eq!([20, 100, 5_000].map(|size| longest(0, size, size + 7)), [8, 25, 64]);
+        assert_eq!(longest(0, 5_000, 5_008), 8, "the reserve is too small for more");
+        assert_eq!(longest(1, 5_000, 5_000), 8, "a restart is pending");
+    }
 }

@@ -31,10 +31,15 @@ const MIN_STEP: u64 = 256 << 10;
 /// The share of the strangers' budget that is set aside for discarded ids.
 const DISCARDED_SHARE: u64 = 10;
 
-const OLDEST: &str = "SELECT row, cost, created_at FROM events INDEXED BY events_by_account \
-     WHERE account = ?1 ORDER BY row LIMIT ?2";
-const NEWEST: &str = "SELECT row, cost, created_at FROM events INDEXED BY events_by_account \
-     WHERE account = ?1 ORDER BY row DESC LIMIT ?2";
+/// The share of an account for profiles that outlast later arrivals, because their authors have other events.
+const PROFILE_SHARE: u64 = 4;
+
+const OLDEST: &str = "SELECT row, cost, created_at, CASE WHEN kind = 0 THEN EXISTS ( \
+        SELECT 1 FROM events AS other INDEXED BY events_by_author \
+        WHERE author = events.author AND kind NOT IN (0, 10002)) ELSE 0 END \
+    FROM events INDEXED BY events_by_account WHERE account = ?1 AND row > ?2 ORDER BY row";
+const NEWEST: &str = "SELECT row, cost, created_at, 0 FROM events INDEXED BY events_by_account \
+    WHERE account = ?1 AND row > ?2 ORDER BY row DESC";
 
 impl Maintenance {
     pub(super) fn keep_budgets(&self) -> Result<(), StoreError> {
@@ -193,6 +198,8 @@ pub(super) fn evict_by_arrival(
     cause: &'static str,
 ) -> Result<u64, StoreError> {
     let (step, mut removed) = (over.div_ceil(8), 0);
+    // The last spared row of each account, and the bytes up to it.
+    let mut spared: HashMap<i64, (i64, u64)> = HashMap::new();
     while over > 0 && !maintenance.is_stopped() {
         let mut topics: HashMap<_, u64> = HashMap::new();
         for used in &accounts {
@@ -205,12 +212,20 @@ pub(super) fn evict_by_arrival(
         let sql = if used.account.pool == Pool::Messages { NEWEST } else { OLDEST };
         let (mut rows, mut freed, mut newest) = (Vec::new(), 0, 0);
         let mut select = maintenance.database.prepare_cached(sql)?;
-        let chunk = (maintenance.chunk() as u64).cast_signed();
-        for found in select.query_map([used.id, chunk], |row| <(i64, u32, i64)>::try_from(row))? {
-            let (row, cost, created_at) = found?;
+        let (after, spared) = spared.entry(used.id).or_default();
+        for found in
+            select.query_map([used.id, *after], |row| <(i64, u32, i64, bool)>::try_from(row))?
+        {
+            let (row, cost, created_at, is_in_use) = found?;
+            if is_in_use
+                && *spared + u64::from(cost) <= used.bytes.saturating_sub(over) / PROFILE_SHARE
+            {
+                (*after, *spared) = (row, *spared + u64::from(cost));
+                continue;
+            }
             rows.push(row);
             (freed, newest) = (freed + u64::from(cost), newest.max(created_at));
-            if freed >= step.min(over) {
+            if freed >= step.min(over) || rows.len() >= maintenance.chunk() {
                 break;
             }
         }

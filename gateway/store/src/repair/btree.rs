@@ -1,6 +1,6 @@
 //! Decodes the b-tree pages of SQLite and their records. Any byte may be wrong.
 //!
-//! An overflow page begins with a page number, whose first byte is no page type below 128 GiB. So the content
+//! An overflow page begins with a page number, whose first byte is no page type below 64 GiB. So the content
 //! of an event cannot pose as a page.
 
 use rusqlite::types::Value;

@@ -8,7 +8,9 @@
 //! are verified. The damaged file is only read, and [`replace`] moves it aside when the new one is on disk.
 
 mod btree;
-mod pages;
+mod files;
+pub(crate) mod log;
+pub(crate) mod pages;
 mod reconcile;
 mod salvage;
 mod survey;
@@ -44,6 +46,10 @@ pub struct Repaired {
     pub damaged_tables: Vec<String>,
     /// Private topics whose members are no longer known. They count as left.
     pub lost_private_topics: Vec<String>,
+    /// The files of private topics that were verified, and stay.
+    pub topic_files: u64,
+    /// Those that are in `before`, because they are damaged or have lost their rows or notes.
+    pub moved_files: u64,
     /// The folder with the damaged database.
     pub before: PathBuf,
 }
@@ -65,6 +71,8 @@ pub enum RepairError {
     Write(String),
     #[error("cannot put the new database in place: {0}; fix this and try again")]
     Replace(io::Error),
+    #[error("the database was not changed: cannot check the folder `files`: {0}")]
+    Files(io::Error),
 }
 
 impl From<io::Error> for RepairError {
@@ -98,7 +106,14 @@ pub async fn repair(
     let pages = Pages::open(&path).map_err(|error| RepairError::Read { path, error })?;
     let folder = replace::begin(data_dir)?;
     let aside = replace::unused_name(data_dir, replace::BEFORE_REPAIR);
-    let built = build(pages, folder.join("gateway.db"), data_dir.join(&aside), progress).await;
+    let built = build(
+        pages,
+        data_dir.to_owned(),
+        folder.join("gateway.db"),
+        data_dir.join(&aside),
+        progress,
+    )
+    .await;
     if built.is_ok() {
         replace::commit(data_dir, &aside).map_err(RepairError::Replace)?;
     } else {
@@ -110,10 +125,12 @@ pub async fn repair(
 
 async fn build(
     pages: Pages,
+    data_dir: PathBuf,
     path: PathBuf,
     before: PathBuf,
     progress: impl FnMut(u64, u64) + Send + 'static,
 ) -> Result<Repaired, RepairError> {
+    let is_log_whole = !pages.commits.is_incomplete;
     let mut survey = tasks::blocking(move || Survey::new(pages)).await?;
     let (version, stored) = (version(&mut survey), stored_events(&mut survey));
     let current = open::migrations().iter().map(|migration| migration.version).max().unwrap_or(0);
@@ -132,8 +149,22 @@ async fn build(
     let was_migrated = version.is_some_and(|version| version < current);
     let reconcile::Outcome { events, made_private, lost_private_topics } =
         edit(&path, move |database| reconcile::run(database, was_migrated)).await?;
-    let lost_events = stored.map(|stored| stored.saturating_sub(events));
-    Ok(Repaired { events, lost_events, made_private, damaged_tables, lost_private_topics, before })
+    let lost_events =
+        stored.map(|stored| stored.saturating_sub(events)).filter(|lost| *lost > 0 || is_log_whole);
+    // Before the new database is in place, because a start after a crash would delete them.
+    let (kept, aside) = (edit(&path, files::kept).await?, before.clone());
+    let checked = tasks::blocking(move || files::move_aside(&data_dir, &aside, &kept)).await?;
+    let (topic_files, moved_files) = checked.map_err(RepairError::Files)?;
+    Ok(Repaired {
+        events,
+        lost_events,
+        made_private,
+        damaged_tables,
+        lost_private_topics,
+        topic_files,
+        moved_files,
+        before,
+    })
 }
 
 /// Changes the new database, and syncs it to disk.

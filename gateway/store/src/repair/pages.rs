@@ -2,28 +2,25 @@
 //! format is described at <https://www.sqlite.org/fileformat.html>.
 
 use std::{
-    collections::HashMap,
     fs::File,
     io::{self, Read, Seek, SeekFrom},
     path::Path,
 };
 
+use super::{btree::Node, log::Commits};
 use crate::sqlite;
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
-/// The gateway creates databases with this page size.
-const DEFAULT_PAGE_SIZE: usize = 4_096;
-/// The last bit is set if the checksums of the write-ahead log are big-endian.
-const LOG_MAGIC: u32 = 0x377f_0682;
-const LOG_HEADER: usize = 32;
-const FRAME_HEADER: usize = 24;
+/// The page size of databases that were created by version 0.2.0 or earlier.
+const EARLIER_PAGE_SIZE: usize = 2 * sqlite::PAGE_SIZE;
+/// Intact pages that suffice to tell the two sizes apart.
+const SAMPLE_PAGES: usize = 1_000;
 
 /// The last committed version of each page. Numbers start at 1.
-pub(super) struct Pages {
+pub(crate) struct Pages {
     database: File,
     log: Option<File>,
-    /// The offsets of the pages that are newer in the write-ahead log.
-    frames: HashMap<u32, u64>,
+    pub commits: Commits,
     pub size: usize,
     pub count: u32,
 }
@@ -37,7 +34,7 @@ pub(super) fn u16_at(bytes: &[u8], at: usize) -> Option<usize> {
 }
 
 /// A failing disk counts as damage, like anything else that cannot be read.
-fn read_at(mut file: &File, offset: u64, length: usize) -> Option<Vec<u8>> {
+pub(super) fn read_at(mut file: &File, offset: u64, length: usize) -> Option<Vec<u8>> {
     let mut bytes = vec![0; length];
     file.seek(SeekFrom::Start(offset)).and_then(|_| file.read_exact(&mut bytes)).ok()?;
     Some(bytes)
@@ -53,23 +50,40 @@ impl Pages {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             log => Some(log?),
         };
-        let size = read_at(&database, 0, 18)
+        let is_valid = |size: &usize| size.is_power_of_two() && (512..=65_536).contains(size);
+        let stated = read_at(&database, 0, 18)
             .filter(|header| header.starts_with(MAGIC))
             .and_then(|header| u16_at(&header, 16))
             .map(|size| if size == 1 { 65_536 } else { size })
-            .filter(|size| size.is_power_of_two() && *size >= 512)
-            .unwrap_or(DEFAULT_PAGE_SIZE);
-        let count = u32::try_from(database.metadata()?.len() / size as u64).unwrap_or(u32::MAX);
-        let mut pages = Self { database, log, frames: HashMap::new(), size, count };
-        pages.read_log();
+            .filter(is_valid)
+            .or_else(|| log.as_ref().and_then(Commits::page_size).filter(is_valid));
+        let length = database.metadata()?.len();
+        let count = |size: usize| u32::try_from(length / size as u64).unwrap_or(u32::MAX);
+        let size = stated.unwrap_or(sqlite::PAGE_SIZE);
+        let mut pages =
+            Self { database, log, size, count: count(size), commits: Commits::default() };
+        if stated.is_none() && pages.are_halves() {
+            pages.size = EARLIER_PAGE_SIZE;
+        }
+        pages.commits =
+            pages.log.as_ref().and_then(|log| Commits::read(log, pages.size)).unwrap_or_default();
+        pages.count = pages.commits.page_count.unwrap_or(count(pages.size));
         Ok(pages)
+    }
+
+    /// Whether the real pages are twice as large: then hardly any with an even number begins like a page.
+    fn are_halves(&self) -> bool {
+        let intact = (1..=self.count).filter(|number| Node::read(self, *number).is_some());
+        let (even, odd): (Vec<_>, Vec<_>) =
+            intact.take(SAMPLE_PAGES).partition(|number| number % 2 == 0);
+        even.len() * 20 < odd.len()
     }
 
     pub fn read(&self, number: u32) -> Option<Vec<u8>> {
         if !(1..=self.count).contains(&number) {
             return None;
         }
-        match self.log.as_ref().zip(self.frames.get(&number)) {
+        match self.log.as_ref().zip(self.commits.offsets.get(&number)) {
             Some((log, offset)) => read_at(log, *offset, self.size),
             None => read_at(&self.database, u64::from(number - 1) * self.size as u64, self.size),
         }
@@ -79,37 +93,4 @@ impl Pages {
     pub fn header(&self) -> Option<Vec<u8>> {
         self.read(1).filter(|page| page.starts_with(MAGIC))
     }
-
-    /// Finds the commits in the log, up to the first invalid frame. They include the latest deletions.
-    fn read_log(&mut self) -> Option<()> {
-        let log = self.log.as_ref()?;
-        let header = read_at(log, 0, LOG_HEADER)?;
-        let magic = u32_at(&header, 0).filter(|magic| (magic & !1) == LOG_MAGIC)?;
-        let word = if magic == LOG_MAGIC { u32::from_le_bytes } else { u32::from_be_bytes };
-        let mut sum = checksum((0, 0), &header[..24], word);
-        let (mut offset, mut uncommitted) = (LOG_HEADER as u64, Vec::new());
-        loop {
-            let frame = read_at(log, offset, FRAME_HEADER + self.size)?;
-            sum = checksum(checksum(sum, &frame[..8], word), &frame[FRAME_HEADER..], word);
-            let has_salt = frame[8..16] == header[16..24];
-            if !has_salt || sum != (u32_at(&frame, 16)?, u32_at(&frame, 20)?) {
-                return None;
-            }
-            uncommitted.push((u32_at(&frame, 0)?, offset + FRAME_HEADER as u64));
-            let pages_after_commit = u32_at(&frame, 4)?;
-            if pages_after_commit > 0 {
-                self.frames.extend(std::mem::take(&mut uncommitted));
-                self.count = pages_after_commit;
-            }
-            offset += frame.len() as u64;
-        }
-    }
-}
-
-fn checksum(mut sum: (u32, u32), bytes: &[u8], word: fn([u8; 4]) -> u32) -> (u32, u32) {
-    for [first, second] in bytes.as_chunks::<4>().0.as_chunks::<2>().0 {
-        sum.0 = sum.0.wrapping_add(word(*first)).wrapping_add(sum.1);
-        sum.1 = sum.1.wrapping_add(word(*second)).wrapping_add(sum.0);
-    }
-    sum
 }

@@ -121,8 +121,8 @@ INSERT INTO totals
 INSERT INTO totals SELECT -account, 0, count(*), sum(cost) FROM events WHERE account IS NOT NULL GROUP BY account;
 INSERT INTO totals SELECT topic, -1, count(*), 0 FROM gone GROUP BY topic;
 
--- The tag index and the search index are built again. So are lost tombstones, from the stored requests.
-DELETE FROM state WHERE name IN ('tags_version', 'search');
+-- The indexes of tags, search and files are built again. So are lost tombstones, from the stored requests.
+DELETE FROM state WHERE name IN ('tags_version', 'search', 'files');
 DELETE FROM state WHERE name = 'requests'
     AND EXISTS (SELECT 1 FROM repair_damaged WHERE name IN ('deleted_ids', 'deleted_addresses', 'vanished'));
 

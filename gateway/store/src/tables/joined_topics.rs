@@ -8,8 +8,8 @@ use super::{SmallTables, number, read_failed};
 
 /// Name, how and when it was joined, whether it is private.
 type Row = (String, String, i64, bool);
-/// Name, when it was joined, state, peers, when members were seen, whether it was left.
-type PrivateRow = (String, i64, Vec<u8>, String, Vec<u8>, bool);
+/// Name, when it was joined, state, peers, when members were seen, whether it was left, details.
+type PrivateRow = (String, i64, Vec<u8>, String, Vec<u8>, bool, String);
 
 /// The tables `joined_topics` and `private_topics` of `gateway.db`.
 pub struct JoinedTable(pub(super) SmallTables);
@@ -40,27 +40,27 @@ impl JoinedTable {
     }
 
     async fn read_private(&self) -> Result<Vec<SavedPrivateTopic>, StoreError> {
-        let query =
-            "SELECT name, joined_at, state, peers, seen, is_left FROM private_topics ORDER BY name";
+        let query = "SELECT name, joined_at, state, peers, seen, is_left, details FROM private_topics ORDER BY name";
         let rows: Vec<PrivateRow> =
             sqlx::query_as(query).fetch_all(&self.0.readers).await.map_err(read_failed)?;
-        let topics =
-            rows.into_iter().filter_map(|(name, joined_at, state, peers, seen, is_left)| {
+        let topics = rows.into_iter().filter_map(
+            |(name, joined_at, state, peers, seen, is_left, details)| {
                 let name = TopicName::new(&name).ok()?;
                 let peers = peers.lines().map(str::to_owned).collect();
                 let joined_at = joined_at.unsigned_abs();
-                Some(SavedPrivateTopic { name, joined_at, state, peers, seen, is_left })
-            });
+                Some(SavedPrivateTopic { name, joined_at, state, peers, seen, is_left, details })
+            },
+        );
         Ok(topics.collect())
     }
 
     async fn insert_private(&self, topic: SavedPrivateTopic) -> Result<(), StoreError> {
         let saved = self.0.change(move |connection, _| {
-            let SavedPrivateTopic { name, joined_at, state, peers, seen, is_left } = &topic;
+            let SavedPrivateTopic { name, joined_at, state, peers, seen, is_left, details } = &topic;
             connection.execute(
                 "INSERT OR REPLACE INTO private_topics \
-                 (name, joined_at, state, peers, seen, is_left) VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
-                (name.as_str(), number(*joined_at), state, peers.join("\n"), seen, is_left),
+                 (name, joined_at, state, peers, seen, is_left, details) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
+                (name.as_str(), number(*joined_at), state, peers.join("\n"), seen, is_left, details),
             )
         });
         saved.await.map(drop)
@@ -124,6 +124,7 @@ mod tests {
         assert_eq!(table.load().await.unwrap(), [cats]);
 
         let den = SavedPrivateTopic {
+            details: "{}".into(),
             name: name("den"),
             joined_at: 9,
             state: vec![1, 2, 3],

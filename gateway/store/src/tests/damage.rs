@@ -11,7 +11,7 @@ use crate::{
     repair::{RepairError, Repaired, repair},
 };
 
-const PAGE: usize = 4_096;
+const PAGE: usize = crate::sqlite::PAGE_SIZE;
 /// The audiences of isolated events, and of those for their parties.
 const NARROWEST: [i64; 2] = [-2, -3];
 
@@ -148,7 +148,8 @@ async fn repair_makes_nothing_public_that_was_deleted_or_private() {
     let sample = Sample::new().await;
     let root = |name: &str| sample.roots[name];
     // Without the header and the pointer map, free pages look like others.
-    let no_free_list = [1, 2, root("events"), root("deleted_ids"), root("gone")];
+    let mut no_free_list = vec![1, root("events"), root("deleted_ids"), root("gone")];
+    no_free_list.extend((2..=sample.pages()).step_by(PAGE / 5 + 1));
     let (_dir, repaired) = sample.repaired(&sample.overwritten(&no_free_list)).await;
     assert_eq!(repaired.made_private, repaired.events);
     assert!(repaired.events >= sample.audiences.len() as u64);
@@ -178,6 +179,24 @@ async fn repair_reads_the_write_ahead_log_and_migrates_an_earlier_schema() {
     let owners: Vec<([u8; 32], bool)> =
         pairs(&dir.path().join("gateway.db"), "SELECT pubkey, added FROM owners");
     assert_eq!(owners, [([0; 32], true)]);
+}
+
+#[tokio::test]
+async fn repair_finds_the_page_size_without_the_header() {
+    let sample = Sample::new().await;
+    assert_eq!(sample.bytes[16..18], 2_048_u16.to_be_bytes());
+    for size in [2_048_u16, 4_096] {
+        let dir = with_database(&sample.bytes);
+        let path = dir.path().join("gateway.db");
+        let rewrite = format!("PRAGMA journal_mode = DELETE; PRAGMA page_size = {size}; VACUUM");
+        Connection::open(&path).unwrap().execute_batch(&rewrite).unwrap();
+        open(&dir).await.close().await;
+        let mut bytes = fs::read(&path).unwrap();
+        assert_eq!(bytes[16..18], size.to_be_bytes());
+        bytes[..4_096].fill(0xa5);
+        let (_, repaired) = sample.repaired(&bytes).await;
+        assert_eq!(repaired.events, sample.audiences.len() as u64, "{size}");
+    }
 }
 
 #[tokio::test]
@@ -343,4 +362,36 @@ async fn damage_in_a_small_table_does_not_fail_the_events_of_its_group() {
     assert!(changed.unwrap_err().is_damage());
     assert_eq!(written.await.unwrap(), Ok(WriteOutcome::New(1)));
     store.close().await;
+}
+
+#[tokio::test]
+async fn backup_restore_and_repair_verify_files() {
+    use sha2::{Digest, Sha256};
+    let [dir, restored, refused] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    open(&dir).await.close().await;
+    let sql = |path: &Path, sql: &str| Connection::open(path).unwrap().execute_batch(sql).unwrap();
+    let (folder, large) = (dir.path().join("files"), vec![7_u8; 2_500_000]);
+    fs::create_dir(&folder).unwrap();
+    let [sound, damaged, unlisted] = [&large[..], &large[..9], &large[..0]].map(|content| {
+        let name = nostr_gateway_protocol::hex::encode(&Sha256::digest(content));
+        fs::write(folder.join(&name), content).unwrap();
+        name
+    });
+    fs::write(folder.join(&damaged), "other").unwrap();
+    let rows = format!("INSERT INTO file_topics VALUES (x'{sound}', 'a'), (x'{damaged}', 'a')");
+    sql(&dir.path().join("gateway.db"), &rows);
+
+    let (file, go_on) = (dir.path().join("backup"), |_: u64, _: u64| ControlFlow::Continue(()));
+    let (copied, ()) = backup::write(dir.path(), &file, || Ok((Vec::new(), ())), go_on).unwrap();
+    assert_eq!(copied.damaged_files, [damaged.as_str()]);
+    assert_eq!(backup::unpack(&file, restored.path(), go_on).unwrap().1, 2);
+    assert!(fs::read(restored.path().join("files").join(sound)).unwrap() == large);
+    assert!(fs::metadata(restored.path().join("gateway.db")).unwrap().len() < 2_000_000);
+    sql(&file, "DELETE FROM backup_chunks WHERE number = 1");
+    let error = backup::unpack(&file, refused.path(), go_on).unwrap_err().to_string();
+    assert!(error.contains("does not match its hash"), "{error}");
+
+    let Repaired { topic_files, before, .. } = try_to_repair(&dir).await.unwrap();
+    assert_eq!(topic_files, 1);
+    assert!([damaged, unlisted].iter().all(|name| before.join("files").join(name).exists()));
 }

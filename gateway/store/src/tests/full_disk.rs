@@ -58,6 +58,7 @@ async fn a_ban_and_the_state_of_a_private_topic_are_saved_on_a_full_disk() {
     store.moderation().save(ban).await.unwrap();
     assert_eq!(flushes.load(Ordering::SeqCst), 1);
     let den = SavedPrivateTopic {
+        details: "{}".into(),
         name: topic("den"),
         joined_at: 9,
         state: vec![1, 2, 3],

@@ -18,6 +18,7 @@ use super::{
     queue::{Answer, WriteCommand},
     wal_sync::DurableSeq,
 };
+use crate::sqlite::page_size;
 
 /// Size of the reserve, and of the space that stays free beside it: a share of the file system, within these
 /// limits. Before anything can be deleted, the database may have to grow by the part of the write-ahead log
@@ -41,8 +42,6 @@ const COPY_TIMEOUT: Duration = Duration::from_millis(100);
 const SHRINK_STEPS: usize = 64;
 /// Events deleted per commit on a full disk.
 const CHUNK: usize = 16;
-/// SQLite's default page size, which all databases of the gateway have.
-const PAGE: u64 = 4_096;
 
 /// Bytes that optional files may use in a folder. They leave twice the space at which events are refused.
 pub(crate) fn spare(folder: &Path) -> u64 {
@@ -205,8 +204,8 @@ impl DiskSpace {
         }
         self.release();
         // The vacuum moves pages, which takes space in the log.
-        let pages = self.reserve / 4 / PAGE;
         let vacuum = || -> rusqlite::Result<()> {
+            let pages = self.reserve / 4 / page_size(connection)?;
             let mut steps = connection.prepare(&format!("PRAGMA incremental_vacuum({pages})"))?;
             let mut steps = steps.query([])?;
             while steps.next()?.is_some() {}
@@ -340,7 +339,7 @@ fn free_pages(connection: &Connection) -> rusqlite::Result<FreePages> {
     const INCREMENTAL: i64 = 2;
     let ask = |pragma: &str| connection.query_row(pragma, [], |row| row.get::<_, i64>(0));
     Ok(FreePages {
-        bytes: ask("PRAGMA freelist_count")?.unsigned_abs() * PAGE,
+        bytes: ask("PRAGMA freelist_count")?.unsigned_abs() * page_size(connection)?,
         can_be_given_back: ask("PRAGMA auto_vacuum")? == INCREMENTAL,
     })
 }

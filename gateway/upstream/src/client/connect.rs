@@ -8,7 +8,7 @@ use std::{
 };
 
 use nostr_gateway_protocol::is_global;
-use nostr_gateway_sys::tasks;
+use nostr_gateway_sys::{ca_certs, tasks};
 use tokio::{
     net::TcpStream,
     time::{Instant, timeout, timeout_at},
@@ -69,8 +69,8 @@ pub(super) async fn connect(
     let slow = |what| RelayClientError::Slow { what, after };
     let host = url.host().ok_or_else(|| RelayClientError::Url("the URL has no host".to_owned()))?;
     let name = match url.scheme() {
-        "ws" => None,
-        "wss" => Some(server_name(&host)?),
+        "ws" | "http" => None,
+        "wss" | "https" => Some(server_name(&host)?),
         _ => return Err(RelayClientError::Url("not a ws:// or wss:// URL".to_owned())),
     };
     let port = url.port_or_known_default().unwrap_or(443);
@@ -106,11 +106,15 @@ pub(super) async fn connect(
                 Some(rustls::Error::InvalidMessage(_))
             ) =>
         {
-            Err(RelayClientError::Unreachable(
-                "this port does not speak TLS; use ws:// instead of wss://".to_owned(),
-            ))
+            let (secure, plain) = (url.scheme(), if url.scheme() == "wss" { "ws" } else { "http" });
+            Err(RelayClientError::Unreachable(format!(
+                "this port does not speak TLS; use {plain}:// instead of {secure}://"
+            )))
         }
-        Ok(Err(error)) => Err(RelayClientError::Unreachable(format!("TLS: {error}"))),
+        Ok(Err(error)) => Err(RelayClientError::Unreachable(format!(
+            "TLS: {}",
+            ca_certs::explain(&error.to_string()).replace("ca_file", "upstream_tls.ca_file")
+        ))),
         Err(_) => Err(slow("TLS")),
     }
 }

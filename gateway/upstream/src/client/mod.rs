@@ -18,6 +18,7 @@ mod counting_stream;
 mod error;
 #[cfg(any(test, fuzz_checks))]
 pub mod fuzz;
+mod http;
 mod message_skipper;
 mod negentropy;
 mod nip11;
@@ -55,7 +56,7 @@ pub use error::{NegError, RelayClientError};
 pub use negentropy::NegSession;
 pub use nip11::{Document, RemoteLimits};
 pub use options::{RelayClientOptions, Timeouts};
-pub use proxy::ProxyRules;
+pub use proxy::{ProxyRules, environment as proxy_environment};
 pub use request::{Item, Request};
 pub use stats::RelayClientStats;
 

@@ -1,15 +1,11 @@
 //! Reads a relay's information document (NIP-11), and keeps only plausible values.
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{Request, StatusCode, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
+use nostr_gateway_pipeline::http::HttpRequest;
 use nostr_gateway_protocol::{Event, Reason, kinds::Class, pow};
 use serde_json::Value;
-use tokio::time::timeout;
-use url::{Position, Url};
+use url::Url;
 
-use super::{RelayClientError, RelayClientOptions, connect, sanitize::sanitize};
+use super::{RelayClientError, RelayClientOptions, sanitize::sanitize};
 
 /// Maximum size of a document, in bytes.
 const MAX_BYTES: usize = 256 * 1024;
@@ -101,53 +97,17 @@ pub enum Document {
 
 /// Reads the document. Without a usable one, returns default limits.
 pub(super) async fn read(url: &Url, options: &RelayClientOptions) -> RemoteLimits {
-    match timeout(options.timeouts.document, get(url, options)).await {
-        Ok(Ok(Some(body))) => parse(&body),
-        Ok(Ok(None)) => RemoteLimits::default(),
-        Ok(Err(why)) => unusable(why),
-        Err(_) => {
-            let seconds = options.timeouts.document.as_secs();
-            unusable(format!("it did not come within {seconds} s"))
-        }
+    let mut request = HttpRequest::get(url.clone(), MAX_BYTES, options.timeouts.document);
+    request.headers.push(("accept".to_owned(), "application/nostr+json".to_owned()));
+    match super::http::send(&request, request.timeout, options).await {
+        Ok(response) if response.status == 200 => parse(&response.body),
+        Ok(_) => RemoteLimits::default(),
+        Err(why) => unusable(why.to_string()),
     }
 }
 
 fn unusable(why: String) -> RemoteLimits {
     RemoteLimits { document: Document::Unusable(why), ..RemoteLimits::default() }
-}
-
-/// `None` when the relay has no document.
-async fn get(url: &Url, options: &RelayClientOptions) -> Result<Option<Bytes>, String> {
-    let stream = connect::connect(url, options).await.map_err(|error| error.to_string())?;
-    let failed = |error: hyper::Error| error.to_string();
-    let handshake = http1::Builder::new().max_buf_size(32 * 1024).handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(failed)?;
-    let path = &url[Position::BeforePath..Position::AfterQuery];
-    let request = Request::get(if path.is_empty() { "/" } else { path })
-        .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort])
-        .header(header::ACCEPT, "application/nostr+json")
-        .header(header::USER_AGENT, connect::CLIENT_NAME)
-        .header(header::CONNECTION, "close")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
-    let body = async {
-        let answer = sender.send_request(request).await.map_err(failed)?;
-        if answer.status() != StatusCode::OK {
-            return Ok(None);
-        }
-        let body = Limited::new(answer.into_body(), MAX_BYTES).collect().await;
-        let body = body.map_err(|error| match error.downcast::<hyper::Error>() {
-            Ok(error) => error.to_string(),
-            Err(_) => format!("it is longer than {MAX_BYTES} bytes"),
-        })?;
-        Ok(Some(body.to_bytes()))
-    };
-    tokio::pin!(body, connection);
-    // The connection drives the body, and may end before all of it has been read.
-    tokio::select! {
-        body = &mut body => body,
-        _ = &mut connection => body.await,
-    }
 }
 
 /// Reads each field separately: one of the wrong type does not affect the others.

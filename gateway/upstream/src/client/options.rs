@@ -2,13 +2,10 @@
 
 use std::{sync::Arc, thread, time::Duration};
 
-use nostr_gateway_sys::tasks;
+use nostr_gateway_sys::{ca_certs, tasks};
 use nostr_sdk::Keys;
 use tokio::sync::{OnceCell, Semaphore};
-use tokio_rustls::{
-    TlsConnector,
-    rustls::{self, ClientConfig, RootCertStore, crypto::ring, pki_types::CertificateDer},
-};
+use tokio_rustls::{TlsConnector, rustls::pki_types::CertificateDer};
 
 use super::ProxyRules;
 
@@ -31,9 +28,9 @@ pub struct RelayClientOptions {
     pub only_global: bool,
     pub timeouts: Timeouts,
     pub(super) max_message: usize,
-    pub(super) proxy: Arc<ProxyRules>,
+    pub proxy: Arc<ProxyRules>,
     /// Those of `upstream_tls.ca_file`.
-    pub(super) authorities: Arc<RootCertStore>,
+    pub(super) authorities: Arc<[CertificateDer<'static>]>,
     pub(super) tls: Arc<OnceCell<TlsConnector>>,
     pub(super) dns_permits: Arc<Semaphore>,
     #[cfg(test)]
@@ -81,7 +78,7 @@ impl RelayClientOptions {
             timeouts: Timeouts::default(),
             max_message: longest_event.max(MIN_MAX_MESSAGE),
             proxy: Arc::default(),
-            authorities: Arc::new(RootCertStore::empty()),
+            authorities: Arc::default(),
             tls: Arc::default(),
             dns_permits: Arc::new(Semaphore::new(threads)),
             #[cfg(test)]
@@ -89,20 +86,9 @@ impl RelayClientOptions {
         }
     }
 
-    /// Also trusts relays with certificates from these authorities.
-    ///
-    /// # Errors
-    /// When one of them is not a CA certificate.
-    pub fn trusting(
-        mut self,
-        authorities: Vec<CertificateDer<'static>>,
-    ) -> Result<Self, rustls::Error> {
-        let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            roots.add(authority)?;
-        }
-        (self.authorities, self.tls) = (Arc::new(roots), Arc::default());
-        Ok(self)
+    /// Also trusts these authorities and relays.
+    pub fn trusting(self, authorities: Vec<CertificateDer<'static>>) -> Self {
+        Self { authorities: authorities.into(), tls: Arc::default(), ..self }
     }
 
     /// Connects through proxies, as the rules say.
@@ -118,23 +104,15 @@ impl RelayClientOptions {
     /// One configuration for all clients, because it holds the TLS sessions to resume. It is built on first
     /// use, because reading the system's certificates would delay every start.
     pub(super) async fn tls(&self) -> &TlsConnector {
-        self.tls.get_or_init(|| tls_connector(RootCertStore::clone(&self.authorities))).await
+        self.tls.get_or_init(|| tls_connector(self.authorities.to_vec())).await
     }
 }
 
 /// Trusts these authorities, the built-in ones of browsers, and those of the system.
-async fn tls_connector(mut roots: RootCertStore) -> TlsConnector {
-    roots.roots.extend_from_slice(webpki_roots::TLS_SERVER_ROOTS);
-    if let Ok(system) = tasks::blocking(rustls_native_certs::load_native_certs).await {
-        for error in &system.errors {
-            tracing::debug!(%error, "cannot read certificates of the system");
-        }
-        roots.add_parsable_certificates(system.certs);
+async fn tls_connector(own: Vec<CertificateDer<'static>>) -> TlsConnector {
+    let system = tasks::blocking(rustls_native_certs::load_native_certs).await.unwrap_or_default();
+    for error in &system.errors {
+        tracing::debug!(%error, "cannot read certificates of the system");
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring has the ciphers of the default versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    TlsConnector::from(Arc::new(config))
+    ca_certs::client_config(ca_certs::verifier(own, system.certs)).into()
 }

@@ -1,7 +1,10 @@
-//! Reaches relays through a SOCKS5 or HTTP proxy, which also resolves their names.
+//! Decides how outgoing TCP connections are made: directly, or through a SOCKS5 or HTTP proxy, which then also
+//! resolves the name.
 //!
 //! hyper-util parses the URLs and `NO_PROXY`, and does the handshakes. The variables are read here, because it
 //! ignores a proxy that it does not understand: the connection would then be direct, and must fail instead.
+
+pub mod environment;
 
 use std::{
     future::{Ready, ready},
@@ -17,6 +20,7 @@ use hyper_util::{
     },
     rt::TokioIo,
 };
+use nostr_gateway_protocol::is_onion;
 use tokio::net::TcpStream;
 use tower_service::Service;
 use url::{Host, Url};
@@ -35,14 +39,15 @@ const VARIABLES: [[&str; 3]; 2] =
 pub struct ProxyRules {
     /// For `ws://` and for `wss://`: the proxy, or why it cannot be used.
     proxies: [Option<Result<Proxy, String>>; 2],
-    /// Intercepts all hosts that `NO_PROXY` does not list.
-    not_exempt: Option<Matcher>,
+    /// The value of `NO_PROXY`.
+    exempt: String,
 }
 
 /// A SOCKS5 or HTTP proxy.
 pub(super) struct Proxy {
     pub host: Host,
     pub port: u16,
+    url: String,
     is_socks: bool,
     intercept: Intercept,
 }
@@ -50,7 +55,28 @@ pub(super) struct Proxy {
 impl ProxyRules {
     /// The rules of `upstream_proxy.url` and of this process's environment.
     pub fn from_env(setting: &str) -> Self {
-        Self::new(setting, |name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()))
+        Self::new(setting, environment::variable)
+    }
+
+    /// One proxy, whatever the environment says.
+    pub fn only(url: &str) -> Self {
+        Self::new(url, |_| None)
+    }
+
+    /// The URL of a relay's proxy, with its password; `None` for a direct connection.
+    ///
+    /// # Errors
+    /// When the relay can be reached in neither way.
+    pub fn url_for(&self, relay: &Url) -> Result<Option<&str>, RelayClientError> {
+        Ok(self.for_relay(relay)?.map(|proxy| proxy.url.as_str()))
+    }
+
+    /// Whether a relay is reached through the same host and port as by the `other` rules.
+    pub fn agrees_with(&self, other: &Self, relay: &Url) -> bool {
+        let [own, other] = [self, other].map(|rules| {
+            rules.for_relay(relay).map(|proxy| proxy.map(|proxy| (&proxy.host, proxy.port)))
+        });
+        own == other
     }
 
     fn new(setting: &str, variable: impl Fn(&str) -> Option<String>) -> Self {
@@ -73,8 +99,7 @@ impl ProxyRules {
             let why = || format!("{source} is not the URL of a socks5:// or http:// proxy");
             Some(Proxy::parse(text.trim()).ok_or_else(why))
         });
-        let not_exempt = Matcher::builder().all("http://proxy.invalid").no(exempt).build();
-        Self { proxies, not_exempt: Some(not_exempt) }
+        Self { proxies, exempt }
     }
 
     /// Checks `upstream_proxy.url`.
@@ -93,14 +118,21 @@ impl ProxyRules {
         Err(why.to_owned())
     }
 
-    pub(super) fn is_set(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.proxies.iter().any(Option::is_some)
     }
 
     /// The proxy for a relay; `None` for a direct connection.
     pub(super) fn for_relay(&self, url: &Url) -> Result<Option<&Proxy>, RelayClientError> {
-        let Some(proxy) = &self.proxies[usize::from(url.scheme() == "wss")] else {
-            return Ok(None);
+        let is_onion = url.domain().is_some_and(is_onion);
+        let Some(proxy) = &self.proxies[usize::from(matches!(url.scheme(), "wss" | "https"))]
+        else {
+            let why = "an .onion name needs the proxy of Tor: set upstream_proxy.url to socks5://127.0.0.1:9050";
+            return if is_onion {
+                Err(RelayClientError::Unreachable(why.to_owned()))
+            } else {
+                Ok(None)
+            };
         };
         let is_loopback = match url.host() {
             Some(Host::Domain(name)) => name == "localhost",
@@ -109,13 +141,29 @@ impl ProxyRules {
             None => false,
         };
         let target = target(url)?;
-        if is_loopback
-            || self.not_exempt.as_ref().is_some_and(|hosts| hosts.intercept(&target).is_none())
-        {
+        let not_exempt = Matcher::builder()
+            .all("http://proxy.invalid")
+            .no(exempt_hosts(&self.exempt, |port| target.port_u16() == Some(port)))
+            .build();
+        if is_loopback || !is_onion && not_exempt.intercept(&target).is_none() {
             return Ok(None);
         }
         proxy.as_ref().map(Some).map_err(|why| RelayClientError::Unreachable(why.clone()))
     }
+}
+
+/// Rewrites `NO_PROXY` for hyper-util, which knows neither `*.domain` nor `host:port`.
+fn exempt_hosts(list: &str, is_port: impl Fn(u16) -> bool) -> String {
+    let hosts = list.split([',', ' ', ';']).filter_map(|entry| {
+        let with_port =
+            entry.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']'));
+        let host = match with_port {
+            Some((host, port)) => is_port(port.parse().ok()?).then_some(host)?,
+            None => entry,
+        };
+        Some(host.trim_start_matches("*.").trim_matches(['[', ']'])).filter(|host| !host.is_empty())
+    });
+    Vec::from_iter(hosts).join(",").to_ascii_lowercase()
 }
 
 /// The host and port of a relay, in the form that hyper-util takes.
@@ -130,7 +178,15 @@ impl Proxy {
     /// Without a scheme it is an HTTP proxy, as for curl.
     fn parse(text: &str) -> Option<Self> {
         let any_host = Uri::from_static("http://relay.invalid");
-        let intercept = Matcher::builder().all(text).build().intercept(&any_host)?;
+        let url = match text
+            .split_once("://")
+            .map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest))
+        {
+            Some((scheme, rest)) if scheme == "socks" => format!("socks5://{rest}"),
+            Some((scheme, rest)) => format!("{scheme}://{rest}"),
+            None => format!("http://{text}"),
+        };
+        let intercept = Matcher::builder().all(&url).build().intercept(&any_host)?;
         let uri = intercept.uri();
         let (is_socks, default_port) = match uri.scheme_str()? {
             "socks5" | "socks5h" => (true, 1_080),
@@ -141,7 +197,7 @@ impl Proxy {
         // An invalid port must not count as a missing one.
         let port = if uri.authority()?.as_str() == host { default_port } else { uri.port_u16()? };
         let host = Host::parse(host).ok()?;
-        Some(Self { host, port, is_socks, intercept })
+        Some(Self { host, port, url, is_socks, intercept })
     }
 
     /// Asks the proxy, on a new connection to it, to connect to the relay.
@@ -233,6 +289,34 @@ mod tests {
             assert_eq!(port(&listed, &format!("wss://{host}")), Some(1), "{host}");
         }
         assert_eq!(port(&rules("http://proxy:1", &[("NO_PROXY", "*")]), "ws://10.1.2.3"), None);
+    }
+
+    #[test]
+    fn common_spellings_are_understood() {
+        let exempt = ("NO_PROXY", "*.Home.example nas:7777,[fd00::1]:81, fd00::2,.onion");
+        let listed = rules("", &[("all_proxy", "socks://proxy:1/"), exempt]);
+        for host in ["a.home.example", "nas:7777", "[fd00::1]:81", "[fd00::2]"] {
+            assert_eq!(port(&listed, &format!("ws://{host}")), None, "{host}");
+        }
+        for host in ["nas", "[fd00::1]", "a.onion"] {
+            assert_eq!(port(&listed, &format!("ws://{host}")), Some(1), "{host}");
+        }
+    }
+
+    #[test]
+    fn onion_names_are_never_direct() {
+        for rules in [rules("", &[]), rules("socks5://proxy", &[("NO_PROXY", "*")])] {
+            for relay in ["ws://a.onion", "wss://b.A.ONION.:1"] {
+                assert!(
+                    rules
+                        .for_relay(&relay.parse().unwrap())
+                        .err()
+                        .unwrap()
+                        .to_string()
+                        .contains("proxy of Tor")
+                );
+            }
+        }
     }
 
     #[test]

@@ -74,9 +74,12 @@ impl Session<'_> {
         events.iter().for_each(|event| source.seen.insert(&event.id));
         let ids = Vec::from_iter(events.iter().map(|event| Want::Event(Reference::Id(event.id))));
         let stored = self.stored(&ids).await?;
-        events.retain(|event| {
-            stored.of(&Reference::Id(event.id)).is_empty() && !source.is_refused(&event.id)
-        });
+        events.retain(|event| stored.of(&Reference::Id(event.id)).is_empty());
+        let (rules, mut new) = (
+            source.rules_version(),
+            Vec::from_iter(events.iter().map(|event| (event.id, wants_of(event)))),
+        );
+        events.retain(|event| !source.is_refused(&event.id));
         let _guard = if events.is_empty() { None } else { Some(stream.admitting.lock().await) };
 
         let targets =
@@ -107,6 +110,10 @@ impl Session<'_> {
             }
         }
         batch.drain().await;
+        new.retain(|(id, _)| {
+            source.refusals.contains(rules, &source.url, id) || source.rules_version() != rules
+        });
+        self.context.add_refused(new.into_iter().flat_map(|(_, wants)| wants), rules);
         if batch.take_settled().iter().any(|(_, result)| result.failed().is_some()) {
             self.has_failed.store(true, Ordering::Relaxed);
             self.context.wake.notify_one();

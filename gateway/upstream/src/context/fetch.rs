@@ -85,6 +85,20 @@ impl Session<'_> {
         Ok(authors)
     }
 
+    /// The events that a subscription has missed while the relay refused it.
+    pub async fn missed(
+        &self,
+        filters: Vec<Filter>,
+        since: u64,
+    ) -> Result<Vec<Event>, BackfillError> {
+        let (since, limit) = (Some(since), Some(MAX_ANSWERS as u64));
+        let filters =
+            Vec::from_iter(filters.into_iter().map(|filter| Filter { since, limit, ..filter }));
+        let (mut unused, mut answer) = (IntakeBatch::new(&self.relay.source), Answer::default());
+        query(&self.client, &mut unused, 0, &filters, |event| answer.add(event)).await?;
+        Ok(answer.events)
+    }
+
     /// Returns the most events of one filter, and whether the relay may have more.
     async fn fetch_batch(
         &self,

@@ -33,6 +33,8 @@ const MAX_NAMED: usize = 8_000;
 const MAX_NAMED_IF_FOLLOWING: usize = 500;
 /// Stored events for each filter. They cover the moment in which a subscription is replaced.
 const OVERLAP_EVENTS: u64 = 20;
+/// How long before a refusal the missed events may be dated.
+const GAP_MARGIN_S: u64 = 300;
 const MAX_BATCH: usize = 256;
 const MAX_RETRIES: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -104,7 +106,7 @@ impl Session<'_> {
     /// Returns only with an error.
     pub async fn listen(&self) -> Result<(), BackfillError> {
         let (mut open, mut large) = (Vec::<(Vec<Filter>, Request)>::new(), Vec::new());
-        let mut retries = 0;
+        let (mut retries, mut gap_since) = (0, None);
         self.context.status.lock().polling = false;
         loop {
             let ready = poll_fn(|cx| {
@@ -142,10 +144,18 @@ impl Session<'_> {
                     Item::Eose { .. } => retries = 0,
                     Item::Closed(why) if is_rate_limit(&why) && retries < MAX_RETRIES => {
                         retries += 1;
+                        gap_since.get_or_insert(unix_now().saturating_sub(GAP_MARGIN_S));
                         sleep(RETRY_DELAY * retries).await;
                         self.watched_changed.notify_one();
                     }
                     Item::Closed(why) => return Err(BackfillError::Refused(why)),
+                }
+            }
+            if open.iter().all(|(filters, _)| !filters.is_empty())
+                && let Some(since) = gap_since.take_if(|_| retries == 0)
+            {
+                for filters in Vec::from_iter(open.iter().map(|(filters, _)| filters.clone())) {
+                    events.extend(self.missed(filters, since).await?);
                 }
             }
             let is_watched = |want: &Want| self.watched.lock().contains(want);

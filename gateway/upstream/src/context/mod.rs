@@ -13,13 +13,14 @@ mod quota;
 mod session;
 
 use std::{
-    collections::HashSet,
+    collections::{BTreeSet, HashSet},
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use nostr_gateway_pipeline::{
-    Audience, EventReader, LogEntry, LogTail, origin::is_from_relay, upstream_store::QueryPartId,
+    Audience, EventReader, LogEntry, LogTail, PrivateTopics, StoreError, origin::is_from_relay,
+    upstream_store::QueryPartId,
 };
 use nostr_gateway_protocol::{
     Event, PublicKey,
@@ -33,12 +34,18 @@ pub use quota::DailyQuota;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use crate::{StreamSetup, UpstreamConfig, relay_query::RelayQuery};
+use crate::{
+    StreamSetup, UpstreamConfig,
+    publish::{AnswerSelection, PublishSelection},
+    relay_query::RelayQuery,
+};
 
 /// Notes of this age get their context live.
 const LIVE_S: u64 = 7 * 86_400;
 /// Pending notes of one relay. A pass over the store finds further ones.
 const MAX_PENDING: usize = 2_000;
+/// Refused wants of one relay that are requested again when the rules change.
+const MAX_REFUSED: usize = 10_000;
 /// Wants that are not passed to the other relays again, and for how long.
 const MAX_FORWARDED: usize = 50_000;
 const FORWARDED_TTL: Duration = Duration::from_secs(86_400);
@@ -73,6 +80,11 @@ impl Note {
         }
     }
 
+    /// A member's reply brings only its own answers.
+    fn of_reply(event: &Event) -> Self {
+        Self { wants: vec![Want::Answers(Reference::Id(event.id))], ..Self::of(event) }
+    }
+
     pub fn of(event: &Event) -> Self {
         Self { author: event.pubkey, created_at: event.created_at, wants: Want::all_of(event) }
     }
@@ -83,6 +95,7 @@ pub struct StreamContext {
     config: Arc<UpstreamConfig>,
     reader: Arc<dyn EventReader>,
     quota: DailyQuota,
+    private: PrivateTopics,
     /// Held from the check of the limits to the commit, so that relays cannot exceed them together.
     admitting: tokio::sync::Mutex<()>,
     relays: Mutex<Vec<Weak<RelayContext>>>,
@@ -94,6 +107,7 @@ impl StreamContext {
         Arc::new(Self {
             config: config.clone(),
             reader: setup.reader.clone(),
+            private: setup.private.clone(),
             quota: DailyQuota::new(config, "", setup.store.clone()),
             admitting: tokio::sync::Mutex::default(),
             relays: Mutex::default(),
@@ -107,8 +121,20 @@ impl StreamContext {
         demand: watch::Receiver<RelayQuery>,
     ) -> Arc<RelayContext> {
         let (stream, pending, status) = (self.clone(), Mutex::default(), Mutex::default());
-        let relay =
-            Arc::new(RelayContext { stream, url, demand, pending, status, wake: Notify::new() });
+        let sent = self
+            .config
+            .direction
+            .is_up()
+            .then(|| PublishSelection::new(&self.config, url.clone(), self.private.clone()));
+        let relay = Arc::new(RelayContext {
+            stream,
+            sent,
+            url,
+            demand,
+            pending,
+            status,
+            wake: Notify::new(),
+        });
         let mut relays = self.relays.lock();
         relays.retain(|relay| relay.strong_count() > 0);
         relays.push(Arc::downgrade(&relay));
@@ -129,10 +155,13 @@ impl StreamContext {
                     config.topics.is_empty() || topic.is_some_and(|t| config.topics.contains(&t));
                 for relay in relays.iter().filter(|_| is_here && reach.audience == Audience::Public)
                 {
-                    if !is_from_relay(&origin, &config.name, &relay.url)
-                        && relay.demand.borrow().selects(&event)
-                    {
+                    if is_from_relay(&origin, &config.name, &relay.url) {
+                        continue;
+                    }
+                    if relay.demand.borrow().selects(&event) {
                         relay.add_note(Note::of(&event));
+                    } else if relay.is_sent_reply(&event).await.unwrap_or(false) {
+                        relay.add_note(Note::of_reply(&event));
                     }
                 }
             }
@@ -165,6 +194,8 @@ pub struct RelayContext {
     stream: Arc<StreamContext>,
     url: Arc<str>,
     demand: watch::Receiver<RelayQuery>,
+    /// What the stream sends there.
+    sent: Option<PublishSelection>,
     pending: Mutex<Pending>,
     status: Mutex<ContextStatus>,
     wake: Notify,
@@ -177,6 +208,9 @@ struct Pending {
     forwarded: Vec<Arc<[Want]>>,
     /// The queries whose backfill has ended on this connection.
     backfilled: HashSet<QueryPartId>,
+    /// Wants whose events were refused, and the version of the rules that refused the first.
+    refused: BTreeSet<Want>,
+    refusing_rules: u64,
     /// Something was added, or is not finished.
     has_work: bool,
 }
@@ -189,6 +223,21 @@ impl RelayContext {
                 ..MAX_PENDING => pending.notes.push(note),
                 _ => pending.has_lost_notes = true,
             });
+        }
+    }
+
+    async fn is_sent_reply(&self, event: &Event) -> Result<bool, StoreError> {
+        let Some(sent) = &self.sent else { return Ok(false) };
+        AnswerSelection::new(sent, &*self.stream.reader).is_sent_reply(event).await
+    }
+
+    fn add_refused(&self, wants: impl Iterator<Item = Want>, rules: u64) {
+        let mut pending = self.pending.lock();
+        let count = pending.refused.len();
+        pending.refused.extend(wants.take(MAX_REFUSED - count));
+        if count == 0 && !pending.refused.is_empty() {
+            pending.refusing_rules = rules;
+            self.wake.notify_one();
         }
     }
 

@@ -6,7 +6,7 @@ use nostr_gateway_pipeline::{
     Audience, LocalReason, Role, Scope, Span, StoreError, Viewer, origin::is_from_relay,
     upstream_store::QueryPartId,
 };
-use nostr_gateway_protocol::{Event, Filter, references::Reference};
+use nostr_gateway_protocol::{Event, Filter, context::REPLY_KINDS, references::Reference};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{LIVE_S, Note};
@@ -20,7 +20,16 @@ const OVERLAP_S: u64 = 3_600;
 /// Makes the cursor differ from that of the query.
 const OF_CONTEXT: QueryPartId = 0x0063_6f6e_7465_7874;
 
+const OF_REPLIES: QueryPartId = 0x0072_6570_6c69_6573;
+
+/// The recent replies of members. Those that the stream sends get their answers, however old the thread is.
+pub(super) fn sent_replies() -> QueryPart {
+    let filter = Filter { kinds: Some(REPLY_KINDS.into()), ..Filter::default() };
+    QueryPart { filter, concerning: None, history: History::Seconds(4 * LIVE_S), part: OF_REPLIES }
+}
+
 pub(super) struct Pass<'r> {
+    key: QueryPartId,
     relay: &'r UpstreamRelay,
     part: QueryPart,
     since: u64,
@@ -39,12 +48,13 @@ impl<'r> Pass<'r> {
             history => Some(history.since(started_at)),
         };
         let since = since.unwrap_or(started_at).max(part.filter.since.unwrap_or(0));
-        let mut saved =
-            backfill.store.covered_spans(backfill.key.clone(), part.part ^ OF_CONTEXT).await?;
+        // With other budgets, context that was evicted may fit.
+        let key = (part.part ^ OF_CONTEXT).wrapping_add(relay.source.budget_bytes() as QueryPartId);
+        let mut saved = backfill.store.covered_spans(backfill.key.clone(), key).await?;
         // A later one was saved while the clock was ahead.
         let done = saved.pop().filter(|done| done.until <= started_at);
         let until = Some(part.filter.until.unwrap_or(u64::MAX));
-        Ok(Self { relay, part, since, started_at, done, until })
+        Ok(Self { key, relay, part, since, started_at, done, until })
     }
 
     /// Reads the next notes. If an earlier pass has had them, also returns since when their context is missing.
@@ -99,7 +109,18 @@ impl<'r> Pass<'r> {
         let scope = source.topics.first().cloned().map_or(Scope::All, Scope::Topic);
         let viewer = Arc::new(Viewer::new(Role::Program, BTreeSet::new(), &source.private));
         let scan = backfill.reader.scan(vec![filter], scope, viewer);
-        scan.collect(|event: Event| (Reference::Id(event.id), Note::of(&event))).await
+        let Some(context) = source.context.as_ref().filter(|_| self.part.part == OF_REPLIES) else {
+            return scan.collect(|event: Event| (Reference::Id(event.id), Note::of(&event))).await;
+        };
+        let mut notes = Vec::new();
+        for event in scan.collect(|event: Event| event).await? {
+            let mut note = Note::of_reply(&event);
+            if !context.is_sent_reply(&event).await? {
+                note.wants.clear();
+            }
+            notes.push((Reference::Id(event.id), note));
+        }
+        Ok(notes)
     }
 
     /// Saves the progress, once it includes that of the earlier pass.
@@ -109,9 +130,6 @@ impl<'r> Pass<'r> {
             return Ok(());
         }
         let (backfill, span) = (&self.relay.backfill, Span { from, until: self.started_at });
-        backfill
-            .store
-            .save_covered_spans(backfill.key.clone(), self.part.part ^ OF_CONTEXT, vec![span])
-            .await
+        backfill.store.save_covered_spans(backfill.key.clone(), self.key, vec![span]).await
     }
 }

@@ -16,7 +16,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{DailyQuota, LIVE_S, Note, RelayContext, live::Watched, pass::Pass};
+use super::{
+    DailyQuota, LIVE_S, Note, RelayContext,
+    live::Watched,
+    pass::{Pass, sent_replies},
+};
 use crate::{
     backfill::BackfillError, client::RelayClient, relay::UpstreamRelay, relay_status::RelayState,
 };
@@ -31,6 +35,8 @@ const BYTES_PER_VALUE: usize = 138;
 const SESSION_TTL: Duration = Duration::from_secs(6 * 3_600);
 /// Time until events are requested again that could not be stored. A session that fails later keeps its step.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+/// Time between two checks whether the rules that refused context have changed.
+const RULES_INTERVAL: Duration = Duration::from_secs(10);
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// Notes of this time share their requests: live, and during a backfill.
@@ -166,10 +172,18 @@ impl Session<'_> {
             };
             let mut parts = context.demand.borrow().wanted.clone();
             parts.retain(|part| backfilled.contains(&part.part) && passed.insert(part.part));
+            parts.extend(
+                context
+                    .sent
+                    .as_ref()
+                    .map(|_| sent_replies())
+                    .filter(|part| passed.insert(part.part)),
+            );
             for part in parts {
                 passes.push(Pass::load(relay, part).await?);
             }
             self.bring(notes, None).await?;
+            self.retry_refused().await?;
             let forwarded = forwarded.iter().flat_map(|wants| wants.iter().cloned()).collect();
             let forwarded = self.missing(forwarded).await?;
             self.bring_with_profiles(forwarded, None, false).await?;
@@ -210,11 +224,24 @@ impl Session<'_> {
                     || pending.has_lost_notes
                     || pending.backfilled != backfilled;
             }
-            let _ =
-                timeout(self.poll_interval().unwrap_or(RETRY_INTERVAL), context.wake.notified())
-                    .await;
+            let pause = if context.pending.lock().refused.is_empty() {
+                RETRY_INTERVAL
+            } else {
+                RULES_INTERVAL
+            };
+            let _ = timeout(self.poll_interval().unwrap_or(pause), context.wake.notified()).await;
             sleep(if is_catching_up() { BACKFILL_BATCH_DELAY } else { BATCH_DELAY }).await;
         }
+    }
+
+    async fn retry_refused(&self) -> Result<(), BackfillError> {
+        let rules = self.context.pending.lock().refusing_rules;
+        if rules == self.relay.source.rules_version() {
+            return Ok(());
+        }
+        let wants = Vec::from_iter(mem::take(&mut self.context.pending.lock().refused));
+        let result = self.bring_with_profiles(wants.clone(), None, false).await;
+        result.inspect_err(|_| self.context.add_refused(wants.into_iter(), rules))
     }
 
     /// Requests the context of notes, and subscribes to that of the recent ones.

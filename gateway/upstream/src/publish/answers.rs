@@ -7,12 +7,12 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Audience, DroppedEvent, EventReader, LogEntry, PublishCursor, Reach, Role, Scope, Seq,
+    Audience, DroppedEvent, EventReader, LogEntry, Origin, PublishCursor, Reach, Role, Scope, Seq,
     StoreError, Viewer, budget, context::Referenced,
 };
 use nostr_gateway_protocol::{
     Event, Filter, PublicKey,
-    context::{self, MAX_ANSWERS, PROFILE_KINDS},
+    context::{self, MAX_ANSWERS, PROFILE_KINDS, REPLY_KINDS},
     kinds,
     references::Reference,
 };
@@ -76,6 +76,22 @@ impl<'s> AnswerSelection<'s> {
             }
         }
         Ok(Relation::Unrelated)
+    }
+
+    /// Whether a member's event is a reply that the stream sends.
+    pub async fn is_sent_reply(&mut self, event: &Event) -> Result<bool, StoreError> {
+        if !REPLY_KINDS.contains(&event.kind) || context::answered(event).is_empty() {
+            return Ok(false);
+        }
+        let stored = self.reader.referenced([Reference::Id(event.id)].into()).await?;
+        let is_of_member = |reply: &&Referenced| {
+            reply.is_public_in(&self.choice.topics)
+                && !matches!(Origin::of_log_name(&reply.origin), Origin::Upstream { .. })
+        };
+        let Some(seq) = stored.all().find(is_of_member).map(|reply| reply.seq) else {
+            return Ok(false);
+        };
+        Ok(self.relation_of_answer(event, seq).await? == Relation::Context)
     }
 
     async fn relation_of_answer(

@@ -35,6 +35,7 @@ use super::{
     egress_policy::EgressPolicy,
 };
 use crate::context::DailyQuota;
+pub use answers::AnswerSelection;
 use delivery::{SendOutcome, Sending};
 pub use explain::{StreamVerdict, explain};
 use ok_message::PublishRefusal;

@@ -201,3 +201,38 @@ async fn answers_and_their_profiles_are_sent_once_in_any_order() {
     relay.has_exactly(&[&note, &early, &late, &profiles[0], &profiles[1]].map(Event::clone)).await;
     assert_eq!(relay.events_when_quiet(Duration::from_secs(5)).await, 4);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_members_reply_in_an_old_thread_gets_its_answers() {
+    let (gateway, [author, member]) = (Gateway::start().await, [(); 2].map(|()| Keys::generate()));
+    let mut all = vec![aged(&author, 1, &[CATS], 20 * 86_400)];
+    let relay = Relay::new(Script::default(), &all);
+    let config = [bridge(&relay, json!({"direction": "both"}))];
+    gateway.apply(&config).await;
+    complete(&gateway).await;
+    let chat = aged(&member, 1, &[], 0);
+    all.extend([answer(&member, 1, &all[0], 0), answer(&member, 1, &chat, 0), chat]);
+    gateway.publish(&all[1..]).await;
+    relay.has_exactly(&all[..2]).await;
+    for (kind, during) in [(1, &config[..]), (7, &[])] {
+        gateway.apply(during).await;
+        all.push(answer(&author, kind, &all[1], 0));
+        relay.publish(all.last().unwrap());
+        gateway.apply(&config).await;
+        gateway.has_exactly("town", &all).await;
+    }
+    assert!(!json!(relay.counts().requests).to_string().contains(&all[2].id.to_hex()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn answers_during_a_refused_subscription_are_fetched() {
+    let (gateway, thread, fan) = (Gateway::start().await, Thread::new(5_000), Keys::generate());
+    let relay = Relay::new(Script::default(), &thread.wanted());
+    gateway.apply(&[bridge(&relay, json!({}))]).await;
+    complete(&gateway).await;
+    sleep(Duration::from_secs(10)).await;
+    let missed = Vec::from_iter((0..50).map(|n| answer(&fan, 7, &thread.note, n)));
+    missed.iter().for_each(|event| relay.store(event));
+    relay.close_subscriptions("rate-limited: slow down");
+    gateway.has_exactly("town", &[thread.wanted(), missed].concat()).await;
+}

@@ -5,7 +5,10 @@ use std::{fs, path::Path};
 use serde::Deserialize;
 
 use super::NOW;
-use crate::{Context, Direction, Event, Origin, OriginKind};
+use crate::{
+    Context, Direction, Event, Origin, OriginKind,
+    queries::{Filter, Query, Verb},
+};
 
 /// The default client address.
 const ADDRESS: &str = "127.0.0.1";
@@ -35,6 +38,18 @@ pub fn note(content: &str) -> Event {
         tags: Vec::new(),
         content: content.to_owned(),
         sig: "00".repeat(64),
+    }
+}
+
+/// Returns a REQ on `/` by an unauthenticated client on another machine.
+pub fn query(filters: &[Filter]) -> Query {
+    Query {
+        verb: Verb::Req,
+        filters: filters.to_vec(),
+        topic: None,
+        authenticated: Vec::new(),
+        address: "192.0.2.1".to_owned(),
+        is_local: false,
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use super::{NOW, memory::Memory, moderation::Moderation, store::Store};
+use super::{NOW, background::Work, memory::Memory, moderation::Moderation, store::Store};
 
 /// The state of a mock host.
 pub struct State {
@@ -17,6 +17,9 @@ pub struct State {
     pub memory: Memory,
     pub store: Store,
     pub moderation: Moderation,
+    pub work: Work,
+    pub client_origin: Option<String>,
+    pub user_agent: Option<String>,
     /// The capabilities listed in the manifest. `None` means there is no manifest, and allows all.
     pub capabilities: Option<BTreeSet<String>>,
 }
@@ -30,6 +33,9 @@ impl State {
             memory: Memory::default(),
             store: Store::default(),
             moderation: Moderation::default(),
+            work: Work::default(),
+            client_origin: None,
+            user_agent: None,
             capabilities: None,
         }
     }
@@ -54,7 +60,7 @@ pub fn with<T>(state: &Rc<RefCell<State>>, call: impl FnOnce() -> T) -> T {
     call()
 }
 
-fn ask<T>(capability: &str, question: impl FnOnce(&mut State) -> T) -> T {
+pub(super) fn ask<T>(capability: &str, question: impl FnOnce(&mut State) -> T) -> T {
     let current = CURRENT.with(|current| current.borrow().clone());
     let state = &mut *current.borrow_mut();
     let is_listed = state.capabilities.as_ref().is_none_or(|listed| listed.contains(capability));
@@ -178,6 +184,14 @@ pub mod facts {
         ask("facts", |state| {
             state.moderation.neighbor.clone().filter(|_| !state.moderation.is_stored)
         })
+    }
+
+    pub fn client_origin() -> Option<String> {
+        ask("facts", |state| state.client_origin.clone())
+    }
+
+    pub fn user_agent() -> Option<String> {
+        ask("facts", |state| state.user_agent.clone())
     }
 
     pub fn is_stored() -> bool {

@@ -34,7 +34,8 @@ impl Manifest {
         let json = |(key, value)| (key, json(value).to_string());
         state.config = self.config.into_iter().map(json).collect();
         let listed = self.capabilities.into_iter().chain(self.optional_capabilities);
-        state.capabilities = Some(listed.collect());
+        let without_host = |name: String| name.split(':').take(1).collect::<String>();
+        state.capabilities = Some(listed.map(without_host).collect());
         let memory = &mut state.memory;
         memory.max_bytes = self.limits.kv_bytes.unwrap_or(memory.max_bytes);
         memory.max_keys = self.limits.kv_keys.unwrap_or(memory.max_keys);

@@ -2,9 +2,10 @@
 
 use std::{mem, path::Path};
 
-use super::{Gateway, Hidden, events};
+use super::{Gateway, Hidden, background::Call, events, host::ask};
 use crate::{
-    Context, Event, EventFilter, Verdict,
+    Background, Context, Event, EventFilter, QueryFilter, Verdict,
+    queries::{Query, QueryVerdict},
     rotation::{Decision, SecretRotation, Topic},
     topics::TopicPolicy,
 };
@@ -110,8 +111,15 @@ impl<F: EventFilter> Running<F> {
 
     fn call(&mut self, event: &Event, context: Context, is_stored: bool) -> Verdict {
         self.gateway.0.borrow_mut().moderation.begin(Some(event), is_stored);
-        let plugin = &mut self.plugin;
-        self.gateway.run(|| plugin.evaluate(event.clone(), context))
+        let is_arriving = !is_stored && context.direction == crate::Direction::In;
+        let call = if is_arriving { Call::Evaluate(None) } else { Call::Other };
+        let topics = context.topics.clone();
+        let (verdict, call) =
+            self.gateway.run_as(call, || self.plugin.evaluate(event.clone(), context));
+        if let (Verdict::Hold(_), Call::Evaluate(Some(job))) = (&verdict, call) {
+            self.gateway.0.borrow_mut().work.hold(job, event, topics);
+        }
+        verdict
     }
 
     /// Evaluates each line of an event file with that line's context, and sets the clock to its time.
@@ -129,6 +137,42 @@ impl<F: EventFilter> Running<F> {
             verdict
         };
         events::lines(path).into_iter().map(one).collect()
+    }
+}
+
+impl<F: Background> Running<F> {
+    /// Runs each job once that is queued or has waiting events. Released events are stored;
+    /// [`Gateway::decision`] has the results, and [`Gateway::log`] the errors.
+    pub fn run_jobs(&mut self) {
+        let jobs = self.gateway.0.borrow_mut().work.take_jobs();
+        for job in jobs {
+            self.run_background(Some(job));
+        }
+    }
+
+    /// Runs the timer once.
+    pub fn run_timer(&mut self) {
+        self.run_background(None);
+    }
+
+    /// Uses another instance, as the gateway does.
+    fn run_background(&mut self, job: Option<String>) {
+        let result = self.gateway.run(self.init).and_then(|mut plugin| {
+            self.gateway.run(|| ask("jobs", |state| state.moderation.begin(None, false)));
+            self.gateway.run_as(Call::Run(job.clone()), || plugin.run(job)).0
+        });
+        if let Err(error) = result {
+            self.gateway.0.borrow_mut().log.push(format!("warn: {error}"));
+        }
+        self.run_requests();
+    }
+}
+
+impl<F: QueryFilter> Running<F> {
+    /// Returns the filter's verdict for a query; see [`query`](super::query).
+    pub fn check(&mut self, query: &Query) -> QueryVerdict {
+        self.gateway.run(|| ask("queries", |state| state.moderation.begin(None, false)));
+        self.gateway.run_as(Call::Check, || self.plugin.check(query.clone())).0
     }
 }
 

@@ -4,6 +4,8 @@ use std::{fs, ops::Range, path::Path, process::Command, time::Duration};
 
 use nostr_gateway_tests::{
     Child, Gateway, GatewayBuilder, events, free_port, http,
+    load::{self, Notes},
+    proc::written_bytes,
     report::{Row, Samples},
 };
 use nostr_sdk::Keys;
@@ -30,6 +32,7 @@ pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
         named("notes", retention(setup, 1, 20_000_000, 100_000)),
         named("wraps", retention(setup, GIFT_WRAP, 2_000_000, 1_000)),
         named("start", start(setup)),
+        named("growth", growth(setup)),
     ]
 }
 
@@ -37,18 +40,61 @@ async fn publish(setup: &Setup) -> Vec<Row> {
     let count = setup.events.unwrap_or(setup.or(50_000, 300));
     let gateway = setup.sharing().start().await;
     let before = usage(&gateway, "at the start");
-    let mut command = Command::new(&setup.gateway);
-    command.args(["bench", &gateway.url(), "--only=publish", "--json=-"]);
-    command.args([format!("--events={count}"), format!("--pid={}", gateway.pid())]);
-    command.args(["--authors", setup.or("3000", "20")]);
-    command.arg("--cache").arg(gateway.config_file().parent().unwrap());
-    let mut bench = Child::spawn("bench", command);
-    assert!(bench.exit(COMMAND_TIMEOUT).await.success(), "{:?}", bench.stderr());
-    let report: Value = serde_json::from_str(&bench.stdout().join("\n")).unwrap();
-    let private = report["publish"]["server"]["private_bytes"].as_f64().unwrap();
+    let report = bench(setup, &gateway, count, 1).await;
+    let private = report["server"]["private_bytes"].as_f64().unwrap();
     let after = usage(&gateway, &format!("{count} published"));
     sleep(Duration::from_secs(setup.or(10, 0))).await;
     vec![before, after.figure("private MB in bench", private / 1e6), usage(&gateway, "idle")]
+}
+
+/// Publishes events with the command `bench`, and returns its report.
+async fn bench(setup: &Setup, gateway: &Gateway, count: usize, seed: u8) -> Value {
+    let mut command = Command::new(&setup.gateway);
+    command.args(["bench", &gateway.url(), "--only=publish", "--json=-"]);
+    command.args([format!("--events={count}"), format!("--pid={}", gateway.pid())]);
+    command.args(["--authors", setup.or("3000", "20"), "--seed", &seed.to_string()]);
+    command.arg("--cache").arg(gateway.config_file().parent().unwrap());
+    let mut bench = Child::spawn("bench", command);
+    assert!(bench.exit(COMMAND_TIMEOUT).await.success(), "{:?}", bench.stderr());
+    serde_json::from_str::<Value>(&bench.stdout().join("\n")).unwrap()["publish"].take()
+}
+
+/// Publishes to an empty store and to a large one by turns, and then one event a second to the large one.
+async fn growth(setup: &Setup) -> Vec<Row> {
+    let (stored, count) = (setup.events.unwrap_or(setup.or(500_000, 300)), setup.or(50_000, 100));
+    let large = setup.sharing().start().await;
+    bench(setup, &large, stored, 1).await;
+    // Includes the checkpoint and the search index, which follow the last OK.
+    let kilobytes = async |gateway: &Gateway| {
+        sleep(Duration::from_secs(setup.or(5, 0))).await;
+        written_bytes(gateway) as f64 / 1e3
+    };
+    let publish = async |gateway: &Gateway, seed: u8| {
+        let before = kilobytes(gateway).await;
+        let rate = bench(setup, gateway, count, seed).await["per_second"].as_f64().unwrap();
+        (rate, (kilobytes(gateway).await - before) / count as f64)
+    };
+    let mut turns = Vec::new();
+    for seed in 2..setup.or(5, 3) {
+        let (empty_rate, empty_written) = publish(&setup.sharing().start().await, seed).await;
+        let (rate, written) = publish(&large, seed).await;
+        turns.push([rate / empty_rate, written, empty_written]);
+    }
+    let [ratio, written, empty_written] =
+        [0, 1, 2].map(|at| Samples::of(turns.iter().map(|turn| turn[at])).median());
+    let (notes, before) = (Notes::sign(setup.or(60, 2)), kilobytes(&large).await);
+    load::write(large.url(), notes.clone(), 0, 1, Some(1.0)).await;
+    let single = (kilobytes(&large).await - before) / notes.count() as f64;
+    vec![
+        Row::new(format!("publishing with {stored} stored"), "ratio ≥ 0.75, ≤ 15 kB")
+            .figure("ratio to empty", ratio)
+            .figure("kB written per event", written)
+            .figure("when empty", empty_written)
+            .met(ratio >= 0.75 && written <= 15.0),
+        Row::new("one event a second", "≤ 30 kB")
+            .figure("kB written per event", single)
+            .met(single <= 30.0),
+    ]
 }
 
 /// Imports into a running gateway that has a `max_events` limit.

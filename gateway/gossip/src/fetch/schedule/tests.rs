@@ -54,6 +54,7 @@ fn peers_get_new_requests_while_their_events_are_being_stored() {
     assert!(schedule.start(&[], now).is_none());
     schedule.answered(&mut first);
     let third = schedule.start(&[], now).unwrap();
+    assert!(!schedule.take_overflow());
     assert!(schedule.start(&[], now).is_none());
     // Events that are being stored are not requested again.
     schedule.add(peer(2), many(0), now);
@@ -100,6 +101,7 @@ fn excess_announcements_of_one_peer_become_retries() {
     for n in 150..1_000 {
         schedule.add(peer(n as u8), many(n * MAX_IDS), now);
     }
+    assert_eq!([(); 2].map(|()| schedule.take_overflow()), [true, false]);
     assert!(schedule.fresh.len() <= MAX_NEW && schedule.retries.len() <= RETRIES);
     assert!(schedule.in_flight.len() <= MAX_IDS_IN_FLIGHT);
     let held = schedule.fresh.iter().chain(schedule.retries.iter().map(|(_, pull)| pull));

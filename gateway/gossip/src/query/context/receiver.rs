@@ -7,7 +7,9 @@ use std::{
 
 use iroh::endpoint::{RecvStream, SendStream};
 use nostr_gateway_pipeline::{
-    Audience, LogEntry, LogTail, budget::Class, neighbor_queries::MAX_LISTED,
+    Audience, LogEntry, LogTail,
+    budget::Class,
+    neighbor_queries::{Listed, MAX_LISTED},
 };
 use nostr_gateway_protocol::{
     Event, TopicName,
@@ -25,7 +27,7 @@ use crate::{
     fetch::wire::{CONTEXT, WireError, encode_opening},
     peer_id,
     query::{
-        requester::{Neighbor, Purpose, failure},
+        requester::{IsAsked, Neighbor, Purpose, failure},
         wire::{Status, encode_wants, read_listing},
     },
 };
@@ -39,10 +41,55 @@ const STREAM_TTL: Duration = Duration::from_secs(86_400);
 /// Time between two checks for further shared topics.
 const SCOPE_INTERVAL: Duration = Duration::from_secs(15);
 const BUDGET_INTERVAL: Duration = Duration::from_secs(5);
+/// Listed events that are kept in mind because they were not stored.
+const MAX_REFUSED: usize = 10_000;
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
 
 pub(in crate::query) async fn run(neighbor: &Neighbor) {
+    let refused = Mutex::default();
+    tokio::join!(send_lists(neighbor, &refused), retry_refused(neighbor, &refused));
+}
+
+/// Fetches refused context when its refusal ends, because the neighbor lists it only once.
+async fn retry_refused(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
+    let mut releases = neighbor.requester.ingest.budgets().retries().released();
+    loop {
+        // A lag is a release too, and the sender lives as long as the pipeline.
+        let _ = releases.recv().await;
+        sleep(MIN_BACKOFF).await;
+        releases = releases.resubscribe();
+        let listed = std::mem::take(&mut *refused.lock());
+        if let Err(error) = fetch(neighbor, listed, &|_| true, refused).await {
+            neighbor.report(&error);
+        }
+    }
+}
+
+/// Fetches events into shared topics, and adds those to `refused` that are not stored afterwards.
+async fn fetch(
+    neighbor: &Neighbor,
+    mut listed: Vec<Listed>,
+    is_asked: IsAsked<'_>,
+    refused: &Mutex<Vec<Listed>>,
+) -> Result<(), WireError> {
+    let topics = neighbor.shared_topics();
+    listed.iter_mut().for_each(|entry| entry.topics.retain(|topic| topics.contains(topic)));
+    listed.retain(|entry| !entry.topics.is_empty());
+    let result = neighbor.fetch_lacking(&listed, Purpose::Follows, is_asked).await;
+    let ids = listed.iter().map(|entry| Reference::Id(entry.id)).collect();
+    let stored = neighbor.requester.sync.start.reader.referenced(ids).await.map_err(failure)?;
+    listed.retain(|entry| {
+        !stored.of(&Reference::Id(entry.id)).iter().any(|event| event.is_public_in(&entry.topics))
+    });
+    let mut refused = refused.lock();
+    refused.extend(listed);
+    let excess = refused.len().saturating_sub(MAX_REFUSED);
+    refused.drain(..excess);
+    result
+}
+
+async fn send_lists(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
     let requester = &neighbor.requester;
     let (mut log, mut backoff) = (LogTail::new(&*requester.sync.start.reader), MIN_BACKOFF);
     let mut looks_back = true;
@@ -57,8 +104,13 @@ pub(in crate::query) async fn run(neighbor: &Neighbor) {
                 used.level += entries as f64;
                 log.cursor -= entries;
             }
-            let list =
-                WantList { neighbor, topics, since: since.unwrap_or(0), sent: Mutex::default() };
+            let list = WantList {
+                neighbor,
+                refused,
+                topics,
+                since: since.unwrap_or(0),
+                sent: Mutex::default(),
+            };
             let result = list.exchange(&mut log).await;
             looks_back = result.is_err() || neighbor.shared_topics() != list.topics;
             match result {
@@ -73,6 +125,7 @@ pub(in crate::query) async fn run(neighbor: &Neighbor) {
 
 struct WantList<'n> {
     neighbor: &'n Neighbor,
+    refused: &'n Mutex<Vec<Listed>>,
     topics: Vec<TopicName>,
     /// Newer events come by reconciliation.
     since: u64,
@@ -145,16 +198,12 @@ impl WantList<'_> {
         let (budgets, peer) = (neighbor.requester.ingest.budgets(), peer_id(&neighbor.peer));
         let is_asked =
             |event: &Event| Want::met_by(event).any(|want| self.sent.lock().contains(&want.key()));
-        while let (Status::More, mut listed) = read_listing(&mut receive).await? {
+        while let (Status::More, listed) = read_listing(&mut receive).await? {
             while !budgets.may_fetch(&neighbor.topic()?, peer, true) {
                 sleep(BUDGET_INTERVAL).await;
             }
             budgets.spend(&neighbor.topic()?, peer, 64 * (listed.len() + 1));
-            for entry in &mut listed {
-                entry.topics.retain(|topic| self.topics.contains(topic));
-            }
-            listed.retain(|entry| !entry.topics.is_empty());
-            neighbor.fetch_lacking(&listed, Purpose::Follows, &is_asked).await?;
+            fetch(neighbor, listed, &is_asked, self.refused).await?;
         }
         Ok(())
     }

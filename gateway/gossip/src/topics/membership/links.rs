@@ -33,14 +33,21 @@ impl Membership {
     /// # Errors
     /// As [`Self::join`].
     pub async fn join_by_link(self: &Arc<Self>, link: TopicLink) -> Result<Joining, TopicError> {
-        let id = EndpointId::from_bytes(&link.peer).map_err(|_| TopicError::BadLink)?;
+        let id = self.add_addresses(&link)?;
         let joining = self.join(link.name.clone(), JoinSource::Command).await?;
-        let addresses = link.addresses.into_iter().map(TransportAddr::Ip);
-        let relay = link.iroh_relay.parse().ok().map(TransportAddr::Relay);
-        self.known.add_endpoint_info(EndpointAddr::from_parts(id, addresses.chain(relay)));
         if let Some(topic) = self.registry.get(&link.name) {
             topic.state.search.add_linked(id);
         }
         Ok(joining)
+    }
+
+    /// Makes the gateway of a link reachable.
+    pub(crate) fn add_addresses(&self, link: &TopicLink) -> Result<EndpointId, TopicError> {
+        let id = EndpointId::from_bytes(&link.peer).map_err(|_| TopicError::BadLink)?;
+        let addresses = link.addresses.iter().copied().map(TransportAddr::Ip);
+        let relay = link.iroh_relay.parse().ok().map(TransportAddr::Relay);
+        self.known.add_endpoint_info(EndpointAddr::from_parts(id, addresses.chain(relay)));
+        self.launcher.connection_tracker.backoff.reset();
+        Ok(id)
     }
 }

@@ -3,16 +3,20 @@
 use std::{sync::Arc, time::Instant};
 
 use nostr_gateway_pipeline::{
-    Context, Direction,
+    Context, Direction, LookupBudget,
     hiding::{Hide, StoredEvent},
 };
 use nostr_gateway_protocol::Prefix;
 
 use crate::{
     HostServices,
-    chain::{entry::ChainEntry, time_budget::Budget, verdict::Verdict, worker},
-    program::{self, ProgramAnswer, SenderKey},
-    wasm::{capabilities::Shared, convert::LoweredEvent, instance::Instance},
+    chain::{entry::ChainEntry, slot, time_budget::Budget, verdict::Verdict},
+    program::{self},
+    wasm::{
+        capabilities::{Shared, public_lookup::PublicLookup},
+        convert::LoweredEvent,
+        instance::Instance,
+    },
 };
 
 /// A plugin with an instance of its own. Failures of a component do not count towards a quarantine, which
@@ -21,6 +25,10 @@ pub struct Evaluator {
     pub entry: Arc<ChainEntry>,
     state: Option<Arc<Shared>>,
     instance: Option<Instance>,
+}
+
+pub fn context_of(StoredEvent { event, origin, topics, .. }: &StoredEvent) -> Context<'_> {
+    Context { direction: Direction::In, origin, topics, received_at: event.created_at }
 }
 
 impl Evaluator {
@@ -44,14 +52,23 @@ impl Evaluator {
         stored: &StoredEvent,
         services: &HostServices,
     ) -> Result<Vec<Hide>, String> {
-        let StoredEvent { event, origin, topics, .. } = stored;
-        let context =
-            Context { direction: Direction::In, origin, topics, received_at: event.created_at };
+        let StoredEvent { event, origin, .. } = stored;
+        let mut context = context_of(stored);
+        let public;
+        if self.entry.is_public_only {
+            let cost = &mut LookupBudget::new(u64::MAX, Instant::now() + program::MAX_ANSWER_TIME);
+            public = PublicLookup(services.lookup.clone())
+                .by_id(event.id, cost)
+                .map_err(|error| error.to_string())?;
+            let Some((_, placement)) = &public else { return Ok(Vec::new()) };
+            context.topics = &placement.topics;
+        }
+        let topics = context.topics;
         let only = services.scopes.of_event(&context);
         if stored.is_exempt
             || services.owners.contains(&event.pubkey)
             || !self.entry.applies_to.covers(Direction::In, event.kind, origin, topics)
-            || only.as_deref().is_some_and(|only| !only.contains(&self.entry.id))
+            || only.as_deref().is_some_and(|only| !only.contains(self.entry.main_id()))
         {
             return Ok(Vec::new());
         }
@@ -68,6 +85,7 @@ impl Evaluator {
             },
             Verdict::ShadowReject => "shadow-rejected".to_owned(),
             Verdict::Hold(reason) => reason,
+            Verdict::Wait(_) => return Ok(Vec::new()),
         };
         let hide = |topic| Hide {
             topic,
@@ -95,35 +113,23 @@ impl Evaluator {
         services: &HostServices,
     ) -> Result<Verdict, String> {
         let event = &stored.event;
+        self.entry.log().inspect(|log| log.recent.begin_call(event, program::MAX_ANSWER_TIME));
         if let Some(running) = self.entry.program() {
-            let (reply, answer) = crossbeam_channel::bounded(1);
-            let request = program::request(event, context);
-            let callback = Box::new(move |answer: ProgramAnswer| drop(reply.send(answer)));
-            // Like imports, these wait for arriving events.
-            running.ask(&self.entry.health, event.id, request, SenderKey::Import, callback);
-            return match answer.recv() {
-                Ok(ProgramAnswer::Verdict(verdict)) => Ok(verdict),
-                _ => Err("the program gave no verdict".to_owned()),
-            };
+            return running
+                .evaluate(&self.entry.health, event, context)
+                .map_err(|error| error.to_string());
         }
         let (plugin, state) =
             self.entry.plugin().zip(self.state.as_ref()).ok_or("it does not run")?;
-        if self.instance.is_none() {
+        if self.instance.as_ref().is_none_or(Instance::is_outdated) {
             self.instance =
                 Some(Instance::with_state(plugin, state).map_err(|error| error.to_string())?);
         }
         let mut lowered = LoweredEvent::new(event, context.origin);
         lowered.facts.is_stored = true;
         let (budget, now) = (&mut Budget::new(services.budget), Instant::now());
-        let called = worker::call(
-            &mut self.instance,
-            plugin,
-            &lowered,
-            context,
-            context.topics,
-            budget,
-            now,
-        );
+        let called =
+            slot::call(&mut self.instance, plugin, &lowered, context, context.topics, budget, now);
         self.instance.take_if(|instance| !instance.is_alive());
         called.map_err(|error| error.to_string())
     }

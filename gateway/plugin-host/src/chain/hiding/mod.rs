@@ -12,7 +12,7 @@ use nostr_gateway_sys::tasks;
 pub use pass::{Applied, ApplyError, Example};
 
 use super::{PluginChain, hider::Hider};
-use crate::package::manifest::{Way, World};
+use crate::package::manifest::{Capability, Way, World};
 use evaluator::Evaluator;
 use pass::Pass;
 
@@ -45,6 +45,22 @@ impl PluginChain {
     ) -> Result<Applied, ApplyError> {
         let hider = self.shared.hider.get().ok_or(ApplyError::Stopped)?;
         let mut evaluator = self.evaluator(id, is_dry_run)?;
+        // Such a plugin judges an event by later ones, too, so it first sees them all.
+        let learns = evaluator.entry.hiding().is_some()
+            && evaluator
+                .entry
+                .manifest()
+                .is_some_and(|manifest| manifest.linked().contains(&Capability::KV));
+        if learns {
+            let mut first = Pass::new(hider, id.to_owned(), Selection::default())?;
+            first.is_dry_run = true;
+            while !first.is_done()
+                && progress(&Applied { total: first.applied.total, ..Applied::default() })
+                    .is_continue()
+            {
+                first.step(&self.shared, hider, &mut evaluator)?;
+            }
+        }
         let mut pass = Pass::new(hider, id.to_owned(), Selection::default())?;
         pass.is_dry_run = is_dry_run;
         while !pass.is_done() {
@@ -75,7 +91,7 @@ impl PluginChain {
         {
             "it does not filter incoming events"
         } else if entry.is_dry_run() && !is_dry_run {
-            "its manifest has dry_run = true; use --dry-run"
+            "it is in shadow mode; use --dry-run"
         } else {
             return Ok(Evaluator::detached(entry));
         };

@@ -14,8 +14,11 @@ use nostr_gateway_protocol::{EventId, PublicKey};
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 
-use super::evaluator::Evaluator;
-use crate::chain::{hider::Hider, shared::Shared};
+use super::evaluator::{Evaluator, context_of};
+use crate::{
+    chain::{hider::Hider, shared::Shared},
+    recent::FAILED,
+};
 
 /// Limits of a page, which other passes wait for.
 const PAGE_ROWS: usize = 1_000;
@@ -141,10 +144,27 @@ impl Pass {
                 Ok(new) => {
                     self.failures = 0;
                     if self.applied.count(&stored, &new) {
+                        if let Some(hide) = new.first().filter(|_| {
+                            stored.hides.is_empty()
+                                && self.is_dry_run == evaluator.entry.is_dry_run()
+                        }) {
+                            evaluator.entry.record(
+                                "hide",
+                                hide.reason.clone(),
+                                &stored.event,
+                                &context_of(&stored),
+                            );
+                        }
                         changes.push(HidingChange { row: stored.row, old: stored.hides, new });
                     }
                 }
                 Err(cause) => {
+                    evaluator.entry.record(
+                        FAILED,
+                        cause.clone(),
+                        &stored.event,
+                        &context_of(&stored),
+                    );
                     self.applied.failed += 1;
                     self.failures += 1;
                     failure = (self.failures >= MAX_FAILURES).then_some(cause);

@@ -85,8 +85,9 @@ impl Runner {
         self.drop_outdated(shared);
         let chain = shared.generation();
         let entry = chain.evaluates().find(|entry| entry.id == pass.plugin);
-        let entry = entry.filter(|entry| entry.hiding().is_some() && !entry.is_dry_run());
+        let entry = entry.filter(|entry| entry.hiding().is_some());
         let Some(entry) = entry.filter(|_| !pass.is_done()) else { return false };
+        pass.is_dry_run |= entry.is_dry_run();
         let found = self.evaluators.iter().position(|own| Arc::ptr_eq(&own.entry, entry));
         let mut evaluator =
             found.map_or_else(|| Evaluator::new(entry), |at| self.evaluators.swap_remove(at));

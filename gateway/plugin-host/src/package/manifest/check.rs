@@ -1,12 +1,14 @@
 //! Validates manifests.
 
-use nostr_gateway_pipeline::settings::checks::is_plugin_id;
+use nostr_gateway_pipeline::{http::parse_url, settings::checks::is_plugin_id};
 
 use super::{Capability, LimitsOfCall, Manifest, ManifestError, World, limits, scope::Way};
 
 /// Maximum number of arguments of a program, including its name, and maximum length of each.
 const MAX_ARGUMENTS: usize = 64;
 const MAX_ARGUMENT_BYTES: usize = 4_096;
+
+const MAX_URLS: usize = 16;
 
 type Checked = Result<(), ManifestError>;
 
@@ -31,6 +33,12 @@ impl Manifest {
                 "want at least one of \"in\", \"to-topics\", \"to-upstream\"",
             );
         }
+        if self.shadow_of.is_some() && !self.dry_run {
+            return invalid(
+                "dry_run",
+                "it runs beside another version; `plugin add --replace` takes it live",
+            );
+        }
         if self.dry_run && self.world != World::EventFilter {
             return invalid("dry_run", "only for event filters");
         }
@@ -44,7 +52,38 @@ impl Manifest {
                 "want names of files in the folder of a program, without a leading dot",
             );
         }
+        self.check_background()?;
         if self.is_program() { self.check_program() } else { self.check_component() }
+    }
+
+    fn check_background(&self) -> Checked {
+        let has = |capability: Capability| capability.is_among(&self.linked());
+        if self.world != World::EventFilter && (has(Capability::JOBS) || has(Capability::QUERIES)) {
+            return invalid("capabilities", "\"jobs\" and \"queries\" are only for event filters");
+        }
+        if (has(Capability::HTTP) || self.timer_s.is_some()) && !has(Capability::JOBS) {
+            return invalid("capabilities", "\"http\" and timer_s need \"jobs\"");
+        }
+        if has(Capability::DOWNLOADS) != self.download_urls.is_some() {
+            return invalid(
+                "download_urls",
+                "want both this key and the capability \"downloads\", or neither",
+            );
+        }
+        if self.urls().count() > MAX_URLS || self.urls().any(|url| parse_url(url).is_err()) {
+            return invalid(
+                "config",
+                format!(
+                    "want at most {MAX_URLS} URLs to download, with http:// or https:// and without a user"
+                ),
+            );
+        }
+        check_range("timer_s", self.timer_s.unwrap_or(1), &limits::INTERVAL_S)?;
+        check_range(
+            "download_interval_s",
+            self.download_interval_s.unwrap_or(1),
+            &limits::INTERVAL_S,
+        )
     }
 
     fn check_component(&self) -> Checked {

@@ -9,6 +9,7 @@ pub const MEMORY_MIB: RangeInclusive<u64> = 1..=1_024;
 pub const OUTPUT_BYTES: RangeInclusive<u64> = 4_096..=16_777_216;
 pub const KV_BYTES: RangeInclusive<u64> = 1_024..=67_108_864;
 pub const KV_KEYS: RangeInclusive<u64> = 1..=1_000_000;
+pub const INTERVAL_S: RangeInclusive<u64> = 1..=604_800;
 
 /// Time limit for a program's answer, in milliseconds. Higher than for components, because only events in the
 /// program's scope wait for it.

@@ -54,6 +54,9 @@ pub struct Manifest {
     /// Log and count verdicts, but accept every event.
     #[serde(default)]
     pub dry_run: bool,
+    /// The id of the plugin beside which `plugin add --shadow` has installed it.
+    #[serde(default)]
+    pub shadow_of: Option<String>,
     /// Plugins with a lower order are called first; the id decides between equal ones.
     #[serde(default)]
     pub order: i32,
@@ -76,6 +79,12 @@ pub struct Manifest {
     /// Keys of `config`, or `@owners`. If all are unset or empty, the plugin lets every event pass.
     #[serde(default)]
     pub needs_one_of: Vec<String>,
+    /// Seconds between the runs of its timer.
+    pub timer_s: Option<u64>,
+    /// The key of `config` with the URLs that the gateway downloads.
+    pub download_urls: Option<String>,
+    /// An hour by default.
+    pub download_interval_s: Option<u64>,
     /// Settings, which the plugin reads by key.
     #[serde(default)]
     pub config: BTreeMap<String, serde_json::Value>,
@@ -134,7 +143,25 @@ impl Manifest {
         if manifest.is_program() {
             manifest.capabilities = vec![Capability::PROGRAM];
         }
+        // Such checks cannot be limited to what is public, and must not be skipped.
+        let linked = manifest.linked();
+        if Capability::HTTP.is_among(&linked)
+            && !manifest.capabilities.contains(&Capability::PRIVATE_DATA)
+            && (linked.contains(&Capability::QUERIES)
+                || manifest.applies_to.directions != [Way::In])
+        {
+            manifest.capabilities.push(Capability::PRIVATE_DATA);
+        }
         Ok(manifest)
+    }
+
+    /// Returns the URLs that the gateway downloads for it.
+    pub fn urls(&self) -> impl Iterator<Item = &str> {
+        let urls = self.download_urls.as_ref().and_then(|key| self.config.get(key));
+        let urls = urls
+            .into_iter()
+            .flat_map(|urls| urls.as_array().map_or(std::slice::from_ref(urls), Vec::as_slice));
+        urls.map(|url| url.as_str().unwrap_or_default())
     }
 
     /// Returns the id that the text of an invalid manifest contains.
@@ -218,6 +245,7 @@ pub fn described(error: &toml_edit::de::Error, text: &str) -> ManifestError {
     if message.starts_with("missing field") {
         return ManifestError::Missing(message);
     }
+    let message = message + &nostr_gateway_sys::text_encoding::invisible_hint(text, error.span());
     let start = error.span().map_or(0, |span| span.start);
     let before = text.get(..start).unwrap_or(text);
     ManifestError::Line { line: before.matches('\n').count() + 1, message }

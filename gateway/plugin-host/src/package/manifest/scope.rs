@@ -1,6 +1,6 @@
 //! Scope of a plugin: the events that it evaluates, and what happens to them when it fails.
 
-use nostr_gateway_pipeline::{Direction, Origin};
+use nostr_gateway_pipeline::{ClientQuery, Direction, Origin};
 use nostr_gateway_protocol::TopicName;
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +77,12 @@ impl From<&Origin> for OriginKind {
 }
 
 impl AppliesTo {
+    /// A query on `/` reads all topics.
+    pub fn covers_query(&self, query: &ClientQuery) -> bool {
+        self.topics.is_empty()
+            || query.topic.as_ref().is_none_or(|topic| self.topics.contains(topic))
+    }
+
     /// Returns whether an event is in the plugin's scope.
     pub fn covers(
         &self,

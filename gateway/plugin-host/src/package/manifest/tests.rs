@@ -54,13 +54,14 @@ fn an_error_names_line_or_key_and_what_is_allowed() {
     assert_eq!(
         with("colour = 1"),
         "line 6: unknown field `colour`, expected one of `id`, `version`, `world`, `file`, `program`, \
-         `watch`, `dry_run`, `order`, `applies_to`, `capabilities`, `optional_capabilities`, `limits`, `on_failure`, \
-         `config_schema`, `needs_one_of`, `config`"
+         `watch`, `dry_run`, `shadow_of`, `order`, `applies_to`, `capabilities`, `optional_capabilities`, `limits`, `on_failure`, \
+         `config_schema`, `needs_one_of`, `timer_s`, `download_urls`, `download_interval_s`, `config`"
     );
     assert_eq!(
         with("capabilities = [\"log\", \"net\"]"),
         "line 6: unknown variant `net`, expected one of `log`, `config`, `clock`, `kv`, \
-             `lookup`, `facts`, `hiding`, `known-authors`, `program`"
+             `lookup`, `facts`, `hiding`, `known-authors`, `queries`, `downloads`, `jobs`, `http`, \
+             `private-data`, `program`"
     );
     assert_eq!(
         with("on_failure = \"ignore\""),

@@ -11,6 +11,7 @@ impl Capability {
         name: "clock",
         needs_grant: false,
         is_pure: false,
+        host: None,
         link: Some(|interface| {
             clock::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
         }),

@@ -10,6 +10,7 @@ impl Capability {
         name: "config",
         needs_grant: false,
         is_pure: true,
+        host: None,
         link: Some(|interface| {
             config::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
         }),

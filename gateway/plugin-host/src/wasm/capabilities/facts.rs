@@ -1,6 +1,8 @@
-//! Capability `facts`: the class of the author, the owners, and the delivering neighbor.
+//! Capability `facts`: the class of the author, the owners, and the neighbor or client.
 
-use nostr_gateway_pipeline::PeerId;
+use std::sync::Arc;
+
+use nostr_gateway_pipeline::{PeerId, viewer::ClientHeaders};
 use nostr_gateway_protocol::PublicKey;
 use wasmtime::component::HasSelf;
 
@@ -12,6 +14,7 @@ impl Capability {
         name: "facts",
         needs_grant: false,
         is_pure: false,
+        host: None,
         link: Some(|interface| {
             facts::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
         }),
@@ -19,12 +22,25 @@ impl Capability {
 }
 
 /// Describes the event of the current call. The default is for calls without one.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub struct Facts {
     pub author: Option<PublicKey>,
     pub neighbor: Option<PeerId>,
     pub is_stored: bool,
     pub is_outgoing: bool,
+    pub headers: Option<Arc<ClientHeaders>>,
+}
+
+impl Host {
+    /// Sets what the current call is about.
+    pub fn describe(&mut self, mut facts: Facts) {
+        if self.shared.is_public_only {
+            (facts.neighbor, facts.headers) = (None, None);
+        }
+        self.jobs_left =
+            (!facts.is_stored && !facts.is_outgoing).then_some(super::jobs::MAX_PER_CALL);
+        self.facts = facts;
+    }
 }
 
 impl facts::Host for Host {
@@ -42,6 +58,14 @@ impl facts::Host for Host {
 
     fn neighbor(&mut self) -> Option<String> {
         self.facts.neighbor.map(|peer| peer.to_string())
+    }
+
+    fn client_origin(&mut self) -> Option<String> {
+        self.facts.headers.as_ref()?.origin.clone()
+    }
+
+    fn user_agent(&mut self) -> Option<String> {
+        self.facts.headers.as_ref()?.user_agent.clone()
     }
 
     fn is_stored(&mut self) -> bool {

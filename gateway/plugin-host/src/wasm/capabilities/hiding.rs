@@ -31,6 +31,7 @@ impl Capability {
         name: "hiding",
         needs_grant: true,
         is_pure: false,
+        host: None,
         link: Some(|interface| {
             hiding::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
         }),

@@ -11,6 +11,7 @@ impl Capability {
         name: "known-authors",
         needs_grant: true,
         is_pure: false,
+        host: None,
         link: Some(|interface| {
             known_authors::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
         }),

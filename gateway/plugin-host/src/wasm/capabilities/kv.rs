@@ -19,6 +19,7 @@ impl Capability {
         name: "kv",
         needs_grant: true,
         is_pure: false,
+        host: None,
         link: Some(|interface| {
             kv::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
         }),
@@ -26,11 +27,12 @@ impl Capability {
 }
 
 pub(super) fn open(
+    name: &str,
     manifest: &Manifest,
     services: &HostServices,
 ) -> Result<Arc<KvTable>, StoreError> {
     let quota = Quota { bytes: manifest.limits.kv_bytes, keys: manifest.limits.kv_keys };
-    services.kv.open(&manifest.id, quota, unix_now())
+    services.kv.open(name, quota, unix_now())
 }
 
 impl From<KvError> for Error {

@@ -9,6 +9,7 @@ use wasmtime::component::HasSelf;
 use super::{Capability, Host};
 use crate::{
     log_target::LogTarget,
+    recent::{OUTPUT, Recent},
     sanitize::one_line,
     wasm::{
         bindings::nostr_gateway::plugin::log::{self, Level},
@@ -21,6 +22,7 @@ impl Capability {
         name: "log",
         needs_grant: false,
         is_pure: true,
+        host: None,
         link: Some(|interface| {
             log::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
         }),
@@ -38,6 +40,7 @@ const LINE_BYTES: usize = 1_024;
 pub struct PluginLog {
     target: LogTarget,
     window: Mutex<Window>,
+    pub recent: Recent,
 }
 
 struct Window {
@@ -52,12 +55,19 @@ impl PluginLog {
         let target = LogTarget::new(id);
         Self {
             target,
+            recent: Recent::default(),
             window: Mutex::new(Window { started_at: Instant::now(), lines: 0, dropped: 0 }),
         }
     }
 
-    /// Writes one line, or drops it if the limit is reached. Returns whether it was written.
+    /// Like [`Self::print`], and keeps the line for `plugin log`.
     pub fn write(&self, level: Level, message: &str) -> bool {
+        self.recent.add(OUTPUT, one_line(message, LINE_BYTES), false, None);
+        self.print(level, message)
+    }
+
+    /// Writes one line, or drops it if the limit is reached. Returns whether it was written.
+    pub fn print(&self, level: Level, message: &str) -> bool {
         let level = match level {
             Level::Trace => tracing::Level::TRACE,
             Level::Debug => tracing::Level::DEBUG,

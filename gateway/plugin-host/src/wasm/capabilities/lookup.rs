@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{Audience, Lookup, LookupBudget, LookupError, Role};
+use nostr_gateway_pipeline::{Audience, Lookup, LookupBudget, LookupError, Role, StoreError};
 use nostr_gateway_protocol::{
     Event, EventId, PublicKey,
     kinds::{Class, class},
@@ -26,6 +26,7 @@ impl Capability {
         name: "lookup",
         needs_grant: true,
         is_pure: false,
+        host: None,
         link: Some(|interface| {
             lookup::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
         }),
@@ -116,6 +117,7 @@ impl From<LookupError> for Error {
     fn from(error: LookupError) -> Self {
         match error {
             LookupError::Cost => Self::Cost,
+            LookupError::Store(StoreError::Closed) => Self::Unavailable,
             LookupError::Store(error) => {
                 tracing::warn!(%error, "a plugin's store query failed");
                 Self::Unavailable
@@ -222,7 +224,7 @@ fn key(text: &str) -> Result<PublicKey, Error> {
     PublicKey::parse(text).ok_or(Error::Invalid)
 }
 
-fn record(event: Event) -> EventResult {
+pub(super) fn record(event: Event) -> EventResult {
     let [id, pubkey, sig] = event.digits().map(str::to_owned);
     let (created_at, kind) = (event.created_at, event.kind);
     EventResult { id, pubkey, sig, created_at, kind, tags: event.tags, content: event.content }

@@ -3,16 +3,23 @@
 
 mod clock;
 mod config;
+pub mod downloads;
 mod facts;
 mod hiding;
+pub mod http;
+pub mod jobs;
 mod known_authors;
 mod kv;
 mod log;
 mod lookup;
+pub mod public_lookup;
 
+use std::path::{Path, PathBuf};
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use arc_swap::ArcSwap;
 use nostr_gateway_pipeline::{Budgets, Lookup, Owners, StoreError};
+use nostr_gateway_pipeline::{PUBLIC_DATA, http::HttpClient};
 use nostr_gateway_protocol::PublicKey;
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -25,17 +32,23 @@ pub use lookup::{LookupQuota, Lookups};
 
 use super::{call_error::CallError, deadline::Deadline, memory::InstanceMemory};
 use crate::{HostServices, kv::KvTable, package::manifest::Manifest};
+use crate::{
+    job_queue::{AwaitedJob, JobQueue},
+    wasm::wasi::Wasi,
+};
 
 type Link = fn(&mut LinkerInstance<'_, Host>) -> wasmtime::Result<()>;
 
 /// A host interface, or another permission that a manifest can ask for.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct Capability {
     /// In manifests, and of the interface in `wit/`.
     pub name: &'static str,
     pub needs_grant: bool,
     /// It gives the same results on every gateway, so rotation policies may have it.
     pub is_pure: bool,
+    /// Of `http:HOST`, perhaps with a port.
+    pub host: Option<String>,
     /// Adds its functions to its interface.
     pub(super) link: Option<Link>,
 }
@@ -51,20 +64,54 @@ impl Capability {
         Self::FACTS,
         Self::HIDING,
         Self::KNOWN_AUTHORS,
+        Self::QUERIES,
+        Self::DOWNLOADS,
+        Self::JOBS,
+        Self::HTTP,
+        Self::PRIVATE_DATA,
         Self::PROGRAM,
     ];
 
     /// Run as a program outside the sandbox, with all permissions of the gateway.
-    pub const PROGRAM: Self =
-        Self { name: "program", needs_grant: true, is_pure: false, link: None };
+    pub const PROGRAM: Self = Self::permission("program");
+    /// Have a read hook.
+    pub const QUERIES: Self = Self::permission("queries");
+    /// Get private and local data in spite of `http`.
+    pub const PRIVATE_DATA: Self = Self::permission("private-data");
+
+    const fn permission(name: &'static str) -> Self {
+        Self { name, needs_grant: true, is_pure: false, host: None, link: None }
+    }
+
+    /// Whether the list has it. `http:HOST` counts as `http`, for that host.
+    pub fn is_among(&self, list: &[Self]) -> bool {
+        list.iter().any(|other| self == other || self.name == other.name && self.host.is_none())
+    }
+
+    /// Whether a plugin with these capabilities gets only public events.
+    pub fn are_public_only(granted: &[Self]) -> bool {
+        Self::HTTP.is_among(granted) && !granted.contains(&Self::PRIVATE_DATA)
+    }
 
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|known| known.name == name)
+        match name.strip_prefix("http:") {
+            Some(host) => Some(Self { host: Some(http::normal_host(host)?), ..Self::HTTP }),
+            None => Self::ALL.iter().find(|known| known.name == name).cloned(),
+        }
     }
 }
 
 /// The state of the capabilities that all instances of a plugin share.
+#[derive(Clone)]
 pub struct Shared {
+    pub granted: Vec<Capability>,
+    /// See [`Capability::are_public_only`].
+    pub is_public_only: bool,
+    pub data_folder: Option<PathBuf>,
+    pub jobs: Option<Arc<JobQueue>>,
+    pub downloads: Option<Arc<ArcSwap<downloads::Files>>>,
+    http: Arc<dyn HttpClient>,
+    http_rates: Arc<http::DomainRates>,
     pub log: Arc<PluginLog>,
     /// The values of `[config]` as JSON.
     config: BTreeMap<String, String>,
@@ -73,49 +120,59 @@ pub struct Shared {
     pub lookup: Option<Arc<dyn Lookup>>,
     pub hiding: Option<Arc<HidingState>>,
     /// The authors that it names as known.
-    pub named: Option<Mutex<Vec<PublicKey>>>,
+    pub named: Option<Arc<Mutex<Vec<PublicKey>>>>,
     pub owners: Owners,
     budgets: Budgets,
 }
 
 impl Shared {
-    /// `denied` are the optional capabilities that are not granted.
     pub fn new(
         manifest: &Manifest,
-        denied: &[Capability],
+        granted: Vec<Capability>,
+        folder: &Path,
         log: Arc<PluginLog>,
         services: &HostServices,
     ) -> Result<Self, StoreError> {
-        let has =
-            |capability| manifest.linked().contains(&capability) && !denied.contains(&capability);
+        let has = |capability| granted.contains(&capability);
+        let is_public_only = Capability::are_public_only(&granted);
+        let (mut services, mut name) = (services.clone(), manifest.id.clone());
+        if is_public_only {
+            services.lookup = Arc::new(public_lookup::PublicLookup(services.lookup));
+            (services.owners, services.budgets) = Default::default();
+            name += PUBLIC_DATA;
+        }
+        // A link could lead anywhere.
+        let is_folder = |data: &PathBuf| {
+            folder != "" && data.symlink_metadata().is_ok_and(|found| found.is_dir())
+        };
         Ok(Self {
             log,
             config: manifest.config_json(),
             kv: if has(Capability::KV) {
-                kv::open(manifest, services)?
+                kv::open(&name, manifest, &services)?
             } else {
                 Arc::new(KvTable::none())
             },
             lookup: has(Capability::LOOKUP).then(|| services.lookup.clone()),
             hiding: has(Capability::HIDING).then(Arc::default),
-            named: has(Capability::KNOWN_AUTHORS).then(Mutex::default),
-            owners: services.owners.clone(),
-            budgets: services.budgets.clone(),
+            named: has(Capability::KNOWN_AUTHORS).then(Arc::default),
+            jobs: has(Capability::JOBS).then(|| JobQueue::new(name)),
+            downloads: has(Capability::DOWNLOADS)
+                .then(|| Arc::new(ArcSwap::from_pointee(downloads::saved(manifest, &services)))),
+            data_folder: Some(folder.join("data")).filter(is_folder),
+            owners: services.owners,
+            budgets: services.budgets,
+            http: services.http,
+            http_rates: services.http_rates,
+            is_public_only,
+            granted,
         })
     }
 
     /// Creates the state for an instance whose changes must not reach the running plugin.
     pub fn detached(&self) -> Self {
-        Self {
-            log: Arc::clone(&self.log),
-            config: self.config.clone(),
-            kv: Arc::new(self.kv.copy()),
-            lookup: self.lookup.clone(),
-            hiding: self.hiding.clone(),
-            named: self.named.as_ref().map(|_| Mutex::default()),
-            owners: self.owners.clone(),
-            budgets: self.budgets.clone(),
-        }
+        let named = self.named.as_ref().map(|_| Arc::default());
+        Self { kv: Arc::new(self.kv.copy()), named, ..self.clone() }
     }
 }
 
@@ -130,11 +187,20 @@ pub struct Host {
     pub hiding: HidingCalls,
     /// An exception that an interpreter has logged in this call. Its trap does not say what went wrong.
     pub uncaught: Option<CallError>,
+    /// Created at its first use.
+    pub wasi: Option<Box<Wasi>>,
+    /// The downloads with which the instance has started.
+    pub files: Arc<downloads::Files>,
+    /// Set while a job or the timer runs.
+    pub job: Option<jobs::JobCall>,
+    pub awaited: Option<AwaitedJob>,
+    /// `None` if the current call cannot queue jobs.
+    pub jobs_left: Option<usize>,
 }
 
 impl PartialEq for Capability {
     fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
+        self.name == other.name && self.host == other.host
     }
 }
 
@@ -142,13 +208,20 @@ impl Eq for Capability {}
 
 impl fmt::Debug for Capability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name)
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for Capability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)?;
+        self.host.iter().try_for_each(|host| write!(f, ":{host}"))
     }
 }
 
 impl Serialize for Capability {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.name)
+        serializer.collect_str(self)
     }
 }
 

@@ -145,7 +145,7 @@ impl Epochs {
         Ok(())
     }
 
-    fn rotate(
+    pub(super) fn rotate(
         &mut self,
         exclude: BTreeSet<MemberId>,
         grace: u32,
@@ -207,8 +207,8 @@ impl Epochs {
     }
 
     /// Returns the newest body with the members admitted since, and without the invites that they used up.
-    fn folded(&self, now: u64) -> Result<Body, Refusal> {
-        if self.admin.is_none() {
+    pub(super) fn folded(&self, now: u64) -> Result<Body, Refusal> {
+        if self.admin.is_none() || self.is_unconfirmed {
             return Err(Refusal::NotAdmin);
         }
         let mut body = self.roster().ok_or(Refusal::NotAdmin)?.body().clone();
@@ -225,7 +225,7 @@ impl Epochs {
     }
 
     /// Issues the next roster of the same epoch.
-    fn revise(
+    pub(super) fn revise(
         &mut self,
         body: Body,
         moment: &mut StepContext<'_>,
@@ -266,7 +266,7 @@ impl Epochs {
         Ok(hash)
     }
 
-    fn newest(&self) -> Option<&Held> {
+    pub(super) fn newest(&self) -> Option<&Held> {
         let id = self.publishes_in()?;
         self.held.iter().find(|held| held.id == id)
     }
@@ -288,7 +288,11 @@ impl Epochs {
         moment: &mut StepContext<'_>,
         out: &mut Vec<Output>,
     ) {
-        let Some(chain) = self.chain.as_ref().filter(|_| self.admin.is_some()) else { return };
+        let Some(chain) =
+            self.chain.as_ref().filter(|_| self.admin.is_some() && !self.is_unconfirmed)
+        else {
+            return;
+        };
         let (undone, voided) = (old.undone_by(chain), chain.exclusion_grace_since(old).is_some());
         let is_lost = |action: &AdminAction| undone.contains(&action.roster);
         let (lost, kept): (Vec<_>, Vec<_>) =

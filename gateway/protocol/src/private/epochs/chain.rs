@@ -125,8 +125,28 @@ impl Chain {
     /// The shortest grace period of the exclusions after the last roster that both chains have. `None` if no
     /// member was excluded since then.
     pub fn exclusion_grace_since(&self, other: &Self) -> Option<u32> {
+        self.exclusions_since(other).map(|(_, header)| header.grace).min()
+    }
+
+    /// The rosters with exclusions that the other chain lacks, newest first.
+    pub fn exclusions_since(&self, other: &Self) -> impl Iterator<Item = (RosterHash, Header)> {
         let new = self.links.iter().rev().take_while(|(hash, _)| !other.contains(*hash));
-        new.filter(|(_, header)| header.exclusion).map(|(_, header)| header.grace).min()
+        new.filter(|(_, header)| header.exclusion).copied()
+    }
+
+    /// When the first roster was issued that the other chain lacks.
+    pub fn forked_at(&self, other: &Self) -> Option<u64> {
+        self.links
+            .iter()
+            .rev()
+            .take_while(|(hash, _)| !other.contains(*hash))
+            .last()
+            .map(|(_, header)| header.issued_at)
+    }
+
+    /// Whether the first roster of this epoch is on the chain, or is older than all that it keeps.
+    pub fn follows(&self, epoch: u64, hash: RosterHash) -> bool {
+        RosterPosition { epoch, revision: 0 } < self.links[0].1.place || self.contains(hash)
     }
 
     /// Returns the rosters after the last one that both chains have. The other chain undoes them.

@@ -118,7 +118,7 @@ impl Epochs {
         let by_invite = self
             .admission
             .is_some_and(|admission| roster.body().invites.contains_key(&admission.invite));
-        if !by_invite && !roster.body().members.contains_key(&self.me) {
+        if !by_invite && !self.is_recovered() && !roster.body().members.contains_key(&self.me) {
             return Err(Refusal::NotForUs(peer));
         }
         let chain = match &self.chain {
@@ -148,6 +148,9 @@ impl Epochs {
         let id = epoch_id(chain.head());
         // An excluded member has all earlier secrets, so none outlasts the grace period of its exclusion.
         let limit = self.chain.as_ref().and_then(|old| chain.exclusion_grace_since(old));
+        self.record_exclusions(&chain);
+        self.is_unconfirmed |=
+            self.is_recovered() && !chain.head().body().members.contains_key(&self.me);
         let old = self.chain.replace(chain);
         let after = |grace: u32| moment.now.saturating_add(grace.into());
         for held in &mut self.held {

@@ -12,8 +12,10 @@
 
 mod admin;
 mod chain;
+mod exclusions;
 mod handover;
 mod members;
+mod recovery;
 mod saved;
 #[cfg(test)]
 mod simulator;
@@ -37,6 +39,7 @@ use crate::{TopicName, hex};
 use admin::AdminAction;
 pub use admin::Command;
 use chain::Chain;
+pub use exclusions::Exclusion;
 
 /// The most secrets stored at once: the newest, and those in their grace period. Beyond that, the one that
 /// expires first is removed.
@@ -174,6 +177,10 @@ pub struct Epochs {
     admissions: BTreeMap<MemberId, Admission>,
     /// Recent actions of the admin, which another gateway with the admin's key may undo unknowingly.
     pending_actions: Vec<AdminAction>,
+    /// Those that this gateway has seen, on any chain.
+    exclusions: BTreeMap<MemberId, Exclusion>,
+    /// The roster comes from a backup, or from a member that may be excluded. Nothing is signed or sent.
+    is_unconfirmed: bool,
 }
 
 impl fmt::Debug for Epochs {
@@ -205,6 +212,8 @@ impl Epochs {
             held: vec![held],
             admissions: BTreeMap::new(),
             pending_actions: Vec::new(),
+            exclusions: BTreeMap::new(),
+            is_unconfirmed: false,
         };
         let outputs = [Output::Persist].into_iter().chain(epochs.resume()).collect();
         (epochs, outputs)
@@ -225,6 +234,8 @@ impl Epochs {
             held: vec![Held { id, secret: secret.clone(), until: None }],
             admissions: BTreeMap::new(),
             pending_actions: Vec::new(),
+            exclusions: BTreeMap::new(),
+            is_unconfirmed: false,
         };
         let outputs = [Output::Persist].into_iter().chain(epochs.resume()).collect();
         (epochs, outputs)

@@ -13,6 +13,7 @@ use super::{
     Chain, EpochId, Epochs, Held, MAX_HELD,
     admin::{AdminAction, AdminActionKind},
     epoch_id,
+    exclusions::{self, Exclusion},
     members::Source,
 };
 use crate::private::{
@@ -24,6 +25,8 @@ use crate::private::{
 };
 
 const VERSION: u8 = 1;
+/// The open part with exclusions.
+const OPEN_VERSION: u8 = 2;
 
 /// The longest secret part, in bytes. It fits into one entry of every keyring.
 pub const MAX_SECRET_BYTES: usize = 2 + 32 + 32 + 1 + MAX_HELD * (8 + 32 + 9);
@@ -31,9 +34,11 @@ pub const MAX_SECRET_BYTES: usize = 2 + 32 + 32 + 1 + MAX_HELD * (8 + 32 + 9);
 impl Epochs {
     /// Returns the part for the database: rosters, admissions and public keys.
     pub fn open_state(&self) -> Vec<u8> {
-        let mut out = vec![VERSION];
+        let mut out = vec![OPEN_VERSION];
         out.extend_from_slice(&self.topic.admin);
         write_name(&self.topic.name, &mut out);
+        out.push(self.is_unconfirmed.into());
+        self.write_exclusions(&mut out);
         write_optional(self.admission.as_ref(), &mut out);
         out.push(u8::from(self.chain.is_some()));
         if let Some(chain) = &self.chain {
@@ -54,11 +59,17 @@ impl Epochs {
     /// # Errors
     /// If the state is damaged.
     pub fn topic_of(open: &[u8]) -> Result<Topic, Malformed> {
-        let mut reader = Reader::new(open);
-        if reader.u8()? != VERSION {
-            return Err(Malformed);
+        Ok(read_start(&mut Reader::new(open))?.0)
+    }
+
+    /// Adds the exclusions in a saved [`Self::open_state`] of this topic, also that of another gateway.
+    pub fn add_exclusions_of(&mut self, open: &[u8]) {
+        if let Ok((topic, _, exclusions)) = read_start(&mut Reader::new(open))
+            && topic == self.topic
+        {
+            self.exclusions.extend(exclusions);
+            self.trim_exclusions();
         }
-        Ok(Topic { admin: reader.array()?, name: reader.name()? })
     }
 
     /// Returns the part for the secret store: at most [`MAX_SECRET_BYTES`].
@@ -124,10 +135,7 @@ impl Epochs {
     /// If the parts are damaged or do not match.
     pub fn restore(me: MemberId, open: &[u8], secret: &[u8], now: u64) -> Result<Self, Malformed> {
         let mut reader = Reader::new(open);
-        if reader.u8()? != VERSION {
-            return Err(Malformed);
-        }
-        let topic = Topic { admin: reader.array()?, name: reader.name()? };
+        let (topic, is_unconfirmed, exclusions) = read_start(&mut reader)?;
         let admission = read_optional(&mut reader)?;
         if admission.is_some_and(|one| one.member != me || !one.is_valid(&topic)) {
             return Err(Malformed);
@@ -149,6 +157,8 @@ impl Epochs {
             admission,
             held,
             admissions: BTreeMap::new(),
+            exclusions,
+            is_unconfirmed,
             pending_actions,
         };
         epochs.settle_held(now)?;
@@ -176,6 +186,16 @@ impl Epochs {
         self.held.retain(|held| held.id == newest || held.until.is_some());
         self.held.sort_by_key(|held| held.until.unwrap_or(u64::MAX));
         if self.held.iter().any(|held| held.id == newest) { Ok(()) } else { Err(Malformed) }
+    }
+}
+
+fn read_start(
+    reader: &mut Reader<'_>,
+) -> Result<(Topic, bool, BTreeMap<MemberId, Exclusion>), Malformed> {
+    match (reader.u8()?, Topic { admin: reader.array()?, name: reader.name()? }) {
+        (VERSION, topic) => Ok((topic, false, BTreeMap::new())),
+        (OPEN_VERSION, topic) => Ok((topic, reader.flag()?, exclusions::read(reader)?)),
+        _ => Err(Malformed),
     }
 }
 

@@ -3,6 +3,8 @@
 //! Members crash between saving and acting. Two gateways of the admin act without knowing of each other.
 //! Excluded members try everything to come back. `World::check` verifies the result.
 
+mod restores;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::*;

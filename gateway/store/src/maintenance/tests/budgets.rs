@@ -643,3 +643,20 @@ async fn the_cost_covers_the_growth_of_the_databases() {
     }
     assert!(shares.iter().all(|(_, share)| *share >= 0.9), "cost per growth: {shares:.2?}");
 }
+
+#[tokio::test]
+async fn a_profile_stays_while_its_author_has_notes() {
+    let strangers_bytes = 100 * note_cost();
+    let mut bench =
+        Bench::with_budgets(BudgetConfig { strangers_bytes, ..Default::default() }).await;
+    let from = unix_now() - HOUR;
+    let profiles = [(1, 2), (2, 30 * note_cost()), (3, 2)]
+        .map(|(author, bytes)| event(author, from, 0, json!([]), &"x".repeat(bytes as usize)));
+    for events in [&profiles[..], &notes(3, 100, from), &notes(2, 1, from)] {
+        bench.deliver(events, neighbor("town", 1)).await;
+    }
+    bench.round().await;
+    // The first has no notes, and the second exceeds the share.
+    bench.assert_lost(&profiles, 0..2);
+    bench.store.close().await;
+}

@@ -10,7 +10,7 @@ use nostr_gateway_tests::{
     report::{Row, Samples},
     trials::{self, Meetings, Outage},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{count_traffic, counted_bytes, listen, network};
 use crate::setup::{Setup, TOPIC, beside, settle};
@@ -174,10 +174,44 @@ pub async fn quiet(setup: &Setup) -> Row {
     }
     settle(&gateways).await;
     sleep(Duration::from_secs(setup.or(120, 0))).await;
-    let (megabytes, cpu) = idle_cost(&hosts[0], &gateways[0], setup.or(600, 1)).await;
-    Row::new("7 idle gateways, DHT and iroh relay", "none")
+    // One interval of `discovery.republish_s`, and the mean of all, because they take turns in the DHT.
+    let costs = hosts
+        .iter()
+        .zip(&gateways)
+        .map(|(host, gateway)| idle_cost(host, gateway, setup.or(900, 1)));
+    let (megabytes, cpu): (Vec<_>, Vec<_>) = join_all(costs).await.into_iter().unzip();
+    let [megabytes, cpu] = [megabytes, cpu].map(|all| all.iter().sum::<f64>() / all.len() as f64);
+    Row::new("7 idle gateways, DHT and iroh relay", "≤ 60 MB a day")
         .figure("MB a day", megabytes)
         .figure("CPU %", cpu)
+        .met(megabytes <= 60.0)
+}
+
+/// What a gateway sends to four configured peers that were killed.
+pub async fn gone(setup: &Setup) -> Row {
+    let network = network();
+    let hosts = Vec::from_iter((1..=5).map(|n| Arc::new(network.add(&format!("h{n}"), n, 1))));
+    let mut gateways = Vec::new();
+    for host in &hosts {
+        let builder = setup.knowing("gone", &Vec::from_iter(&gateways)).await;
+        gateways.push(builder.namespace(host.clone()).topics(&[TOPIC, "b"]).start().await);
+    }
+    settle(&gateways).await;
+    // Dropping a gateway kills it.
+    gateways.drain(..4);
+    let (killed_at, minute) = (Instant::now(), Duration::from_secs(setup.or(60, 1)));
+    count_traffic(&hosts[4]);
+    let rate = async |from: u32, until: u32| {
+        sleep_until(killed_at + minute * from).await;
+        let before = counted_bytes(&hosts[4]);
+        sleep_until(killed_at + minute * until).await;
+        (counted_bytes(&hosts[4]) - before) as f64 / 1e3 / (minute * (until - from)).as_secs_f64()
+    };
+    let (early, late) = (rate(1, 5).await, rate(10, 14).await);
+    Row::new("four peers are gone", "≤ 2 kB/s after 1 minute, ≤ 0.2 after 10")
+        .figure("kB/s after 1 minute", early)
+        .figure("after 10", late)
+        .met(early <= 2.0 && late <= 0.2)
 }
 
 pub async fn idle(setup: &Setup) -> Row {

@@ -46,6 +46,7 @@ pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
         named("forty", internet::crowd(setup, 40, 25)),
         named("crowd", internet::crowd(setup, 150, 5)),
         named("quiet", internet::quiet(setup)),
+        named("gone", internet::gone(setup)),
         named("idle", internet::idle(setup)),
     ]
 }

@@ -16,9 +16,9 @@ const LONGEST_WINDOW: usize = 64;
 #[derive(Default)]
 pub struct Words {
     /// Lowercase words of two or more bytes.
-    long: Vec<Box<[u8]>>,
+    long: Vec<String>,
     /// Lowercase words of one byte.
-    short: Vec<u8>,
+    short: String,
     /// Window length: that of the shortest long word, at most `LONGEST_WINDOW`.
     window: usize,
     /// The shift table: how far to advance a window whose last pair hashes to this slot. 0 means that a word
@@ -28,7 +28,7 @@ pub struct Words {
     ends: Vec<(u16, u32)>,
 }
 
-/// Prepares a text for [`Words::are_in`].
+/// Prepares a text for a search with [`Words`].
 ///
 /// ASCII text is not copied, because the search ignores ASCII case. Other text is lowercased as a whole,
 /// which can also produce ASCII letters: the Kelvin sign becomes `k`.
@@ -39,12 +39,13 @@ pub fn lowered(text: &str) -> Cow<'_, str> {
 impl Words {
     /// Builds the search tables. Empty words are ignored.
     pub fn new<'a>(words: impl IntoIterator<Item = &'a str>) -> Self {
-        let (mut long, mut short) = (Vec::<Box<[u8]>>::new(), Vec::new());
+        let (mut long, mut short) = (Vec::<String>::new(), String::new());
         for word in words {
-            match word.to_lowercase().into_bytes().as_slice() {
-                [] => {}
-                [byte] => short.push(*byte),
-                bytes => long.push(Box::from(bytes)),
+            let word = word.to_lowercase();
+            if word.len() > 1 {
+                long.push(word);
+            } else {
+                short.push_str(&word);
             }
         }
         let shortest = long.iter().map(|word| word.len()).min();
@@ -54,7 +55,7 @@ impl Words {
         let furthest = u8::try_from(window - 1).unwrap_or(u8::MAX);
         let mut steps = vec![furthest; SLOTS];
         let mut ends = Vec::with_capacity(long.len());
-        for (number, word) in (0..).zip(&long) {
+        for (number, word) in (0..).zip(long.iter().map(String::as_bytes)) {
             for (at, pair) in word[..window].windows(2).enumerate() {
                 let slot = slot(pair[0], pair[1]);
                 steps[slot] = steps[slot].min(u8::try_from(window - 2 - at).unwrap_or(u8::MAX));
@@ -74,15 +75,36 @@ impl Words {
         self.long.len() + self.short.len()
     }
 
-    /// Returns whether any word occurs in `text`, which must come from [`lowered`].
+    /// Returns whether any word occurs in `text`, even inside another. `text` must come from [`lowered`].
     pub fn are_in(&self, text: &str) -> bool {
-        let text = text.as_bytes();
-        let has = |byte: &u8| self.short.contains(&byte.to_ascii_lowercase());
-        (!self.short.is_empty() && text.iter().any(has)) || self.has_long(text)
+        self.find(text, |_, _| true).is_some()
     }
 
-    fn has_long(&self, text: &[u8]) -> bool {
-        let Ok(steps) = <&[u8; SLOTS]>::try_from(self.steps.as_slice()) else { return false };
+    /// Like [`find`](Self::find), but skips matches inside longer words. In scripts without spaces, a word
+    /// may start and end anywhere.
+    pub fn find_whole(&self, text: &str, accept: impl Fn(&str) -> bool) -> Option<&str> {
+        let is_boundary = |at: usize| {
+            let (before, after) = text.split_at(at);
+            !(before.ends_with(continues_word) && after.starts_with(continues_word))
+        };
+        self.find(text, |word, at| is_boundary(at) && is_boundary(at + word.len()) && accept(word))
+    }
+
+    /// Returns a word that occurs in `text`, which must come from [`lowered`]. `accept` chooses among the
+    /// matches: it gets the lowercase word and its byte offset.
+    pub fn find(&self, text: &str, accept: impl Fn(&str, usize) -> bool) -> Option<&str> {
+        let text = text.as_bytes();
+        for (index, letter) in self.short.bytes().enumerate() {
+            let word = &self.short[index..=index];
+            if text
+                .iter()
+                .enumerate()
+                .any(|(at, byte)| byte.eq_ignore_ascii_case(&letter) && accept(word, at))
+            {
+                return Some(word);
+            }
+        }
+        let steps = <&[u8; SLOTS]>::try_from(self.steps.as_slice()).ok()?;
         // Offset of the window's last pair.
         let mut at = self.window - 2;
         while let Some(&[first, second]) = text.get(at..at + 2) {
@@ -92,20 +114,39 @@ impl Words {
                 at += step;
                 continue;
             }
-            if self.stands_at(&text[at + 2 - self.window..], slot) {
-                return true;
+            let start = at + 2 - self.window;
+            let is_match = |word: &&str| {
+                let here = text.get(start..start + word.len());
+                here.is_some_and(|here| here.eq_ignore_ascii_case(word.as_bytes()))
+                    && accept(word, start)
+            };
+            if let Some(word) = self.candidates(slot).find(is_match) {
+                return Some(word);
             }
             at += 1;
         }
-        false
+        None
     }
 
-    /// Returns whether `text` starts with one of the words whose window ends in `slot`.
-    fn stands_at(&self, text: &[u8], slot: usize) -> bool {
+    /// Returns the words whose window ends in `slot`.
+    fn candidates(&self, slot: usize) -> impl Iterator<Item = &str> {
         let first = self.ends.partition_point(|(of, _)| usize::from(*of) < slot);
-        let here = self.ends[first..].iter().take_while(|(of, _)| usize::from(*of) == slot);
-        here.map(|(_, number)| &self.long[*number as usize])
-            .any(|word| text.get(..word.len()).is_some_and(|text| text.eq_ignore_ascii_case(word)))
+        let here = self.ends[first..].iter().take_while(move |(of, _)| usize::from(*of) == slot);
+        here.map(|(_, number)| self.long[*number as usize].as_str())
+    }
+}
+
+/// Returns whether a character is part of a word in a script that puts spaces between words.
+fn continues_word(letter: char) -> bool {
+    match u32::from(letter) {
+        // Thai, Lao, Tibetan, Myanmar and Khmer.
+        0xE00..=0x109F | 0x1780..=0x17FF => false,
+        // Chinese, Japanese, and Korean, which attaches particles to its words.
+        0x2E80..=0x9FFF | 0xAC00..=0xD7FF | 0xF900..=0xFAFF => false,
+        0xFF66..=0xFFDC | 0x2_0000..=0x3_FFFF => false,
+        // Combining accents, and Indic scripts with their marks, but without their full stops.
+        0x300..=0x36F | 0x900..=0x963 | 0x966..=0xDFF => true,
+        _ => letter.is_alphanumeric(),
     }
 }
 

@@ -1,0 +1,76 @@
+//! Blossom's authorization: a signed event in the `Authorization` header.
+
+use data_encoding::BASE64_NOPAD;
+use hyper::{HeaderMap, StatusCode};
+use nostr_gateway_pipeline::files::{FileClient, FileHash};
+use nostr_gateway_protocol::{Event, PublicKey, VerifiedEvent, hex};
+use nostr_gateway_sys::clock::unix_now;
+
+use super::{Refusal, header};
+
+const KIND: u16 = 24_242;
+const MAX_CLOCK_SKEW_S: u64 = 600;
+
+pub struct Token {
+    pub key: PublicKey,
+    /// `None` for all files.
+    hashes: Option<Vec<FileHash>>,
+}
+
+fn invalid(why: &str) -> Refusal {
+    Refusal(StatusCode::UNAUTHORIZED, format!("the authorization {why}"))
+}
+
+impl Token {
+    /// Reads and verifies the token of a request, which must be for this verb.
+    pub(super) fn read(
+        headers: &HeaderMap,
+        verb: &str,
+        client: &FileClient,
+    ) -> Result<Self, Refusal> {
+        if let Some(key) =
+            header(headers, "x-uploader").and_then(PublicKey::parse).filter(|_| client.is_own_page)
+        {
+            return Ok(Self { key, hashes: None });
+        }
+        let text = header(headers, "authorization").ok_or_else(|| invalid("is missing"))?;
+        let event =
+            parse(text).ok_or_else(|| invalid("is not \"Nostr\" and a signed event in base64"))?;
+        if event.kind != KIND || event.tag_values("t").all(|own| own != verb) {
+            return Err(invalid(&format!("is not of kind {KIND} with the t tag {verb}")));
+        }
+        if event.expires_at() <= Some(unix_now())
+            || event.created_at > unix_now() + MAX_CLOCK_SKEW_S
+        {
+            return Err(invalid("has expired, has no expiration, or is from the future"));
+        }
+        // Clients write a domain or a URL.
+        let is_own = |server: &str| {
+            let authority =
+                server.split_once("://").map_or(server, |(_, rest)| rest).split('/').next();
+            authority.is_some_and(|authority| client.own_urls.is_host(authority))
+        };
+        let has_server = event.tag_values("server").next().is_some();
+        if has_server && !event.tag_values("server").any(is_own) {
+            return Err(invalid("is for another server (relay.url)"));
+        }
+        let hashes = Vec::from_iter(event.tag_values("x").filter_map(hex::decode));
+        let is_for_all = hashes.is_empty() && has_server && verb == "get";
+        Ok(Self { key: event.pubkey, hashes: (!is_for_all).then_some(hashes) })
+    }
+
+    /// Returns the key, if the token is for this file.
+    pub(super) fn key_for(&self, hash: &FileHash) -> Result<PublicKey, Refusal> {
+        let covers = self.hashes.as_ref().is_none_or(|hashes| hashes.contains(hash));
+        covers.then_some(self.key).ok_or_else(|| invalid("has no x tag with the hash of this file"))
+    }
+}
+
+fn parse(header: &str) -> Option<VerifiedEvent> {
+    let (_, token) =
+        header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("nostr"))?;
+    // Clients use both alphabets.
+    let token = token.trim().trim_end_matches('=').replace('-', "+").replace('_', "/");
+    let json = String::from_utf8(BASE64_NOPAD.decode(token.as_bytes()).ok()?).ok()?;
+    VerifiedEvent::verify(Event::parse(&json).ok()?).ok()
+}

@@ -1,0 +1,17 @@
+//! The `[files]` section of the configuration.
+
+use nostr_gateway_pipeline::section;
+
+const MAX_BYTES: i128 = 1_000_000_000_000_000;
+
+section! {
+    /// Pictures and other files in private topics.
+    FilesConfig ["files"] {
+        /// The largest file that is accepted from a client or a member, in bytes.
+        max_file_bytes: u64 = 50_000_000, Number(0, MAX_BYTES);
+        /// Bytes for the files of other members. The oldest are removed first, and fetched again on demand.
+        others_bytes: u64 = 2_000_000_000, Number(0, MAX_BYTES);
+        /// Bytes for the files that were uploaded here; more are refused. Guests together get half.
+        uploads_bytes: u64 = 10_000_000_000, Number(0, MAX_BYTES);
+    }
+}

@@ -1,0 +1,303 @@
+//! Transfers files between the members of a private topic ("Files" in `docs/spec/protocol.md`).
+//!
+//! They have their own ALPN, so events never queue behind them, and older versions count no violation.
+
+use std::{
+    collections::HashMap,
+    io::{self, ErrorKind, SeekFrom},
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{
+    StreamExt,
+    future::BoxFuture,
+    stream::{self, FuturesUnordered},
+};
+use iroh::{
+    EndpointId,
+    endpoint::{Connection, RecvStream, SendStream},
+};
+use nostr_gateway_pipeline::{
+    PeerId,
+    files::{FilePeers, FileResponse, FileSource, TopicFile},
+};
+use nostr_gateway_protocol::{TopicName, private::MemberId};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncSeekExt},
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::io::StreamReader;
+
+use crate::{
+    Gossip,
+    fetch::{UNKNOWN, reputation::PeerReputation, wire},
+    net::{
+        connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
+        stack::StackHandle,
+    },
+    peer_id,
+    private::{self, PrivateTopic, PrivateTopicRegistry},
+    sync::PeerLimiter,
+};
+
+pub const FILES_ALPN: &[u8] = b"/nostr-gateway/files/1";
+
+/// In each direction. A transfer buffers at most the window of its stream.
+const MAX_TRANSFERS: usize = 4;
+/// Of transfers in each direction, and of inbound connections.
+const MAX_PER_PEER: usize = 2;
+const MAX_CONNECTIONS: usize = 256;
+const CHUNK_BYTES: u64 = 64 << 10;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+/// For each step before the first chunk.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const DIAL_BACKOFF: Duration = Duration::from_secs(60);
+
+pub struct FileTransfers {
+    stack: Arc<StackHandle>,
+    topics: PrivateTopicRegistry,
+    reputation: Arc<PeerReputation>,
+    source: OnceLock<Weak<dyn FileSource>>,
+    inbound: ConnectionLimiter,
+    /// An entry is locked while dialing, so that concurrent requests share the result.
+    outbound: Mutex<HashMap<EndpointId, Arc<tokio::sync::Mutex<Dial>>>>,
+    sending: TransferLimiter,
+    receiving: TransferLimiter,
+}
+
+#[derive(Default)]
+enum Dial {
+    #[default]
+    None,
+    Open(Connection),
+    Failed {
+        at: Instant,
+        was_online: bool,
+    },
+}
+
+impl Dial {
+    fn is_current(&self) -> bool {
+        match self {
+            Self::None => false,
+            Self::Open(connection) => connection.close_reason().is_none(),
+            Self::Failed { at, .. } => at.elapsed() < DIAL_BACKOFF,
+        }
+    }
+}
+
+struct TransferLimiter(PeerLimiter, Arc<Semaphore>);
+
+impl TransferLimiter {
+    fn new() -> Self {
+        Self(PeerLimiter::new(MAX_PER_PEER), Arc::new(Semaphore::new(MAX_TRANSFERS)))
+    }
+
+    async fn acquire(&self, peer: EndpointId) -> io::Result<[Option<OwnedSemaphorePermit>; 2]> {
+        let both =
+            async { [self.0.acquire(peer).await, self.1.clone().acquire_owned().await.ok()] };
+        Ok(timeout(STEP_TIMEOUT, both).await?)
+    }
+}
+
+impl FileTransfers {
+    pub fn new(
+        stack: Arc<StackHandle>,
+        topics: PrivateTopicRegistry,
+        reputation: Arc<PeerReputation>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            stack,
+            topics,
+            reputation,
+            source: OnceLock::new(),
+            inbound: ConnectionLimiter::new(MAX_CONNECTIONS, MAX_PER_PEER),
+            outbound: Mutex::default(),
+            sending: TransferLimiter::new(),
+            receiving: TransferLimiter::new(),
+        })
+    }
+
+    /// Fails unless the topic is still joined and meets `condition`, and the peer is a member without a ban.
+    fn check(
+        &self,
+        topic: &Arc<PrivateTopic>,
+        peer: EndpointId,
+        condition: fn(&PrivateTopic) -> bool,
+    ) -> io::Result<()> {
+        let is_allowed =
+            self.topics.get(topic.name()).is_some_and(|joined| Arc::ptr_eq(&joined, topic))
+                && condition(topic)
+                && topic.is_member(MemberId(*peer.as_bytes()))
+                && !self.reputation.is_banned(&peer);
+        if is_allowed { Ok(()) } else { Err(ErrorKind::PermissionDenied.into()) }
+    }
+
+    /// Serves the requests on a connection until it is idle.
+    pub async fn accept(&self, connection: &Connection) {
+        let peer = connection.remote_id();
+        let Some(_permit) = self.inbound.take(peer) else {
+            connection.close(CLOSE_TOO_MANY, b"busy");
+            return;
+        };
+        let mut in_flight = FuturesUnordered::new();
+        while !self.reputation.is_banned(&peer) {
+            tokio::select! {
+                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
+                () = sleep(IDLE_TIMEOUT), if in_flight.is_empty() => break,
+                stream = connection.accept_bi() => {
+                    let Ok((send, receive)) = stream else { break };
+                    in_flight.push(self.serve(connection, send, receive));
+                }
+            }
+        }
+        connection.close(0_u32.into(), b"done");
+    }
+
+    async fn serve(&self, connection: &Connection, mut send: SendStream, mut receive: RecvStream) {
+        if let Err(error) = self.respond(connection, &mut send, &mut receive).await {
+            tracing::debug!(%error, peer = %connection.remote_id().fmt_short(), "file not sent");
+            let _ = send.reset(UNKNOWN);
+        }
+    }
+
+    async fn respond(
+        &self,
+        connection: &Connection,
+        send: &mut SendStream,
+        receive: &mut RecvStream,
+    ) -> io::Result<()> {
+        if timeout(STEP_TIMEOUT, receive.read_u8()).await?? != wire::PRIVATE {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        let topic = private::respond(&self.topics, connection, send, receive).await;
+        let Some(topic) = topic.map_err(io::Error::other)? else { return Ok(()) };
+        let (peer, mut hash) = (connection.remote_id(), [0_u8; 32]);
+        timeout(STEP_TIMEOUT, receive.read_exact(&mut hash)).await?.map_err(io::Error::other)?;
+        let offset = timeout(STEP_TIMEOUT, receive.read_u64()).await??;
+        let _permits = self.sending.acquire(peer).await?;
+        let source = self.source.get().and_then(Weak::upgrade).ok_or(ErrorKind::NotFound)?;
+        let wanted = TopicFile { topic: topic.name().clone(), hash };
+        let mut file = source.open(&wanted).await.ok_or(ErrorKind::NotFound)?;
+        let size = file.metadata().await?.len();
+        let mut remaining = size - file.seek(SeekFrom::Start(offset.min(size))).await?;
+        let mut chunk = Bytes::copy_from_slice(&size.to_be_bytes());
+        while !chunk.is_empty() {
+            self.check(&topic, peer, PrivateTopic::is_confirmed)?;
+            timeout(CHUNK_TIMEOUT, send.write_all(&chunk)).await?.map_err(io::Error::other)?;
+            chunk = read_chunk(&mut file, &mut remaining).await?;
+        }
+        send.finish().map_err(io::Error::other)?;
+        // The permits also cover the bytes that are not acknowledged yet.
+        timeout(CHUNK_TIMEOUT, send.stopped()).await?.map(drop).map_err(io::Error::other)
+    }
+
+    async fn connect(&self, peer: EndpointId) -> io::Result<Connection> {
+        let entry = {
+            let mut outbound = self.outbound.lock();
+            outbound.retain(|_, dial| {
+                Arc::get_mut(dial).is_none_or(|dial| dial.get_mut().is_current())
+            });
+            outbound.entry(peer).or_default().clone()
+        };
+        let mut dial = entry.lock().await;
+        let is_online = self.stack.connection_tracker().path(&peer).is_some();
+        if !dial.is_current()
+            || (is_online && matches!(*dial, Dial::Failed { was_online: false, .. }))
+        {
+            let endpoint = self.stack.endpoint();
+            *dial = match timeout(STEP_TIMEOUT, endpoint.connect(peer, FILES_ALPN)).await {
+                Ok(Ok(connection)) => Dial::Open(connection),
+                _ => Dial::Failed { at: Instant::now(), was_online: is_online },
+            };
+        }
+        match &*dial {
+            Dial::Open(connection) => Ok(connection.clone()),
+            _ => Err(io::Error::other("the member is unreachable, or its version has no files")),
+        }
+    }
+
+    async fn request(
+        self: Arc<Self>,
+        peer: PeerId,
+        file: &TopicFile,
+        offset: u64,
+    ) -> io::Result<FileResponse> {
+        let peer = EndpointId::from_bytes(&peer.0).map_err(io::Error::other)?;
+        let topic = self.topics.get(&file.topic).ok_or(ErrorKind::NotFound)?;
+        self.check(&topic, peer, PrivateTopic::may_request)?;
+        let connection = self.connect(peer).await?;
+        let permits = self.receiving.acquire(peer).await?;
+        let Ok(streams) = timeout(STEP_TIMEOUT, private::initiate(&topic, &connection)).await
+        else {
+            // The member may have restarted, so the next request dials again.
+            self.outbound.lock().remove(&peer);
+            return Err(ErrorKind::TimedOut.into());
+        };
+        let (mut send, mut receive) = streams.map_err(io::Error::other)?;
+        // The handshake may have brought a new roster.
+        self.check(&topic, peer, PrivateTopic::may_request)?;
+        let request = [file.hash.as_slice(), offset.to_be_bytes().as_slice()].concat();
+        timeout(STEP_TIMEOUT, send.write_all(&request)).await?.map_err(io::Error::other)?;
+        let size = timeout(STEP_TIMEOUT, receive.read_u64()).await??;
+        let state = (receive, size.saturating_sub(offset), (connection, permits));
+        let chunks = stream::try_unfold(state, move |(mut receive, mut remaining, guards)| {
+            let allowed = self.check(&topic, peer, PrivateTopic::may_request);
+            async move {
+                allowed?;
+                let chunk = read_chunk(&mut receive, &mut remaining).await?;
+                Ok::<_, io::Error>(
+                    (!chunk.is_empty()).then_some((chunk, (receive, remaining, guards))),
+                )
+            }
+        });
+        let response: FileResponse = (size, Box::pin(StreamReader::new(chunks)));
+        Ok(response)
+    }
+}
+
+/// Reads the next chunk, which is empty at the end. The timeout is for all of it, so a trickle fails, too.
+async fn read_chunk(from: &mut (impl AsyncRead + Unpin), remaining: &mut u64) -> io::Result<Bytes> {
+    let mut chunk = vec![0_u8; CHUNK_BYTES.min(*remaining) as usize];
+    *remaining -= timeout(CHUNK_TIMEOUT, from.read_exact(&mut chunk)).await?? as u64;
+    Ok(chunk.into())
+}
+
+impl Gossip {
+    /// Lets members fetch files from `source`. Only the first call has an effect.
+    pub fn serve_files(&self, source: Weak<dyn FileSource>) {
+        self.files.source.get_or_init(|| source);
+    }
+}
+
+impl FilePeers for Gossip {
+    fn members(&self, topic: &TopicName, all: bool) -> Vec<PeerId> {
+        let Some(entry) = self.membership.registry.get(topic) else { return Vec::new() };
+        let mut others =
+            entry.state.private_topic().map(|topic| topic.others()).unwrap_or_default();
+        let mut members = Vec::from_iter(entry.state.neighbors().iter().map(peer_id));
+        members.retain(|neighbor| others.remove(&MemberId(neighbor.0)));
+        members.extend(others.iter().filter(|_| all).map(|member| PeerId(member.0)));
+        members
+    }
+
+    fn request<'a>(
+        &'a self,
+        peer: PeerId,
+        file: &'a TopicFile,
+        offset: u64,
+    ) -> BoxFuture<'a, io::Result<FileResponse>> {
+        Box::pin(self.files.clone().request(peer, file, offset))
+    }
+
+    fn report_wrong_bytes(&self, peer: PeerId) {
+        if let Ok(peer) = EndpointId::from_bytes(&peer.0) {
+            self.files.reputation.report_violation(peer, "file");
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Limits the dials to peers that do not answer, whichever topic or discovery method asks for them.
+//!
+//! QUIC pads each packet of a dial to 1,200 bytes, and repeats it until the dial ends. So absent peers take
+//! turns, and each turn is a short dial. That delays few reunions: a peer that restarts or changes its network
+//! dials us, and the first answer after an outage gives all others a turn.
+
+use std::{collections::HashMap, time::Duration};
+
+use iroh::{
+    Endpoint, EndpointId,
+    endpoint::{ConnectError, ConnectOptions, Connection},
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use super::connection_tracker::ConnectionTracker;
+
+/// A peer is absent when it has not answered for this long, and gone after the second time.
+const ABSENT_AFTER: Duration = Duration::from_secs(12);
+const GONE_AFTER: Duration = Duration::from_secs(8 * 60);
+/// The time between two turns of all absent peers together, and of all that are gone.
+const ABSENT_INTERVAL: Duration = Duration::from_millis(2_500);
+const GONE_INTERVAL: Duration = Duration::from_secs(40);
+/// A peer waits for at most this many turns of others.
+const MAX_TURNS_AHEAD: u32 = 15;
+/// Ends before QUIC repeats its packets for the second time.
+const SHORT_DIAL: Duration = Duration::from_millis(2_800);
+/// A peer gets one dial of full length in this time, because looking up a new address can take longer.
+const FULL_DIAL_INTERVAL: Duration = Duration::from_secs(30 * 60);
+/// Waiting dials resume within this time, so that the first one that succeeds can cancel the others.
+const RESUME_SPREAD: Duration = Duration::from_millis(300);
+/// Beyond this, the peer that was dialed least recently is forgotten.
+const MAX_PEERS: usize = 1_024;
+
+/// Connects to a peer. Waits for its turns if it is absent, so the caller must set a timeout.
+pub async fn dial(
+    endpoint: &Endpoint,
+    tracker: &ConnectionTracker,
+    peer: EndpointId,
+    alpn: &[u8],
+) -> Result<Connection, ConnectError> {
+    let backoff = &tracker.backoff;
+    loop {
+        let resumed = backoff.resumed.notified();
+        let turn = match tracker.path(&peer) {
+            Some(_) => Turn::Full,
+            None => backoff.schedule.lock().take_turn(peer, Instant::now()),
+        };
+        match turn {
+            Turn::Full => return endpoint.connect(peer, alpn).await,
+            Turn::Short => {
+                let handshake =
+                    endpoint.connect_with_opts(peer, alpn, ConnectOptions::new()).await?;
+                if let Ok(result) = timeout(SHORT_DIAL, handshake).await {
+                    return Ok(result?);
+                }
+            }
+            Turn::Later(at) => {
+                if timeout_at(at, resumed).await.is_ok() {
+                    sleep(RESUME_SPREAD.mul_f64(rand::random())).await;
+                }
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct DialBackoff {
+    schedule: Mutex<Schedule>,
+    resumed: Notify,
+}
+
+impl DialBackoff {
+    /// Records a connection, whichever side has opened it.
+    pub fn connected(&self, peer: &EndpointId) {
+        if self.schedule.lock().connected(peer, Instant::now()) {
+            self.resumed.notify_waiters();
+        }
+    }
+
+    /// Forgets who is absent: the network has changed, or the user waits for a peer.
+    pub fn reset(&self) {
+        *self.schedule.lock() = Schedule::default();
+        self.resumed.notify_waiters();
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum Turn {
+    Full,
+    Short,
+    Later(Instant),
+}
+
+#[derive(Debug, Default)]
+struct Schedule {
+    peers: HashMap<EndpointId, Unanswered>,
+    /// The last turn that was assigned to an absent peer, and to one that is gone.
+    last_absent: Option<Instant>,
+    last_gone: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Unanswered {
+    since: Instant,
+    next_turn: Instant,
+    last_full_dial: Instant,
+}
+
+impl Schedule {
+    fn take_turn(&mut self, peer: EndpointId, now: Instant) -> Turn {
+        if self.peers.len() >= MAX_PEERS && !self.peers.contains_key(&peer) {
+            let oldest = self.peers.iter().min_by_key(|(_, other)| other.next_turn);
+            oldest.map(|(id, _)| *id).and_then(|id| self.peers.remove(&id));
+        }
+        let new = Unanswered { since: now, next_turn: now, last_full_dial: now };
+        let peer = self.peers.entry(peer).or_insert(new);
+        let (last, interval) = match now - peer.since {
+            silence if silence < ABSENT_AFTER => return Turn::Full,
+            _ if now < peer.next_turn => return Turn::Later(peer.next_turn),
+            silence if silence < GONE_AFTER => (&mut self.last_absent, ABSENT_INTERVAL),
+            _ => (&mut self.last_gone, GONE_INTERVAL),
+        };
+        peer.next_turn =
+            last.unwrap_or(now).clamp(now, now + interval * MAX_TURNS_AHEAD) + interval;
+        *last = Some(peer.next_turn);
+        if now - peer.last_full_dial < FULL_DIAL_INTERVAL {
+            return Turn::Short;
+        }
+        peer.last_full_dial = now;
+        Turn::Full
+    }
+
+    /// Returns whether the peer was absent. The network may be back then, so all others get a turn.
+    fn connected(&mut self, peer: &EndpointId, now: Instant) -> bool {
+        let was_absent =
+            self.peers.remove(peer).is_some_and(|peer| now - peer.since >= ABSENT_AFTER);
+        if was_absent {
+            self.peers.values_mut().for_each(|other| other.next_turn = other.next_turn.min(now));
+            (self.last_absent, self.last_gone) = (None, None);
+        }
+        was_absent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use iroh::{EndpointAddr, address_lookup::memory::MemoryLookup};
+
+    use super::*;
+    use crate::net::{
+        connection_tracker::tests::{ALPN, endpoint},
+        endpoint::add_hints,
+    };
+
+    fn id(number: u8) -> EndpointId {
+        iroh::SecretKey::from_bytes(&[number; 32]).public()
+    }
+
+    /// Asks for each peer twice a second. Returns their short dials, and the full dials of all.
+    fn run<const N: usize>(
+        schedule: &mut Schedule,
+        start: Instant,
+        seconds: Range<u64>,
+    ) -> ([u32; N], u32) {
+        let peers: [_; N] = std::array::from_fn(|number| id(number as u8));
+        let (mut short, mut full) = ([0; N], 0);
+        for step in seconds.start * 2..seconds.end * 2 {
+            for (peer, short) in peers.iter().zip(&mut short) {
+                match schedule.take_turn(*peer, start + Duration::from_millis(500 * step)) {
+                    Turn::Full => full += 1,
+                    Turn::Short => *short += 1,
+                    Turn::Later(_) => {}
+                }
+            }
+        }
+        (short, full)
+    }
+
+    #[tokio::test]
+    async fn a_dial_waits_for_its_turn_until_another_peer_returns() {
+        let tracker = ConnectionTracker::default();
+        let here = endpoint(tracker.clone()).await;
+        let (dialed, other) =
+            tokio::join!(endpoint(Default::default()), endpoint(Default::default()));
+        let address =
+            |of: &Endpoint| EndpointAddr::new(of.id()).with_ip_addr(of.bound_sockets()[0]);
+        add_hints(&here, MemoryLookup::from_endpoint_info([address(&dialed)]));
+        for peer in [&dialed, &other] {
+            let since = Instant::now() - ABSENT_AFTER;
+            let absent = Unanswered { since, next_turn: since + GONE_AFTER, last_full_dial: since };
+            tracker.backoff.schedule.lock().peers.insert(peer.id(), absent);
+        }
+        let accept = async |at: &Endpoint| at.accept().await.unwrap().await.unwrap();
+        let mut dialing = Box::pin(async {
+            tokio::join!(dial(&here, &tracker, dialed.id(), ALPN), accept(&dialed))
+        });
+        assert!(timeout(Duration::from_millis(500), &mut dialing).await.is_err());
+        let _connections = tokio::join!(other.connect(address(&here), ALPN), accept(&here));
+        timeout(GONE_INTERVAL, dialing).await.unwrap().0.unwrap();
+        assert!(tracker.backoff.schedule.lock().peers.is_empty());
+    }
+
+    #[test]
+    fn absent_peers_share_fewer_and_fewer_turns() {
+        let (schedule, start) = (&mut Schedule::default(), Instant::now());
+        assert_eq!(run(schedule, start, 0..12), ([0; 4], 96));
+        run::<4>(schedule, start, 12..60);
+        assert_eq!(run(schedule, start, 60..120), ([6; 4], 0));
+        run::<4>(schedule, start, 120..600);
+        assert_eq!(run(schedule, start, 600..2_200), ([9; 4], 4));
+        // Those that are gone do not delay one that was just lost.
+        run::<5>(schedule, start, 2_200..2_240);
+        assert_eq!(run(schedule, start, 2_240..2_400), ([1, 1, 1, 1, 64], 0));
+    }
+
+    #[test]
+    fn the_return_of_an_absent_peer_gives_the_others_a_turn() {
+        let (schedule, start) = (&mut Schedule::default(), Instant::now());
+        run::<2>(schedule, start, 0..610);
+        let now = start + Duration::from_secs(610);
+        assert_eq!(schedule.take_turn(id(9), now), Turn::Full);
+        assert!(!schedule.connected(&id(9), now), "it has answered at once");
+        assert!(matches!(schedule.take_turn(id(1), now), Turn::Later(_)));
+        assert!(schedule.connected(&id(0), now));
+        let turns = [0, 1, 1].map(|peer| schedule.take_turn(id(peer), now));
+        assert_eq!(turns, [Turn::Full, Turn::Short, Turn::Later(now + GONE_INTERVAL)]);
+    }
+}

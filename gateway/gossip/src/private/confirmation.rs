@@ -1,0 +1,166 @@
+//! Decides whether the roster is known to be the newest, so that events may be sent, and when to sign it again.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use iroh::EndpointId;
+use nostr_gateway_protocol::private::{
+    MemberId,
+    epochs::{EpochId, Output},
+};
+use nostr_gateway_sys::clock::unix_now;
+
+use super::{PrivateTopic, PrivateTopicError, actor::member};
+
+/// Other members that must have the same roster for it to count after it has expired. One is not enough,
+/// because it may be the one that was excluded since.
+const CONFIRMATIONS: usize = 2;
+/// The admin renews a roster after this time at the latest, whatever its own setting is.
+const RENEW_AFTER_S: u64 = 12 * 3_600;
+
+const EXPIRED: &str = "sending is paused, because the admin has been away too long to vouch for the members; \
+    `nostr-gateway topic confirm` goes on with them";
+const UNCONFIRMED: &str = "sending is paused, because a member may have been removed since this gateway's copy \
+    of the topic was made; check `nostr-gateway topic members`, and run `topic confirm`";
+const DISPUTED: &str = "sending is paused, because a removed member is listed again; an admin must remove or keep \
+    it: see `nostr-gateway topic members`";
+
+impl PrivateTopic {
+    /// Why no events are sent.
+    pub fn pause(&self) -> Option<&'static str> {
+        let epochs = self.epochs.load();
+        if epochs.is_unconfirmed() {
+            Some(UNCONFIRMED)
+        } else if !epochs.disputed().is_empty() {
+            Some(DISPUTED)
+        } else {
+            (!self.is_recent()).then_some(EXPIRED)
+        }
+    }
+
+    pub fn is_confirmed(&self) -> bool {
+        self.pause().is_none()
+    }
+
+    /// A gateway that is back from a backup fetches the history while it is paused.
+    pub fn may_request(&self) -> bool {
+        self.epochs.load().is_unconfirmed() || self.is_confirmed()
+    }
+
+    pub(super) fn report_progress(&self) {
+        let is_catching_up = self.keep.details().is_catching_up;
+        self.topics.set_progress(self.name(), self.pause(), is_catching_up);
+    }
+
+    /// Records a complete handshake.
+    pub(super) async fn record_proof(
+        self: &Arc<Self>,
+        peer: MemberId,
+        epoch: EpochId,
+    ) -> Result<(), PrivateTopicError> {
+        self.mark_seen([peer]);
+        let epochs = self.epochs.load_full();
+        if self.keep.details().epochs.insert(peer.to_string(), epoch.number) != Some(epoch.number) {
+            self.unsaved.notify_one();
+        }
+        if epochs.is_member(self.me) {
+            self.met.lock().insert(peer);
+        }
+        if epochs.is_unconfirmed() && epochs.is_confirmed_by(&self.met.lock()) {
+            self.change(false, |epochs, moment| epochs.confirm([].into(), &[].into(), moment))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Records that this gateway has all events of a peer.
+    pub fn record_reconciled(&self, peer: &EndpointId) {
+        if self.is_confirmed()
+            && self.is_member(member(peer))
+            && std::mem::take(&mut self.keep.details().is_catching_up)
+        {
+            self.unsaved.notify_one();
+        }
+    }
+
+    /// The operator's decision to go on.
+    pub(super) async fn confirm(
+        self: &Arc<Self>,
+        remove: BTreeSet<MemberId>,
+        keep: BTreeSet<MemberId>,
+        is_caught_up: bool,
+    ) -> Result<Vec<Output>, PrivateTopicError> {
+        let outputs =
+            self.change(true, move |epochs, moment| epochs.confirm(remove, &keep, moment)).await?;
+        if outputs.is_empty() {
+            self.keep.details().confirmed_at = unix_now();
+            self.keep.details().is_catching_up &= !is_caught_up && !self.others().is_empty();
+            self.disputes.lock().clear();
+            self.report_progress();
+            self.changed.notify_one();
+            self.save_details().await?;
+        }
+        Ok(outputs)
+    }
+
+    /// Whether this gateway, as an admin, has members to add to the roster. Only listed ones can confirm it.
+    pub(super) fn must_list(&self) -> bool {
+        let epochs = self.epochs.load();
+        epochs.is_admin() && !epochs.is_unconfirmed() && epochs.admitted().next().is_some()
+    }
+
+    /// When the roster expires, in Unix seconds. `None` if there is none, or no limit.
+    pub fn valid_until(&self) -> Option<u64> {
+        let issued_at = self.epochs.load().roster()?.header().issued_at;
+        (self.max_roster_age_s > 0).then(|| issued_at.saturating_add(self.max_roster_age_s))
+    }
+
+    /// Whether the epoch is known to be the newest, so that events may be sent in it. A gateway that was away
+    /// must not send them to a member that has been excluded since.
+    fn is_recent(&self) -> bool {
+        let now = unix_now();
+        // In both directions, so that a wrong clock cannot extend the time by more than this.
+        let is_recent = |at: u64| now.abs_diff(at) < self.max_roster_age_s;
+        let is_valid = |end: u64| is_recent(end - self.max_roster_age_s);
+        if self.is_admin()
+            || self.valid_until().is_none_or(is_valid)
+            || Some(self.keep.details().confirmed_at).is_some_and(|at| at > 0 && is_recent(at))
+        {
+            return true;
+        }
+        // Not those admitted since, because an excluded member can admit endpoints with an old invite.
+        let epochs = self.epochs.load();
+        let listed = epochs.roster().into_iter().flat_map(|roster| roster.body().members.keys());
+        let others: Vec<_> = listed.filter(|member| **member != self.me).copied().collect();
+        let seen = self.keep.seen();
+        let recent =
+            others.iter().filter_map(|member| seen.get(member)).filter(|at| is_recent(**at));
+        recent.count() >= others.len().min(CONFIRMATIONS)
+    }
+
+    /// When this gateway, as an admin, should sign the roster again, in Unix seconds.
+    pub fn renew_at(&self) -> Option<u64> {
+        let epochs = self.epochs.load();
+        let issued_at = epochs
+            .roster()
+            .filter(|_| epochs.is_admin() && !epochs.is_unconfirmed())?
+            .header()
+            .issued_at;
+        let after = match self.max_roster_age_s {
+            0 => RENEW_AFTER_S,
+            max => max.div_ceil(4).min(RENEW_AFTER_S),
+        };
+        let now = unix_now();
+        if issued_at <= now.saturating_add(after) {
+            return Some(issued_at.saturating_add(after));
+        }
+        // Signed by a clock that was ahead. Counting from our last renewal keeps two admins with different
+        // clocks from renewing in turns without a pause.
+        let renewed_at = *self.renewed_at.lock();
+        Some(if renewed_at > now { now } else { renewed_at.saturating_add(after).max(now) })
+    }
+
+    /// Records that this gateway has signed the roster again.
+    pub fn record_renewal(&self) {
+        *self.renewed_at.lock() = unix_now();
+    }
+}

@@ -1,0 +1,206 @@
+//! Knows the members of a topic as people: their names and authors, and what they have heard.
+
+use std::collections::BTreeMap;
+
+use nostr_gateway_pipeline::LogEntry;
+use nostr_gateway_protocol::{
+    PublicKey, context, hex,
+    private::{MemberId, admission::Admission, epochs::Epochs, names::Names},
+};
+use nostr_gateway_sys::clock::unix_now;
+use serde::{Deserialize, Serialize};
+
+use super::PrivateTopic;
+
+pub(super) const MAX_WRITERS: usize = 8;
+const SHORT_ID_CHARS: usize = 10;
+
+/// The answer of `topic members`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberList {
+    pub is_admin: bool,
+    pub is_admitted: bool,
+    pub paused: Option<String>,
+    pub catching_up: bool,
+    pub members: Vec<MemberStatus>,
+    /// Only those that a member may not have heard of.
+    pub removals: Vec<Removal>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct MemberStatus {
+    pub id: String,
+    pub short_id: String,
+    pub name: Option<String>,
+    pub is_self: bool,
+    pub is_admin: bool,
+    pub writers: Vec<String>,
+    pub online: bool,
+    pub last_seen: Option<u64>,
+    /// It has proven that to this gateway.
+    pub has_secret: bool,
+    /// It was removed, but is listed again. An admin may have only the word of a member for that.
+    pub disputed: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Removal {
+    id: String,
+    pub name: String,
+    pub uninformed: Vec<String>,
+}
+
+impl PrivateTopic {
+    /// As an admin, names the holders of these admissions, and adds the names in `more`. Returns whether it has signed.
+    pub(super) fn name_members<'a>(
+        &self,
+        epochs: &Epochs,
+        admissions: impl Iterator<Item = &'a Admission>,
+        mut more: BTreeMap<String, String>,
+    ) -> bool {
+        let Some(admin) = epochs.admin_key().filter(|_| !epochs.is_unconfirmed()) else {
+            return false;
+        };
+        let mut details = self.keep.details();
+        more.retain(|id, _| !details.names.names.contains_key(id));
+        for admission in admissions {
+            let invite = hex::encode(&admission.invite);
+            if details.invited.contains_key(&invite) && admission.is_valid(&self.topic) {
+                more.extend(
+                    details
+                        .invited
+                        .remove(&invite)
+                        .map(|name| (admission.member.to_string(), name)),
+                );
+            }
+        }
+        let is_member = |id: &str| hex::decode(id).is_some_and(|id| epochs.is_member(MemberId(id)));
+        let is_known = |id: &str| {
+            is_member(id)
+                || hex::decode(id).is_some_and(|id| epochs.exclusions().contains_key(&MemberId(id)))
+        };
+        if !more.keys().any(|id| is_member(id))
+            && (is_member(&details.names.signer) || !epochs.is_member(self.me))
+        {
+            return false;
+        }
+        let names = details
+            .names
+            .names
+            .clone()
+            .into_iter()
+            .chain(more)
+            .filter(|(id, _)| is_known(id))
+            .collect();
+        details.names = Names::sign(
+            &self.topic,
+            admin,
+            details.names.version.saturating_add(1),
+            self.me.to_string(),
+            names,
+        );
+        self.unsaved.notify_one();
+        true
+    }
+
+    /// Records the authors whose clients post here. Members see their keys anyway.
+    pub(super) fn record_writers(&self, entries: &[LogEntry]) {
+        for LogEntry { event, topic, origin, .. } in entries {
+            if topic.as_ref() == Some(self.name())
+                && &**origin == "client"
+                && context::REPLY_KINDS.contains(&event.kind)
+            {
+                let mut details = self.keep.details();
+                let writers = details.writers.entry(self.me.to_string()).or_default();
+                if writers.len() < MAX_WRITERS && !writers.contains(&event.pubkey) {
+                    writers.push(event.pubkey);
+                    self.unsaved.notify_one();
+                    self.far.notify_one();
+                }
+            }
+        }
+    }
+
+    /// The other members that have not proven to be in this epoch or a later one.
+    pub(super) fn members_before(&self, epoch: u64) -> Vec<MemberId> {
+        let details = self.keep.details();
+        self.others()
+            .into_iter()
+            .filter(|id| details.epochs.get(&id.to_string()) < Some(&epoch))
+            .collect()
+    }
+
+    /// The operator's `own` names of peers override those of the admin.
+    pub(super) fn member_list(
+        &self,
+        neighbors: &[MemberId],
+        own: &BTreeMap<String, String>,
+    ) -> MemberList {
+        let (epochs, details) = (self.epochs.load(), self.keep.details().clone());
+        let (seen, mut disputed) = (self.keep.seen().clone(), epochs.disputed());
+        disputed.extend(
+            self.disputes
+                .lock()
+                .iter()
+                .filter(|(by, _)| epochs.is_member(**by))
+                .flat_map(|(_, ids)| ids),
+        );
+        let name = |id: MemberId| {
+            own.get(&id.to_string()).or(details.names.names.get(&id.to_string())).cloned()
+        };
+        let short_id = |id: MemberId| id.to_string()[..SHORT_ID_CHARS].to_owned();
+        let label = |id| name(id).unwrap_or_else(|| short_id(id));
+        let mut ids = epochs.members();
+        ids.extend(epochs.roster().map(|_| self.me));
+        let members = ids.into_iter().map(|member| {
+            let (id, is_self) = (member.to_string(), member == self.me);
+            let online = is_self || neighbors.contains(&member);
+            MemberStatus {
+                short_id: short_id(member),
+                name: name(member),
+                is_self,
+                is_admin: if is_self { epochs.is_admin() } else { details.names.signer == id },
+                writers: details
+                    .writers
+                    .get(&id)
+                    .into_iter()
+                    .flatten()
+                    .map(PublicKey::npub)
+                    .collect(),
+                online,
+                last_seen: online.then(unix_now).or(seen.get(&member).copied()),
+                has_secret: is_self
+                    || details.epochs.get(&id).copied()
+                        == self.publishes_in().map(|epoch| epoch.number),
+                disputed: disputed.contains(&member),
+                id,
+            }
+        });
+        let removals = epochs
+            .exclusions()
+            .iter()
+            .filter(|(id, _)| !epochs.is_member(**id))
+            .filter_map(|(id, exclusion)| {
+                let was_member = |id: &MemberId| {
+                    epochs.member_since(*id).is_some_and(|since| since <= exclusion.issued_at)
+                };
+                let uninformed = Vec::from_iter(
+                    self.members_before(exclusion.epoch).into_iter().filter(was_member).map(label),
+                );
+                (!uninformed.is_empty()).then(|| Removal {
+                    id: id.to_string(),
+                    name: label(*id),
+                    uninformed,
+                })
+            });
+        MemberList {
+            is_admin: epochs.is_admin(),
+            is_admitted: epochs.roster().is_some(),
+            paused: self.pause().map(str::to_owned),
+            catching_up: details.is_catching_up,
+            members: members.collect(),
+            removals: removals.collect(),
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Asks the read hooks of plugins about the queries of clients.
+
+use std::sync::Arc;
+
+use futures_util::{FutureExt, future::BoxFuture};
+use nostr_gateway_pipeline::{ClientQuery, QueryPolicy};
+use nostr_gateway_protocol::{Filter, Reason};
+use nostr_gateway_sys::tasks;
+
+use super::{PluginChain, progress};
+use crate::{
+    package::manifest::OnFailure,
+    wasm::{instance::Instance, plugin::Plugin, query::Checked},
+};
+
+impl QueryPolicy for PluginChain {
+    fn checks_queries(&self) -> bool {
+        self.shared.checks_queries()
+    }
+
+    fn check_query(&self, query: ClientQuery) -> BoxFuture<'_, Result<Vec<Filter>, Reason>> {
+        let chain = self.clone();
+        tasks::blocking_with_permit(&self.shared.query_permits, move || chain.run_hooks(query))
+            .map(|checked| {
+                checked.unwrap_or_else(|_| Err(Reason::error("the query could not be checked")))
+            })
+            .boxed()
+    }
+}
+
+impl PluginChain {
+    fn run_hooks(&self, mut query: ClientQuery) -> Result<Vec<Filter>, Reason> {
+        let max_ms = self.shared.services.budget.as_millis() as u64;
+        for entry in self.generation().evaluates() {
+            if !entry.checks_queries || !entry.applies_to.covers_query(&query) {
+                continue;
+            }
+            let ask = |plugin: &Arc<Plugin>| {
+                let idle = entry.query_instances.lock().pop().filter(|idle| !idle.is_outdated());
+                let mut instance = idle.map_or_else(|| Instance::new(plugin), Ok)?;
+                let checked = instance.check_query(&query, max_ms)?;
+                entry.query_instances.lock().push(instance);
+                let record = |action, text: &dyn std::fmt::Display| {
+                    plugin.shared.log.recent.add(
+                        action,
+                        format!("from {}{text}", query.address),
+                        entry.is_dry_run(),
+                        None,
+                    );
+                };
+                match &checked {
+                    Checked::Reject(reason) => record("reject-query", &format_args!(": {reason}")),
+                    Checked::Narrow(_) if entry.is_dry_run() => record("narrow-query", &""),
+                    _ => {}
+                }
+                Ok(checked)
+            };
+            let name = |checked: &Checked| {
+                if matches!(checked, Checked::Reject(_)) { "reject" } else { "accept" }
+            };
+            match self.ask_once(entry, ask, name) {
+                _ if entry.is_dry_run() => {}
+                Some(Checked::Reject(reason)) => return Err(reason),
+                Some(Checked::Narrow(filters)) => query.filters = filters,
+                None if entry.on_failure == OnFailure::Stop => return Err(progress::failed(entry)),
+                Some(Checked::Accept) | None => {}
+            }
+        }
+        Ok(query.filters)
+    }
+}

@@ -1,0 +1,126 @@
+//! The queued jobs of one plugin. Those that events wait for are also in the store, with these events.
+
+use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
+
+use nostr_gateway_sys::backoff::doubled;
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
+
+use crate::sanitize::one_line;
+
+/// Events in flight can exceed it by one job each.
+const MAX_JOBS: usize = 2_000;
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+
+#[derive(Debug)]
+pub struct JobQueue {
+    /// Under which the plugin stores its data.
+    pub name: String,
+    jobs: Mutex<HashMap<String, Job>>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Job {
+    /// Of its next run.
+    due: Option<Instant>,
+    is_running: bool,
+    pauses: u32,
+}
+
+/// A job that is queued when this is dropped: by then, the event that waits for it is saved.
+#[derive(Debug)]
+pub struct AwaitedJob {
+    pub queue: Arc<JobQueue>,
+    pub job: String,
+}
+
+impl JobQueue {
+    pub fn new(name: String) -> Arc<Self> {
+        Arc::new(Self { name, jobs: Mutex::default(), changed: Notify::new() })
+    }
+
+    /// `None` if the queue is full.
+    pub fn reserve(self: &Arc<Self>, job: String) -> Option<AwaitedJob> {
+        let jobs = self.jobs.lock();
+        (jobs.len() < MAX_JOBS || jobs.contains_key(&job))
+            .then(|| AwaitedJob { queue: Arc::clone(self), job })
+    }
+
+    /// Makes a job due. If it is running, it runs again afterwards.
+    pub fn push(&self, job: String) {
+        let (mut jobs, now) = (self.jobs.lock(), Instant::now());
+        let due = jobs.entry(job).or_default().due.get_or_insert(now);
+        *due = now.min(*due);
+        self.changed.notify_one();
+    }
+
+    pub fn contains(&self, job: &str) -> bool {
+        self.jobs.lock().contains_key(job)
+    }
+
+    /// Starts the job that has been due for the longest time.
+    ///
+    /// # Errors
+    /// If none is due, with the time at which one will be.
+    pub fn take(&self) -> Result<String, Option<Instant>> {
+        let mut jobs = self.jobs.lock();
+        let (name, job) = jobs
+            .iter_mut()
+            .filter(|(_, job)| !job.is_running)
+            .min_by_key(|(_, job)| job.due)
+            .ok_or(None)?;
+        if job.due > Some(Instant::now()) {
+            return Err(job.due);
+        }
+        (job.due, job.is_running) = (None, true);
+        Ok(name.clone())
+    }
+
+    /// Waits until [`Self::take`] succeeds. Cancel safe, and for one caller.
+    pub async fn next(&self) -> String {
+        loop {
+            match self.take() {
+                Ok(job) => return job,
+                Err(Some(due)) => drop(tokio::time::timeout_at(due, self.changed.notified()).await),
+                Err(None) => self.changed.notified().await,
+            }
+        }
+    }
+
+    /// Ends a run. If events still wait for the job, it runs again after a pause.
+    pub fn finish(&self, name: &str, is_awaited: bool) {
+        let mut jobs = self.jobs.lock();
+        let Some(Job { due, pauses, .. }) = jobs.remove(name) else { return };
+        let due =
+            due.or(is_awaited.then(|| Instant::now() + doubled(FIRST_PAUSE, pauses, MAX_PAUSE)));
+        if due.is_some() {
+            jobs.insert(
+                name.to_owned(),
+                Job { due, is_running: false, pauses: if is_awaited { pauses + 1 } else { 0 } },
+            );
+            self.changed.notify_one();
+        }
+    }
+}
+
+impl Drop for AwaitedJob {
+    fn drop(&mut self) {
+        self.queue.push(std::mem::take(&mut self.job));
+    }
+}
+
+impl PartialEq for AwaitedJob {
+    fn eq(&self, other: &Self) -> bool {
+        self.job == other.job
+    }
+}
+
+impl Eq for AwaitedJob {}
+
+impl fmt::Display for AwaitedJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "waits for the job {}", one_line(&self.job, 200))
+    }
+}

@@ -1,0 +1,84 @@
+//! Tells the operator's choices from what a package has brought. Both are in the plugin's folder, where they can
+//! be edited, so a record says what the package had.
+
+use std::{collections::BTreeMap, fs, io, path::Path};
+
+use nostr_gateway_protocol::hex;
+use nostr_gateway_sys::files;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use crate::program::Packed;
+
+pub(super) const RECORD: &str = ".package.json";
+
+/// The name of each choice, and its place in the manifest.
+pub const ALL: &[(&str, &[&str])] = &[
+    ("topics", &["applies_to", "topics"]),
+    ("kinds", &["applies_to", "kinds"]),
+    ("origins", &["applies_to", "origins"]),
+    ("directions", &["applies_to", "directions"]),
+    ("order", &["order"]),
+    ("on_failure", &["on_failure"]),
+    ("shadow", &["dry_run"]),
+    ("time_ms", &["limits", "time_ms"]),
+    ("memory_mib", &["limits", "memory_mib"]),
+    ("output_bytes", &["limits", "output_bytes"]),
+    ("kv_bytes", &["limits", "kv_bytes"]),
+    ("kv_keys", &["limits", "kv_keys"]),
+    ("timer_s", &["timer_s"]),
+    ("download_interval_s", &["download_interval_s"]),
+];
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The package's values, null if it has none. It lacks those that the operator has chosen.
+    pub values: BTreeMap<String, Value>,
+    /// The hashes of a program's files, by path.
+    pub files: BTreeMap<String, String>,
+}
+
+impl Record {
+    pub fn new(manifest: &str, files: &[Packed]) -> Self {
+        let manifest: Value = toml_edit::de::from_str(manifest).unwrap_or_default();
+        let value = |path: &[&str]| path.iter().fold(&manifest, |table, key| &table[key]).clone();
+        Self {
+            values: ALL.iter().map(|(name, path)| ((*name).to_owned(), value(path))).collect(),
+            files: files
+                .iter()
+                .map(|file| (file.path.to_string_lossy().into_owned(), hash(&file.bytes)))
+                .collect(),
+        }
+    }
+
+    /// `None` for a plugin that was copied there, or installed by version 0.2.0.
+    pub fn read(folder: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(folder.join(RECORD)).ok()?).ok()
+    }
+
+    /// Whether this file is as the package has brought it.
+    pub fn has_file(&self, folder: &Path, path: &Path) -> bool {
+        self.files.get(&*path.to_string_lossy()).is_some_and(|known| {
+            fs::read(folder.join(path)).is_ok_and(|bytes| hash(&bytes) == *known)
+        })
+    }
+}
+
+fn hash(bytes: &[u8]) -> String {
+    hex::encode(&Sha256::digest(bytes))
+}
+
+/// Records that these are the operator's choices, even where the package has the same value.
+///
+/// # Errors
+/// When the folder cannot be written.
+pub fn mark(folder: &Path, names: &[&str]) -> io::Result<()> {
+    let Some(mut record) = Record::read(folder) else { return Ok(()) };
+    record.values.retain(|name, _| !names.contains(&name.as_str()));
+    files::replace(&folder.join(RECORD), |draft: &Path| {
+        let file = fs::File::create(draft)?;
+        serde_json::to_writer(&file, &record)?;
+        files::give_to_owner_of(folder, draft).map(|()| file)
+    })
+}

@@ -1,0 +1,139 @@
+//! Runs the jobs, timer, downloads and read hook of a tested plugin, with scripted HTTP responses.
+
+use std::{collections::HashMap, sync::Arc};
+
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, ready},
+};
+use nostr_gateway_pipeline::{
+    ClientQuery,
+    http::{Addresses, HttpClient, HttpError, HttpRequest, HttpResponse, parse_url},
+    review::JobVerdict,
+};
+use nostr_gateway_protocol::Event;
+use parking_lot::Mutex;
+use url::Url;
+
+use super::{TestAnswer, TestRun};
+use crate::{
+    job_queue::AwaitedJob,
+    package::loader::LoadedPlugin,
+    wasm::{
+        call_error::CallError,
+        capabilities::{Capability, jobs::JobCall},
+        instance::Instance,
+        plugin::Plugin,
+        query::Checked,
+    },
+};
+
+pub type Scripted = Result<HttpResponse, HttpError>;
+
+#[derive(Default)]
+pub struct ScriptedHttp(Mutex<HashMap<Url, Scripted>>);
+
+impl HttpClient for ScriptedHttp {
+    fn send<'a>(
+        &'a self,
+        HttpRequest { url, .. }: &'a HttpRequest,
+        _: Addresses,
+    ) -> BoxFuture<'a, Scripted> {
+        let missing = || Err(HttpError::Failed(format!("no response is scripted for {url}")));
+        ready(self.0.lock().get(url).cloned().unwrap_or_else(missing)).boxed()
+    }
+}
+
+impl TestRun {
+    fn component_with(&self, capability: &Capability) -> Option<Arc<Plugin>> {
+        let LoadedPlugin::Component(plugin, _) = &self.plugin else { return None };
+        plugin.shared.granted.contains(capability).then(|| Arc::clone(plugin))
+    }
+
+    pub(super) fn script(
+        &mut self,
+        url: &Url,
+        response: &Scripted,
+    ) -> Result<TestAnswer, CallError> {
+        self.http.0.lock().insert(url.clone(), response.clone());
+        let LoadedPlugin::Component(plugin, instance) = &mut self.plugin else {
+            return Ok(TestAnswer::NotAsked);
+        };
+        for own in plugin.manifest.urls().filter(|own| parse_url(own).as_ref() == Ok(url)) {
+            let spares = Mutex::default();
+            if let Some(Ok(body)) = plugin.download(own).now_or_never()
+                && plugin.replace_download(own, &body, 1, &spares)?
+            {
+                *instance = spares.into_inner().pop();
+            }
+        }
+        Ok(TestAnswer::Done)
+    }
+
+    pub(super) fn run_timer(&mut self) -> Result<TestAnswer, CallError> {
+        let Some(plugin) = self.component_with(&Capability::JOBS) else {
+            return Ok(TestAnswer::NotAsked);
+        };
+        Instance::reuse(&mut self.background, &plugin)?.run_job(None, &mut JobCall::default())?;
+        Ok(TestAnswer::Done)
+    }
+
+    /// Runs the job that an event waits for, and returns what becomes of the event.
+    pub(super) fn wait_for(
+        &mut self,
+        awaited: AwaitedJob,
+        event: &Event,
+    ) -> Result<TestAnswer, CallError> {
+        let (job, reason) = (awaited.job.clone(), awaited.to_string());
+        drop(awaited);
+        Ok(match self.run_jobs(Some((&job, event)))? {
+            Some(JobVerdict::Release) => TestAnswer::Released,
+            Some(JobVerdict::Reject(reason)) => TestAnswer::Reject(Some(reason)),
+            _ => TestAnswer::Hold(reason),
+        })
+    }
+
+    /// Runs each queued job once. Returns the verdict about the waiting event.
+    pub(super) fn run_jobs(
+        &mut self,
+        waiting: Option<(&str, &Event)>,
+    ) -> Result<Option<JobVerdict>, CallError> {
+        let (plugin, mut verdict) = (self.component_with(&Capability::JOBS), None);
+        while let Some(plugin) = &plugin
+            && let Some(queue) = &plugin.shared.jobs
+            && let Ok(job) = queue.take()
+        {
+            queue.finish(&job, false);
+            let waiting = waiting
+                .iter()
+                .filter(|(awaited, _)| *awaited == job)
+                .map(|(_, event)| Event::clone(event));
+            let mut call = JobCall { waiting: waiting.collect(), ..JobCall::default() };
+            let result =
+                Instance::reuse(&mut self.background, plugin)?.run_job(Some(&job), &mut call);
+            match call.verdicts.pop_first() {
+                Some((_, decided)) => verdict = Some(decided),
+                None => result?,
+            }
+        }
+        Ok(verdict)
+    }
+
+    pub(super) fn check_query(&mut self, query: &ClientQuery) -> Result<TestAnswer, CallError> {
+        let plugin = self
+            .component_with(&Capability::QUERIES)
+            .filter(|plugin| plugin.manifest.applies_to.covers_query(query));
+        let Some(plugin) = plugin else { return Ok(TestAnswer::NotAsked) };
+        Ok(
+            match Instance::reuse(&mut self.read_hook, &plugin)?
+                .check_query(query, self.budget.as_millis() as u64)?
+            {
+                Checked::Accept => TestAnswer::Accept,
+                Checked::Reject(reason) => TestAnswer::Reject(Some(reason)),
+                Checked::Narrow(filters) => {
+                    TestAnswer::Narrow(serde_json::json!(filters).to_string())
+                }
+            },
+        )
+    }
+}

@@ -1,0 +1,173 @@
+//! Capability `http`: which requests a job may send, and how many.
+
+use std::{collections::HashMap, time::Duration};
+
+use nostr_gateway_pipeline::http::{Addresses, HttpError, HttpRequest, HttpResponse, parse_url};
+use nostr_gateway_sys::clock;
+use parking_lot::Mutex;
+use url::Url;
+use wasmtime::component::HasSelf;
+
+use super::{Capability, Host};
+use crate::wasm::{
+    bindings::nostr_gateway::plugin::http::{self, Error, Request, Response},
+    wasi,
+};
+
+impl Capability {
+    pub const HTTP: Self = Self {
+        name: "http",
+        needs_grant: true,
+        is_pure: false,
+        host: None,
+        link: Some(|interface| {
+            http::add_to_linker_instance::<_, HasSelf<Host>>(interface, |host| host)
+        }),
+    };
+}
+
+const MAX_BYTES: usize = 1 << 20;
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The mean time between requests to a domain. Strangers can choose it, unless a grant names it.
+const INTERVAL: Duration = Duration::from_secs(1);
+const NAMED_INTERVAL: Duration = Duration::from_millis(50);
+/// The requests of this time can be sent at once.
+const BURST: Duration = Duration::from_secs(20);
+
+/// Normalizes the `HOST` or `HOST:PORT` of a grant; `None` if it is neither.
+pub(super) fn normal_host(text: &str) -> Option<String> {
+    let url = parse_url(&format!("http://{text}"))
+        .ok()
+        .filter(|_| !text.contains(['/', '\\', '?', '#', '*', ',', '"']))?;
+    Some(if text.ends_with(":80") {
+        format!("{}:80", url.host()?)
+    } else {
+        url.authority().to_owned()
+    })
+}
+
+/// Returns the addresses that a URL may lead to, and the interval for its domain.
+fn permit(granted: &[Capability], url: &Url) -> Result<(Addresses, Duration), HttpError> {
+    let (host, port) =
+        (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+    let mut named = granted.iter().filter_map(|capability| capability.host.as_deref());
+    if named.any(|named| named == url.authority() || named == format!("{host}:{port}")) {
+        // The owner of a domain could point it at this network.
+        let is_domain = url.domain().is_some_and(|name| name.contains('.'));
+        return Ok((if is_domain { Addresses::Public } else { Addresses::Any }, NAMED_INTERVAL));
+    }
+    if granted.contains(&Capability::HTTP) {
+        return Ok((Addresses::Public, INTERVAL));
+    }
+    Err(HttpError::Denied(format!("http:{} is not granted", url.authority())))
+}
+
+/// A host without its subdomains, which cost nothing. Suffixes like `co.uk` are recognized by their form.
+fn domain(url: &Url) -> String {
+    let labels = match url.host() {
+        Some(url::Host::Domain(name)) => Vec::from_iter(name.trim_end_matches('.').split('.')),
+        Some(url::Host::Ipv6(address)) => {
+            return address
+                .to_ipv4_mapped()
+                .map_or(format!("{:x?}", &address.segments()[..4]), |v4| v4.to_string());
+        }
+        _ => return url.host_str().unwrap_or_default().to_owned(),
+    };
+    let has_long_suffix = matches!(labels[..], [.., "ac" | "co" | "com" | "ne" | "net" | "or" | "org", top] if top.len() == 2);
+    labels[labels.len().saturating_sub(2 + usize::from(has_long_suffix))..].join(".")
+}
+
+/// For each domain, the time up to which all plugins together have used its rate.
+#[derive(Default)]
+pub struct DomainRates(Mutex<HashMap<String, Duration>>);
+
+impl DomainRates {
+    fn take(&self, domain: String, interval: Duration, now: Duration) -> Result<(), HttpError> {
+        let mut used = self.0.lock();
+        // The clock may also have been set back.
+        used.retain(|_, until| (now..now + 2 * BURST).contains(until));
+        let until = *used.get(&domain).unwrap_or(&now) + interval;
+        if until > now + BURST {
+            return Err(HttpError::RateLimited(format!("too many requests to {domain}")));
+        }
+        used.insert(domain, until);
+        Ok(())
+    }
+}
+
+impl http::Host for Host {
+    fn send(&mut self, request: Request) -> wasmtime::Result<Result<Response, Error>> {
+        if self.job.as_ref().is_none_or(|job| job.token.is_cancelled()) {
+            return Ok(Err(Error::Denied("HTTP works only in a job or the timer".to_owned())));
+        }
+        let (Request { method, url, headers, body, follow_redirects }, shared) =
+            (request, &self.shared);
+        let sending = async {
+            let get = HttpRequest::get(parse_url(&url)?, MAX_BYTES, TIMEOUT);
+            let request =
+                HttpRequest { method, headers, body, follows_redirects: follow_redirects, ..get };
+            let permit = |url: &Url| {
+                let (addresses, interval) = permit(&shared.granted, url)?;
+                shared
+                    .http_rates
+                    .take(domain(url), interval, clock::since_epoch())
+                    .map(|()| addresses)
+            };
+            request.send(&*shared.http, permit).await
+        };
+        Ok(match wasi::wait(self.interruption(), sending)? {
+            Ok(HttpResponse { status, headers, body }) => Ok(Response { status, headers, body }),
+            Err(HttpError::Denied(why)) => Err(Error::Denied(why)),
+            Err(HttpError::RateLimited(why)) => Err(Error::RateLimited(why)),
+            Err(HttpError::Failed(why)) => Err(Error::Failed(why)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_named_address_or_local_name_may_be_private() {
+        use Addresses::{Any, Public};
+        for (grant, url, wanted) in [
+            ("http", "http://127.0.0.1/", Some(Public)),
+            ("http", "http://localhost:4869/", Some(Public)),
+            ("http:Example.org", "https://example.org/a", Some(Public)),
+            ("http:example.org:443", "https://example.org/", Some(Public)),
+            ("http:example.org:443", "http://example.org/", None),
+            ("http:example.org", "https://example.org:8443/", None),
+            ("http:example.org", "https://a.example.org/", None),
+            ("http:example.org", "https://example.org.example.net/", None),
+            ("http:127.0.0.1:81", "http://0x7f.1:81/", Some(Any)),
+            ("http:127.0.0.1:81", "http://127.0.0.1:82/", None),
+            ("http:[::1]:81", "http://[::1]:81/", Some(Any)),
+            ("http:wallet:5000", "http://wallet:5000/", Some(Any)),
+            ("kv", "https://example.org/", None),
+        ] {
+            let permitted = permit(&[Capability::parse(grant).unwrap()], &url.parse().unwrap());
+            assert_eq!(permitted.ok().map(|(addresses, _)| addresses), wanted, "{grant} {url}");
+        }
+        for grant in
+            ["http:", "http://example.org", "http:*.example.org", "http:a@example.org", "kv:a"]
+        {
+            assert_eq!(Capability::parse(grant), None);
+        }
+    }
+
+    #[test]
+    fn subdomains_and_ports_share_a_rate() {
+        let rates = DomainRates::default();
+        let sent = |name: &str, at| {
+            let urls = (0..50).map(|n| format!("https://a{n}.{name}:{}/", 1 + n).parse().unwrap());
+            urls.filter(|url| rates.take(domain(url), INTERVAL, Duration::from_secs(at)).is_ok())
+                .count()
+        };
+        assert_eq!(
+            [sent("example.org", 0), sent("b.example.org.", 0), sent("example.org", 3)],
+            [20, 0, 3]
+        );
+        assert_eq!([sent("one.co.uk", 3), sent("two.co.uk", 3)], [20, 20]);
+    }
+}

@@ -1,0 +1,121 @@
+//! Answers a plugin's store queries from the public events alone.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
+
+use nostr_gateway_pipeline::{
+    Audience, AuthorStats, Lookup, LookupBudget, LookupError, Placement, Role, StoreError,
+};
+use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey, TopicName};
+
+const READER: Role = Role::Relay { gets_local: false };
+
+pub struct PublicLookup(pub Arc<dyn Lookup>);
+
+impl PublicLookup {
+    /// A public event, with its public topics.
+    pub fn by_id(
+        &self,
+        id: EventId,
+        cost: &mut LookupBudget,
+    ) -> Result<Option<(Event, Placement)>, LookupError> {
+        let filter = Filter { ids: Some(vec![id]), ..Filter::default() };
+        Ok(self.find_events(&filter, None, READER, 1, cost)?.pop())
+    }
+}
+
+fn filter(authors: &[PublicKey], kinds: &[u16]) -> Filter {
+    fn list<T: Ord + Copy>(values: &[T]) -> Option<Vec<T>> {
+        (!values.is_empty()).then(|| BTreeSet::from_iter(values).into_iter().copied().collect())
+    }
+    Filter { authors: list(authors), kinds: list(kinds), ..Filter::default() }
+}
+
+impl Lookup for PublicLookup {
+    fn find_events(
+        &self,
+        filter: &Filter,
+        topic: Option<&TopicName>,
+        _: Role,
+        max: usize,
+        cost: &mut LookupBudget,
+    ) -> Result<Vec<(Event, Placement)>, LookupError> {
+        let mut found = self.0.find_events(filter, topic, READER, max, cost)?;
+        found.retain(|(_, place)| {
+            place.audience == Audience::Public
+                && topic.is_none_or(|topic| place.topics.contains(topic))
+        });
+        Ok(found)
+    }
+
+    /// That time may be the one of a private event.
+    fn first_seen(&self, _: &PublicKey, _: &mut LookupBudget) -> Result<Option<u64>, LookupError> {
+        Err(StoreError::Closed.into())
+    }
+
+    fn event(&self, id: &EventId, cost: &mut LookupBudget) -> Result<Option<Event>, LookupError> {
+        Ok(self.by_id(*id, cost)?.map(|(event, _)| event))
+    }
+
+    fn author(
+        &self,
+        author: &PublicKey,
+        max: u32,
+        cost: &mut LookupBudget,
+    ) -> Result<AuthorStats, LookupError> {
+        let mut count = |kinds, max| self.count_matching(&[*author], kinds, 0, max, cost);
+        // Each event is read, so fewer fit into the budget.
+        Ok(AuthorStats {
+            profile: count(&[0], 1)? > 0,
+            follows: count(&[3], 1)? > 0,
+            events: count(&[], max.min(100))?,
+        })
+    }
+
+    fn count_matching(
+        &self,
+        authors: &[PublicKey],
+        kinds: &[u16],
+        since: u64,
+        max: u32,
+        cost: &mut LookupBudget,
+    ) -> Result<u32, LookupError> {
+        let filter = Filter { since: Some(since), ..filter(authors, kinds) };
+        Ok(self.find_events(&filter, None, READER, max as usize, cost)?.len() as u32)
+    }
+
+    fn follows(
+        &self,
+        author: &PublicKey,
+        max: usize,
+        cost: &mut LookupBudget,
+    ) -> Result<Vec<PublicKey>, LookupError> {
+        let (list, mut seen) =
+            (self.find_events(&filter(&[*author], &[3]), None, READER, 1, cost)?, HashSet::new());
+        let keys =
+            list.iter().flat_map(|(list, _)| list.tag_values("p")).filter_map(PublicKey::parse);
+        Ok(keys.filter(|key| seen.insert(*key)).take(max).collect())
+    }
+
+    fn is_followed(
+        &self,
+        author: &PublicKey,
+        followee: &PublicKey,
+        cost: &mut LookupBudget,
+    ) -> Result<bool, LookupError> {
+        Ok(self.follows(author, usize::MAX, cost)?.contains(followee))
+    }
+
+    fn newest_tags(
+        &self,
+        author: &PublicKey,
+        kind: u16,
+        max: usize,
+        cost: &mut LookupBudget,
+    ) -> Result<Vec<Vec<String>>, LookupError> {
+        let newest = self.find_events(&filter(&[*author], &[kind]), None, READER, 1, cost)?;
+        Ok(newest.into_iter().flat_map(|(event, _)| event.tags).take(max).collect())
+    }
+}

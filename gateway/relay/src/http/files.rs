@@ -1,0 +1,128 @@
+//! Finds out what the client of a request about files may do. The crate `files` answers it.
+
+use std::{collections::BTreeSet, io, sync::Arc};
+
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
+use hyper::{
+    HeaderMap, Request, Response,
+    body::{Bytes, Incoming},
+    header::{HOST, HeaderValue, ORIGIN, REFERER, USER_AGENT},
+};
+use nostr_gateway_pipeline::{
+    Identity, Role, Viewer, WayOut,
+    files::{FileClient, FileRights, hash_in},
+};
+use nostr_gateway_protocol::PublicKey;
+use url::Url;
+
+use super::{Answer, is_trusted, page_trust, refusal};
+use crate::{
+    Action, Relay,
+    forwarded::{Accepted, Client, ListenerKind},
+};
+
+type Streamed = Response<UnsyncBoxBody<Bytes, io::Error>>;
+pub type FileServer =
+    Box<dyn Fn(Request<Incoming>, FileClient) -> BoxFuture<'static, Streamed> + Send + Sync>;
+
+pub(crate) fn streamed(answer: Answer) -> Streamed {
+    answer.map(|body| body.map_err(io::Error::other).boxed_unsync())
+}
+
+pub(crate) fn is_about_files(request: &Request<Incoming>) -> bool {
+    request
+        .uri()
+        .path()
+        .strip_prefix('/')
+        .is_some_and(|name| name == "upload" || hash_in(name).is_some())
+}
+
+pub(crate) async fn answer(
+    mut request: Request<Incoming>,
+    accepted: Accepted,
+    relay: Arc<Relay>,
+) -> Streamed {
+    let client = Client::of(accepted, request.headers(), &relay.config);
+    if let Some(refusal) = refusal(&client, accepted, &request, &relay) {
+        return streamed(refusal);
+    }
+    if let Some(origin) = implied_origin(request.headers()) {
+        request.headers_mut().entry(ORIGIN).or_insert(origin);
+    }
+    let is_phone = accepted.listener == ListenerKind::Phone;
+    let is_own_page = !is_phone && page_trust(&client, &request, &relay).is_some();
+    let trusted = is_own_page || is_trusted(&client, &request, &relay);
+    let identity = client.identity(trusted, request.headers(), relay.access.has_visitors());
+    let host =
+        request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("127.0.0.1");
+    let base_url = match relay.config.urls().next().filter(|_| client.is_proxied) {
+        Some(url) => url.replacen("ws", "http", 1).trim_end_matches('/').to_owned(),
+        None if accepted.listener == ListenerKind::Tls => format!("https://{host}"),
+        None => format!("http://{host}"),
+    };
+    let (own_urls, shared) = (relay.own_urls.clone(), relay.clone());
+    let rights = Box::new(move |key: Option<PublicKey>| {
+        // That port serves only owners and guests. Under access rules, the own page is a signed-in one.
+        let is_owner = is_phone && key.is_some_and(|key| shared.owners.contains(&key));
+        let identity = if is_owner && identity.role == Role::Remote {
+            Role::Program.into()
+        } else {
+            identity.clone()
+        };
+        rights(
+            &shared,
+            identity,
+            key,
+            if is_phone { Some(is_owner) } else { is_own_page.then_some(true) },
+        )
+    });
+    (relay.files)(request, FileClient { rights, is_own_page, own_urls, base_url }).await
+}
+
+/// The page behind a browser's request without `Origin`, such as that of an `<img>`.
+fn implied_origin(headers: &HeaderMap) -> Option<HeaderValue> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    if let Some(page) = text(REFERER).and_then(|page| Url::parse(page).ok()) {
+        return page.origin().ascii_serialization().try_into().ok();
+    }
+    // Browsers send no Fetch Metadata to addresses like 0.0.0.0, and a page can suppress `Referer`.
+    let is_browser = text(USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"));
+    (is_browser && !headers.contains_key("sec-fetch-site"))
+        .then_some(HeaderValue::from_static("null"))
+}
+
+/// The same rights as those to the notes of private topics. `access` overrides the access rules.
+fn rights(
+    relay: &Relay,
+    identity: Identity,
+    key: Option<PublicKey>,
+    access: Option<bool>,
+) -> FileRights {
+    let key = key.filter(|key| !relay.moderation.rules().banned_pubkeys.contains_key(key));
+    let viewer = Viewer::new(identity, key.into_iter().collect(), &relay.private);
+
+    let is_allowed =
+        |action| access.unwrap_or_else(|| relay.access.refusal(&viewer, action).is_none());
+    let topics = |action| {
+        let is_guest = |topic| key.is_some_and(|key| relay.private.guests(topic).contains(&key));
+        BTreeSet::from_iter(
+            viewer
+                .private_topics()
+                .iter()
+                .filter(|topic| is_allowed(action) || is_guest(topic))
+                .cloned(),
+        )
+    };
+    let is_owner = key.is_some_and(|key| relay.owners.contains(&key));
+    // Every client may write to replicas.
+    let is_member =
+        topics(Action::Write).iter().any(|topic| relay.private.way_out(topic) != WayOut::Replicas);
+    FileRights {
+        topics: topics(Action::Read),
+        is_trusted: viewer.is_trusted() && is_allowed(Action::Read),
+        may_upload: key.is_some()
+            && (is_owner || is_member || viewer.is_trusted() && is_allowed(Action::Write)),
+        is_owner,
+    }
+}

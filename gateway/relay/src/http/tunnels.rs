@@ -1,0 +1,35 @@
+//! Notices tunnels and proxies that the configuration does not expect.
+
+use hyper::{Request, StatusCode, body::Incoming};
+
+use super::{Answer, text, with_cors};
+use crate::{
+    Relay,
+    forwarded::{Accepted, Client, ListenerKind, is_forwarded},
+};
+
+const REFUSAL: &str = "this gateway serves only its own machine, at 127.0.0.1, until access.read and access.write are set\n";
+const WARNING: &str = "a client has come through a tunnel or proxy, or by another host name. On relay.listen, \
+    visitors can pass for local programs: point the tunnel at relay.proxy_listen, which needs access.read and \
+    access.write. Local clients must use 127.0.0.1";
+
+/// Refuses their clients while there are no access rules, and tells the operator.
+pub(super) fn check(
+    client: &Client,
+    accepted: Accepted,
+    request: &Request<Incoming>,
+    relay: &Relay,
+) -> Option<Answer> {
+    if !client.is_proxied || request.uri().path() == "/health" {
+        return None;
+    }
+    let is_refused = !relay.access.is_set();
+    let is_covered =
+        is_forwarded(request.headers()) || client.unnamed && relay.config.proxy_listen.is_empty();
+    let is_exposed =
+        accepted.listener == ListenerKind::Relay && accepted.peer.is_loopback() && !is_covered;
+    if (is_refused || is_exposed) && relay.tunnel_warning.set(WARNING).is_ok() {
+        tracing::warn!("{WARNING}");
+    }
+    is_refused.then(|| with_cors(text(StatusCode::FORBIDDEN, REFUSAL)))
+}

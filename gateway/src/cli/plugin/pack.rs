@@ -1,0 +1,73 @@
+//! `nostr-gateway plugin pack`, and reading its packages from a file or a URL.
+
+use std::{fs, path::Path, time::Duration};
+
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use super::{CommandFailure, CommandOutput, GlobalArgs, Overrides, in_folder};
+use crate::{
+    app::client_options,
+    pipeline::http,
+    plugins::package::install::{Package, archive},
+    protocol::hex,
+};
+
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) fn pack(path: &Path) -> Result<CommandOutput, CommandFailure> {
+    let bytes = Package::read(path)?.pack()?;
+    let package = Package::unpack(&bytes)?;
+    package.check()?;
+    let (id, version) = (&package.manifest.id, &package.manifest.version);
+    let folder = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
+    let file = in_folder(folder, &format!("{id}-{version}.tar.gz"));
+    fs::write(&file, &bytes)
+        .map_err(|error| CommandFailure(format!("{}: {error}", file.display())))?;
+    let (file, sha256) = (file.to_string_lossy(), hex::encode(&Sha256::digest(&bytes)));
+    Ok(CommandOutput {
+        json: json!({ "id": id, "version": version, "file": file, "sha256": sha256 }),
+        text: format!("{sha256}  {file}\n"),
+    })
+}
+
+pub(super) fn parse_hash(text: &str) -> Result<String, &'static str> {
+    let hash = text.to_ascii_lowercase();
+    hex::decode::<32>(&hash).and(Some(hash)).ok_or("want 64 hexadecimal digits")
+}
+
+pub(super) fn as_url(source: &Path) -> Option<&str> {
+    source.to_str().filter(|text| text.contains("://"))
+}
+
+/// Reads the plugin to add. With a hash it must be an archive, which is verified before it is unpacked.
+pub(super) fn read(
+    source: &Path,
+    sha256: Option<&str>,
+    global: &GlobalArgs,
+) -> Result<Package, CommandFailure> {
+    let refused = |why: &str| CommandFailure(format!("not installed: {why}"));
+    let (bytes, expected) = match (as_url(source), sha256) {
+        (None, None) => return Ok(Package::read(source)?),
+        (Some(_), None) => {
+            return Err(refused("a URL needs --sha256 with the hash from its author"));
+        }
+        (None, Some(hash)) => (archive::read(source)?, hash),
+        (Some(url), Some(hash)) => (download(url, global)?, hash),
+    };
+    let actual = hex::encode(&Sha256::digest(&bytes));
+    if actual != expected {
+        return Err(refused(&format!("the package's SHA-256 is {actual}, not {expected}")));
+    }
+    Ok(Package::unpack(&bytes)?)
+}
+
+fn download(url: &str, global: &GlobalArgs) -> Result<Vec<u8>, CommandFailure> {
+    let config = global.load(Overrides::default())?.config;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let bytes = runtime.block_on(async {
+        let client = client_options(&config).await?;
+        anyhow::Ok(http::download(&client, url, archive::MAX_BYTES, DOWNLOAD_TIMEOUT).await?)
+    });
+    bytes.map_err(|error| CommandFailure(format!("cannot download the package: {error}")))
+}

@@ -1,0 +1,176 @@
+//! `nostr-gateway plugin add`, `update` and `rollback`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+
+use super::{CommandFailure, CommandOutput, GlobalArgs, Output, PluginDirs, capability, pack};
+use crate::{
+    audit::{Actor, Audit},
+    commands::{
+        format::escaped,
+        plugin::{choices, requirements},
+    },
+    plugins::{
+        ManifestSummary,
+        package::{
+            grant_changes::GrantChange, grants::listed, install::InstallError, installed,
+            manifest::Capability,
+        },
+    },
+};
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// A shipped plugin (blocklist, moderators, nip05, rate-limit, rotate-by-age, spam, topic-router,
+    /// web-of-trust), a plugin's folder, the file or URL of a package (.tar.gz), or a component (.wasm) that
+    /// contains its manifest or has it in the same folder
+    #[arg(value_name = "PATH")]
+    path: PathBuf,
+    /// The package's SHA-256, as printed by `plugin pack`. Required for a URL
+    #[arg(long, value_name = "HASH", value_parser = pack::parse_hash)]
+    sha256: Option<String>,
+    /// Allow these capabilities, e.g. kv,lookup
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = capability)]
+    grant: Vec<Capability>,
+    /// Replace the installed plugin with this id. Keeps its [config], your choices, your files in its folder
+    /// data, and a program's own files. `plugin rollback` undoes it
+    #[arg(long)]
+    replace: bool,
+    /// With --replace, use the [config] of the new version
+    #[arg(long, requires = "replace")]
+    reset_config: bool,
+    /// Only log what it would do; see `plugin log`. A version that is live stays, and this one runs beside it as
+    /// ID-shadow
+    #[arg(long)]
+    shadow: bool,
+    #[command(flatten)]
+    pub output: Output,
+}
+
+fn describe(kept: &[String]) -> String {
+    if kept.is_empty() {
+        String::new()
+    } else {
+        format!("kept the installed {}\n", escaped(&kept.join(", ")))
+    }
+}
+
+impl PluginDirs {
+    pub(super) fn add(
+        &self,
+        args: &AddArgs,
+        global: &GlobalArgs,
+    ) -> Result<CommandOutput, CommandFailure> {
+        let mut package = pack::read(&args.path, args.sha256.as_deref(), global)?;
+        let (mut granted, mut grant) = (self.granted()?, args.grant.clone());
+        let main_id = package.manifest.id.clone();
+        let old = self.details(&main_id).ok().filter(|_| args.replace || args.shadow);
+        let kept = old
+            .as_ref()
+            .map(|old| package.inherit(&old.folder, !args.reset_config))
+            .transpose()?
+            .unwrap_or_default();
+        let was_shadow =
+            old.as_ref().is_some_and(|old| old.manifest.as_ref().is_some_and(|old| old.dry_run));
+        let (is_beside, has_shadow) = (
+            args.shadow && old.is_some() && !was_shadow,
+            installed::has_shadow(&self.dir, &main_id),
+        );
+        if args.shadow {
+            package.make_shadow(is_beside)?;
+            grant.extend_from_slice(granted.of(&main_id));
+        }
+        let (id, replace) =
+            (package.manifest.id.clone(), if is_beside { has_shadow } else { args.replace });
+        granted.allow(&id, &grant);
+        let requirements = requirements(&ManifestSummary::new(&package.manifest, &granted));
+        let missing = granted.missing(&id, &package.manifest.capabilities);
+        if !missing.is_empty() {
+            let missing = listed(&missing);
+            let why = if package.manifest.is_program() {
+                "it is a program and would not be sandboxed. If you trust it"
+            } else {
+                "it needs extra capabilities. To allow them"
+            };
+            return Err(CommandFailure(format!(
+                "{requirements}not installed: {why}, add it with --grant {missing}"
+            )));
+        }
+        // Stopping it here would let events pass unchecked without the operator's knowledge.
+        if replace && self.is_locked_by_program(&id) {
+            return Err(CommandFailure(format!(
+                "not installed: Windows cannot replace a running program. First run `nostr-gateway plugin \
+                 disable {id}`; events then pass unchecked until you add it again"
+            )));
+        }
+        package.check().map_err(|error| {
+            if kept.is_empty() { error } else { InstallError::Unfit(error.to_string()) }
+        })?;
+        let folder = package.install(&self.dir, replace)?;
+        // The query of a URL may contain an access token.
+        let from = args.path.to_string_lossy();
+        let from = pack::as_url(&args.path).and_then(|url| url.split('?').next()).unwrap_or(&from);
+        let details = json!({ "id": id, "version": package.manifest.version, "from": from, "replace": replace });
+        Audit::new(&self.data_dir).record(Actor::Operator, "plugin_add", details);
+        self.change(&id, GrantChange::Enable(&grant))?;
+        let mut message =
+            format!("{requirements}installed in {}\n{}", folder.display(), describe(&kept));
+        if has_shadow && !is_beside {
+            message += &self.remove(&installed::shadow_id(&id), false)?.text;
+        }
+        if package.manifest.dry_run {
+            let next = if is_beside {
+                "add --replace".to_owned()
+            } else {
+                format!("set {id} shadow=false")
+            };
+            message += &format!(
+                "`plugin log {id}` shows what it would do; `plugin {next}` takes it live\n"
+            );
+        } else if was_shadow {
+            message += "the dry run has ended: verdicts take effect\n";
+        }
+        self.after(&id, Some(&folder), message)
+    }
+
+    pub(super) fn change_version(
+        &self,
+        id: &str,
+        is_update: bool,
+    ) -> Result<CommandOutput, CommandFailure> {
+        let folder = self.details(id)?.folder;
+        let Some((version, kept)) =
+            choices::change_version(&folder, id, is_update, &self.granted()?)?
+        else {
+            return self.after(id, None, format!("{id} is up to date\n"));
+        };
+        let action = if is_update { "plugin_update" } else { "plugin_rollback" };
+        Audit::new(&self.data_dir).record(
+            Actor::Operator,
+            action,
+            json!({ "id": id, "version": version }),
+        );
+        self.after(id, Some(&folder), format!("installed {id} {version}\n{}", describe(&kept)))
+    }
+
+    pub(super) fn update_all(&self) -> Result<CommandOutput, CommandFailure> {
+        let (mut updated, mut text) = (Vec::new(), String::new());
+        for plugin in installed::list(&self.dir, &self.granted()?)?
+            .iter()
+            .filter(|plugin| plugin.summary.outdated.is_some())
+        {
+            let id = &plugin.summary.id;
+            let done = self
+                .change_version(id, true)
+                .map_err(|CommandFailure(why)| CommandFailure(format!("{text}{id}: {why}")))?;
+            updated.push(done.json);
+            text += &done.text;
+        }
+        Ok(CommandOutput {
+            json: json!({ "updated": updated }),
+            text: text + "all shipped plugins are up to date\n",
+        })
+    }
+}

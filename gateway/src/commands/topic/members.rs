@@ -1,0 +1,267 @@
+//! Commands that show, remove and confirm the members of a private topic.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::name;
+use crate::{
+    commands::{
+        Audited, Command, CommandError, Context,
+        format::{ago, joined, plain, table},
+        peer_names::PeerNames,
+    },
+    gossip::{MemberList, MemberStatus},
+    page::Role,
+    protocol::{PublicKey, TopicName},
+};
+
+/// How long a reply waits for members that are online.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MIN_ID_CHARS: usize = 4;
+
+/// A gateway of an earlier release answers `topic rotate` only with the name.
+#[derive(Serialize, Deserialize)]
+pub struct Members {
+    pub name: TopicName,
+    #[serde(flatten)]
+    pub list: MemberList,
+    #[serde(default)]
+    guests: Vec<String>,
+}
+
+impl Members {
+    async fn read(gateway: &Context, name: &TopicName) -> Result<Self, CommandError> {
+        let list = gateway
+            .gossip()?
+            .membership()
+            .members(name, &PeerNames {}.run(gateway).await?.names)?;
+        Ok(Self {
+            name: name.clone(),
+            list,
+            guests: gateway.private.guests(name).iter().map(PublicKey::npub).collect(),
+        })
+    }
+
+    pub async fn wait_for(
+        gateway: &Context,
+        name: &TopicName,
+        is_ready: fn(&MemberList) -> bool,
+    ) -> Result<Self, CommandError> {
+        let started_at = Instant::now();
+        loop {
+            let members = Self::read(gateway, name).await?;
+            if is_ready(&members.list) || started_at.elapsed() > HANDSHAKE_TIMEOUT {
+                return Ok(members);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub async fn after_removal(gateway: &Context, name: &TopicName) -> Result<Self, CommandError> {
+        Self::wait_for(gateway, name, |list| list.removals.is_empty()).await
+    }
+
+    /// The id of the only member with this name, or this beginning of its id.
+    fn find(&self, text: &str) -> Result<String, CommandError> {
+        let wanted = text.trim().to_lowercase();
+        let matches = |member: &&MemberStatus| {
+            member.name.as_ref().is_some_and(|name| name.to_lowercase() == wanted)
+                || wanted.len() >= MIN_ID_CHARS && member.id.starts_with(&wanted)
+        };
+        match Vec::from_iter(self.list.members.iter().filter(matches)).as_slice() {
+            [member] => Ok(member.id.clone()),
+            [] => Err(CommandError::unknown(format!(
+                "{text:?} is not a member; `nostr-gateway topic members` lists them"
+            ))),
+            all => Err(CommandError::refused(format!(
+                "{text:?} is ambiguous; use one of the ids {}",
+                joined(all.iter().map(|member| &member.short_id))
+            ))),
+        }
+    }
+
+    pub fn removals(&self) -> String {
+        self.list.removals.iter().map(|removal| format!("not yet known to have heard that {} is removed, and may still send to it: {}\n", plain(&removal.name), joined(&removal.uninformed))).collect()
+    }
+
+    pub fn text(&self) -> String {
+        let (list, topic) = (&self.list, self.name.quoted());
+        if !list.is_admitted {
+            return "waiting for a member to admit this gateway\n".to_owned();
+        }
+        let rows = Vec::from_iter(list.members.iter().map(|member| {
+            vec![
+                plain(&member.name) + if member.is_admin { " (admin)" } else { "" },
+                member.short_id.clone(),
+                if member.is_self {
+                    "this gateway".to_owned()
+                } else if member.online {
+                    "online".to_owned()
+                } else {
+                    ago(member.last_seen)
+                },
+                if member.has_secret { "current" } else { "not confirmed" }.to_owned(),
+                joined(&member.writers),
+            ]
+        }));
+        let mut text = table(&["NAME", "ID", "LAST SEEN", "SECRET", "WRITES FROM IT"], &rows);
+        text.extend(self.guests.iter().map(|guest| format!("guest: {guest}\n")));
+        text += &self.removals();
+        text.extend(list.paused.iter().map(|why| format!("{why}\n")));
+        for MemberStatus { short_id: id, disputed, is_admin, is_self, .. } in &list.members {
+            if *disputed {
+                text += &format!(
+                    "{id} is said to have been removed; an admin decides with: nostr-gateway topic confirm {topic} --remove {id}, or --keep {id}\n"
+                );
+            } else if *is_admin && !is_self && list.is_admin && list.paused.is_some() {
+                text += &format!(
+                    "if {id} is your lost machine: nostr-gateway topic confirm {topic} --remove {id}\n"
+                );
+            }
+        }
+        if list.paused.is_some() && list.is_admin && !text.contains("--remove") {
+            text += &format!(
+                "to go on without a lost machine: nostr-gateway topic confirm {topic} --remove ID\n"
+            );
+        }
+        if list.catching_up {
+            text += "the topic has not caught up; answers to unknown events wait for that, or for `topic confirm --share-answers`\n";
+        }
+        text
+    }
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicMembers {
+    /// The private topic's name
+    #[arg(value_parser = name)]
+    name: TopicName,
+}
+
+impl Command for TopicMembers {
+    const NAME: &str = "topic_members";
+    type Reply = Members;
+
+    async fn run(&self, gateway: &Context) -> Result<Members, CommandError> {
+        Members::read(gateway, &self.name).await
+    }
+
+    fn audit(&self, _: Option<&Members>) -> Audited {
+        None
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, reply: &Members) -> String {
+        reply.text()
+    }
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicRemove {
+    /// The private topic's name
+    #[arg(value_parser = name)]
+    name: TopicName,
+    /// Its name, or the beginning of its id, as `topic members` shows them
+    member: String,
+}
+
+impl Command for TopicRemove {
+    const NAME: &str = "topic_remove";
+    type Reply = Members;
+
+    async fn run(&self, gateway: &Context) -> Result<Members, CommandError> {
+        let id = Members::read(gateway, &self.name).await?.find(&self.member)?;
+        gateway.gossip()?.membership().rotate(&self.name, &[id], Some(0)).await?;
+        Members::after_removal(gateway, &self.name).await
+    }
+
+    fn audit(&self, _: Option<&Members>) -> Audited {
+        Some((Self::NAME, json!(self)))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, reply: &Members) -> String {
+        format!("removed {}; all open invites have ended\n{}", self.member, reply.removals())
+    }
+}
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicConfirm {
+    /// The private topic's name
+    #[arg(value_parser = name)]
+    name: TopicName,
+    /// As an admin, remove this member first. Repeatable
+    #[arg(long, value_name = "MEMBER")]
+    #[serde(default)]
+    remove: Vec<String>,
+    /// Keep this member although it was removed once; an admin decides that for all members. Repeatable
+    #[arg(long, value_name = "MEMBER")]
+    #[serde(default)]
+    keep: Vec<String>,
+    /// After a restore, stop waiting for the history: answers to unknown events become public, even if those are private
+    #[arg(long)]
+    #[serde(default)]
+    share_answers: bool,
+}
+
+impl Command for TopicConfirm {
+    const NAME: &str = "topic_confirm";
+    type Reply = Members;
+
+    async fn run(&self, gateway: &Context) -> Result<Members, CommandError> {
+        let members = Members::read(gateway, &self.name).await?;
+        let ids = |texts: &[String]| {
+            texts.iter().map(|text| members.find(text)).collect::<Result<Vec<_>, _>>()
+        };
+        let (remove, mut keep) = (ids(&self.remove)?, ids(&self.keep)?);
+        // A member that never saw what a lost exclusion has removed may suspect the admin's new machine.
+        keep.extend(
+            members
+                .list
+                .members
+                .iter()
+                .filter(|member| member.is_self && member.disputed)
+                .map(|member| member.id.clone()),
+        );
+        let is_open = |member: &&MemberStatus| {
+            member.disputed && !remove.contains(&member.id) && !keep.contains(&member.id)
+        };
+        if let Some(member) = members.list.members.iter().find(is_open) {
+            return Err(CommandError::refused(format!(
+                "{} was removed, and is listed again; name it with --remove or --keep",
+                member.name.as_ref().unwrap_or(&member.short_id)
+            )));
+        }
+        gateway
+            .gossip()?
+            .membership()
+            .confirm(&self.name, &remove, &keep, self.share_answers)
+            .await?;
+        Members::after_removal(gateway, &self.name).await
+    }
+
+    fn audit(&self, _: Option<&Members>) -> Audited {
+        Some((Self::NAME, json!(self)))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, reply: &Members) -> String {
+        format!("going on with these members:\n{}", reply.text())
+    }
+}

@@ -1,0 +1,78 @@
+//! Writes the log of a running gateway through a bounded queue, so that a paused console blocks only its thread.
+
+use std::{
+    io::{self, Write},
+    sync::{OnceLock, mpsc},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
+
+use crate::tasks;
+
+const MAX_LINES: usize = 4_096;
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+static QUEUE: OnceLock<NonBlocking> = OnceLock::new();
+static WORKER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+
+/// Calls [`finish`] when it is dropped, also by a panic.
+#[must_use]
+pub struct Guard;
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        finish();
+    }
+}
+
+pub fn start() -> Guard {
+    QUEUE.get_or_init(|| {
+        let builder =
+            NonBlockingBuilder::default().buffered_lines_limit(MAX_LINES).thread_name("log");
+        let (queue, worker) = builder.finish(Console { reported: 0 });
+        *WORKER.lock() = Some(worker);
+        queue
+    });
+    Guard
+}
+
+/// The queue while it runs, or else standard error. Each write must be whole lines.
+pub fn writer() -> Box<dyn Write> {
+    match QUEUE.get().filter(|_| WORKER.lock().is_some()) {
+        Some(queue) => Box::new(queue.clone()),
+        None => Box::new(io::stderr()),
+    }
+}
+
+pub fn dropped() -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.error_counter().dropped_lines() as u64)
+}
+
+/// Writes the remaining lines before the process ends, unless the console stays paused.
+pub fn finish() {
+    let (worker, (done, is_done)) = (WORKER.lock().take(), mpsc::sync_channel::<()>(0));
+    // With a full queue, the guard prints a message, which would block too.
+    let _ = tasks::thread("log", move || drop((worker, done)));
+    let _ = is_done.recv_timeout(FLUSH_TIMEOUT);
+}
+
+struct Console {
+    reported: u64,
+}
+
+impl Write for Console {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        io::stderr().write(line)
+    }
+
+    /// Called when the queue is empty.
+    fn flush(&mut self) -> io::Result<()> {
+        if let lines @ 1.. = dropped() - self.reported {
+            self.reported += lines;
+            tracing::warn!(lines, "dropped log lines while the console was blocked");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,88 @@
+// Shows the files of a private note. They come by hash from this gateway, whatever host their links name.
+import { base, sessionKey } from "./api.js";
+import { fill, h } from "./dom.js";
+import { aside, button, dialog } from "./widgets.js";
+
+/** As in the gateway. */
+const MAX_FILES = 32;
+/** A browser has six connections to a host, and a request for a missing file can wait long. */
+const MAX_IN_FLIGHT = 3;
+const RETRY_MS = [500, 2000, 8000];
+/** A blob URL has the page's origin, so it must never get a type that can run scripts, like SVG. */
+const PICTURE_TYPE = /^image\/(avif|gif|jpeg|png|webp)$/;
+
+/** @type {Set<Promise<unknown>>} */
+const inFlight = new Set();
+const blobUrls = new FinalizationRegistry((/** @type {string} */ url) => URL.revokeObjectURL(url));
+
+/** @type {(blob: Blob, owner: object) => string} Valid as long as its owner exists. */
+export function blobUrl(blob, owner) {
+	const url = URL.createObjectURL(blob);
+	blobUrls.register(owner, url);
+	return url;
+}
+
+/** @type {(hash: string, method?: string, headers?: Strings) => Promise<Response>} */
+export const requestFile = (hash, method, headers) =>
+	fetch(new URL(hash, base), { method, referrerPolicy: "origin", headers: { "X-Session-Key": sessionKey(), ...headers } });
+
+/** @type {(url?: string) => string | undefined} */
+export const hashIn = (url = "") => /^https?:[^?#]*\/([\da-f]{64})(\.\w+)?([?#]|$)/.exec(url)?.[1];
+
+/** @type {(tags: string[][]) => Partial<Strings>[]} The fields of each `imeta` tag (NIP-92). */
+export const mediaOf = (tags) => tags.filter(([name]) => name === "imeta").slice(0, MAX_FILES)
+	.map((tag) => Object.fromEntries(tag.map((entry) => entry.split(/ (.*)/s, 2))));
+
+/** @type {(tags: string[][], links: string[]) => NamedFile[]} */
+export function filesOf(tags, links) {
+	/** @type {Map<string, NamedFile>} */
+	const files = new Map();
+	/** @type {Partial<Strings>[]} */
+	const named = [...mediaOf(tags), ...links.map((url) => ({ url })), ...tags.filter(([name]) => name === "x").map(([, x]) => ({ x }))];
+	for (const { url, alt, x: hash = hashIn(url) ?? "" } of named) {
+		if (/^[\da-f]{64}$/.test(hash) && !files.has(hash)) files.set(hash, { hash, url, alt });
+	}
+	return [...files.values()].slice(0, MAX_FILES);
+}
+
+/** @type {(hash: string) => Promise<Blob | "other" | undefined>} */
+async function fetchPicture(hash) {
+	const response = await requestFile(hash);
+	if (response.ok && PICTURE_TYPE.test(response.headers.get("Content-Type") ?? "")) return response.blob();
+	await response.body?.cancel();
+	return response.ok ? "other" : undefined;
+}
+
+/** @type {(file: NamedFile, link: Child) => HTMLElement} The link is shown if no member delivers the file. */
+export function fileView({ hash, url = "", alt }, link) {
+	const element = h("div", { class: "file" }, aside("Loading the file…"));
+	const name = hash.slice(0, 8) + (/\.\w{1,5}$/.exec(url)?.[0] ?? "");
+	const offerDownload = () => fill(element, button(`Save ${name}`, async () => {
+		const response = await requestFile(hash);
+		if (!response.ok) throw new Error("The file is no longer here.");
+		h("a", { download: name, href: blobUrl(new Blob([await response.blob()], { type: "application/octet-stream" }), element) }).click();
+	}, { style: "link" }));
+
+	/** @param {number[]} delays Before each retry. */
+	async function show([delay, ...later]) {
+		while (inFlight.size >= MAX_IN_FLIGHT) await Promise.race(inFlight);
+		if (!element.isConnected) return;
+		const request = fetchPicture(hash).catch(() => {});
+		inFlight.add(request);
+		const found = await request;
+		inFlight.delete(request);
+		if (found === "other") offerDownload();
+		else if (found) {
+			const attributes = { class: "picture", alt: alt || "Picture in the note", src: blobUrl(found, element), onerror: offerDownload };
+			const enlarge = () => dialog("Picture", h("img", attributes)).classList.add("enlarged");
+			fill(element, h("button", { type: "button", class: "link", title: "Enlarge", onclick: enlarge }, h("img", attributes)));
+		} else if (delay) setTimeout(show, delay, later);
+		else fill(element, aside("No member has delivered this file. ", button("Try again", () => show([]), { style: "link" }), " ", link));
+	}
+	new IntersectionObserver((entries, observer) => {
+		if (!entries.some((entry) => entry.isIntersecting)) return;
+		observer.disconnect();
+		show(RETRY_MS);
+	}, { rootMargin: "800px" }).observe(element);
+	return element;
+}

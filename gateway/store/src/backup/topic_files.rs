@@ -1,0 +1,125 @@
+//! Copies the files of private topics into a backup and out of it, in chunks.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read, Write},
+    ops::ControlFlow,
+    path::{Path, PathBuf},
+};
+
+use nostr_gateway_pipeline::files::{FOLDER, FileHash};
+use nostr_gateway_protocol::hex;
+use rusqlite::Connection;
+use sha2::{Digest, Sha256};
+
+use super::BackupError;
+use crate::sqlite;
+
+const CHUNK_BYTES: u64 = 1 << 20;
+
+/// Lists the whole files of a data directory, with their sizes. Skips links, which may lead to a live database.
+pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<(FileHash, PathBuf, u64)>> {
+    let entries = match fs::read_dir(data_dir.join(FOLDER)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let files = entries.into_iter().filter_map(|entry| {
+        let size = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
+        Some((hex::decode::<32>(entry.file_name().to_str()?)?, entry.path(), size))
+    });
+    Ok(files.collect())
+}
+
+/// Passes a file to `each`, in at least one chunk. Returns its hash, or `None` if it cannot be read.
+pub(crate) fn read<E>(
+    path: &Path,
+    mut each: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<Option<FileHash>, E> {
+    #[allow(clippy::disallowed_methods, reason = "not a database: a result of `list`")]
+    let Ok(file) = File::open(path) else { return Ok(None) };
+    let (mut digest, mut chunk) = (Sha256::new(), Vec::new());
+    while let Ok(length) = (&file).take(CHUNK_BYTES).read_to_end(&mut chunk) {
+        digest.update(&chunk);
+        each(&chunk)?;
+        if (length as u64) < CHUNK_BYTES {
+            return Ok(Some(digest.finalize().into()));
+        }
+        chunk.clear();
+    }
+    Ok(None)
+}
+
+/// Adds files to a backup. Returns their number, and the names of the damaged ones, which it skips. `progress`
+/// gets the size of each chunk; `Err(None)` means that it has cancelled.
+pub(super) fn put(
+    copy: &mut Connection,
+    files: &[(FileHash, PathBuf, u64)],
+    mut progress: impl FnMut(u64) -> ControlFlow<()>,
+) -> Result<(u64, Vec<String>), Option<rusqlite::Error>> {
+    copy.execute_batch(
+        "CREATE TABLE backup_chunks (hash BLOB NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL, \
+         PRIMARY KEY (hash, number)) STRICT",
+    )?;
+    let (mut count, mut damaged) = (0, Vec::new());
+    for (hash, path, _) in files {
+        let (transaction, mut numbers) = (copy.transaction()?, 0_i64..);
+        let found = read::<Option<rusqlite::Error>>(path, |chunk| {
+            transaction.execute(
+                "INSERT INTO backup_chunks VALUES (?1, ?2, ?3)",
+                (hash, numbers.next(), chunk),
+            )?;
+            progress(chunk.len() as u64).continue_value().ok_or(None)
+        })?;
+        if found == Some(*hash) {
+            transaction.commit()?;
+            count += 1;
+        } else if path.exists() {
+            damaged.push(hex::encode(hash));
+        }
+    }
+    Ok((count, damaged))
+}
+
+/// Verifies the files of the backup `source`, and writes them into `directory`. Returns their number.
+pub(super) fn take(
+    backup: &Path,
+    source: &Connection,
+    copy: &Connection,
+    directory: &Path,
+    mut progress: impl FnMut() -> ControlFlow<()>,
+) -> Result<u64, BackupError> {
+    let folder = directory.join(FOLDER);
+    let damaged = |why: String| BackupError::Damaged { path: backup.to_owned(), why };
+    let unread = |error: rusqlite::Error| damaged(error.to_string());
+    let unwritten = |error: io::Error| BackupError::Write { path: folder.clone(), error };
+    if !source.table_exists(None::<&str>, "backup_chunks").map_err(unread)? {
+        return Ok(0);
+    }
+    // The copy shrinks first, so that the disk needs space for the files only once.
+    copy.execute_batch("DROP TABLE backup_chunks")
+        .and_then(|()| copy.pragma_query(None, "incremental_vacuum", |_| Ok(())))
+        .map_err(|error| BackupError::Copy { path: directory.to_owned(), error })?;
+    fs::create_dir(&folder).map_err(unwritten)?;
+    let mut hashes = source.prepare("SELECT DISTINCT hash FROM backup_chunks").map_err(unread)?;
+    let sql = "SELECT content FROM backup_chunks WHERE hash = ?1 ORDER BY number";
+    let (mut chunks, mut count) = (source.prepare(sql).map_err(unread)?, 0);
+    for hash in hashes.query_map([], |row| row.get::<_, FileHash>(0)).map_err(unread)? {
+        progress().continue_value().ok_or(BackupError::GivenUp)?;
+        let (hash, mut digest) = (hash.map_err(unread)?, Sha256::new());
+        let name = hex::encode(&hash);
+        #[allow(clippy::disallowed_methods, reason = "not a database: the file is new")]
+        let mut file = File::create_new(folder.join(&name)).map_err(unwritten)?;
+        for chunk in chunks.query_map([hash], |row| row.get::<_, Vec<u8>>(0)).map_err(unread)? {
+            let chunk = chunk.map_err(unread)?;
+            digest.update(&chunk);
+            file.write_all(&chunk).map_err(unwritten)?;
+        }
+        if FileHash::from(digest.finalize()) != hash {
+            return Err(damaged(format!("the file {name} does not match its hash")));
+        }
+        sqlite::flush(&file).map_err(unwritten)?;
+        count += 1;
+    }
+    sqlite::flush_folder(&folder).map_err(unwritten)?;
+    Ok(count)
+}

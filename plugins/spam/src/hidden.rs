@@ -1,0 +1,46 @@
+//! The ids and authors of the latest hidden events, in a set-associative `kv` table.
+//!
+//! An id is saved with its repetition, so its score stays when the wave is evicted.
+
+use nostr_gateway_plugin::kv;
+
+use crate::{MAX_ATTEMPTS, fingerprint::hash, waves::Repetition};
+
+const SLOTS: u64 = 8_192;
+const MAX_ENTRIES: usize = 100;
+/// A hash, and the two counts.
+const ENTRY_BYTES: usize = 10;
+
+pub fn get(key: &str) -> Option<Repetition> {
+    let (slot, tag) = locate(key);
+    let saved = kv::get(&slot)?;
+    let &[.., keys, copies] = entries(&saved).iter().find(|entry| entry.starts_with(&tag))?;
+    Some(Repetition { keys, copies })
+}
+
+/// Saves or deletes an entry. A full slot drops its oldest one.
+pub fn set(key: &str, value: Option<Repetition>) {
+    let (slot, tag) = locate(key);
+    for _ in 0..MAX_ATTEMPTS {
+        let saved = kv::get(&slot);
+        let mut new: Vec<u8> = Vec::new();
+        if let Some(Repetition { keys, copies }) = value {
+            new.extend(tag.into_iter().chain([keys, copies]));
+        }
+        let old = entries(saved.as_deref().unwrap_or_default());
+        new.extend(old.iter().filter(|entry| !entry.starts_with(&tag)).flatten());
+        new.truncate(MAX_ENTRIES * ENTRY_BYTES);
+        if kv::compare_and_set(&slot, saved.as_deref(), &new, None).unwrap_or(true) {
+            return;
+        }
+    }
+}
+
+fn locate(key: &str) -> (String, [u8; 8]) {
+    let hash = hash(key);
+    (format!("h{:x}", hash % SLOTS), hash.to_le_bytes())
+}
+
+fn entries(bytes: &[u8]) -> &[[u8; ENTRY_BYTES]] {
+    bytes.as_chunks().0
+}

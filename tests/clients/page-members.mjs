@@ -1,0 +1,55 @@
+// A private topic on the page alone: create it, invite two, add a guest and remove a member.
+import assert from "node:assert/strict";
+import { npubEncode } from "nostr-tools/nip19";
+import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
+import { Gateway, assertLayout, browser, checker, go, invite, press, sees, tab } from "./page-setup.mjs";
+
+const gateways = await Promise.all(["ada", "bob", "cy"].map((name) => new Gateway(name, `relay.phone_listen = "127.0.0.1:0"`).start()));
+const [ada, bob, cy] = await Promise.all(gateways.map(async (gateway) => tab(await browser.newContext(), await gateway.run("open", "--print"))));
+const dialog = ada.getByRole("dialog");
+
+/** No terms of the protocol, and no endpoint id, whole or short. */
+const assertPlain = async (page) => assert.doesNotMatch(await page.locator("body").innerText(), /\b(roster|epoch|[\da-f]{8,64})\b/i);
+
+async function create(page) {
+    await go(page, "Topics");
+    await page.getByLabel("Name of the new topic").fill("family");
+    await page.getByLabel("Private").check();
+    await press(page, "Create");
+    await page.getByRole("group", { name: "This gateway" }).waitFor();
+}
+
+await checker(ada)("members and guests", async () => {
+    await Promise.all([ada, cy].map(create));
+    for (const [page, name] of [[bob, "Bob"], [cy, "Cy"]]) {
+        await go(page, "Topics");
+        await page.getByLabel("Name, link or invite").fill(await invite(ada, name));
+        await assertPlain(ada);
+        await press(dialog, "Close");
+        await press(page, "Join");
+    }
+    await cy.getByLabel("Name on this gateway").fill("in-laws");
+    await press(cy.getByRole("dialog"), "Join");
+    await cy.getByRole("heading", { name: "in-laws" }).waitFor();
+
+    await ada.getByLabel("Guest's public key").fill(npubEncode(getPublicKey(generateSecretKey())));
+    await press(ada, "Add guest");
+    await dialog.getByRole("img", { name: /^QR code of ws:.*\/topic\/family$/ }).waitFor();
+    await press(dialog, "Close");
+    await cy.getByRole("group", { name: "Bob" }).waitFor();
+    await ada.getByRole("group", { name: "Bob" }).getByText("has the current secret").waitFor();
+    await Promise.all([ada, bob, cy].map(assertPlain));
+
+    await gateways[1].stop();
+    await press(ada, "Remove: Cy");
+    await press(dialog, "Remove");
+    await sees(ada, /^Cy is removed.*have not heard.*: Bob$/);
+    assert.equal(await ada.getByRole("group", { name: "Cy" }).count(), 0);
+    await assertPlain(ada);
+    await assertLayout(ada, "members");
+    await press(ada, "Remove: guest");
+    await ada.getByRole("button", { name: "Remove: guest" }).waitFor({ state: "detached" });
+});
+
+await browser.close();
+process.exit(0);

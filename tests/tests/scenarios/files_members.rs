@@ -1,0 +1,95 @@
+//! Tests how files travel between the members of a private topic.
+
+use std::fs;
+
+use data_encoding::HEXLOWER;
+use nostr_gateway_tests::{Gateway, events};
+use nostr_sdk::{Event, Keys};
+use sha2::{Digest, Sha256};
+
+use crate::{
+    files::File,
+    private_people::{SOON, friend},
+    private_topics::{becomes, home, publish},
+};
+
+async fn delete(at: &Gateway, keys: &Keys, note: &Event) {
+    publish(at, &[events::event(keys, 5, "", &[&["e", &note.id.to_hex()]], events::now())]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_picture_reaches_all_members_and_is_deleted_with_its_last_note() {
+    let admin = home(None).await;
+    let (mut author, mut away) = (friend(&admin, "author").await, friend(&admin, "away").await);
+    let (keys, quoter) = (Keys::generate(), Keys::generate());
+    let [file, marker] = ["a", "b"].map(File::picture);
+    away.interrupt().await;
+    let notes =
+        [file.share(&author, &keys, "den").await, marker.share(&author, &keys, "den").await];
+    let quote = file.name(&author, &quoter, "den").await;
+    becomes(&admin, &[notes[0].clone(), notes[1].clone(), quote.clone()]).await;
+    file.wait_for_disk(&admin, true).await;
+    marker.wait_until_served(&admin, &[]).await;
+    author.interrupt().await;
+    for note in &notes {
+        delete(&admin, &keys, note).await;
+    }
+    marker.wait_for_disk(&admin, false).await;
+    let away = away.restart().await;
+    file.wait_until_served(&away, &[]).await;
+
+    delete(&away, &quoter, &quote).await;
+    for at in [&admin, &away, &author.restart().await] {
+        file.wait_for_disk(at, false).await;
+        file.assert_unknown(at, &[]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn naming_1000_hashes_brings_no_foreign_file_and_blocks_no_other() {
+    let (admin, keys) = (home(None).await, Keys::generate());
+    let member = friend(&admin, "member").await;
+    admin.command(&["topic", "create", "attic", "--private"]).await.assert_success();
+    let [foreign, shared] = ["a", "b"].map(File::picture);
+    foreign.share(&admin, &keys, "attic").await;
+    let hashes = [foreign.hash.clone()].into_iter().chain((1..1_000).map(|n| format!("{n:064x}")));
+    let links = Vec::from_iter(hashes.map(|hash| format!("http://{}/{hash}", admin.relay)));
+    let notes = [events::note(&Keys::generate(), &links.join(" "))];
+    publish(&member, &notes).await;
+    becomes(&admin, &notes).await;
+    shared.share(&admin, &keys, "den").await;
+    shared.wait_for_disk(&member, true).await;
+    foreign.assert_unknown(&member, &[]).await;
+    assert!(!foreign.path(&member).exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_evicted_file_returns_on_demand_resumed_and_verified() {
+    let (admin, keys) = (home(None).await, Keys::generate());
+    let mut member = friend(&admin, "member").await;
+    member.interrupt().await;
+    let member = member.restart_with(|it| it.set("files", "others_bytes", "150000")).await;
+    let [own, old, new] = ["a", "b", "c"].map(File::picture);
+    own.share(&member, &keys, "den").await;
+    for file in [&old, &new] {
+        file.share(&admin, &keys, "den").await;
+        file.wait_for_disk(&member, true).await;
+        file.wait_until_served(&member, &[]).await;
+    }
+    old.wait_for_disk(&member, false).await;
+
+    // The source's first half is damaged, so only a resumed transfer can succeed.
+    let (head, tail) = old.body.split_at(50_000);
+    fs::write(old.path(&admin), "x".repeat(head.len()) + tail).unwrap();
+    let partial =
+        format!("files/partial/{}-{}", old.hash, HEXLOWER.encode(&Sha256::digest("den")[..16]));
+    fs::write(member.data_dir().join(partial), head).unwrap();
+    old.wait_until_served(&member, &[]).await;
+    new.wait_for_disk(&member, false).await;
+    assert!(own.path(&member).exists());
+
+    fs::write(new.path(&admin), &old.body).unwrap();
+    new.assert_unknown(&member, &[]).await;
+    member.wait_for_metric("nostr_gateway_lies_total", 1, SOON).await;
+    assert!(!new.path(&member).exists());
+}

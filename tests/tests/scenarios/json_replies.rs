@@ -162,6 +162,16 @@ async fn json_replies_keep_their_fields_and_types() {
         a.wait_for_neighbors(topic, 1, REPLY_TIMEOUT).await;
     }
 
+    // Otherwise chance decides whether `status` lists deliveries: B returns an event that crosses a reconciliation.
+    for topic in ["town", "family"] {
+        let note = events::note(&author, &format!("from B in {topic}"));
+        RawClient::connect(&b.topic_url(topic)).await.publish_accepted(&note).await;
+        poll_until("A has counted the delivery", REPLY_TIMEOUT, async || {
+            let status = a.command(&["status", "--json"]).await.json();
+            status["budgets"]["delivered"].get(topic).map(drop)
+        })
+        .await;
+    }
     let secret = events::note(&owner, "secret");
     RawClient::connect(&a.topic_url("family")).await.publish_accepted(&secret).await;
     let draft = a.command(&["inbox", "on", &owner_key, "--address", &inbox, "--json"]).await.json();

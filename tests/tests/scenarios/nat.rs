@@ -60,8 +60,8 @@ async fn gateways_behind_nat_connect_over_an_iroh_relay() {
     let network = Network::create();
     let dht = network.add("dht", 1, 1);
     let testnet = Testnet::in_namespace(DHT_TESTNET, &dht).await;
-    let relay = network.add("relay", 2, 1);
-    let (relay, url) = start_iroh_relay(&relay).await;
+    let relay_host = network.add("relay", 2, 1);
+    let (relay, url) = start_iroh_relay(&relay_host).await;
     let (left, right) = (Lan::behind(&network, 3, 1), Lan::behind(&network, 4, 1));
     let behind = |name, lan: &Lan| {
         gateway(name, lan.add(&network, name, 2))
@@ -99,6 +99,13 @@ async fn gateways_behind_nat_connect_over_an_iroh_relay() {
         (b.topic_status("town").await["state"] == "disconnected").then_some(())
     })
     .await;
+
+    // An absence of over ten seconds counts as an outage, whose end restarts the search.
+    tokio::time::sleep(Duration::from_secs(12)).await;
+    let _relay = start_iroh_relay(&relay_host).await;
+    b.log_line(MEETING * 2, |line| line.contains("the iroh relay is reachable again")).await;
+    b.wait_for_neighbors("town", 1, MEETING * 2).await;
+    carry_both_ways(&a, &b).await;
 }
 
 /// Starts an iroh relay with a self-signed certificate and QUIC address discovery.

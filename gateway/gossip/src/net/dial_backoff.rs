@@ -1,8 +1,8 @@
 //! Limits the dials to peers that do not answer, whichever topic or discovery method asks for them.
 //!
 //! QUIC pads each packet of a dial to 1,200 bytes, and repeats it until the dial ends. So absent peers take
-//! turns, and each turn is a short dial. That delays few reunions: a peer that restarts or changes its network
-//! dials us, and the first answer after an outage gives all others a turn.
+//! turns, and each turn is a short dial. That delays few reunions: a peer dials us when it restarts, changes its
+//! network or reaches its iroh relay again, and the first answer after an outage gives all others a turn.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -23,7 +23,7 @@ const ABSENT_AFTER: Duration = Duration::from_secs(12);
 const GONE_AFTER: Duration = Duration::from_secs(8 * 60);
 /// The time between two turns of all absent peers together, and of all that are gone.
 const ABSENT_INTERVAL: Duration = Duration::from_millis(2_500);
-const GONE_INTERVAL: Duration = Duration::from_secs(40);
+const GONE_INTERVAL: Duration = Duration::from_secs(30);
 /// A peer waits for at most this many turns of others.
 const MAX_TURNS_AHEAD: u32 = 15;
 /// Ends before QUIC repeats its packets for the second time.
@@ -213,10 +213,10 @@ mod tests {
         run::<4>(schedule, start, 12..60);
         assert_eq!(run(schedule, start, 60..120), ([6; 4], 0));
         run::<4>(schedule, start, 120..600);
-        assert_eq!(run(schedule, start, 600..2_200), ([9; 4], 4));
+        assert_eq!(run(schedule, start, 600..2_160), ([12; 4], 4));
         // Those that are gone do not delay one that was just lost.
-        run::<5>(schedule, start, 2_200..2_240);
-        assert_eq!(run(schedule, start, 2_240..2_400), ([1, 1, 1, 1, 64], 0));
+        run::<5>(schedule, start, 2_160..2_200);
+        assert_eq!(run(schedule, start, 2_200..2_320), ([1, 1, 1, 1, 48], 0));
     }
 
     #[test]

@@ -36,8 +36,11 @@ const UNUSED_AFTER: Duration = Duration::from_secs(15);
 /// If the clock advances by more than this between two checks, the machine has slept. The monotonic clock
 /// does not count that time.
 const SLEEP_S: u64 = 15;
+/// If no iroh relay was connected for this long, the way to the internet may have been down. This machine's
+/// interfaces do not show that.
+const OFFLINE_AFTER: Duration = Duration::from_secs(10);
 
-/// Watches the interfaces, the clock and all connections.
+/// Watches the interfaces, the clock, the iroh relay and all connections.
 pub struct NetworkMonitor {
     stack: Arc<StackHandle>,
     topics: Arc<TopicRegistry>,
@@ -47,6 +50,8 @@ pub struct NetworkMonitor {
     changed_at: Option<Instant>,
     /// The time of the last check, if it has probed the connections.
     probed_at: Option<Instant>,
+    /// The first check that found no iroh relay connected, if none has since.
+    offline_since: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -97,7 +102,8 @@ impl Activity {
 
 impl NetworkMonitor {
     pub fn new(stack: Arc<StackHandle>, topics: Arc<TopicRegistry>) -> Self {
-        Self { stack, topics, activity: HashMap::new(), changed_at: None, probed_at: None }
+        let (activity, changed_at, probed_at, offline_since) = Default::default();
+        Self { stack, topics, activity, changed_at, probed_at, offline_since }
     }
 
     /// Runs until shutdown. An endpoint on loopback does not depend on the interfaces.
@@ -129,6 +135,7 @@ impl NetworkMonitor {
                     if std::mem::replace(&mut clock, unix_now()).abs_diff(clock) > SLEEP_S {
                         self.changed("the machine slept, or its clock was set");
                     }
+                    self.check_relay();
                     if self.check() {
                         sleep(NEIGHBOR_DOWN_DELAY).await;
                     }
@@ -144,6 +151,18 @@ impl NetworkMonitor {
         self.stack.connection_tracker().connections().iter().for_each(probe);
         self.stack.network_changed();
         self.topics.each(|topic| topic.state.search.restart());
+    }
+
+    /// Ends the backoff of dials and discovery when the iroh relay returns.
+    fn check_relay(&mut self) {
+        let relays = self.stack.endpoint().home_relay_status().get();
+        if !relays.iter().any(|relay| relay.is_connected()) {
+            self.offline_since.get_or_insert_with(Instant::now);
+        } else if self.offline_since.take().is_some_and(|since| since.elapsed() >= OFFLINE_AFTER) {
+            tracing::info!("the iroh relay is reachable again; searching for peers");
+            self.stack.connection_tracker().backoff.reset();
+            self.topics.each(|topic| topic.state.search.restart());
+        }
     }
 
     /// Records which connections have received packets. Returns the time of the sample.

@@ -11,12 +11,12 @@ use rand::Rng;
 use crate::discovery::rounds;
 use crate::swarm::overlay::ACTIVE_VIEW_CAPACITY;
 
-/// Lost neighbors are dialed for this long.
+/// Lost neighbors are dialed for this long. Later they are joined only if something else has connected them.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
 /// By then, all connections to a lost neighbor have timed out. A peer that is still connected has left the
 /// topic on purpose.
 const LEAVE_GRACE: Duration = Duration::from_secs(10);
-/// Former neighbors tracked per topic. More than are ever lost at once.
+/// Former neighbors tracked per topic. The oldest is replaced.
 const MAX_LOST: usize = 64;
 
 /// The former neighbors of one topic. Only decides; the caller provides time, randomness and connection
@@ -32,8 +32,10 @@ struct Gone {
 impl LostNeighbors {
     /// Adds a former neighbor, whatever the reason.
     pub fn add(&mut self, peer: EndpointId, now: Instant) {
-        if self.0.len() < MAX_LOST {
-            self.0.insert(peer, Gone { since: now, is_lost: false });
+        self.0.insert(peer, Gone { since: now, is_lost: false });
+        if self.0.len() > MAX_LOST {
+            let oldest = self.0.iter().min_by_key(|(_, gone)| gone.since).map(|(peer, _)| *peer);
+            self.keep(|peer| Some(*peer) != oldest);
         }
     }
 
@@ -50,18 +52,24 @@ impl LostNeighbors {
         is_silent: impl Fn(&EndpointId) -> bool,
         random: &mut impl Rng,
     ) -> Vec<EndpointId> {
+        self.keep(|peer| !neighbors.contains(peer));
+        let mut due = Vec::new();
         self.0.retain(|peer, gone| {
-            gone.is_lost |= is_silent(peer);
-            let remembered = if gone.is_lost { GIVE_UP_AFTER } else { LEAVE_GRACE };
-            let ago = now.saturating_duration_since(gone.since);
-            ago < remembered && !neighbors.contains(peer)
+            let (is_silent, ago) = (is_silent(peer), now.saturating_duration_since(gone.since));
+            gone.is_lost |= is_silent;
+            if !gone.is_lost {
+                return ago < LEAVE_GRACE;
+            }
+            // One that returns late is asked once, because it may have left the topic.
+            let is_recent = ago < GIVE_UP_AFTER;
+            due.extend((is_recent || !is_silent).then_some(*peer));
+            is_recent || is_silent
         });
         let room = ACTIVE_VIEW_CAPACITY.saturating_sub(neighbors.len());
         if room == 0 {
             return Vec::new();
         }
-        let lost = self.0.iter().filter(|(_, gone)| gone.is_lost);
-        rounds::some(room, lost.map(|(peer, _)| *peer).collect(), random)
+        rounds::some(room, due, random)
     }
 }
 
@@ -103,6 +111,25 @@ mod tests {
         assert!(due(&neighbors, GIVE_UP_AFTER / 2).is_empty(), "there is no room");
         neighbors.remove(&h);
         assert!(due(&neighbors, GIVE_UP_AFTER).is_empty(), "given up after some minutes");
+    }
+
+    #[test]
+    fn a_neighbor_that_returns_late_in_another_topic_is_joined_once() {
+        let (start, random) = (Instant::now(), &mut rand::rng());
+        let (mut lost, neighbors, [a, ..]) = parted(start);
+        assert_eq!(lost.due(&neighbors, start + RECONNECT_INTERVAL, |_| true, random).len(), 3);
+        let late = start + GIVE_UP_AFTER * 100;
+        assert_eq!(lost.due(&neighbors, late, |_| true, random), []);
+        assert_eq!(lost.due(&neighbors, late, |peer| *peer != a, random), [a]);
+        assert_eq!(lost.due(&neighbors, late, |peer| *peer != a, random), []);
+    }
+
+    #[test]
+    fn a_newly_lost_neighbor_replaces_the_oldest() {
+        let (start, mut lost) = (Instant::now(), LostNeighbors::default());
+        let all = peers::<{ MAX_LOST + 1 }>();
+        (0..).zip(all).for_each(|(n, peer)| lost.add(peer, start + RECONNECT_INTERVAL * n));
+        assert_eq!(BTreeSet::from_iter(lost.0.keys()), BTreeSet::from_iter(&all[1..]));
     }
 
     #[test]

@@ -20,6 +20,16 @@ async fn libtorrent(network: &Network) -> (Testnet, Namespace) {
     (Testnet::libtorrent(&host, "measure topics").await.expect("libtorrent for Python"), host)
 }
 
+/// Starts an iroh relay. Returns it and its URL, as a TOML string.
+async fn iroh_relay(host: &Namespace) -> (Child, String) {
+    let address = format!("{}:3340", host.address());
+    let mut command = host.command(Path::new(&beside("iroh-relay")));
+    command.args(["--bind", &address]).env("RUST_LOG", "warn");
+    let relay = Child::spawn("iroh-relay", command);
+    relay.stdout_line(Duration::from_secs(30), |line| line == "ready").await;
+    (relay, format!(r#""http://{address}""#))
+}
+
 /// The p50, p99 and maximum, in seconds.
 fn percentiles(times: &[Duration]) -> [f64; 3] {
     let times = Samples::of(times.iter().map(Duration::as_secs_f64));
@@ -81,6 +91,59 @@ pub async fn outages(setup: &Setup) -> Vec<Row> {
         within_five_seconds(format!("outage: {outage:?}"), "complete ≤ 5 s after", &times)
     }))
     .await
+}
+
+/// Pairs of gateways lose all packets for about ten minutes, and their interfaces do not show it.
+pub async fn silent(setup: &Setup) -> Vec<Row> {
+    let (network, pairs) = (network(), setup.or(7, 1));
+    let (dht, dht_host) = libtorrent(&network).await;
+    let (_relay, url) = iroh_relay(&dht_host).await;
+    let host = |n: u8| Arc::new(network.add(&format!("h{n}"), n, 1));
+    let hosts = Vec::from_iter((2..2 + 4 * pairs).map(host));
+    let trial = async |pair: u8, relays: &str| {
+        let (hosts, topics) =
+            (&hosts[usize::from(2 * pair)..][..2], ["a", "b"].map(|name| format!("{name}{pair}")));
+        let gateways = join_all(hosts.iter().map(|host| {
+            let builder = setup.builder("silent").namespace(host.clone()).dht(&dht);
+            builder.topics(&[&topics[0], &topics[1]]).set("endpoint", "iroh_relays", relays).start()
+        }))
+        .await;
+        let meet = async || {
+            for topic in &topics {
+                gateways[0].wait_for_neighbors(topic, 1, Duration::from_secs(600)).await;
+            }
+        };
+        let cut_off = |yes: bool| {
+            for other in [&*hosts[0], &dht_host] {
+                for (here, there) in [(other, &*hosts[1]), (&*hosts[1], other)] {
+                    let rule = format!("ip saddr {} drop", there.address());
+                    let table = format!("from{}", there.address().octets()[3]);
+                    here.filter(&table, "input", if yes { &rule } else { "" });
+                }
+            }
+        };
+        meet().await;
+        // Until they have saved each other.
+        sleep(Duration::from_secs(setup.or(30, 0))).await;
+        cut_off(true);
+        // The pairs return at different points of their backoff.
+        sleep(Duration::from_secs(setup.or(570 + 4 * u64::from(pair), 1))).await;
+        let status = gateways[0].topic_status(&topics[0]).await;
+        assert!(setup.quick || status["neighbors"][0].is_null(), "no outage: {status}");
+        cut_off(false);
+        let back = Instant::now();
+        meet().await;
+        back.elapsed()
+    };
+    let (with, without) = tokio::join!(
+        join_all((0..pairs).map(|pair| trial(pair, &url))),
+        join_all((pairs..2 * pairs).map(|pair| trial(pair, r#""disabled""#))),
+    );
+    let goal = "neighbors in both topics ≤ 5 s after";
+    vec![
+        within_five_seconds("silent outage, iroh relay".to_owned(), goal, &with),
+        within_five_seconds("silent outage, no relay".to_owned(), goal, &without),
+    ]
 }
 
 pub async fn unread(setup: &Setup) -> Row {
@@ -159,17 +222,12 @@ pub async fn crowd(setup: &Setup, count: u8, rate: u8) -> Vec<Row> {
 pub async fn quiet(setup: &Setup) -> Row {
     let network = network();
     let (dht, dht_host) = libtorrent(&network).await;
-    let address = format!("{}:3340", dht_host.address());
-    let mut command = dht_host.command(Path::new(&beside("iroh-relay")));
-    command.args(["--bind", &address]).env("RUST_LOG", "warn");
-    let relay = Child::spawn("iroh-relay", command);
-    relay.stdout_line(Duration::from_secs(30), |line| line == "ready").await;
+    let (_relay, url) = iroh_relay(&dht_host).await;
     let hosts = Vec::from_iter((2..9).map(|n| Arc::new(network.add(&format!("h{n}"), n, 1))));
     let mut gateways = Vec::new();
     for host in &hosts {
         let builder =
             setup.builder("quiet").namespace(host.clone()).topics(&[TOPIC, "b"]).dht(&dht);
-        let url = format!(r#""http://{address}""#);
         gateways.push(builder.set("endpoint", "iroh_relays", &url).start().await);
     }
     settle(&gateways).await;

@@ -42,6 +42,7 @@ pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
         named("blocked", internet::meetings(setup, Some(2))),
         named("restarts", internet::restarts(setup)),
         named("outages", internet::outages(setup)),
+        named("silent", internet::silent(setup)),
         named("unread", internet::unread(setup)),
         named("forty", internet::crowd(setup, 40, 25)),
         named("crowd", internet::crowd(setup, 150, 5)),

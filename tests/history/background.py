@@ -1,5 +1,6 @@
 """Operations with plugins that work in the background. Each seed runs them once, before the random faults."""
 
+import json
 import shutil
 import signal
 import time
@@ -86,8 +87,8 @@ def add_fixture(world: World, at: Gateway) -> None:
 def wait_for_job(world: World, at: Gateway, dice: Random) -> None:
     """An event waits for its job across a kill and a restore. Once released, it is due like any other."""
 
-    def publish(content: str) -> tuple[Event, str]:
-        event = Event(world.keys[AUTHOR].sign(NOTE, at.now(), [], content), AUTHOR, at.name, at.topics[0])
+    def publish(content: str, *tags: list[str]) -> tuple[Event, str]:
+        event = Event(world.keys[AUTHOR].sign(NOTE, at.now(), tags, content), AUTHOR, at.name, at.topics[0])
         world.events.append(event)
         event.acknowledged, remark = at.publish(event.signed, at.topics[0], None)
         world.log(f"{event} {content}: OK {event.acknowledged} {remark}", at, [event])
@@ -95,11 +96,14 @@ def wait_for_job(world: World, at: Gateway, dice: Random) -> None:
 
     event, remark = publish("wait gate")
     assert "held for a check" in remark, f"{at} has not held {event}: {remark}"
+    deleted, _ = publish("wait gate", ["alt", "to be deleted"])
+    at.run("delete", json.dumps({"ids": [deleted.id]}), "--yes")
     crash(world, at)
     backup(world, at, dice)
     restore(world, at, dice)
     assert not any(event.id in gateway.export() for gateway in world.all), f"{event} is stored before its release"
     publish("queue set gate release")
     wait_until(lambda: event.id in at.export(), f"{at} releases {event}")
+    assert deleted.id not in at.export(), f"{at} has released {deleted}, which its operator deleted"
     event.acknowledged = True
     at.dropped.remove(event.id)

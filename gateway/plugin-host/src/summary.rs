@@ -44,6 +44,9 @@ pub struct PluginSummary {
     /// Says what is missing, if its settings let every event pass.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub passes_all: Option<String>,
+    /// The number of events that wait for its jobs, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<u32>,
 }
 
 impl Manifest {

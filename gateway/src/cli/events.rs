@@ -148,6 +148,7 @@ pub fn delete(args: DeleteArgs, global: &GlobalArgs) -> Outcome {
             topic: topic.clone(),
             count: true,
             peer: peer.clone(),
+            waiting: true,
         })?
         .number();
     let mut deleted = 0;

@@ -139,7 +139,7 @@ impl Command for Status {
             sites: running.sites.status(),
             upstreams: running.streams.status(),
             config: running.reload.state(),
-            plugins: gateway.core()?.plugins.summary(),
+            plugins: super::plugin::summaries(gateway).await?,
             secrets: gateway.secrets()?.location().as_str().to_owned(),
             sharing: None,
         })

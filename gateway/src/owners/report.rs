@@ -152,7 +152,7 @@ impl OwnerService {
             }
             return Err(OwnerError::Unknown(format!(
                 "the event {id} is not stored here: it never arrived, is ephemeral, or was refused, \
-                 replaced or deleted"
+                 replaced or deleted; see `nostr-gateway refused --id {id}`"
             )));
         };
         let peer = self.setup.store.deliverer_of(id).await?.map(|peer| peer.to_string());

@@ -41,8 +41,17 @@ pub(super) fn add(
         }
         return Ok(());
     };
+    add_keys(connection, address.into_iter().chain([event.id]), &placement)
+}
+
+/// Records ids or address keys.
+pub(super) fn add_keys(
+    connection: &Connection,
+    keys: impl IntoIterator<Item = EventId>,
+    placement: &Placement,
+) -> rusqlite::Result<()> {
     let topics = serde_json::json!(placement.topics).to_string();
-    for key in address.into_iter().chain([event.id]) {
+    for key in keys {
         connection
             .prepare_cached("INSERT OR REPLACE INTO removed_private (key, topics) VALUES (?1, ?2)")?
             .execute((key.0, &topics))?;

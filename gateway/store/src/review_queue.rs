@@ -9,7 +9,7 @@ use nostr_gateway_protocol::EventId;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
-    Store, audience,
+    Store, audience, discarded, removed_private,
     write::{queue::WriteCommand, remove},
 };
 
@@ -32,6 +32,33 @@ impl Store {
             Box::new(|queued| done(queued.map(|count| count > 0))),
         ));
     }
+
+    /// The events that wait for jobs.
+    pub async fn waiting(&self) -> Result<Vec<PendingReview>, StoreError> {
+        self.select("SELECT * FROM review_queue WHERE waiting IS NOT NULL", (), read).await
+    }
+
+    /// The number of events that wait for each plugin, by the name under which it stores its data.
+    pub async fn waiting_counts(&self) -> Result<Vec<(String, u32)>, StoreError> {
+        let sql =
+            "SELECT key, count(*) FROM review_queue, json_each(waiting, '$.jobs') GROUP BY key";
+        self.select(sql, (), |row| row.try_into()).await
+    }
+}
+
+/// Removes an event that the operator deletes, with the records of a stored one. Returns whether it was there.
+pub(super) fn remove_deleted(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
+    let mut delete =
+        connection.prepare_cached("DELETE FROM review_queue WHERE id = ?1 RETURNING *")?;
+    let Some(PendingReview { event, placement, .. }) = delete.query_row([id.0], read).optional()?
+    else {
+        return Ok(false);
+    };
+    discarded::add_removed(connection, &event)?;
+    if placement.audience == Audience::Private && !placement.is_from_relay {
+        removed_private::add_keys(connection, [*id], &placement)?;
+    }
+    Ok(true)
 }
 
 /// Returns whether the event is in the queue now.

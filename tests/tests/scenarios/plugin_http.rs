@@ -130,6 +130,20 @@ async fn the_blocklist_keeps_its_last_good_list_across_a_restart() {
         client.publish_rejected(&events::note(&spammer, "hello"), "blocked").await;
         client.publish_accepted(&note("sorry")).await;
     }
+    assert!(!run(&gateway, "status").await.contains("never been downloaded"));
+
+    run(&gateway, "plugin add blocklist --shadow").await;
+    run(&gateway, "plugin disable blocklist").await;
+    connect(&gateway).await.publish_accepted(&note("casino")).await;
+    let shadow = gateway.command(&["plugin", "show", "blocklist-shadow", "--json"]).await.json();
+    assert_eq!(shadow["calls"]["reject"], 1, "it has the live version's list: {shadow}");
+
+    let broken = server.set("/new", "500 Internal Server Error", "");
+    run(&gateway, &format!("plugin config blocklist-shadow lists={broken}")).await;
+    poll_until("the status names the missing file", SOON, async || {
+        run(&gateway, "status").await.contains("a file has never been downloaded").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

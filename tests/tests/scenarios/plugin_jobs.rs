@@ -95,6 +95,30 @@ async fn waiting_events_survive_a_crash_outside_the_review_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn waiting_events_are_counted_and_can_be_deleted() {
+    let gateway = install(builder(), &["one"], &[]).start().await;
+    let mut client = connect(&gateway).await;
+    let [deleted, kept] = ["wait gate", "wait gate"].map(note);
+    for event in [&deleted, &kept] {
+        hold(&mut client, event).await;
+    }
+    let shows = async |text: &str| {
+        for command in [&["status"][..], &["plugin", "list"], &["plugin", "show", "one"]] {
+            let shown = gateway.command(command).await.stdout;
+            assert!(shown.contains(text), "{shown}");
+        }
+    };
+    shows("2 events wait for its jobs").await;
+    let filter = json!({"ids": [deleted.id.to_hex()]}).to_string();
+    let reply = gateway.command(&["delete", &filter, "--yes", "--json"]).await.json();
+    assert_eq!(reply, json!({"matches": 1, "deleted": 1}));
+    shows("1 event waits for its jobs").await;
+    ask(&mut client, "now set gate release").await;
+    wait_until_stored(&mut client, &kept).await;
+    assert!(!is_stored(&mut client, &deleted).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_event_needs_the_release_of_each_plugin_that_holds_it() {
     let gateway = install(builder(), &["one", "two"], &[]).start().await;
     let mut client = connect(&gateway).await;

@@ -95,12 +95,22 @@ impl ChainEntry {
             previous: self.previous.clone(),
             state,
             update,
-            passes_all: self.plugin().and_then(|plugin| {
-                if plugin.shared.downloads.is_none() && plugin.manifest.urls().next().is_some() {
-return Some(format!("its URLs are not fetched without `nostr-gateway plugin enable {} --grant downloads`", self.id));
-}
-plugin.manifest.passes_all(!plugin.shared.owners.all().is_empty())
-            }),
+            passes_all: self.plugin().and_then(|plugin| self.missing(plugin, failures > 0)),
+            waiting: None,
+        }
+    }
+
+    /// Says what the plugin lacks to do its work.
+    fn missing(&self, plugin: &Plugin, has_failed: bool) -> Option<String> {
+        let id = &self.id;
+        match &plugin.shared.downloads {
+            None if plugin.manifest.urls().next().is_some() => Some(format!(
+                "its URLs are not fetched without `nostr-gateway plugin enable {id} --grant downloads`"
+            )),
+            Some(files) if has_failed && files.load().values().any(Option::is_none) => Some(
+                format!("a file has never been downloaded; see `nostr-gateway plugin log {id}`"),
+            ),
+            _ => plugin.manifest.passes_all(!plugin.shared.owners.all().is_empty()),
         }
     }
 

@@ -70,7 +70,9 @@ pub enum InstallError {
     Exists { id: String, folder: PathBuf },
     #[error("there is no plugin {id} in {}", dir.display())]
     Unknown { id: String, dir: PathBuf },
-    #[error("with the installed settings, {0}\nchange them, or for [config] use --reset-config")]
+    #[error(
+        "with the installed settings, {0}\nif they are the cause, change them, or for [config] use --reset-config"
+    )]
     Unfit(String),
     #[error("plugin {0} has no previous version")]
     NoPrevious(String),

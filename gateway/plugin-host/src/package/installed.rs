@@ -115,6 +115,7 @@ fn details(folder: PathBuf, granted: &Grants) -> PluginDetails {
         state,
         update: None,
         passes_all,
+        waiting: None,
     };
     PluginDetails {
         manifest,

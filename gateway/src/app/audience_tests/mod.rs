@@ -248,7 +248,10 @@ impl World {
         let filter = format!(r#"{{"ids":["{}"]}}"#, event.id);
         let export: Box<dyn AnyCommand> =
             Box::new(Export { filter: Some(filter.clone()), topic: None });
-        for command in [export, Box::new(Scan { filter, topic: None, count: false, peer: None })] {
+        for command in [
+            export,
+            Box::new(Scan { filter, topic: None, count: false, peer: None, waiting: false }),
+        ] {
             let [line] = &self.run(command).await[..] else { panic!("one line is expected") };
             let marked = line["private"].as_array().map(|marks| {
                 BTreeSet::from_iter(marks.iter().map(|mark| mark["topic"].as_str().unwrap()))

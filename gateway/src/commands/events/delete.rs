@@ -1,16 +1,16 @@
-//! Permanently deletes stored events. Peers and relays cannot bring them back.
+//! Permanently deletes events that are stored, or wait for a plugin's job. Peers and relays cannot bring them back.
 
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{delivered_by, matches::MatchPager, shortened};
+use super::{delivered_by, matches::MatchPager, shortened, waiting};
 use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, Needs},
     pipeline::{EventWriter, Removal},
     plural::pluralize,
-    protocol::{EventId, TopicName},
+    protocol::TopicName,
     tasks,
 };
 
@@ -60,17 +60,17 @@ impl Command for Delete {
         }
         let (steps, mut count) = (gateway.begin(self), Logged(0));
         let delete_all = async {
-            let mut delivered = match &self.peer {
+            // Waiting events come first, so that one which is released now is found among the stored ones.
+            let mut page = match &self.peer {
                 Some(peer) => {
-                    Some(delivered_by(gateway, peer, &self.filter, self.topic.as_ref()).await?)
+                    delivered_by(gateway, peer, &self.filter, self.topic.as_ref()).await?
                 }
-                None => None,
+                None => waiting(gateway, &self.filter, self.topic.as_ref()).await?,
             };
             loop {
-                let page: Vec<EventId> = match &mut delivered {
-                    Some(ids) => std::mem::take(ids),
-                    None => matches.next().await?.iter().map(|event| event.id).collect(),
-                };
+                if self.peer.is_none() {
+                    page.extend(matches.next().await?.iter().map(|event| event.id));
+                }
                 if page.is_empty() {
                     break;
                 }
@@ -83,6 +83,7 @@ impl Command for Delete {
                     tokio::time::sleep(started_at.elapsed().min(Duration::from_secs(1))).await;
                     steps.send(Deleted { deleted: count.0 }).await;
                 }
+                page.clear();
             }
             Ok(())
         };

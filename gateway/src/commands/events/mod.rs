@@ -19,14 +19,19 @@ pub use scan::Scan;
 pub use share::Share;
 
 use super::{CommandError, Context, Entry, entry, key_or_peer::peer_id};
-use crate::protocol::{EventId, Filter, TopicName};
+use crate::{
+    pipeline::PendingReview,
+    protocol::{EventId, Filter, TopicName},
+};
 
 pub const ALL: &[Entry] = &[
     entry::<Import>(
         "`events`: one per line, `first`: number of the first line [`topics`, `budget`: true]",
     ),
     entry::<Export>("[`filter`: JSON as a string, `topic`]"),
-    entry::<Scan>("`filter`: JSON as a string [`topic`, `count`: true, with it `peer`]"),
+    entry::<Scan>(
+        "`filter`: JSON as a string [`topic`, `count`: true, with it `peer` or `waiting`: true]",
+    ),
     entry::<Delete>("`filter`: JSON as a string [`topic`, `peer`]"),
     entry::<Share>("`id`, `topic`"),
 ];
@@ -79,6 +84,25 @@ async fn delivered_by(
 ) -> Result<Vec<EventId>, CommandError> {
     let (peer, filter) = (peer_id(peer)?, filter(filter_text)?);
     Ok(gateway.store.delivered_by(peer, &filter, topic).await?)
+}
+
+/// The matching events that wait for a plugin's job, and are not stored. A `limit` selects among stored events only.
+async fn waiting(
+    gateway: &Context,
+    filter_text: &str,
+    topic: Option<&TopicName>,
+) -> Result<Vec<EventId>, CommandError> {
+    let (filter, mut ids) = (filter(filter_text)?, Vec::new());
+    for PendingReview { event, placement, .. } in gateway.store.waiting().await? {
+        if filter.limit.is_none()
+            && filter.matches(&event)
+            && topic.is_none_or(|topic| placement.topics.contains(topic))
+            && gateway.store.locate(event.id).await?.is_none()
+        {
+            ids.push(event.id);
+        }
+    }
+    Ok(ids)
 }
 
 /// Fails when no stored event was ever in the topic.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{Listed, STEP_BYTES, delivered_by, marks::Marks, matches::MatchPager};
+use super::{Listed, STEP_BYTES, delivered_by, marks::Marks, matches::MatchPager, waiting};
 use crate::{
     commands::{
         Audited, Command, CommandError, Context, LongCommand, Needs, execution::Steps, topic,
@@ -38,6 +38,10 @@ pub struct Scan {
     #[arg(skip)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
+    /// For `delete`: also counts the events that wait for a plugin's job.
+    #[arg(skip)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -83,12 +87,15 @@ impl Command for Scan {
         if matches.is_search() {
             wait_for_index(&gateway.store, &steps).await?;
         }
+        let mut found = 0;
+        if self.count && self.waiting {
+            found = waiting(gateway, &self.filter, self.topic.as_ref()).await?.len() as u64;
+        }
         if self.count
             && let Some(count) = matches.exact_count().await?
         {
-            return Ok(Scanned::Count(count));
+            return Ok(Scanned::Count(found + count));
         }
-        let mut found = 0;
         while let page @ [_, ..] = &matches.next().await?[..] {
             found += page.len() as u64;
             if self.count {

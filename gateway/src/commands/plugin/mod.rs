@@ -17,6 +17,7 @@ pub use text::{details, requirements, state, table_of};
 use super::{Audited, Command, CommandError, Context, Entry, entry};
 use crate::{
     page::Role,
+    pipeline::PUBLIC_DATA,
     plugins::{
         PluginChain, PluginDetails, PluginState, PluginSummary,
         package::{
@@ -57,6 +58,23 @@ fn rescan(plugins: &PluginChain, folder: Option<String>) -> Result<(), CommandEr
     plugins.rescan(folder).then_some(()).ok_or_else(|| CommandError::failed(why))
 }
 
+/// The running plugins, with the number of events that wait for each.
+pub(super) async fn summaries(gateway: &Context) -> Result<Vec<PluginSummary>, CommandError> {
+    let mut plugins = gateway.core()?.plugins.summary();
+    add_waiting(gateway, &mut plugins).await;
+    Ok(plugins)
+}
+
+async fn add_waiting(gateway: &Context, plugins: &mut [PluginSummary]) {
+    // `status` must also work with a damaged database.
+    for (name, count) in gateway.store.waiting_counts().await.unwrap_or_default() {
+        let id = name.trim_end_matches(PUBLIC_DATA);
+        if let Some(plugin) = plugins.iter_mut().find(|plugin| plugin.id == id) {
+            *plugin.waiting.get_or_insert(0) += count;
+        }
+    }
+}
+
 #[derive(Clone, Serialize, Deserialize)]
 pub struct PluginList {}
 
@@ -71,8 +89,8 @@ impl Command for PluginList {
     type Reply = Plugins;
 
     async fn run(&self, gateway: &Context) -> Result<Plugins, CommandError> {
-        let plugins = &gateway.core()?.plugins;
-        Ok(Plugins { dir: plugins.dir().to_owned(), plugins: plugins.summary() })
+        let dir = gateway.core()?.plugins.dir().to_owned();
+        Ok(Plugins { dir, plugins: summaries(gateway).await? })
     }
 
     fn audit(&self, _: Option<&Plugins>) -> Audited {
@@ -93,10 +111,11 @@ impl Command for PluginShow {
     async fn run(&self, gateway: &Context) -> Result<PluginDetails, CommandError> {
         let (plugins, id) = (gateway.core()?.plugins.clone(), self.id.clone());
         let data_dir = gateway.data_dir.clone();
-        tasks::blocking(move || {
-            plugins.describe(&id, &data_dir).ok_or_else(|| unknown(&plugins, &id))
-        })
-        .await?
+        let describe =
+            move || plugins.describe(&id, &data_dir).ok_or_else(|| unknown(&plugins, &id));
+        let mut details = tasks::blocking(describe).await??;
+        add_waiting(gateway, std::slice::from_mut(&mut details.summary)).await;
+        Ok(details)
     }
 
     fn audit(&self, _: Option<&PluginDetails>) -> Audited {

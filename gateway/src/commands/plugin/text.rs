@@ -106,6 +106,9 @@ pub fn state(plugin: &PluginSummary) -> String {
     };
     text.extend((!plugin.sandboxed).then_some(" (not sandboxed)"));
     text.extend(plugin.dry_run.then_some(" in shadow mode (dry run)"));
+    text.extend(plugin.waiting.map(|count| {
+        format!("; {} for its jobs", pluralize(count.into(), "event waits", "events wait"))
+    }));
     text.extend(plugin.passes_all.iter().map(|why| format!("; {why}")));
     text.extend(
         plugin

@@ -9,7 +9,7 @@ use crate::{
     accounts, discarded, event_rows, hidden,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
-    removed_private,
+    removed_private, review_queue,
     tag_keys::{tag_key, tag_keys},
     totals::WHOLE_STORE,
 };
@@ -129,10 +129,11 @@ pub(crate) fn remove_requested(
         Removal::Events(ids) => {
             let mut removed = 0;
             for id in ids {
+                let mut was_here = review_queue::remove_deleted(connection, id)?;
                 if let Some(found) = event_rows::row_of(connection, id)? {
-                    removed +=
-                        u64::from(remove_row(connection, changed, found, DiscardReason::Removed)?);
+                    was_here |= remove_row(connection, changed, found, DiscardReason::Removed)?;
                 }
+                removed += u64::from(was_here);
             }
             Ok(removed)
         }

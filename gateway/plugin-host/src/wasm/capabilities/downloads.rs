@@ -45,7 +45,10 @@ pub fn path(services: &HostServices, id: &str, url: &str) -> Option<PathBuf> {
 }
 
 pub(super) fn saved(manifest: &Manifest, services: &HostServices) -> Files {
-    let read = |url| Some(fs::read(path(services, &manifest.id, url)?).ok()?.into());
+    // A shadow version starts with the copies of the live one, so that their verdicts can be compared.
+    let ids = [Some(&manifest.id), manifest.shadow_of.as_ref()].into_iter().flatten();
+    let read =
+        |url| ids.clone().find_map(|id| fs::read(path(services, id, url)?).ok()).map(Arc::from);
     manifest.urls().map(|url| (url.to_owned(), read(url))).collect()
 }
 

@@ -463,10 +463,14 @@ def web_of_trust(world: World, at: Gateway, _: Random) -> None:
 @operation(3)
 def leave(world: World, at: Gateway, dice: Random) -> None:
     if topics := sorted(at.joined - {at.topics[0], PRIVATE_TOPIC if at is world.admin else ""}):
-        at.run("topic", "leave", topic := dice.choice(topics))
-        at.joined.remove(topic)
-        at.due_context = [due for due in at.due_context if due[2] != topic]
-        world.log(f"leave {topic}", at)
+        leave_topic(world, at, dice.choice(topics))
+
+
+def leave_topic(world: World, at: Gateway, topic: str) -> None:
+    at.run("topic", "leave", topic)
+    at.joined.remove(topic)
+    at.due_context = [due for due in at.due_context if due[2] != topic]
+    world.log(f"leave {topic}", at)
 
 
 @operation(6)
@@ -556,8 +560,8 @@ def remove_member(world: World, _: Gateway, dice: Random) -> None:
 
 
 @operation(2)
-def phone_guest(world: World, at: Gateway, _: Random) -> None:
-    """A guest reads and writes the private topic, no other, and only until `topic disallow`."""
+def phone_guest(world: World, at: Gateway, dice: Random) -> None:
+    """A guest reads and writes the private topic, no other, and only until `topic disallow` or `topic leave`."""
     if PRIVATE_TOPIC in at.joined:
         key, event = world.keys[PHONE_GUEST], world.write(at, PHONE_GUEST, NOTE, PRIVATE_TOPIC)
         at.run("topic", "allow", PRIVATE_TOPIC, PHONE_GUEST_NPUB)
@@ -567,7 +571,10 @@ def phone_guest(world: World, at: Gateway, _: Random) -> None:
         inside = {e.id for e in world.events if e.id in ids and PRIVATE_TOPIC in allowed_topics(e, world.events)}
         assert world.old or ids == inside, f"{at}: the guest got {ids - inside} of other topics"
         assert at.use_phone(at.topics[0], key, event.signed) == (False, set()), f"{at}: a guest used {at.topics[0]}"
-        at.run("topic", "disallow", PRIVATE_TOPIC, PHONE_GUEST_NPUB)
+        if at is world.admin or dice.random() < 0.5:
+            at.run("topic", "disallow", PRIVATE_TOPIC, PHONE_GUEST_NPUB)
+        else:
+            leave_topic(world, at, PRIVATE_TOPIC)
         assert at.use_phone(PRIVATE_TOPIC, key, event.signed) == (False, set()), f"{at} has served a revoked guest"
 
 

@@ -106,7 +106,21 @@ async fn a_guest_gets_one_topic_until_that_is_undone() {
     for path in ["", "/topic/attic", "/topic/town"] {
         assert!(connect(&url.replace("/topic/den", path)).await.is_none(), "{path}");
     }
+    let backup = gateway.config_file().with_file_name("backup").display().to_string();
+    run(&gateway, &format!("backup {backup} --with-key")).await;
     run(&gateway, &format!("topic disallow den {npub}")).await;
     phone.read_until_close().await;
     assert!(connect(url).await.is_none());
+
+    run(&gateway, &format!("topic allow den {npub}")).await;
+    let mut phone = connect(url).await.unwrap();
+    assert!(run(&gateway, "topic leave den --forget-admin-key").await.contains(&npub));
+    phone.read_until_close().await;
+    assert!(connect(url).await.is_none());
+
+    // A new machine cannot know that the guest was revoked.
+    let new = builder("new", None);
+    let restored = new.command(&["restore", &backup]).await;
+    assert!(restored.stderr.contains(&npub), "{restored:?}");
+    assert!(!run(&new.start().await, "topic members den").await.contains("guest:"));
 }

@@ -14,7 +14,7 @@ use crate::{
         TopicStore,
         moderation::{Change, RuleList},
     },
-    protocol::{TopicName, kinds, private::epochs::Epochs},
+    protocol::{PublicKey, TopicName, kinds, private::epochs::Epochs},
     relay, secrets,
     store::{backup::Aside, data_dir::DataDir},
 };
@@ -94,6 +94,32 @@ async fn keep_uploads(folder: &Path, data_dir: &Path, core: &GatewayCore) -> any
     Ok(())
 }
 
+/// Removes the guests and sites that were revoked after the backup, and the guests for which that is unknown.
+async fn keep_revocations(
+    folder: &Path,
+    core: &GatewayCore,
+    same: &BTreeSet<TopicName>,
+) -> anyhow::Result<()> {
+    let allowed = read(folder, "guests and sites", Aside::sites);
+    for (topic, site) in core.store.sites().await? {
+        let stays = match allowed.as_ref().filter(|_| same.contains(&topic)) {
+            Some(allowed) => allowed.contains(&(topic.to_string(), site.clone())),
+            None if PublicKey::from_text(&site).is_some() => {
+                tracing::warn!(
+                    "the guest {site} of the topic {topic} may have been revoked after the backup; \
+                     to admit it again, use `nostr-gateway topic allow`"
+                );
+                false
+            }
+            None => true,
+        };
+        if !stays {
+            core.store.save_site(topic, site, false).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn merge(
     config: &Config,
     data_dir: &Path,
@@ -136,13 +162,7 @@ async fn merge(
     core.store.keep_private(keys.unwrap_or_default(), &same).await?;
 
     keep_uploads(folder, data_dir, core).await?;
-    if let Some(allowed) = read(folder, "guests and sites", Aside::sites) {
-        for (topic, site) in core.store.sites().await? {
-            if same.contains(&topic) && !allowed.contains(&(topic.to_string(), site.clone())) {
-                core.store.save_site(topic, site, false).await?;
-            }
-        }
-    }
+    keep_revocations(folder, core, &same).await?;
     let banned = read(folder, "banned peers", Aside::banned_peers).into_iter().flatten();
     core.moderation
         .change(Change {

@@ -9,6 +9,7 @@ mod sync;
 mod text;
 
 use clap::Args;
+use futures_util::future::join_all;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -85,11 +86,6 @@ fn url(gateway: &Context, name: &TopicName) -> Result<String, CommandError> {
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     let name = utf8_percent_encode(name.as_str(), ESCAPED);
     Ok(format!("{}/topic/{name}", gateway.running()?.relay))
-}
-
-#[derive(Serialize, Deserialize)]
-pub struct Named {
-    name: TopicName,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -219,16 +215,27 @@ pub struct TopicLeave {
     forget_admin_key: bool,
 }
 
+#[derive(Serialize, Deserialize)]
+pub struct Left {
+    name: TopicName,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    revoked_guests: Vec<String>,
+}
+
 impl Command for TopicLeave {
     const NAME: &str = "topic_leave";
-    type Reply = Named;
+    type Reply = Left;
 
-    async fn run(&self, gateway: &Context) -> Result<Named, CommandError> {
+    async fn run(&self, gateway: &Context) -> Result<Left, CommandError> {
         gateway.gossip()?.membership().leave(&self.name, self.forget_admin_key).await?;
-        Ok(Named { name: self.name.clone() })
+        let guests = gateway.private.guests(&self.name);
+        let revoked = guests.into_iter().map(|key| private::revoke_guest(gateway, &self.name, key));
+        let revoked = join_all(revoked).await.into_iter().map(|change| Ok(change?.origin));
+        let revoked_guests = revoked.collect::<Result<_, CommandError>>()?;
+        Ok(Left { name: self.name.clone(), revoked_guests })
     }
 
-    fn audit(&self, _: Option<&Named>) -> Audited {
+    fn audit(&self, _: Option<&Left>) -> Audited {
         Some((Self::NAME, json!(self)))
     }
 
@@ -236,8 +243,9 @@ impl Command for TopicLeave {
         Some(Role::Operator)
     }
 
-    fn text(&self, reply: &Named) -> String {
-        format!("left {}\n", reply.name)
+    fn text(&self, Left { name, revoked_guests }: &Left) -> String {
+        let guests = revoked_guests.iter().map(|guest| format!("{guest} is no longer a guest\n"));
+        format!("left {name}\n{}", String::from_iter(guests))
     }
 }
 

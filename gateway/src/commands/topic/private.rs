@@ -249,6 +249,18 @@ pub struct SiteAccess<const ALLOW: bool> {
     origin: String,
 }
 
+/// Ends a guest's access, and closes its connections even if that cannot be saved.
+pub(super) async fn revoke_guest(
+    gateway: &Context,
+    topic: &TopicName,
+    key: PublicKey,
+) -> Result<SiteChange, CommandError> {
+    let changed = gateway.running()?.sites.change(topic.clone(), &key.npub(), false).await;
+    let connections = &gateway.moderator()?.connections;
+    connections.close_where(|_, viewer| !viewer.is_trusted() && viewer.keys().contains(&key));
+    changed
+}
+
 impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
     const NAME: &str = if ALLOW { "topic_allow" } else { "topic_disallow" };
     const HAS_COLORS: bool = true;
@@ -256,15 +268,12 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
 
     async fn run(&self, gateway: &Context) -> Result<SiteChange, CommandError> {
         let (running, guest) = (gateway.running()?, PublicKey::from_text(self.origin.trim()));
-        let was_guest = guest.filter(|key| gateway.private.guests(&self.name).contains(key));
-        let changed = running.sites.change(self.name.clone(), &self.origin, ALLOW).await;
-        if let Some(key) = was_guest.filter(|_| !ALLOW) {
-            gateway
-                .moderator()?
-                .connections
-                .close_where(|_, viewer| !viewer.is_trusted() && viewer.keys().contains(&key));
+        if let Some(key) =
+            guest.filter(|key| !ALLOW && gateway.private.guests(&self.name).contains(key))
+        {
+            return revoke_guest(gateway, &self.name, key).await;
         }
-        let mut changed = changed?;
+        let mut changed = running.sites.change(self.name.clone(), &self.origin, ALLOW).await?;
         if ALLOW && guest.is_some() {
             let mut relay = running.relay_url.trim_end_matches('/').to_owned();
             if relay.is_empty() {

@@ -30,6 +30,7 @@ pub(super) const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Timers stand still while a laptop sleeps, and the queue goes by the clock.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 const REMOVED: &str = "the event was deleted, replaced or evicted";
+const OUTBOX_OFF: &str = "outbox.enabled is off";
 
 /// A failed attempt that will be repeated.
 pub(super) struct Retry {
@@ -86,6 +87,13 @@ impl OwnerService {
         self.finish(id, to, Some(why)).await.map(|()| true)
     }
 
+    /// Ends the backoff of the deliveries that have waited for the outbox to be turned on.
+    pub(super) async fn resume_outbox(self: Arc<Self>) {
+        // After a failure, they are tried when their backoff ends.
+        let _ = self.setup.store.deliveries().retry_now(OUTBOX_OFF).await;
+        self.queue_changed.notify_one();
+    }
+
     pub(super) async fn dispatch_loop(self: Arc<Self>) {
         let (mut attempts, mut in_flight) =
             (FuturesUnordered::new(), HashSet::<Destination>::new());
@@ -140,9 +148,7 @@ impl OwnerService {
         let (result, max_backoff) = match to.channel {
             _ if events.is_empty() => return Ok(()),
             Channel::Inbox => (self.send_to_inbox(&to, &events).await, MAX_INBOX_BACKOFF_S),
-            _ if !self.outbox().config.enabled => {
-                (Err("outbox.enabled is off".into()), MAX_RELAY_BACKOFF_S)
-            }
+            _ if !self.outbox().config.enabled => (Err(OUTBOX_OFF.into()), MAX_RELAY_BACKOFF_S),
             Channel::Outbox => (self.choose_relays(&to, &events).await, MAX_RELAY_BACKOFF_S),
             Channel::Relay | Channel::Stream => {
                 (self.send_to_relay(&to, &events).await, MAX_RELAY_BACKOFF_S)

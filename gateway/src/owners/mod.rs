@@ -153,6 +153,7 @@ impl OwnerService {
         tasks.spawn("outbox connections", pool.clone().run(token.clone()));
         if config.enabled {
             tasks.spawn("outbox updates", self.clone().update_loop(token.clone()));
+            tasks.spawn("outbox backlog", self.clone().resume_outbox());
         }
     }
 

@@ -154,6 +154,20 @@ async fn deliveries_end_after_a_week_and_cards_expire() {
         .await;
     client.publish_accepted(&wrap).await;
     sender.interrupt().await;
+    // The time in which the gateway was off does not count.
+    let mut sender = later.clone().start().await;
+    poll_until("the delivery is tried again", REPLY_TIMEOUT, async || {
+        let place = sender.command(&["where", &wrap.id.to_hex(), "--json"]).await.json();
+        let delivery = &place["deliveries"][0];
+        assert_eq!(delivery["state"], "pending", "{place}");
+        (delivery["queued_at"].as_u64().unwrap() > now() + LATER_S / 2).then_some(())
+    })
+    .await;
+    sender.interrupt().await;
+    let database = rusqlite::Connection::open(sender.data_dir().join("gateway.db")).unwrap();
+    let age = "UPDATE deliveries SET queued_at = queued_at - ?1";
+    database.execute(age, [LATER_S.cast_signed()]).unwrap();
+    drop(database);
     let sender = later.start().await;
     wait_until_located(&sender, &wrap, "/deliveries/0/state", "failed").await;
     assert!(sender.command(&["status"]).await.stdout.contains("gave up after a week"));

@@ -146,24 +146,42 @@ impl DeliveryTable<'_> {
     }
 
     /// The destinations with pending events, and when each is due; the earliest first. Deliveries become due if
-    /// the clock was ahead: if they were queued in the future, or are due in more than `max_delay_s`.
+    /// the clock was ahead: if they were queued in the future, or are due in more than `max_delay_s`. If one
+    /// is overdue by more than a day, the gateway was not running, and that time does not count as its age.
     pub async fn pending_destinations(
         self,
         max_delay_s: u64,
     ) -> Result<Vec<(Destination, u64)>, StoreError> {
-        let max_delay = [max_delay_s.cast_signed()];
-        let sql = "SELECT 1 FROM deliveries WHERE state = 'pending' \
-                   AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch()) LIMIT 1";
-        if !self.0.select(sql, max_delay, |_| Ok(())).await?.is_empty() {
-            let sql = "UPDATE deliveries SET due_at = 0, queued_at = min(queued_at, unixepoch()) \
-                       WHERE state = 'pending' AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch())";
-            self.0.change(move |connection| connection.execute(sql, max_delay)).await?;
+        let ahead = (
+            "SELECT 1 FROM deliveries WHERE state = 'pending' \
+             AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch()) LIMIT 1",
+            "UPDATE deliveries SET due_at = 0, queued_at = min(queued_at, unixepoch()) \
+             WHERE state = 'pending' AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch())",
+        );
+        let overdue = (
+            "SELECT 1 FROM deliveries WHERE state = 'pending' \
+             AND max(due_at, queued_at) < unixepoch() - ?1 LIMIT 1",
+            "UPDATE deliveries SET due_at = unixepoch(), \
+             queued_at = queued_at + unixepoch() - max(due_at, queued_at) \
+             WHERE state = 'pending' AND max(due_at, queued_at) < unixepoch() - ?1",
+        );
+        for ((find, correct), seconds) in [(ahead, max_delay_s.cast_signed()), (overdue, 86_400)] {
+            if !self.0.select(find, [seconds], |_| Ok(())).await?.is_empty() {
+                self.0.change(move |connection| connection.execute(correct, [seconds])).await?;
+            }
         }
         let sql = "SELECT min(due_at), channel, target FROM deliveries WHERE state = 'pending' \
                    GROUP BY channel, target ORDER BY 1";
         self.0
             .select(sql, (), |row| Ok((destination(row)?, row.get::<_, i64>(0)?.cast_unsigned())))
             .await
+    }
+
+    /// Makes the deliveries due whose last attempt has failed for this reason.
+    pub async fn retry_now(self, detail: &'static str) -> Result<(), StoreError> {
+        let sql =
+            "UPDATE deliveries SET due_at = unixepoch() WHERE state = 'pending' AND detail = ?1";
+        self.0.change(move |connection| connection.execute(sql, [detail])).await.map(drop)
     }
 
     /// The first pending deliveries to one destination, in the order in which they are due.

@@ -64,7 +64,12 @@ pub fn run(args: SyncArgs, global: &GlobalArgs) -> Outcome {
     match transfer(&session, &command, output) {
         (counts, Ok(())) => print_reply(&command, &counts, output),
         (counts, failed) if counts.received + counts.sent + counts.not_taken == 0 => failed,
-        (counts, failed) => failed.and(print_reply(&command, &counts, output)),
+        (counts, failed) => {
+            if matches!(failed, Err(Failure::Interrupted)) {
+                eprintln!("the counts are from the last progress report, and may be too low");
+            }
+            failed.and(print_reply(&command, &counts, output))
+        }
     }
 }
 

@@ -151,6 +151,8 @@ impl Command for Backup {
         for name in &reply.damaged_files {
             text += &format!("skipped files/{name}: damaged; run `nostr-gateway repair`\n");
         }
+        text +=
+            "The configuration file, with streams, the timeline and the outbox, is not included.\n";
         text + match reply.secrets {
             Secrets::WithKey => {
                 "Keep this file private: it contains this gateway's secrets and their key.\n"
@@ -278,6 +280,9 @@ impl Command for Restore {
                  nostr-gateway --data-dir \"{folder}\" export --output \"{file}\"\n  \
                  nostr-gateway --data-dir \"{data_dir}\" import --budget \"{file}\"\n"
             );
+        } else {
+            text += "a backup has no configuration file: copy yours, or set up streams, the timeline and \
+                     the outbox again\n";
         }
         if self.new_identity {
             text += "the gateway gets a new endpoint id, and a new key for relays that ask for one\n\

@@ -36,7 +36,8 @@ class World:
             gateway.settings["relay.phone_listen"] = f"127.0.0.1:{gateway.phone_port}"
             gateway.settings |= {"access.read": "open", "access.write": "open"}
         # An earlier release is only a neighbor: no operation chooses it, and the model does not apply to it.
-        self.old = [Gateway(len(GATEWAYS), "old", "bob", ["global", PRIVATE_TOPIC], old, folder)] if old else []
+        places = {len(GATEWAYS): ("old", "bob"), len(GATEWAYS) + 3: ("old2", "carol")}
+        self.old = [Gateway(n, *who, ["global", PRIVATE_TOPIC], old, folder) for n, who in places.items() if old]
         # So is the member that the admin removes. It keeps running, and stays a neighbor in `global`.
         self.friend = Gateway(len(GATEWAYS) + 2, "friend", "bob", ["global", PRIVATE_TOPIC], binary, folder)
         # The private events that it may have: all but those that an informed member wrote.

@@ -1,4 +1,4 @@
-// Measures the gateway's page: first paint, bytes, and the processor time of an open page. See docs/benchmarks.md.
+// Measures the gateway's page: first paint, bytes, and the processor time of an open page. See tests/README.md.
 // With a file of events as its argument, it also measures how soon a topic with them is usable.
 import { readFileSync, readdirSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";

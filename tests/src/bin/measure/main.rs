@@ -1,4 +1,4 @@
-//! Benchmarks of gateway processes; `docs/benchmarks.md` describes each measurement.
+//! Benchmarks of gateway processes; `tests/README.md` describes each measurement.
 
 #![allow(
     clippy::unwrap_used,
@@ -28,7 +28,7 @@ use crate::setup::Setup;
 struct Arguments {
     #[arg(value_enum)]
     group: Group,
-    /// Measurements to run, as named in docs/benchmarks.md; the default is the whole group
+    /// Measurements to run, as named in tests/README.md; the default is the whole group
     names: Vec<String>,
     /// Write the results as JSON to this file; - prints them instead of the table
     #[arg(long)]

@@ -106,8 +106,8 @@ async fn keep_revocations(
             Some(allowed) => allowed.contains(&(topic.to_string(), site.clone())),
             None if PublicKey::from_text(&site).is_some() => {
                 tracing::warn!(
-                    "the guest {site} of the topic {topic} may have been revoked after the backup; \
-                     to admit it again, use `nostr-gateway topic allow`"
+                    "revoked the guest {site} of the topic {topic}, because the backup may be outdated; \
+                     `nostr-gateway topic allow` admits it again"
                 );
                 false
             }

@@ -281,8 +281,8 @@ impl Command for Restore {
                  nostr-gateway --data-dir \"{data_dir}\" import --budget \"{file}\"\n"
             );
         } else {
-            text += "a backup has no configuration file: copy yours, or set up streams, the timeline and \
-                     the outbox again\n";
+            text += "streams, the timeline and the outbox are in the configuration file, which is not \
+                     part of a backup\n";
         }
         if self.new_identity {
             text += "the gateway gets a new endpoint id, and a new key for relays that ask for one\n\

@@ -28,7 +28,8 @@ export async function check(name, body, ms = 25_000) {
         await within(ms, name, body());
         console.log(`ok ${name}`);
     } catch (error) {
-        console.log(`not ok ${name}: ${String(error?.message ?? error).split("\n")[0]}`);
+        // Playwright says in its third line what it has waited for.
+        console.log(`not ok ${name}: ${String(error?.message ?? error).split("\n", 3).join(" ")}`);
         console.error(name, error);
     }
 }

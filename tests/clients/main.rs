@@ -164,6 +164,7 @@ const LIBRARIES: &[Library] = &[
             "drafts and delivery",
             "pictures without metadata",
             "kinds, reactions and unread notes",
+            "a reaction that crosses a new note",
             "a file is never a page",
             "delete",
         ]],

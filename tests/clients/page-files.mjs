@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
 import crc from "pngjs/lib/crc.js";
+import { Inbox } from "./harness.mjs";
 import { Gateway, assertLayout, browser, checker, go, invite, note, press, sees, stored, tab } from "./page-setup.mjs";
 
 const PLACE = "52.5163N13.3777E";
@@ -116,6 +117,34 @@ await check("kinds, reactions and unread notes", async () => {
     await assertLayout(ada, "conversation");
     assert.deepEqual(await stored(`${gateways[1].url}/topic/global`, {}), []);
     assert.deepEqual(elsewhere, []);
+});
+
+await check("a reaction that crosses a new note", async () => {
+    const page = await tab(ada.context(), "about:blank");
+    // The first reaction is held back until the page has widened its subscription, and the relay has answered.
+    let late;
+    const isHeld = new Inbox();
+    await page.routeWebSocket(/^ws:/, (socket) => {
+        let widened;
+        const server = socket.connectToServer();
+        socket.onMessage((text) => {
+            if (late && /"kinds":\[7\].*"limit":0/.test(text)) widened = JSON.parse(text)[1];
+            server.send(text);
+        });
+        server.onMessage((text) => {
+            if (text.includes("😮")) return isHeld.push(late ??= text);
+            socket.send(text);
+            if (JSON.parse(text)[1] === widened) socket.send(late);
+        });
+    });
+    await page.goto(ada.url());
+    const [{ id }] = await inTopic({ kinds: [20] });
+    await sees(note(page, "The shore"), "1 reaction");
+    await home.publish(keys[2], { kind: 7, content: "😮", tags: [["e", id]] }, "family");
+    await isHeld.until("the reaction", () => true);
+    await home.publish(keys[0], { content: "One more" }, "family");
+    await sees(note(page, "The shore"), "2 reactions");
+    await page.close();
 });
 
 await check("a file is never a page", async () => {

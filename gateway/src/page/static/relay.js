@@ -4,6 +4,7 @@ import { Unreachable, sessionKey, socketUrl } from "./api.js";
 const RECONNECT_MS = 2000;
 const ANSWER_MS = 15_000;
 const MAX_WATCHED = 500;
+const OVERLAP_MS = 1000;
 /** The relay's default limit is 50. */
 const MAX_FILTERS = 20;
 
@@ -168,8 +169,8 @@ export function watcher(relay, filterFor, receive, { limitEach, forget } = {}) {
 			forget?.(value);
 		}
 		const previous = end;
-		end = relay.subscribe({ ...filterFor([...watched]), limit: 0 }, { event: receive });
-		previous();
+		// Events that were stored before this subscription began may still be on their way to the previous one.
+		end = relay.subscribe({ ...filterFor([...watched]), limit: 0 }, { event: receive, stored: () => setTimeout(previous, OVERLAP_MS), closed: previous });
 		while (pending.length > 0) {
 			const batch = pending.splice(0, limitEach ? MAX_FILTERS : MAX_WATCHED);
 			const filters = limitEach ? batch.map((value) => ({ ...filterFor([value]), limit: limitEach })) : filterFor(batch);

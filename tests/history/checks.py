@@ -105,13 +105,16 @@ def leaked_file(now: Snapshot) -> Iterator[Violation]:
 
 
 def missing_file(now: Snapshot) -> Iterator[Violation]:
-    """A member serves the file of its note if a neighbor has both, unless one of them has paused."""
+    """A member serves the file of its note if a neighbor has both, unless one has paused or it hides the note."""
     members = [at for at in now.world.gateways if PRIVATE_TOPIC in at.topics and not at.membership()["paused"]]
     for digest, note in now.world.files.items():
         readers = [at for at in members if note in now.inside[at, PRIVATE_TOPIC] and note in now.current]
         sources = {at.id for at in readers if at.has_file(digest)}
         for at in readers:
-            if sources & {at.id, *now.neighbors[at][PRIVATE_TOPIC]} and not at.serves_file(digest):
+            if note.id in at.rules.hidden:
+                if note.origin != at.name and at.serves_file(digest):
+                    yield Violation(f"{at} serves the file of the hidden {note}", note, [at])
+            elif sources & {at.id, *now.neighbors[at][PRIVATE_TOPIC]} and not at.serves_file(digest):
                 yield Violation(f"{at} does not serve the file of {note}", note, readers)
 
 

@@ -86,7 +86,7 @@ impl Files {
             turn
         };
         let _turn = turn.lock().await;
-        let topics = self.topics_of(file.hash).await;
+        let topics = self.topics_of(file.hash, false).await;
         if topics.is_ok_and(|topics| topics.iter().all(|(topic, _)| *topic != file.topic))
             || self.open(file).await.is_some()
         {

@@ -148,7 +148,7 @@ impl Files {
 impl FileSource for Files {
     fn open<'a>(&'a self, file: &'a TopicFile) -> BoxFuture<'a, Option<tokio::fs::File>> {
         async {
-            self.topics_of(file.hash)
+            self.topics_of(file.hash, false)
                 .await
                 .ok()?
                 .contains(&(file.topic.clone(), true))

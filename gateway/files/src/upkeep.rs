@@ -34,10 +34,11 @@ impl Files {
     pub(crate) async fn topics_of(
         &self,
         hash: FileHash,
+        for_client: bool,
     ) -> Result<Vec<(TopicName, bool)>, StoreError> {
         // On a full disk, the known files stay readable.
         let _ = self.read_log().await;
-        self.services.store.topics_of(hash).await
+        self.services.store.topics_of(hash, for_client).await
     }
 
     pub(crate) async fn read_log(&self) -> Result<(), StoreError> {

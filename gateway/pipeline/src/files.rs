@@ -102,8 +102,9 @@ pub trait FileStore: Send + Sync + 'static {
     /// Commits a change. A file enters each topic in which a note of its uploader names it.
     fn change_files(&self, change: FileChange) -> Stored<'_, ()>;
 
-    /// The topics in which a stored note names a hash, each with whether the file has entered it.
-    fn topics_of(&self, hash: FileHash) -> Stored<'_, Vec<(TopicName, bool)>>;
+    /// The topics in which a stored note names a hash, each with whether the file has entered it. For clients,
+    /// hidden notes do not count.
+    fn topics_of(&self, hash: FileHash, for_client: bool) -> Stored<'_, Vec<(TopicName, bool)>>;
 
     /// Of one file, or of all.
     fn uploads(&self, hash: Option<FileHash>) -> Stored<'_, Vec<Upload>>;

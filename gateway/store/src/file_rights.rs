@@ -107,12 +107,14 @@ impl FileStore for Store {
         self.change(move |connection| apply(connection, &change).map(|()| 1)).map_ok(drop).boxed()
     }
 
-    fn topics_of(&self, hash: FileHash) -> Stored<'_, Vec<(TopicName, bool)>> {
+    fn topics_of(&self, hash: FileHash, for_client: bool) -> Stored<'_, Vec<(TopicName, bool)>> {
         let sql = with_views!(
             "SELECT DISTINCT topic, topic IN (SELECT topic FROM file_topics WHERE hash = ?1) \
-             FROM live_notes WHERE hash = ?1"
+             FROM live_notes AS note WHERE hash = ?1 AND NOT (?2 AND EXISTS (SELECT 1 FROM events CROSS JOIN hidden \
+               WHERE substr(events.id, 1, 8) = substr(note.id, 1, 8) AND events.id = note.id \
+               AND hidden.event = events.row AND place IN ('', note.topic)))"
         );
-        self.select(sql, [hash], |row| Ok((topic(row)?, row.get(1)?))).boxed()
+        self.select(sql, (hash, for_client), |row| Ok((topic(row)?, row.get(1)?))).boxed()
     }
 
     fn uploads(&self, hash: Option<FileHash>) -> Stored<'_, Vec<Upload>> {

@@ -146,6 +146,21 @@ async fn a_file_has_the_readers_of_its_uploaders_note() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_is_hidden_with_the_last_of_its_notes() {
+    let at = open_gateway().await;
+    add_guest(&at, "den").await;
+    let (author, file) = (Keys::generate(), File::picture("a"));
+    let first = file.share(&at, &author, "den").await;
+    let second = file.name(&at, &Keys::generate(), "den").await;
+    run(&at, &format!("hide {}", first.id)).await;
+    file.wait_until_served(&at, &[]).await;
+    run(&at, &format!("hide {} --topic den", second.id)).await;
+    file.assert_unknown(&at, &[]).await;
+    run(&at, &format!("unhide {}", first.id)).await;
+    file.wait_until_served(&at, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_upload_needs_a_valid_token_and_the_right() {
     let (at, keys) = (open_gateway().await, Keys::generate());
     let [file, other] = ["file", "other"].map(File::new);

@@ -101,7 +101,7 @@ impl Files {
         if rights.topics.is_empty() && !rights.may_upload && !rights.is_trusted {
             return Ok(None);
         }
-        let mut topics = self.topics_of(hash).await?;
+        let mut topics = self.topics_of(hash, true).await?;
         let is_in_topic = topics.iter().any(|(_, has_entered)| *has_entered);
         let mut uploads = self.services.store.uploads(Some(hash)).await?;
         uploads.retain(|upload| {

@@ -70,7 +70,7 @@ async fn a_program_keeps_its_files_and_its_log_can_be_replayed() {
     assert_eq!(page["entries"].as_array().unwrap().len(), 100, "all but the direct message");
 
     run(&gateway, "plugin set policy shadow=false").await;
-    add(1, "--shadow").await;
+    add(2, "--shadow").await;
     for (content, is_accepted) in
         [("reject:no", false), ("exit", false), ("exit", false), ("exit", false), ("good", true)]
     {
@@ -94,6 +94,30 @@ async fn a_program_keeps_its_files_and_its_log_can_be_replayed() {
     assert_eq!(gateway.command(&["plugin", "show", "policy", "--json"]).await.json()["order"], 2);
     run(&gateway, "plugin rollback policy").await;
     assert_eq!(contents(), ["own", "own", "1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_setting_comes_with_its_version_and_goes_with_the_rollback() {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
+    let source = gateway.data_dir().join("source");
+    fs::create_dir(&source).unwrap();
+    fs::write(source.join("a.wasm"), include_bytes!("../../../plugins/rate-limit/rate-limit.wasm"))
+        .unwrap();
+    let manifest = "id = 'policy'\nversion = '1.0.0'\nworld = 'event-filter'\nfile = 'a.wasm'\n\
+                    capabilities = ['log', 'config', 'kv']";
+    let new = "exempt_kinds = [2]\nexempt_authors = []";
+    for (config, add) in [("exempt_kinds = [1]", "add"), (new, "add --replace")] {
+        fs::write(source.join("plugin.toml"), format!("{manifest}\n[config]\n{config}")).unwrap();
+        run(&gateway, &format!("plugin {add} {} --grant kv", source.display())).await;
+    }
+    let settings = async || {
+        gateway.command(&["plugin", "config", "policy", "--json"]).await.json()["values"].take()
+    };
+    assert_eq!(settings().await, json!({"exempt_kinds": [1], "exempt_authors": []}));
+    run(&gateway, "plugin rollback policy").await;
+    assert_eq!(settings().await, json!({"exempt_kinds": [1]}));
+    run(&gateway, "plugin rollback policy").await;
+    assert_eq!(settings().await, json!({"exempt_kinds": [1], "exempt_authors": []}));
 }
 
 #[tokio::test(flavor = "multi_thread")]

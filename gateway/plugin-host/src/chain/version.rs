@@ -1,6 +1,6 @@
 //! The plugins of the chain at one time.
 
-use std::{path::Path, sync::Arc};
+use std::{collections::HashMap, sync::Arc};
 
 use super::entry::ChainEntry;
 use crate::package::manifest::World;
@@ -29,18 +29,18 @@ impl ChainVersion {
 
     /// Sorts the plugins into evaluation order. Of several with the same id, only the first one runs.
     pub fn new(mut entries: Vec<Arc<ChainEntry>>) -> Self {
+        let orders: HashMap<_, _> =
+            entries.iter().map(|entry| (entry.id.clone(), entry.order)).collect();
         // Plugins with an unreadable manifest come first, because they reject all events anyway.
-        fn place(entry: &ChainEntry) -> (bool, Option<i32>, &str, bool, &Path) {
+        entries.sort_by_cached_key(|entry| {
             // A shadow must also get what the old version rejects.
-            (
-                entry.is_public_only,
-                entry.order,
-                entry.main_id(),
-                *entry.main_id() == entry.id,
-                &entry.folder,
-            )
-        }
-        entries.sort_by(|a, b| place(a).cmp(&place(b)));
+            let (id, is_live) = (entry.main_id().clone(), *entry.main_id() == entry.id);
+            let order = orders
+                .get(&id)
+                .filter(|_| !is_live)
+                .map_or(entry.order, |live| entry.order.min(*live));
+            (entry.is_public_only, order, id, is_live, entry.folder.clone())
+        });
         let mut ordered: Vec<Arc<ChainEntry>> = Vec::with_capacity(entries.len());
         for entry in entries {
             let taken = entry.is_on() && ordered.iter().any(|other| other.id == entry.id);

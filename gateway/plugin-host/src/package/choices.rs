@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, io, path::Path};
 use nostr_gateway_protocol::hex;
 use nostr_gateway_sys::files;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
 use crate::program::Packed;
@@ -37,6 +37,9 @@ pub(super) struct Record {
     pub values: BTreeMap<String, Value>,
     /// The hashes of a program's files, by path.
     pub files: BTreeMap<String, String>,
+    /// The package's `[config]`.
+    #[serde(default)]
+    pub config: Option<Map<String, Value>>,
 }
 
 impl Record {
@@ -49,6 +52,7 @@ impl Record {
                 .iter()
                 .map(|file| (file.path.to_string_lossy().into_owned(), hash(&file.bytes)))
                 .collect(),
+            config: Some(manifest["config"].as_object().cloned().unwrap_or_default()),
         }
     }
 

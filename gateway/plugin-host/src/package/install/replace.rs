@@ -28,7 +28,11 @@ impl Package {
         if !folder.exists() {
             return Err(InstallError::NoPrevious(id.to_owned()));
         }
-        let Some(record) = Record::read(&folder) else { return Self::read(&folder) };
+        let Some(record) = Record::read(&folder) else {
+            // Its settings may be the operator's.
+            let package = Self::read(&folder)?;
+            return Ok(Self { record: Record { config: None, ..package.record }, ..package });
+        };
         let (text, manifest) = read_manifest(&folder.join(manifest::FILE_NAME))?;
         let package = if manifest.is_program() {
             Self::new(manifest, text, Content::Program, None)
@@ -55,7 +59,7 @@ impl Package {
         let text = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
         let record = Record::read(folder).unwrap_or_else(|| {
             // Even a key that the scope lacks may be a choice.
-            let mut record = Record::new("", &[]);
+            let mut record = Record { config: None, ..Record::new("", &[]) };
             for (name, _) in choices::ALL.iter().filter(|(_, path)| path[0] == "applies_to") {
                 record.values.remove(*name);
             }
@@ -83,7 +87,9 @@ impl Package {
             }
         }
         self.set_text(new.to_string())?;
-        if let Some(text) = manifest::with_config_of(&text, &self.text).filter(|_| with_config)
+        let packaged = record.config.as_ref().zip(self.record.config.as_ref());
+        if with_config
+            && let Some(text) = manifest::with_config_of(&text, &self.text, packaged)
             && !Manifest::parse(&text).is_ok_and(|manifest| manifest.config == config)
         {
             self.set_text(text)?;

@@ -196,6 +196,23 @@ pub(super) fn add_removed(connection: &Connection, event: &Event) -> rusqlite::R
     add_outside_topics(connection, ALL_TOPICS, event, DiscardReason::Removed)
 }
 
+/// Changes the cause in the topics that have delivered a held event, because the operator deletes it.
+pub(super) fn end_hold(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: &EventId,
+) -> rusqlite::Result<()> {
+    let mut update = connection.prepare_cached(
+        "UPDATE gone INDEXED BY gone_by_id SET cause = cause - ?3 + ?4, plugin = NULL \
+         WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause & 15 = ?3 RETURNING topic",
+    )?;
+    let values = (&id.0[..8], id.0, number(DiscardReason::Held), number(DiscardReason::Removed));
+    for topic in update.query_map(values, |row| row.get(0))? {
+        changed.topic(topic?);
+    }
+    Ok(())
+}
+
 fn add_outside_topics(
     connection: &Connection,
     reserved: i64,

@@ -9,7 +9,9 @@ use nostr_gateway_protocol::EventId;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
-    Store, audience, discarded, removed_private,
+    Store, audience, discarded,
+    memory::topic_versions::ChangeTracker,
+    removed_private,
     write::{queue::WriteCommand, remove},
 };
 
@@ -47,7 +49,11 @@ impl Store {
 }
 
 /// Removes an event that the operator deletes, with the records of a stored one. Returns whether it was there.
-pub(super) fn remove_deleted(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
+pub(super) fn remove_deleted(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: &EventId,
+) -> rusqlite::Result<bool> {
     let mut delete =
         connection.prepare_cached("DELETE FROM review_queue WHERE id = ?1 RETURNING *")?;
     let Some(PendingReview { event, placement, .. }) = delete.query_row([id.0], read).optional()?
@@ -55,6 +61,7 @@ pub(super) fn remove_deleted(connection: &Connection, id: &EventId) -> rusqlite:
         return Ok(false);
     };
     discarded::add_removed(connection, &event)?;
+    discarded::end_hold(connection, changed, id)?;
     if placement.audience == Audience::Private && !placement.is_from_relay {
         removed_private::add_keys(connection, [*id], &placement)?;
     }

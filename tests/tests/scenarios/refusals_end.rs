@@ -5,12 +5,14 @@ use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::{
+    GATEWAY,
     common::{
         plugin_programs,
         plugin_web_of_trust::{follows, hex},
         sync::{SOON, held, notes, publish},
     },
     obsolete_copies::builder,
+    plugin_jobs,
     sync::{becomes, knowing},
 };
 
@@ -119,6 +121,19 @@ async fn failed_events_fail_the_command_and_arrive_when_the_plugin_recovers() {
     b.command(&["plugin", "enable", "switch"]).await.assert_success();
     becomes(&b, &events::ids(&all)).await;
     assert_verdict(&b, 0, "in sync").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_event_that_is_deleted_is_no_longer_called_held() {
+    let all = [events::note(&Keys::generate(), "wait gate")];
+    let other =
+        plugin_jobs::install(GatewayBuilder::new(GATEWAY, "B").topics(&["town"]), &["one"], &[]);
+    let (_a, b) = pair(&all, other).await;
+    assert_verdict(&b, 0, "1 event differs: 1 held by plugin one").await;
+    let filter = json!({"ids": [all[0].id.to_hex()]}).to_string();
+    b.command(&["delete", &filter, "--yes"]).await.assert_success();
+    assert_verdict(&b, 0, "1 event differs: 1 removed by the operator").await;
+    assert!(!b.command(&["topic", "show", "town"]).await.stdout.contains("held by"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -129,7 +129,7 @@ pub(crate) fn remove_requested(
         Removal::Events(ids) => {
             let mut removed = 0;
             for id in ids {
-                let mut was_here = review_queue::remove_deleted(connection, id)?;
+                let mut was_here = review_queue::remove_deleted(connection, changed, id)?;
                 if let Some(found) = event_rows::row_of(connection, id)? {
                     was_here |= remove_row(connection, changed, found, DiscardReason::Removed)?;
                 }

@@ -29,7 +29,7 @@ const MAX_DELAY_S: u64 = MAX_RELAY_BACKOFF_S + 2;
 pub(super) const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Timers stand still while a laptop sleeps, and the queue goes by the clock.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
-const REMOVED: &str = "the event was deleted, replaced or evicted";
+pub(super) const REMOVED: &str = "the event was deleted, replaced or evicted";
 const OUTBOX_OFF: &str = "outbox.enabled is off";
 
 /// A failed attempt that will be repeated.

@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    InboxStatus, ListHistory, OwnerError, OwnerService, inboxes::Inbox, messages::user_of,
-    rule::Evidence,
+    InboxStatus, ListHistory, OwnerError, OwnerService, dispatcher::REMOVED, inboxes::Inbox,
+    messages::user_of, rule::Evidence,
 };
 use crate::pipeline::ReviewQueue;
 use crate::{
@@ -102,7 +102,7 @@ pub struct TopicReach {
 
 #[derive(Serialize, Deserialize)]
 pub struct DeliveryStatus {
-    id: EventId,
+    pub id: EventId,
     pub by: String,
     pub to: String,
     pub state: String,
@@ -260,8 +260,10 @@ impl OwnerService {
             Some(id) => self.locate(id, false).await.ok(),
             None => None,
         };
-        let (owners, undelivered) =
+        let (owners, mut undelivered) =
             (self.owners().await?, self.setup.store.deliveries().undelivered().await?);
+        // Owners' events are not evicted, so these are no longer meant to be sent.
+        undelivered.retain(|one| one.to.channel == Channel::Inbox || one.detail != REMOVED);
         let pending =
             undelivered.iter().filter(|delivery| delivery.state == DeliveryState::Pending).count();
         Ok(SharingStatus {

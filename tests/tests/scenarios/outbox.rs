@@ -221,3 +221,32 @@ async fn a_mention_is_delivered_when_the_index_relay_is_back() {
     directory.restart().await;
     wait_until_exactly(&theirs, &[&list, &mention]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_waited_for_the_outbox_is_sent_at_once_and_a_deleted_note_is_no_failure() {
+    let (mut own, owner) = (ScriptedRelay::start(Script::default()).await, Keys::generate());
+    own.stop();
+    let mut gateway = start_outbox(&owner, &own).await;
+    let list = event(&owner, 10_002, "", &[&["r", &own.url()]], now());
+    let (kept, deleted) = (note(&owner, "kept"), note(&owner, "deleted"));
+    let deletion = event(&owner, 5, "", &[&["e", &deleted.id.to_hex()]], now());
+    let mut client = RawClient::connect(&gateway.url()).await;
+    for event in [&list, &kept, &deleted, &deletion] {
+        client.publish_accepted(event).await;
+    }
+    gateway.interrupt().await;
+    // As after some hours with the outbox off.
+    let sql = "UPDATE deliveries SET due_at = unixepoch() + 3000, detail = 'outbox.enabled is off' \
+               WHERE state = 'pending'";
+    rusqlite::Connection::open(gateway.data_dir().join("gateway.db"))
+        .unwrap()
+        .execute(sql, [])
+        .unwrap();
+    own.restart().await;
+    let gateway = gateway.restart().await;
+    wait_until_exactly(&own, &[&list, &kept, &deletion]).await;
+    poll_until("the status lists no deliveries", REPLY_TIMEOUT, async || {
+        (!gateway.command(&["status"]).await.stdout.contains("deliveries")).then_some(())
+    })
+    .await;
+}

@@ -142,7 +142,12 @@ pub fn status_rows(sharing: &SharingStatus) -> Vec<(&'static str, String)> {
             "deliveries",
             format!("{} pending, {} failed", sharing.pending, sharing.failed),
         ));
-        rows.extend(sharing.undelivered.iter().map(|undelivered| ("", delivery(undelivered))));
+        rows.extend(
+            sharing
+                .undelivered
+                .iter()
+                .map(|one| ("", format!("{}, event {}", delivery(one), one.id))),
+        );
     }
     rows
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Printed, Session, print_reply, session,
+    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, Printed, Session, print_reply, session,
 };
 use crate::{
     app::restore::{self, Restored},
@@ -30,7 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub fn backup(Printed { mut command, output }: Printed<Backup>, global: &GlobalArgs) -> Outcome {
     command.file = absolute(&command.file)?;
     let session = Session::open_for::<Backup>(global)?;
-    let reply = copy(&session, &command, Bar::bytes("backing up", output.shows_progress()))?;
+    let bar = Bar::bytes("backing up", output.shows_progress());
+    let reply = copy(&session, &command, bar, "the file appears only if the backup is complete")?;
     print_reply(&command, &reply, output)
 }
 
@@ -44,11 +45,17 @@ fn copy<C: LongCommand<Step = Copied>>(
     session: &Session,
     command: &C,
     mut bar: Bar,
+    if_interrupted: &str,
 ) -> Outcome<C::Reply> {
-    session.follow(command, |Copied { bytes, of }| {
+    let reply = session.follow(command, move |Copied { bytes, of }| {
         bar.set(bytes, of);
         Ok(())
-    })
+    });
+    if matches!(reply, Err(Failure::Interrupted)) {
+        eprintln!("interrupted; {if_interrupted}");
+        return Err(Failure::Reported(INTERRUPTED));
+    }
+    reply
 }
 
 pub fn restore(Printed { mut command, output }: Printed<Restore>, global: &GlobalArgs) -> Outcome {
@@ -58,11 +65,11 @@ pub fn restore(Printed { mut command, output }: Printed<Restore>, global: &Globa
     }
     command.file = absolute(&command.file)?;
     let bar = Bar::bytes("restoring", output.shows_progress());
-    let restored = if session.finds_gateway() {
-        restart(&session, copy(&session, &command, bar)?)?
-    } else {
-        restore_files(&session, &command, bar, global)?
-    };
+    if !session.finds_gateway() {
+        return restore_files(&session, &command, bar, output, global);
+    }
+    let unchanged = "nothing was changed, unless the gateway is restarting";
+    let restored = restart(&session, copy(&session, &command, bar, unchanged)?)?;
     print_reply(&command, &restored, output)
 }
 
@@ -70,8 +77,9 @@ fn restore_files(
     session: &Session,
     command: &Restore,
     mut bar: Bar,
+    output: Output,
     global: &GlobalArgs,
-) -> Outcome<Restored> {
+) -> Outcome {
     let data_dir = &session.data_dir;
     let locked = session::lock(data_dir)?;
     let restored =
@@ -81,6 +89,8 @@ fn restore_files(
         Audit::new(data_dir).record(Actor::Operator, action, details);
     }
     drop(bar);
+    // Before the rest, which the next start repeats if it is interrupted.
+    let printed = print_reply(command, &restored, output);
     let _ = super::logging::init_quietly();
     let finished = global
         .load(super::Overrides::default())
@@ -97,23 +107,27 @@ fn restore_files(
             "warning: the gateway cannot start yet, so keep the previous data and machine: {why}"
         ),
     }
-    Ok(restored)
+    printed
 }
 
 fn warn_of_pause(topic: &TopicName) {
     eprintln!(
-        "the private topic {topic} sends nothing until its members are confirmed; see `nostr-gateway topic members`"
+        "the private topic {topic} sends nothing until its members are confirmed; see `nostr-gateway topic members`. \
+         On a new machine, its guests need `nostr-gateway topic allow` again"
     );
 }
 
 /// Waits until the running gateway has restarted with the backup.
 fn restart(session: &Session, restored: Restored) -> Outcome<Restored> {
     eprintln!("backup verified; the gateway is restarting");
+    let before = session.data_dir.join(restored.before.unwrap_or_default());
     let is_back = session.wait(async { Ok(wait_for_restart(session).await) }).map_err(|_| {
-        eprintln!("stopped waiting; the gateway still restarts");
+        eprintln!(
+            "stopped waiting; the gateway still restarts, and moves its data to {}",
+            before.display()
+        );
         Failure::Reported(INTERRUPTED)
     })?;
-    let before = session.data_dir.join(restored.before.unwrap_or_default());
     if !is_back || !before.exists() {
         return Err(Failure::other(format_failure(&session.data_dir, &before, is_back)));
     }

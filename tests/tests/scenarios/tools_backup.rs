@@ -177,13 +177,21 @@ async fn a_restore_keeps_the_replaced_data() {
     );
     assert!(restored.stdout.contains("before-restore-"), "{restored:?}");
     assert_eq!(stored(&other).await, 10);
-    let gateway = other.clone().start().await;
+    let mut gateway = other.clone().start().await;
     assert_eq!(gateway.endpoint, first);
-    drop(gateway);
+    gateway.interrupt().await;
+
+    let aside = put_aside(&other);
+    let again = other.command(&["restore", &backup, "--force"]).await;
+    let hint = format!("{} of an earlier restore", aside.file_name().unwrap().display());
+    assert!(
+        again.stdout.contains(&hint) && again.stdout.matches("an earlier").count() == 1,
+        "{again:?}"
+    );
 
     // The replaced data is a complete data directory.
     let old = GatewayBuilder::new(GATEWAY, "C").topics(&["town"]);
-    fs::rename(put_aside(&other), old.data_dir()).unwrap();
+    fs::rename(aside, old.data_dir()).unwrap();
     assert_eq!(stored(&old).await, 25);
     assert_eq!(old.start().await.endpoint, second);
     assert_eq!(stored(&builder).await, 10);

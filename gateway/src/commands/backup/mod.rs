@@ -2,7 +2,11 @@
 
 mod files;
 
-use std::path::PathBuf;
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -14,6 +18,7 @@ use super::{
 };
 use crate::{
     app::restore::{RestoreError, RestoreOptions, Restored, prepare_for_restart},
+    data_dir::replace::BEFORE_RESTORE,
     plural::pluralize,
     store::backup::{self, BackupError},
     tasks,
@@ -199,6 +204,16 @@ impl Restore {
     }
 }
 
+/// The names of the folders beside this one that other restores have left, such as one that was interrupted.
+fn earlier_folders(before: &Path) -> BTreeSet<String> {
+    let entries = fs::read_dir(before.with_file_name("")).into_iter().flatten().flatten();
+    let names = entries.filter(|entry| entry.path() != before).map(|entry| entry.file_name());
+    names
+        .filter_map(|name| name.into_string().ok())
+        .filter(|name| name.starts_with(BEFORE_RESTORE))
+        .collect()
+}
+
 impl LongCommand for Restore {
     type Step = Copied;
 }
@@ -280,6 +295,11 @@ impl Command for Restore {
                  nostr-gateway --data-dir \"{folder}\" export --output \"{file}\"\n  \
                  nostr-gateway --data-dir \"{data_dir}\" import --budget \"{file}\"\n"
             );
+            for earlier in earlier_folders(before) {
+                text += &format!(
+                    "the folder {earlier} of an earlier restore may have further events\n"
+                );
+            }
         } else {
             text += "streams, the timeline and the outbox are in the configuration file, which is not \
                      part of a backup\n";

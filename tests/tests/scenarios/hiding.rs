@@ -165,6 +165,11 @@ async fn streams_leave_out_hidden_events() {
     client.publish_accepted(&last).await;
     arrival_of(&last).await;
     assert_eq!(relay.ids(), events::ids([&report, &first, &last]));
+
+    let shown = gateway.command(&["unhide", &live.id.to_hex()]).await.stdout;
+    let advice = shown.split_once("nostr-gateway ").expect(&shown).1.replace('\'', "");
+    gateway.command(&Vec::from_iter(advice.split_whitespace())).await.assert_success();
+    assert_eq!(relay.ids(), events::ids([&report, &first, &last, &live]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

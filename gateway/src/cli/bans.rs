@@ -43,7 +43,7 @@ pub struct RuleArgs {
 /// Adapts the help for `allow` and `unallow`, which take no addresses and peers. The hidden flags still parse.
 pub(super) fn for_allow_lists(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
-        "target" => arg.help("A key (npub1… or 64 hex digits) or an event (note1…, nevent1…)"),
+        "target" => arg.help("A key (npub1… or 64 hex digits) or an event (note1…, nevent1…, or hex digits with --event)"),
         "key" | "peer" => arg.hide(true),
         _ => arg,
     }

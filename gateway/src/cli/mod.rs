@@ -194,8 +194,8 @@ enum Command {
     /// Add a key to the access list, or exempt an event from bans
     ///
     /// A key may then read and write where [access] says "list". An event is exempt from bans of authors and
-    /// kinds, and approved if it is held for review. A ban of that key or event is lifted. Plugins and limits
-    /// still apply. With or without a running gateway.
+    /// kinds, approved if it is held for review, and fetched again if `delete` has removed it. A ban of that key
+    /// or event is lifted. Plugins and limits still apply. With or without a running gateway.
     #[command(mut_args = bans::for_allow_lists)]
     Allow(bans::RuleArgs),
     /// Undo allow

@@ -5,12 +5,11 @@ use std::io::{self, IsTerminal, Read};
 use clap::Subcommand;
 use serde_json::json;
 
-use super::{Failure, GlobalArgs, Outcome, Output, Printed, Session, print, print_reply, show};
+use super::{
+    Failure, GlobalArgs, Outcome, Output, Printed, Session, output::Bar, print, print_reply, show,
+};
 use crate::{
-    commands::{
-        format::{joined, plain},
-        topic::*,
-    },
+    commands::topic::*,
     protocol::{
         TopicName,
         private::{
@@ -151,21 +150,10 @@ fn join(command: &TopicJoin, output: Output, global: &GlobalArgs) -> Outcome {
 }
 
 fn sync(command: &TopicSync, output: Output, global: &GlobalArgs) -> Outcome {
-    let reply = Session::open_for::<TopicSync>(global)?.follow(command, |step| {
-        if output.json {
-            return print(&format!("{}\n", json!({ "progress": step })));
-        }
-        let step = json!(step);
-        let fields = step.as_object().into_iter().flatten();
-        eprintln!(
-            "{}",
-            joined(fields.map(|(name, value)| format!(
-                "{}: {}",
-                name.replace('_', " "),
-                plain(value)
-            )))
-        );
-        Ok(())
+    let mut bar = Bar::counting("fetching events", output.shows_progress());
+    let reply = Session::open_for::<TopicSync>(global)?.follow(command, move |step| {
+        bar.set(step.fetched as u64, 0);
+        if output.json { print(&format!("{}\n", json!({ "progress": step }))) } else { Ok(()) }
     })?;
     print_reply(command, &reply, output)?;
     if reply.has_failed() { Err(Failure::Reported(1)) } else { Ok(()) }

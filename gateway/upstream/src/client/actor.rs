@@ -389,6 +389,10 @@ fn ended(error: &Error) -> RelayClientError {
         Error::Protocol(_) | Error::Utf8(_) => {
             RelayClientError::Misbehaved(sanitize(&error.to_string()))
         }
+        // The same inside TLS.
+        Error::Io(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+            RelayClientError::Ended("the connection was reset".to_owned())
+        }
         Error::Io(error) => RelayClientError::Ended(error.to_string()),
         error => RelayClientError::Ended(sanitize(&error.to_string())),
     }

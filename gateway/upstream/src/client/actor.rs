@@ -397,3 +397,17 @@ fn ended(error: &Error) -> RelayClientError {
         error => RelayClientError::Ended(sanitize(&error.to_string())),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn a_cut_connection_is_described_alike_with_and_without_tls() {
+        let in_tls = io::Error::new(io::ErrorKind::UnexpectedEof, "no close_notify");
+        let plain = Error::Protocol(ProtocolError::ResetWithoutClosingHandshake);
+        assert_eq!(ended(&Error::Io(in_tls)), ended(&plain));
+    }
+}

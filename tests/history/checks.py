@@ -1,9 +1,8 @@
 """The guarantees. To add one, write a function that yields violations, and list it in ALWAYS or EVENTUALLY."""
 
-import time
-from typing import Callable, Iterator, NamedTuple, Optional, Sequence, TypeVar
+from typing import Iterator
 
-from gateways import Gateway, Key
+from gateways import Gateway
 from model import (
     ANSWERS,
     DELETION,
@@ -17,64 +16,12 @@ from model import (
     WINDOW,
     Event,
     allowed_topics,
-    may_be_gone,
     obsoletes,
     profiles,
 )
-from operations import publish_follows
+from snapshot import Snapshot, Violation, may_evict
 from web import FETCH
 from world import World
-
-AGREEMENT_TIMEOUT = 60
-# Files get this much longer, because cleanups and the backoff after a failed dial take a minute.
-FILE_DELAY = 70
-POLL_INTERVAL = 3
-
-
-class Violation(NamedTuple):
-    text: str
-    event: Optional[Event] = None
-    gateways: Sequence[Gateway] = ()
-
-
-class Snapshot:
-    """What the gateways store, and how they are connected. `earlier` is from before the owners' last follows."""
-
-    def __init__(self, world: World, earlier: Optional["Snapshot"] = None):
-        self.world, self.earlier = world, earlier or self
-        by_id = {event.id: event for event in world.events}
-        self.stored = {
-            at: {by_id[id]: line for id, line in at.export().items() if id not in world.drafts}
-            for at in [*world.all, world.relay]
-        }
-        self.inside = {(at, t): {by_id[id] for id in at.export("--topic", t)} for at in world.all for t in at.topics}
-        self.neighbors = {at: at.neighbors() for at in world.all}
-        self.current = [event for event in world.events if not may_be_gone(event, world.events)]
-
-    def links(self, at: Gateway) -> Iterator[tuple[Gateway, str]]:
-        """Yields each neighbor with each topic in which it is one."""
-        return ((peer, t) for t in at.topics for peer in self.world.gateways if peer.id in self.neighbors[at][t])
-
-    def topics(self, at: Gateway, event: Event) -> set[str]:
-        return {topic for topic in at.topics if event in self.inside[at, topic]}
-
-    def follows(self, at: Gateway, event: Event) -> bool:
-        return event.author == at.owner or event.author in self.world.follows[at.owner]
-
-    def may_refuse(self, at: Gateway, event: Event) -> bool:
-        return event.id in at.deferred or at.rules.may_refuse(event, self.follows(at, event))
-
-    def may_lack(self, at: Gateway, event: Event) -> bool:
-        return self.may_refuse(at, event) or may_evict(at, event)
-
-    def may_skip(self, at: Gateway, event: Event) -> bool:
-        """Whether a stream or the routing of context may have left it out."""
-        is_excluded = event.id in at.refused or event.id in at.rules.hidden
-        return event not in self.current or is_excluded or self.may_lack(at, event)
-
-
-def may_evict(at: Gateway, event: Event) -> bool:
-    return event.kind in at.evicted_kinds and event.author != at.owner
 
 
 def leaked(now: Snapshot) -> Iterator[Violation]:
@@ -307,44 +254,3 @@ def misbehaved(world: World) -> Iterator[Violation]:
 ALWAYS = [leaked, leaked_file, leaked_by_plugin, misplaced, unhidden, oversent]
 EVENTUALLY = [lost, obsolete, diverged, incomplete, unrouted, without_context, unbridged, incomplete_timeline]
 EVENTUALLY += [missing_file, obsolete_file]
-Findings = dict[str, list[Violation]]
-Subject = TypeVar("Subject")
-
-
-def evaluate(checks: Sequence[Callable[[Subject], Iterator[Violation]]], subject: Subject) -> Findings:
-    return {check.__name__: violations for check in checks if (violations := list(check(subject)))}
-
-
-def await_agreement(world: World, earlier: Snapshot) -> Findings:
-    deadline, found = time.monotonic() + AGREEMENT_TIMEOUT, {}
-    while True:
-        overdue, now = time.monotonic() - deadline, Snapshot(world, earlier)
-        found.update(evaluate(ALWAYS, now))
-        pending = evaluate(EVENTUALLY, now)
-        only_files = pending.keys() <= {missing_file.__name__, obsolete_file.__name__}
-        if not pending or overdue > (FILE_DELAY if only_files else 0):
-            world.log("no agreement" if pending else "agreement")
-            for event in {violation.event for some in (found | pending).values() for violation in some}:
-                if event:
-                    places = [f"{at} {sorted(now.topics(at, event))}" for at in world.all if event in now.stored[at]]
-                    world.log(f"{event} is at: {', '.join(places)}", None, [event])
-            return found | pending
-        time.sleep(POLL_INTERVAL)
-
-
-def verify(world: World) -> Findings:
-    """Checks the healed gateways, first without `topic sync`."""
-    earlier = Snapshot(world)
-    # Gateways ask for followed authors every five minutes, and when the list changes.
-    for at in world.gateways:
-        publish_follows(world, at, Key(f"followed last at {at}"))
-        world.log(f"ends with {at.rules}", at)
-    found = await_agreement(world, earlier)
-    agreed = not any(check.__name__ in found for check in EVENTUALLY)
-    found |= evaluate([untrue_status], world)
-    if agreed:
-        for at in world.gateways:
-            at.deferred.clear()
-        found |= await_agreement(world, earlier)
-    world.await_neighbors()
-    return found | evaluate([misbehaved], world)

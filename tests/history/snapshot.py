@@ -1,0 +1,53 @@
+"""The state of all gateways at one time, which the checks read."""
+
+from typing import Iterator, NamedTuple, Optional, Sequence
+
+from gateways import Gateway
+from model import Event, may_be_gone
+from world import World
+
+
+class Violation(NamedTuple):
+    text: str
+    event: Optional[Event] = None
+    gateways: Sequence[Gateway] = ()
+
+
+class Snapshot:
+    """What the gateways store, and how they are connected. `earlier` is from before the owners' last follows."""
+
+    def __init__(self, world: World, earlier: Optional["Snapshot"] = None):
+        self.world, self.earlier = world, earlier or self
+        by_id = {event.id: event for event in world.events}
+        self.stored = {
+            at: {by_id[id]: line for id, line in at.export().items() if id not in world.drafts}
+            for at in [*world.all, world.relay]
+        }
+        self.inside = {(at, t): {by_id[id] for id in at.export("--topic", t)} for at in world.all for t in at.topics}
+        self.neighbors = {at: at.neighbors() for at in world.all}
+        self.current = [event for event in world.events if not may_be_gone(event, world.events)]
+
+    def links(self, at: Gateway) -> Iterator[tuple[Gateway, str]]:
+        """Yields each neighbor with each topic in which it is one."""
+        return ((peer, t) for t in at.topics for peer in self.world.gateways if peer.id in self.neighbors[at][t])
+
+    def topics(self, at: Gateway, event: Event) -> set[str]:
+        return {topic for topic in at.topics if event in self.inside[at, topic]}
+
+    def follows(self, at: Gateway, event: Event) -> bool:
+        return event.author == at.owner or event.author in self.world.follows[at.owner]
+
+    def may_refuse(self, at: Gateway, event: Event) -> bool:
+        return event.id in at.deferred or at.rules.may_refuse(event, self.follows(at, event))
+
+    def may_lack(self, at: Gateway, event: Event) -> bool:
+        return self.may_refuse(at, event) or may_evict(at, event)
+
+    def may_skip(self, at: Gateway, event: Event) -> bool:
+        """Whether a stream or the routing of context may have left it out."""
+        is_excluded = event.id in at.refused or event.id in at.rules.hidden
+        return event not in self.current or is_excluded or self.may_lack(at, event)
+
+
+def may_evict(at: Gateway, event: Event) -> bool:
+    return event.kind in at.evicted_kinds and event.author != at.owner

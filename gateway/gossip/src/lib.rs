@@ -367,6 +367,11 @@ impl Gossip {
         }
     }
 
+    /// Changes when the machine has slept, or its network has changed.
+    pub fn network_changes(&self) -> tokio::sync::watch::Receiver<()> {
+        self.stack.network_changes()
+    }
+
     /// Our endpoint id.
     pub fn endpoint_id(&self) -> PeerId {
         peer_id(&self.id)

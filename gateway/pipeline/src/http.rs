@@ -1,4 +1,4 @@
-//! The trait through which plugins send HTTP requests. `upstream/client/http.rs` implements it.
+//! The trait through which plugins send HTTP requests. `upstream/relays/client/http.rs` implements it.
 
 use std::time::Duration;
 

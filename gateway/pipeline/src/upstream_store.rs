@@ -59,6 +59,17 @@ pub struct Receipt {
     pub refusal: Option<String>,
 }
 
+/// A limit that a relay has shown without announcing it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SavedLimit {
+    /// The key with which the gateway had authenticated, in hexadecimal; empty if it had not.
+    pub identity: String,
+    pub name: String,
+    pub max: u64,
+    /// Unix seconds.
+    pub expires_at: u64,
+}
+
 /// Persists the state of streams. Every change is a separate commit, so do not call it for each event.
 pub trait UpstreamStore: Send + Sync + 'static {
     /// Loads the spans of `created_at` for which all matching events of the relay are stored, oldest first. A
@@ -95,6 +106,16 @@ pub trait UpstreamStore: Send + Sync + 'static {
         &self,
         url: Arc<str>,
         receipts: Vec<Receipt>,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
+    /// Loads the limits of a relay. Some may have expired.
+    fn relay_limits(&self, url: Arc<str>) -> BoxFuture<'_, Result<Vec<SavedLimit>, StoreError>>;
+
+    /// Adds or replaces limits of a relay, and deletes the expired ones of all relays.
+    fn save_relay_limits(
+        &self,
+        url: Arc<str>,
+        limits: Vec<SavedLimit>,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Adds bytes to what a quota has used on this day, and returns the sum. Other days are deleted.

@@ -26,7 +26,9 @@ use crate::{
     relay::{Access, ClientConnections, Moderator},
     store::{Store, StoreSetup, refusals::RefusalLog},
     tasks::{self, Tasks},
-    upstream::{EgressPolicy, RelayClientOptions, client::ProxyRules, one_time_sync::SyncServices},
+    upstream::{
+        EgressPolicy, RelayClientOptions, Relays, one_time_sync::SyncServices, relays::ProxyRules,
+    },
 };
 
 /// Store, pipeline and plugins. Cheap to clone. To shut down, call [`Self::stop_pipeline`], then
@@ -46,8 +48,9 @@ pub struct GatewayCore {
     pub ingest: Ingest,
     /// The plugins that each stream uses.
     pub scopes: StreamScopes,
-    /// Options for connections to relays, and the check of what may be sent to them.
+    /// Options for connections to relays, the relays themselves, and the check of what may be sent to them.
     pub client_options: RelayClientOptions,
+    pub relays: Relays,
     pub egress: Arc<EgressPolicy>,
     /// `discovery.peers`, for commands without a running gateway.
     pub configured_peers: Arc<[String]>,
@@ -135,6 +138,7 @@ impl GatewayCore {
             );
         }
         let egress = Arc::new(EgressPolicy::new(plugins.clone()));
+        let relays = Relays::new(Arc::new(store.upstream_tables()), egress.clone());
         Ok(Self {
             configured_peers: config.discovery.peers.as_slice().into(),
             store,
@@ -149,6 +153,7 @@ impl GatewayCore {
             ingest,
             scopes,
             client_options,
+            relays,
             egress,
         })
     }
@@ -175,12 +180,13 @@ impl GatewayCore {
 
     /// What a single synchronization with a relay needs.
     pub fn sync_services(&self) -> SyncServices {
-        let Self { ingest, store, private, client_options, egress, .. } = self.clone();
-        SyncServices { ingest, reader: store, private, options: client_options, egress }
+        let Self { ingest, store, private, client_options, relays, .. } = self.clone();
+        SyncServices { ingest, reader: store, private, options: client_options, relays }
     }
 
-    /// Stops the pipeline, which answers the events in flight, and then the plugins.
+    /// Stops visits to relays, the pipeline, which answers the events in flight, and then the plugins.
     pub async fn stop_pipeline(&self) {
+        self.relays.stop().await;
         if tokio::time::timeout(STOP_STEP_TIMEOUT, self.ingest.stop()).await.is_err() {
             warn_stop_timeout("the pipeline");
         }

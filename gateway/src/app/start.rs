@@ -260,7 +260,7 @@ impl<'a> Startup<'a> {
                 store: upstream_store.clone(),
                 follows: Arc::new(store.follow_groups()),
                 own_urls: own_urls.clone(),
-                egress: egress.clone(),
+                relays: local.relays.clone(),
                 secrets: secrets.clone(),
                 key_turn: tokio::sync::Mutex::default(),
                 private: private.clone(),
@@ -286,6 +286,9 @@ impl<'a> Startup<'a> {
     ) -> anyhow::Result<Arc<OwnerService>> {
         let Self { config, secrets, own_urls, local, upstreams, .. } = self;
         let discovery = &config.discovery;
+        let watching = local.relays.clone().follow_network(gossip.network_changes());
+        let watching = upstreams.token().clone().run_until_cancelled_owned(watching);
+        upstreams.spawn("network changes", async { watching.await.unwrap_or_default() });
         OwnerService::start(
             OwnerSetup {
                 configured: config.relay.owners.clone(),

@@ -17,7 +17,7 @@ use super::{Failure, GlobalArgs, Outcome, Overrides, print};
 use crate::{
     config::{self, SetBy},
     files::identity,
-    upstream::client::proxy_environment,
+    upstream::relays::proxy_environment,
 };
 use entry::{Entry, MARK, System};
 

@@ -400,7 +400,7 @@ pub fn main() -> ExitCode {
     }
     crate::store::sqlite::configure();
     if matches!(command, Command::Run(_) | Command::Doctor(_)) {
-        crate::upstream::client::proxy_environment::prepare_for_libraries();
+        crate::upstream::relays::proxy_environment::prepare_for_libraries();
     }
     dispatch(command, &global_args)
         .err()

@@ -3,7 +3,7 @@
 use url::Url;
 
 use super::{Failure, GlobalArgs, Outcome, Overrides, session::Session};
-use crate::{commands::sync::UsesProxy, config, upstream::client::ProxyRules};
+use crate::{commands::sync::UsesProxy, config, upstream::relays::ProxyRules};
 
 /// The URL of the proxy through which this process would reach a relay.
 pub(super) fn of_command(relay: &str, global: &GlobalArgs) -> Outcome<Option<String>> {

@@ -152,7 +152,7 @@ fn start_again(port: u16, handover: &Handover) -> io::Error {
     let after_restore = format!("{AFTER_RESTORE}={port}");
     let mut command = std::process::Command::new(program);
     command.args(arguments).arg(after_restore);
-    crate::upstream::client::proxy_environment::pass_on(&mut command);
+    crate::upstream::relays::proxy_environment::pass_on(&mut command);
     log_queue::finish();
     handover.pass_on(&mut command).err().unwrap_or_else(|| command.exec())
 }

@@ -18,8 +18,8 @@ use crate::{
     tasks,
     upstream::{
         self,
-        client::ProxyRules,
         one_time_sync::{self, RelaySyncError, SharedSyncCounts, SyncCounts, SyncRequest},
+        relays::ProxyRules,
     },
 };
 

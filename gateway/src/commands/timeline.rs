@@ -15,7 +15,9 @@ use crate::{
     config::{ConfigFile, Sources},
     page::Role,
     protocol::{PublicKey, normal_url},
-    upstream::{ConfiguredRelayStatus, RelayState, StreamReport, UpstreamConfig},
+    upstream::{
+        ConfiguredRelayStatus, RelayState, StreamReport, UpstreamConfig, follow::INDEX_RELAYS,
+    },
 };
 
 pub const ALL: &[Entry] = &[
@@ -24,9 +26,6 @@ pub const ALL: &[Entry] = &[
     entry::<TimelineOff>(""),
 ];
 
-/// Relays that collect profiles, follow lists and relay lists.
-const INDEX_RELAYS: [&str; 3] =
-    ["wss://purplepag.es", "wss://indexer.coracle.social", "wss://user.kindpag.es"];
 /// Notes, follow lists, reposts, reactions, pictures, videos, polls, comments, highlights and articles.
 const KINDS: [u16; 12] = [1, 3, 6, 7, 16, 20, 21, 22, 1_068, 1_111, 9_802, 30_023];
 const MAX_RELAYS: usize = 100;

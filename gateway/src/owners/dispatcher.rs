@@ -1,11 +1,11 @@
 //! Works through the queue of deliveries: one attempt at a time for each destination, with retries for a week.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-use tokio::time::sleep;
+use tokio::{sync::broadcast::error::RecvError, time::sleep};
 
-use super::OwnerService;
+use super::{OwnerService, relay_lists::discover_relays};
 use crate::{
     clock::unix_now,
     pipeline::StoreError,
@@ -15,6 +15,7 @@ use crate::{
         deliveries::{Channel, Destination},
     },
     tasks,
+    upstream::relays::Reached,
 };
 
 /// Attempts in flight for each channel, so that dead relays do not delay direct messages.
@@ -23,26 +24,32 @@ const GIVE_UP_AFTER_S: u64 = 7 * 86_400;
 const MIN_BACKOFF_S: u64 = 2;
 /// With the time of an attempt, a returning recipient has their messages within a minute.
 const MAX_INBOX_BACKOFF_S: u64 = 40;
+/// For failures other than those of a relay, which has its own backoff.
 const MAX_RELAY_BACKOFF_S: u64 = 3_600;
 /// No retry is scheduled later than this, so a later time was stored while the clock was ahead.
 const MAX_DELAY_S: u64 = MAX_RELAY_BACKOFF_S + 2;
 pub(super) const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Timers stand still while a laptop sleeps, and the queue goes by the clock.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
-pub(super) const REMOVED: &str = "the event was deleted, replaced or evicted";
 const OUTBOX_OFF: &str = "outbox.enabled is off";
 
 /// A failed attempt that will be repeated.
 pub(super) struct Retry {
     pub why: String,
-    pub min_delay: Duration,
-    /// Limits the backoff, but not `min_delay`.
-    pub max_delay: Duration,
+    pub timing: Timing,
+}
+
+/// When an attempt is repeated.
+pub(super) enum Timing {
+    /// After a delay that grows with the age of the deliveries, but is at least this long.
+    Backoff { min_delay: Duration },
+    /// When the relay allows it.
+    After(Duration),
 }
 
 impl<E: std::fmt::Display> From<E> for Retry {
     fn from(error: E) -> Self {
-        Self { why: error.to_string(), min_delay: Duration::ZERO, max_delay: Duration::MAX }
+        Self { why: error.to_string(), timing: Timing::Backoff { min_delay: Duration::ZERO } }
     }
 }
 
@@ -79,24 +86,49 @@ impl OwnerService {
         id: EventId,
         to: &Destination,
     ) -> Result<bool, StoreError> {
-        let why = match self.setup.store.locate(id).await? {
-            None => REMOVED,
-            Some(stored) if stored.event.is_expired(unix_now()) => "the event has expired",
+        match self.setup.store.locate(id).await? {
+            None => self.setup.store.deliveries().finish_as_removed(id, to.clone()).await?,
+            Some(stored) if stored.event.is_expired(unix_now()) => {
+                self.finish(id, to, Some("the event has expired")).await?;
+            }
             Some(_) => return Ok(false),
-        };
-        self.finish(id, to, Some(why)).await.map(|()| true)
+        }
+        Ok(true)
     }
 
-    /// Ends the backoff of the deliveries that have waited for the outbox to be turned on.
+    /// Ends the backoff of the deliveries that have waited for the outbox to be turned on, or for a restart.
     pub(super) async fn resume_outbox(self: Arc<Self>) {
-        // After a failure, they are tried when their backoff ends.
-        let _ = self.setup.store.deliveries().retry_now(OUTBOX_OFF).await;
+        self.retry_now(&Reached::Any).await;
         self.queue_changed.notify_one();
     }
 
+    /// Makes the deliveries due that have waited for a relay. After a failure of the store, they are tried when
+    /// their backoff ends.
+    async fn retry_now(&self, reached: &Reached) {
+        let (url, has_lists) = match reached {
+            Reached::Any => (None, true),
+            Reached::Relay(url) => (Some(url.to_string()), self.is_asked_for_lists(url).await),
+        };
+        let deliveries = self.setup.store.deliveries();
+        let _ = deliveries.retry_now(Channel::Relay, url).await;
+        if has_lists {
+            let _ = deliveries.retry_now(Channel::Outbox, None).await;
+        }
+    }
+
+    async fn is_asked_for_lists(&self, url: &str) -> bool {
+        let mut urls = discover_relays(&self.outbox().config);
+        for owner in self.setup.store.owners().all().iter() {
+            urls.extend(self.relays_of(*owner, "write").await.unwrap_or_default());
+        }
+        urls.contains(url)
+    }
+
     pub(super) async fn dispatch_loop(self: Arc<Self>) {
-        let (mut attempts, mut in_flight) =
-            (FuturesUnordered::new(), HashSet::<Destination>::new());
+        let mut attempts = FuturesUnordered::new();
+        // With whether its relay was reached meanwhile: the attempt may have failed just before that.
+        let mut in_flight = HashMap::<Destination, bool>::new();
+        let mut reached = self.setup.relays.relays.reached();
         loop {
             let pending = self.setup.store.deliveries().pending_destinations(MAX_DELAY_S).await;
             let mut wait = if pending.is_ok() { Duration::MAX } else { STORE_RETRY_DELAY };
@@ -106,8 +138,9 @@ impl OwnerService {
                     wait = left.min(MAX_SLEEP);
                     break;
                 }
-                let busy = in_flight.iter().filter(|other| other.channel == to.channel).count();
-                if busy < MAX_ATTEMPTS && in_flight.insert(to.clone()) {
+                let busy = in_flight.keys().filter(|other| other.channel == to.channel).count();
+                if busy < MAX_ATTEMPTS && !in_flight.contains_key(&to) {
+                    in_flight.insert(to.clone(), false);
                     let attempt = tasks::spawn_owned("delivery", self.clone().attempt(to.clone()));
                     attempts.push(attempt.then(move |result| async move {
                         if !matches!(result, Some(Ok(()))) {
@@ -119,7 +152,24 @@ impl OwnerService {
             }
             tokio::select! {
                 () = self.setup.tasks.token().cancelled() => return,
-                Some(to) = attempts.next() => { in_flight.remove(&to); }
+                Some(to) = attempts.next() => {
+                    if in_flight.remove(&to) == Some(true) {
+                        self.retry_now(&Reached::Relay(to.target.into())).await;
+                    }
+                }
+                relay = reached.recv() => {
+                    let relay = match relay {
+                        Ok(relay) => relay,
+                        Err(RecvError::Lagged(_)) => Reached::Any,
+                        Err(RecvError::Closed) => return,
+                    };
+                    for (to, was_reached) in &mut in_flight {
+                        *was_reached |= to.channel == Channel::Relay && relay.includes(&to.target);
+                    }
+                    if self.outbox().config.enabled {
+                        self.retry_now(&relay).await;
+                    }
+                }
                 () = self.queue_changed.notified() => {}
                 () = sleep(wait) => {}
             }
@@ -133,17 +183,14 @@ impl OwnerService {
         for delivery in pending.iter().take(MAX_WRAPS_PER_CONNECTION) {
             let age = unix_now().saturating_sub(delivery.queued_at);
             min_age = min_age.min(age);
-            let failure = match store.locate(delivery.id).await? {
-                None => REMOVED.to_owned(),
+            match store.locate(delivery.id).await? {
+                None => store.deliveries().finish_as_removed(delivery.id, to.clone()).await?,
                 Some(_) if age > GIVE_UP_AFTER_S => {
-                    format!("gave up after a week: {}", delivery.detail)
+                    let failure = format!("gave up after a week: {}", delivery.detail);
+                    self.finish(delivery.id, &to, Some(&failure)).await?;
                 }
-                Some(event) => {
-                    events.push(event);
-                    continue;
-                }
-            };
-            self.finish(delivery.id, &to, Some(&failure)).await?;
+                Some(event) => events.push(event),
+            }
         }
         let (result, max_backoff) = match to.channel {
             _ if events.is_empty() => return Ok(()),
@@ -154,10 +201,15 @@ impl OwnerService {
                 (self.send_to_relay(&to, &events).await, MAX_RELAY_BACKOFF_S)
             }
         };
-        let Err(Retry { why, min_delay, max_delay }) = result else { return Ok(()) };
-        // A delay that grows with the age is an exponential backoff without a counter.
-        let backoff = (min_age / 2).clamp(MIN_BACKOFF_S, max_backoff).min(max_delay.as_secs());
-        let delay = backoff.max(min_delay.as_secs().min(MAX_RELAY_BACKOFF_S) + 1);
+        let Err(Retry { why, timing }) = result else { return Ok(()) };
+        let whole_seconds = |delay: Duration| delay.as_secs().min(MAX_RELAY_BACKOFF_S) + 1;
+        let delay = match timing {
+            // A delay that grows with the age is an exponential backoff without a counter.
+            Timing::Backoff { min_delay } => {
+                (min_age / 2).clamp(MIN_BACKOFF_S, max_backoff).max(whole_seconds(min_delay))
+            }
+            Timing::After(delay) => whole_seconds(delay),
+        };
         // The tried events go to the end of the queue, so that they cannot block the others.
         let due_at = |n| unix_now() + delay + u64::from(n < MAX_WRAPS_PER_CONNECTION);
         let times =

@@ -2,7 +2,10 @@
 
 use url::Url;
 
-use super::{OwnerService, dispatcher::Retry};
+use super::{
+    OwnerService,
+    dispatcher::{Retry, Timing},
+};
 use crate::{
     clock::unix_now,
     gossip::inbox::{self as transport, InboxConnection},
@@ -179,6 +182,6 @@ impl OwnerService {
         let min_delay = connection.worked * WORK_BACKOFF;
         // In the background, so that the next message need not wait for it.
         self.setup.tasks.spawn("inbox close", connection.close());
-        result.map_err(|retry| Retry { min_delay, ..retry })
+        result.map_err(|retry| Retry { timing: Timing::Backoff { min_delay }, ..retry })
     }
 }

@@ -11,6 +11,7 @@ mod messages;
 mod outbox;
 mod profiles;
 mod publish;
+mod relay_delivery;
 mod relay_lists;
 mod relay_updates;
 mod report;
@@ -21,7 +22,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
-use url::Url;
 
 use crate::{
     gossip::{Gossip, config::EndpointConfig},
@@ -29,7 +29,7 @@ use crate::{
     protocol::{OwnUrls, PublicKey},
     store::Store,
     tasks::Tasks,
-    upstream::{Streams, client::pool::RelayPool, one_time_sync::SyncServices},
+    upstream::{Streams, one_time_sync::SyncServices},
 };
 use config::{InboxConfig, OutboxConfig};
 pub use inboxes::InboxStatus;
@@ -88,24 +88,15 @@ pub enum OwnerError {
     Secrets(#[from] SecretError),
 }
 
-/// The settings of the outbox, and its connections. A reload replaces both.
+/// The settings of the outbox. A reload replaces them.
 pub struct Outbox {
     pub config: OutboxConfig,
-    pool: Arc<RelayPool>,
     token: CancellationToken,
 }
 
 impl Outbox {
-    /// URLs from lists must not lead into the local network, unlike those of the configuration.
     fn new(setup: &OwnerSetup, config: OutboxConfig) -> Arc<Self> {
-        let mut options = setup.relays.options.clone();
-        options.only_global = !config.allow_private_relays;
-        let configured = relay_lists::discover_relays(&config);
-        let pool = RelayPool::new(
-            options,
-            configured.iter().filter_map(|url| Url::parse(url).ok()).collect(),
-        );
-        Arc::new(Self { config, pool: Arc::new(pool), token: setup.tasks.token().child_token() })
+        Arc::new(Self { config, token: setup.tasks.token().child_token() })
     }
 }
 
@@ -139,7 +130,7 @@ impl OwnerService {
         self.outbox.lock().clone()
     }
 
-    /// Applies changed settings. Deliveries in flight fail, and are repeated.
+    /// Applies changed settings.
     pub fn configure_outbox(self: &Arc<Self>, config: &OutboxConfig) {
         if self.outbox().config != *config {
             let new = Outbox::new(&self.setup, config.clone());
@@ -149,8 +140,7 @@ impl OwnerService {
     }
 
     fn start_outbox(self: &Arc<Self>) {
-        let (tasks, Outbox { config, pool, token }) = (&self.setup.tasks, &*self.outbox());
-        tasks.spawn("outbox connections", pool.clone().run(token.clone()));
+        let (tasks, Outbox { config, token }) = (&self.setup.tasks, &*self.outbox());
         if config.enabled {
             tasks.spawn("outbox updates", self.clone().update_loop(token.clone()));
             tasks.spawn("outbox backlog", self.clone().resume_outbox());

@@ -1,9 +1,8 @@
-//! Sends an owner's events to their write relays, and to the read relays of the users they mention (NIP-65).
+//! Queues an owner's events for their write relays, and for the read relays of the users they mention (NIP-65).
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
-use url::Url;
 
 use super::{
     OwnerService,
@@ -13,25 +12,17 @@ use super::{
 };
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, EventReader, LocalReason, Origin, StoreError, WayOut, Withheld},
-    protocol::{Event, EventId, Prefix, PublicKey, Reason, VerifiedEvent, context, kinds},
+    pipeline::{Audience, EventReader, LocalReason, Origin, StoreError, WayOut},
+    protocol::{Event, EventId, PublicKey, Reason, VerifiedEvent, context, kinds},
     store::owners::{
         deferred_sharing::LocatedEvent,
         deliveries::{Channel, Destination},
     },
-    upstream::{
-        client::RelayClientError,
-        follow::lists::RELAY_LIST,
-        ok_message::{self, OkAction},
-    },
+    upstream::follow::lists::RELAY_LIST,
 };
 
-/// The stream as which plugins see these events. No `[[upstream]]` can have this name.
-const STREAM: &str = "@outbox";
 const MAX_MENTIONS: usize = 20;
 const MAX_RELAYS_PER_MENTION: usize = 4;
-/// A rate limit passes soon, however long the rest of a burst has waited.
-const MAX_RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(30);
 const ARTICLE: u16 = 30_023;
 const REPORT: u16 = 1_984;
 const NO_RELAY_LIST: &str = "the owner has no relay list (kind 10002) with a usable write relay";
@@ -46,7 +37,7 @@ fn mentions(event: &Event) -> Vec<PublicKey> {
 }
 
 /// Why an owner's event must not be sent. A relay list that was fetched is public already.
-fn barred(stored: &LocatedEvent) -> Option<&'static str> {
+pub(super) fn barred(stored: &LocatedEvent) -> Option<&'static str> {
     let audience = match stored.placement.audience {
         Audience::Local(LocalReason::Fetched) if stored.event.kind == RELAY_LIST => {
             Audience::Public
@@ -232,64 +223,5 @@ impl OwnerService {
         self.setup.store.deliveries().enqueue_once(deliveries).await?;
         self.queue_changed.notify_one();
         Ok(())
-    }
-
-    pub(super) async fn send_to_relay(
-        &self,
-        to: &Destination,
-        events: &[LocatedEvent],
-    ) -> Result<(), Retry> {
-        let url = Url::parse(&to.target)?;
-        let relay = self.outbox().pool.connect(&url).await.map_err(|unavailable| Retry {
-            min_delay: unavailable.retry_after,
-            ..Retry::from(unavailable.error)
-        })?;
-        // Before sending, because a relay may store an event without answering.
-        let copies =
-            events.iter().map(|stored| (stored.event.clone(), to.target.clone())).collect();
-        self.setup.store.save_relay_copies(copies).await?;
-        let mut events = Vec::from_iter(events);
-        events.sort_by_key(|stored| relay.send_order(&stored.event));
-        let (egress, mut result) = (&self.setup.relays.egress, Ok(()));
-        for stored in events {
-            let LocatedEvent { event, origin, placement } = stored;
-            if let Some(why) = barred(stored) {
-                self.finish(event.id, to, Some(why)).await?;
-                continue;
-            }
-            let topics = placement.topics.clone();
-            let failure = match egress.check(event, &STREAM.into(), topics, origin).await {
-                Err(Withheld::Because(why)) if why.prefix == Prefix::Error => {
-                    return Err(why.into());
-                }
-                Err(_) => Some("a plugin withheld it".to_owned()),
-                Ok(()) => {
-                    if self.finish_if_removed(event.id, to).await? {
-                        continue;
-                    }
-                    let ack = match relay.publish(event).await {
-                        Err(error @ RelayClientError::Unanswered(_)) => {
-                            result = Err(error.into());
-                            continue;
-                        }
-                        ack => ack?,
-                    };
-                    match ok_message::read(ack.accepted, &ack.message) {
-                        OkAction::Accepted | OkAction::Duplicate => None,
-                        OkAction::Refused(_) => Some(ack.message),
-                        OkAction::RateLimited => {
-                            let retry = Retry::from(ack.message);
-                            return Err(Retry { max_delay: MAX_RATE_LIMIT_BACKOFF, ..retry });
-                        }
-                        OkAction::Retry => {
-                            result = Err(ack.message.into());
-                            continue;
-                        }
-                    }
-                }
-            };
-            self.finish(event.id, to, failure.as_deref()).await?;
-        }
-        result
     }
 }

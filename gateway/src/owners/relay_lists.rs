@@ -1,9 +1,9 @@
 //! Reads relay lists (NIP-65) from the store, and looks lists up at relays.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
-use url::Url;
+use tokio::time::timeout;
 
 use super::{OwnerService, config::OutboxConfig};
 use crate::{
@@ -15,11 +15,14 @@ use crate::{
             AddressRules,
             lists::{self, RELAY_LIST},
         },
+        relays::{Answer, Priority, Purpose},
     },
 };
 
 /// Authors in one query. Relays return at least this many events without paging.
 const MAX_AUTHORS: usize = 100;
+/// For one query, because the next events of the owner wait for it.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What one relay returned, unverified.
 pub(super) struct Lookup {
@@ -94,12 +97,14 @@ impl OwnerService {
 
     async fn look_up_at(&self, url: String, filter: &Filter) -> Lookup {
         let mut lookup = Lookup { url, events: Vec::new(), is_complete: false };
-        let Ok(url) = Url::parse(&lookup.url) else { return lookup };
-        let Ok(relay) = self.outbox().pool.connect(&url).await else { return lookup };
+        let Ok(relay) = self.visit(&lookup.url, Purpose::Lookup).await else { return lookup };
         let authors = filter.authors.as_deref().unwrap_or_default();
         for authors in authors.chunks(relay.limits().ids_per_request().min(MAX_AUTHORS)) {
             let part = Filter { authors: Some(authors.to_vec()), ..filter.clone() };
-            if !relay.query(&part, &mut lookup.events).await {
+            let fetch = relay.fetch(&[part], Priority::Owner);
+            let answer =
+                timeout(QUERY_TIMEOUT, fetch.for_each(|event| lookup.events.push(event))).await;
+            if !matches!(answer, Ok(Ok(Answer::Complete { .. }))) {
                 return lookup;
             }
         }

@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    InboxStatus, ListHistory, OwnerError, OwnerService, dispatcher::REMOVED, inboxes::Inbox,
-    messages::user_of, rule::Evidence,
+    InboxStatus, ListHistory, OwnerError, OwnerService, inboxes::Inbox, messages::user_of,
+    rule::Evidence,
 };
 use crate::pipeline::ReviewQueue;
 use crate::{
@@ -263,7 +263,8 @@ impl OwnerService {
         let (owners, mut undelivered) =
             (self.owners().await?, self.setup.store.deliveries().undelivered().await?);
         // Owners' events are not evicted, so these are no longer meant to be sent.
-        undelivered.retain(|one| one.to.channel == Channel::Inbox || one.detail != REMOVED);
+        undelivered
+            .retain(|one| one.to.channel == Channel::Inbox || one.state != DeliveryState::Removed);
         let pending =
             undelivered.iter().filter(|delivery| delivery.state == DeliveryState::Pending).count();
         Ok(SharingStatus {

@@ -36,7 +36,7 @@ section! {
     UpstreamProxyConfig ["upstream_proxy"] {
         /// The proxy's URL, like `socks5://127.0.0.1:9050` for Tor, or `http://proxy.example.org:3128`. If
         /// empty, the variables `HTTPS_PROXY`, `HTTP_PROXY` and `ALL_PROXY` apply; `"none"` ignores them.
-        url: String = String::new(), Text(crate::client::ProxyRules::check_setting);
+        url: String = String::new(), Text(crate::relays::ProxyRules::check_setting);
     }
 }
 

@@ -4,7 +4,7 @@
 //! stream to another like this:
 //!
 //! 1. The [`UpstreamRelay`](relay::UpstreamRelay) of the first relay keeps a connection open, and subscribes.
-//!    Its [`RelayClient`](client::RelayClient) checks the note against the filters, but does not verify it.
+//!    Its [`Connection`](relays::Connection) checks the note against the filters, but does not verify it.
 //!    If the note was published while there was no connection, [`Backfill`](backfill::Backfill) fetches it.
 //! 2. An [`IntakeBatch`](intake::IntakeBatch) records its id in [`SeenEvents`](seen::SeenEvents), so that it is
 //!    not sent back, and submits it to the pipeline. [`Intake`] limits the bytes in flight over all streams.
@@ -13,44 +13,42 @@
 //! 4. The second relay's task in [`publish`] reads the note from the event log. If its
 //!    [`PublishSelection`](publish::PublishSelection) wants the note, it enters the `PublishQueue`, which decides
 //!    when to send it.
-//! 5. [`EgressPolicy`] lets the plugins withhold it. Otherwise that relay's client sends it.
-//! 6. The relay's OK becomes an [`OkAction`](ok_message::OkAction): the note is done, sent again, or dropped.
-//!    If the connection ends instead, [`Losses`](losses::Losses) decides when to give it up. The saved cursor
-//!    passes the note only when it and all earlier events are done or dropped.
+//! 5. [`Connection::send`](relays::Connection::send) lets the plugins withhold it ([`EgressPolicy`]), or sends it.
+//! 6. The relay's OK becomes a [`SendResult`](relays::SendResult): the note is done, sent again, or dropped.
+//!    The saved cursor passes the note only when it and all earlier events are done or dropped.
 //!
 //! [`context`] brings the profiles, parents and answers of the notes.
-//! [`follow`] chooses the relays of a stream that follows people. [`one_time_sync`] uses the same client,
-//! intake and policy, but saves no progress. The owners' outbox sends through [`client::pool`].
+//! [`follow`] chooses the relays of a stream that follows people. [`one_time_sync`] uses the same intake, but
+//! saves no progress. All of them, and the owners' outbox, reach relays only through [`relays`].
 
 mod backfill;
-pub mod client;
 pub mod config;
 mod context;
 mod egress_policy;
 pub mod follow;
 mod intake;
 mod key;
-mod losses;
 pub mod one_time_sync;
 mod publish;
 mod refused_events;
 mod relay;
 mod relay_query;
 mod relay_status;
+pub mod relays;
 mod seen;
 mod stream;
 mod streams;
 #[cfg(test)]
 mod tests;
 
-pub use client::RelayClientOptions;
 pub use config::UpstreamConfig;
 pub use egress_policy::EgressPolicy;
 pub use follow::{Exception, FollowStatus};
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
-pub use publish::{StreamVerdict, ok_message, outcomes as publish_outcomes};
+pub use publish::{StreamVerdict, outcomes as publish_outcomes};
 pub use relay_status::RelayState;
+pub use relays::{RelayClientOptions, Relays};
 pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};
 pub use streams::{Applied, StartStreams, StreamError, StreamReport, Streams};
 // The helpers that are shared with the scenarios expect these in the crate root.
@@ -59,6 +57,6 @@ use tests::{events, free_port};
 
 #[cfg(any(test, fuzz_checks))]
 nostr_gateway_protocol::parsers! {
-    relay_address: crate::client::fuzz::relay_address,
-    relay_document: crate::client::fuzz::relay_document,
+    relay_address: crate::relays::fuzz::relay_address,
+    relay_document: crate::relays::fuzz::relay_document,
 }

@@ -6,13 +6,10 @@ use nostr_gateway_sys::clock::unix_now;
 use sha2::{Digest, Sha256};
 
 use super::config::History;
-use crate::client::RemoteLimits;
 
 /// How far back deletion and vanish requests are fetched if the filter names no authors: a public relay has
 /// very many. What older requests deleted is no longer on that relay.
 const DELETION_LOOKBACK_S: u64 = 30 * 86_400;
-/// Filters per subscription, for a relay that does not announce a limit.
-const FILTERS: usize = 10;
 /// Makes the cursor of these requests differ from that of the query they belong to. Alone, it is the id of
 /// [`QueryPart::requests_for_context`].
 pub const OF_REQUESTS: QueryPartId = 0x7265_7175_6573_7473;
@@ -112,45 +109,6 @@ impl RelayQuery {
     }
 }
 
-/// Splits a filter into several that together match the same events, each short enough to be sent, by halving
-/// its longest list. `None` if that is not possible.
-pub(super) fn split_to_fit(filter: &Filter, max_bytes: usize) -> Option<Vec<Filter>> {
-    let (mut open, mut fitting) = (vec![filter.clone()], Vec::new());
-    while let Some(filter) = open.pop() {
-        if length(&filter) <= max_bytes {
-            fitting.push(filter);
-            continue;
-        }
-        let (first, second) = halves(&filter)?;
-        open.extend([second, first]);
-    }
-    Some(fitting)
-}
-
-/// Groups filters into as few subscriptions as the relay's limits allow.
-pub(super) fn grouped<T>(
-    all: Vec<T>,
-    filter_of: fn(&T) -> &Filter,
-    limits: &RemoteLimits,
-) -> Vec<Vec<T>> {
-    let max_filters = limits.max_filters.unwrap_or(FILTERS);
-    let (mut groups, mut bytes): (Vec<Vec<T>>, _) = (Vec::new(), 0);
-    for item in all {
-        let length = length(filter_of(&item)) + "\"limit\":1,,".len();
-        match groups.last_mut() {
-            Some(group) if group.len() < max_filters && bytes + length <= limits.filter_bytes() => {
-                bytes += length;
-                group.push(item);
-            }
-            _ => {
-                bytes = length;
-                groups.push(vec![item]);
-            }
-        }
-    }
-    groups
-}
-
 /// Identifies a filter, across restarts and versions. Ignores `limit`: it does not change what a relay has.
 pub(super) fn fingerprint(filter: &Filter) -> QueryPartId {
     let filter = Filter { limit: None, ..filter.clone() };
@@ -159,67 +117,11 @@ pub(super) fn fingerprint(filter: &Filter) -> QueryPartId {
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// Length in a message, in bytes.
-pub(super) fn length(filter: &Filter) -> usize {
-    serde_json::to_string(filter).map_or(usize::MAX, |text| text.len())
-}
-
-fn halves(filter: &Filter) -> Option<(Filter, Filter)> {
-    fn cut<T>(list: &mut Vec<T>) -> Vec<T> {
-        list.split_off(list.len() / 2)
-    }
-    let (mut first, mut second) = (filter.clone(), filter.clone());
-    let count = |list: Option<usize>| list.unwrap_or(0);
-    let ids = count(filter.ids.as_ref().map(Vec::len));
-    let authors = count(filter.authors.as_ref().map(Vec::len));
-    let longest = filter.tags.iter().enumerate().max_by_key(|(_, (_, values))| values.len());
-    let (tag, values) = longest.map_or((0, 0), |(at, (_, values))| (at, values.len()));
-    if ids.max(authors).max(values) < 2 {
-        return None;
-    }
-    if ids >= authors && ids >= values {
-        second.ids = first.ids.as_mut().map(cut);
-    } else if authors >= values {
-        second.authors = first.authors.as_mut().map(cut);
-    } else {
-        second.tags[tag].1 = cut(&mut first.tags[tag].1);
-    }
-    Some((first, second))
-}
-
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_protocol::{PublicKey, test_events::Author};
+    use nostr_gateway_protocol::test_events::Author;
 
     use super::*;
-
-    #[test]
-    fn a_long_filter_is_cut_into_filters_that_match_the_same() {
-        let keys: Vec<PublicKey> = (0..200).map(|n| PublicKey([n; 32])).collect();
-        let values: Vec<String> = (0..70).map(|n| format!("value {n:03}")).collect();
-        let filter = Filter {
-            authors: Some(keys.clone()),
-            tags: vec![(b't', values.clone())],
-            ..Filter::default()
-        };
-        let cut = split_to_fit(&filter, 2_000).unwrap();
-        assert!(cut.iter().all(|filter| length(filter) <= 2_000));
-        let mut pairs: Vec<_> = cut
-            .iter()
-            .flat_map(|filter| {
-                let values = filter.tags[0].1.clone();
-                let authors = filter.authors.clone().unwrap();
-                authors
-                    .into_iter()
-                    .flat_map(move |key| values.clone().into_iter().map(move |v| (key, v)))
-            })
-            .collect();
-        pairs.sort();
-        let all = keys.iter().flat_map(|key| values.iter().map(|value| (*key, value.clone())));
-        assert!(pairs.into_iter().eq(all), "each pair once");
-        assert_eq!(split_to_fit(&filter, 1 << 20).unwrap(), std::slice::from_ref(&filter));
-        assert_eq!(split_to_fit(&filter, 20), None);
-    }
 
     #[test]
     fn equivalent_filters_have_the_same_fingerprint() {

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{
-    client::{RelayClient, RelayClientStats},
     intake::IntakeStats,
+    relays::{Connection, RelayClientStats},
 };
 use crate::context::ContextStatus;
 
@@ -80,6 +80,8 @@ pub struct RelayStatus {
     pub notice: Option<String>,
     pub software: Option<String>,
     pub negentropy: bool,
+    /// The limits that the relay has shown without announcing them.
+    pub learned_limits: BTreeMap<String, usize>,
     pub last_event_at: Option<u64>,
     pub received: u64,
     pub new: u64,
@@ -118,7 +120,7 @@ struct RelayStatusInner {
 pub(super) struct RelayStatusTracker {
     now: Mutex<RelayStatusInner>,
     state: watch::Sender<RelayState>,
-    client: watch::Sender<Option<RelayClient>>,
+    client: watch::Sender<Option<Connection>>,
 }
 
 impl RelayStatusTracker {
@@ -157,7 +159,7 @@ impl RelayStatusTracker {
         self.state.subscribe()
     }
 
-    pub fn client(&self) -> watch::Receiver<Option<RelayClient>> {
+    pub fn client(&self) -> watch::Receiver<Option<Connection>> {
         self.client.subscribe()
     }
 
@@ -175,7 +177,7 @@ impl RelayStatusTracker {
     }
 
     /// Records a new connection. Whether the relay answers is not known yet.
-    pub fn connected(&self, client: &RelayClient) {
+    pub fn connected(&self, client: &Connection) {
         // First, so that ephemeral events are sent as soon as the status shows the connection.
         self.client.send_replace(Some(client.clone()));
         self.with(|now| {
@@ -184,8 +186,8 @@ impl RelayStatusTracker {
             now.away_since = None;
             now.attempts = 0;
             now.error = None;
-            now.software = client.limits().software.clone();
-            now.negentropy = client.limits().negentropy;
+            now.software = client.announced().software.clone();
+            now.negentropy = client.announced().negentropy;
             now.catch_up = CatchUpStatus {
                 completed_at: now.catch_up.completed_at,
                 crowded_at: now.catch_up.crowded_at,
@@ -195,7 +197,7 @@ impl RelayStatusTracker {
     }
 
     /// Records the end of the connection.
-    pub fn lost(&self, client: &RelayClient) {
+    pub fn lost(&self, client: &Connection) {
         self.client.send_replace(None);
         let stats = client.stats();
         self.with(|now| {
@@ -294,6 +296,7 @@ impl RelayStatusTracker {
             notice: notice.or_else(|| now.notice.clone()),
             software: now.software.clone(),
             negentropy: now.negentropy,
+            learned_limits: BTreeMap::new(),
             last_event_at: now.last_event_at,
             received: of(&taken.received),
             new: of(&taken.new),

@@ -14,9 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    client::RelayClientOptions,
     config::{Direction, History, UpstreamConfig},
-    egress_policy::EgressPolicy,
     follow::{AddressRules, Follow, FollowStatus, StartFollow, Trust},
     intake::Intake,
     key,
@@ -25,6 +23,7 @@ use super::{
     relay::{StartRelay, UpstreamRelay},
     relay_query::{QueryPart, RelayQuery, fingerprint},
     relay_status::RelayStatus,
+    relays::{Access, RelayClientOptions, Relays},
 };
 use crate::context::{DailyQuota, StreamContext};
 
@@ -38,11 +37,11 @@ pub struct StreamSetup {
     pub ingest: Ingest,
     pub intake: Intake,
     pub options: RelayClientOptions,
+    pub relays: Relays,
     pub reader: Arc<dyn EventReader>,
     pub store: Arc<dyn UpstreamStore>,
     pub follows: Arc<dyn FollowStore>,
     pub own_urls: OwnUrls,
-    pub egress: Arc<EgressPolicy>,
     pub secrets: Arc<dyn SecretStore>,
     /// Held while the gateway's key is loaded, so that only one stream creates it.
     pub key_turn: tokio::sync::Mutex<()>,
@@ -308,7 +307,6 @@ impl Stream {
                 seen: Box::new(move |id| seen.seen().contains(id)),
                 reader: setup.reader.clone(),
                 store: setup.store.clone(),
-                egress: setup.egress.clone(),
                 ephemerals: setup.ingest.subscribe_ephemeral(),
                 metrics: setup.metrics.clone(),
             };
@@ -340,7 +338,14 @@ fn relay(
     options: RelayClientOptions,
     tasks: &Tasks,
 ) -> Arc<UpstreamRelay> {
+    let access = Access {
+        options,
+        is_private: config.topics.iter().any(|topic| setup.private.contains(topic)),
+        is_guest: !config.follow.is_empty(),
+    };
     UpstreamRelay::new(StartRelay {
+        remote: setup.relays.get(&url),
+        access,
         stream: config.name.as_str().into(),
         context: context.as_ref().map(|context| context.add_relay(url.clone(), demand.clone())),
         url,
@@ -350,7 +355,6 @@ fn relay(
         up: config.direction.is_up(),
         refusals: refusals.clone(),
         private: setup.private.clone(),
-        options,
         intake: setup.intake.clone(),
         reader: setup.reader.clone(),
         store: setup.store.clone(),

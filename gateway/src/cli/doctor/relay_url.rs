@@ -1,6 +1,6 @@
 //! Checks that clients can use `relay.url`, and the settings for TLS of a gateway that is not running.
 
-use std::{net::TcpListener, time::Duration};
+use std::net::TcpListener;
 
 use url::Url;
 
@@ -10,12 +10,10 @@ use crate::{
     config::{Config, Loaded},
     gossip::doctor::{CheckResult, CheckStatus},
     relay::{TlsConfig, check_certificate_files},
-    tasks::Tasks,
-    upstream::client::RelayClient,
+    upstream::relays::check_websocket,
 };
 
 const WHAT: &str = "relay URL";
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn check(loaded: &Loaded, gateway: &Examined) -> Vec<CheckResult> {
     match gateway {
@@ -44,9 +42,7 @@ async fn url(url: &str, config: &Config) -> CheckResult {
 /// Opens a websocket like a client, which verifies the certificate.
 async fn connect(url: &str, config: &Config) -> anyhow::Result<()> {
     let options = client_options(config).await?;
-    let (url, tasks) = (Url::parse(url)?, Tasks::new());
-    let opened = RelayClient::open(&url, &options, &tasks).await.map(drop);
-    tasks.stop(CLOSE_TIMEOUT).await;
+    let opened = check_websocket(&Url::parse(url)?, &options).await;
     opened.map_err(|error| anyhow::anyhow!("{error}"))
 }
 

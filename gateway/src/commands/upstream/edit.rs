@@ -23,6 +23,7 @@ use crate::{
     upstream::{
         self, StreamError, UpstreamConfig,
         config::{Direction, History},
+        relays::Access,
     },
 };
 
@@ -257,7 +258,9 @@ impl Command for UpstreamTry {
         }
         let mut private = add.topics.clone();
         private.retain(|topic| core.private.contains(topic));
-        Ok(Findings { relay: RelayProbe::of(&url, &options, filter).await, private })
+        let access = Access { is_private: !private.is_empty(), ..Access::new(options) };
+        let relay = core.relays.get(url.as_str());
+        Ok(Findings { relay: RelayProbe::of(&relay, &access, filter).await, private })
     }
 
     fn audit(&self, _: Option<&Findings>) -> Audited {

@@ -1,15 +1,14 @@
 //! Tries a relay before a stream is added: connects, reads its information (NIP-11), and requests one event.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use url::Url;
 
 use crate::{
     commands::format::escaped,
     protocol::Filter,
     tasks::Tasks,
-    upstream::client::{Item, RelayClient, RelayClientOptions},
+    upstream::relays::{Access, Answer, Connection, Fetched, Priority, Purpose, RemoteRelay},
 };
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,12 +28,12 @@ pub struct RelayProbe {
 }
 
 impl RelayProbe {
-    pub(super) async fn of(url: &Url, options: &RelayClientOptions, filter: Filter) -> Self {
+    pub(super) async fn of(relay: &Arc<RemoteRelay>, access: &Access, filter: Filter) -> Self {
         let tasks = Tasks::new();
-        let probe = match RelayClient::open(url, options, &tasks).await {
+        let probe = match relay.connect(access, Purpose::Command, &tasks).await {
             Ok(client) => {
                 let answer = has_events(&client, Filter { limit: Some(1), ..filter }).await;
-                let limits = client.limits();
+                let limits = client.announced();
                 Self {
                     problem: None,
                     name: limits.name.clone(),
@@ -44,7 +43,9 @@ impl RelayProbe {
                     refusal: answer.err(),
                 }
             }
-            Err(error) => Self { problem: Some(error.to_string()), ..Self::default() },
+            Err(unavailable) => {
+                Self { problem: Some(unavailable.error.to_string()), ..Self::default() }
+            }
         };
         tasks.stop(CLOSE_TIMEOUT).await;
         probe
@@ -68,12 +69,16 @@ impl RelayProbe {
     }
 }
 
-async fn has_events(client: &RelayClient, filter: Filter) -> Result<bool, String> {
-    let mut request = client.request(&[filter]).await.map_err(|error| error.to_string())?;
-    match tokio::time::timeout(client.timeouts().answer, request.next()).await {
-        Ok(Some(Item::Event(_))) => Ok(true),
-        Ok(Some(Item::Eose { .. })) => Ok(false),
-        Ok(Some(Item::Closed(why))) => Err(why),
-        _ => Err(client.last_notice().as_deref().unwrap_or("no answer").to_owned()),
+async fn has_events(client: &Connection, filter: Filter) -> Result<bool, String> {
+    let mut fetch = client.fetch(&[filter], Priority::Live);
+    let no_answer = || client.last_notice().as_deref().unwrap_or("no answer").to_owned();
+    match tokio::time::timeout(2 * client.answer_timeout(), fetch.next()).await {
+        Ok(Ok(Fetched::Event(_))) => Ok(true),
+        Ok(Ok(Fetched::End(Answer::Complete { .. }))) => Ok(false),
+        Ok(Ok(Fetched::End(Answer::Partial(cause) | Answer::Refused(cause)))) => {
+            Err(cause.text().map_or_else(no_answer, str::to_owned))
+        }
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err(no_answer()),
     }
 }

@@ -108,6 +108,9 @@ fn relay_lines(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> St
         ("refused", counts(&down.refused)),
     ];
     rows.extend(down.notice.clone().map(|notice| ("notice", notice)));
+    if !down.learned_limits.is_empty() {
+        rows.push(("limits", counts(&down.learned_limits)));
+    }
     let backfill = &down.catch_up;
     if let Some(way) = &backfill.way {
         let (done, parts) = (backfill.done, backfill.parts);

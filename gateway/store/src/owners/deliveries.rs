@@ -46,15 +46,17 @@ pub enum DeliveryState {
     Pending,
     Delivered,
     Failed,
+    /// The event was deleted, replaced or evicted before it was delivered.
+    Removed,
 }
 
 impl DeliveryState {
-    /// The text in the table and in reports.
+    /// The text in reports.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Pending => "pending",
             Self::Delivered => "delivered",
-            Self::Failed => "failed",
+            Self::Failed | Self::Removed => "failed",
         }
     }
 }
@@ -79,12 +81,16 @@ fn destination(row: &Row<'_>) -> rusqlite::Result<Destination> {
 }
 
 fn delivery(row: &Row<'_>) -> rusqlite::Result<Delivery> {
-    let name: String = row.get("state")?;
-    let mut states = [DeliveryState::Pending, DeliveryState::Delivered].into_iter();
+    let state = match row.get::<_, String>("state")?.as_str() {
+        "pending" => DeliveryState::Pending,
+        "delivered" => DeliveryState::Delivered,
+        "removed" => DeliveryState::Removed,
+        _ => DeliveryState::Failed,
+    };
     Ok(Delivery {
         id: EventId(row.get("id")?),
         to: destination(row)?,
-        state: states.find(|state| state.name() == name).unwrap_or(DeliveryState::Failed),
+        state,
         detail: row.get("detail")?,
         queued_at: row.get::<_, i64>("queued_at")?.cast_unsigned(),
     })
@@ -112,8 +118,8 @@ impl DeliveryTable<'_> {
             let mut insert = connection.prepare_cached(
                 "INSERT INTO deliveries (id, channel, target, state, detail) \
                  VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE \
-                 SET state = ?4, detail = ?5, queued_at = unixepoch(), due_at = 0 \
-                 WHERE state = 'failed'",
+                 SET state = ?4, detail = ?5, queued_at = unixepoch(), due_at = 0, attempts = 0 \
+                 WHERE state IN ('failed', 'removed')",
             )?;
             let mut queued = 0;
             for Destination { channel, target } in &to {
@@ -177,18 +183,30 @@ impl DeliveryTable<'_> {
             .await
     }
 
-    /// Makes the deliveries due whose last attempt has failed for this reason.
-    pub async fn retry_now(self, detail: &'static str) -> Result<(), StoreError> {
-        let sql =
-            "UPDATE deliveries SET due_at = unixepoch() WHERE state = 'pending' AND detail = ?1";
-        self.0.change(move |connection| connection.execute(sql, [detail])).await.map(drop)
+    /// Makes the pending deliveries of a channel due: those to one target, or all.
+    pub async fn retry_now(
+        self,
+        channel: Channel,
+        target: Option<String>,
+    ) -> Result<(), StoreError> {
+        let key = (channel.name(), target);
+        // Relays are reached far more often than deliveries wait, and a change costs a commit.
+        let find = "SELECT 1 FROM deliveries WHERE state = 'pending' AND channel = ?1 \
+                    AND coalesce(target = ?2, true) AND due_at > unixepoch() LIMIT 1";
+        if self.0.select(find, key.clone(), |_| Ok(())).await?.is_empty() {
+            return Ok(());
+        }
+        let sql = "UPDATE deliveries SET due_at = unixepoch() WHERE state = 'pending' \
+                   AND channel = ?1 AND coalesce(target = ?2, true) AND due_at > unixepoch()";
+        self.0.change(move |connection| connection.execute(sql, key.clone())).await.map(drop)
     }
 
-    /// The first pending deliveries to one destination, in the order in which they are due.
+    /// The first pending deliveries to one destination: those with the fewest attempts, in the order in which
+    /// they are due.
     pub async fn pending(self, to: &Destination) -> Result<Vec<Delivery>, StoreError> {
         let sql = "SELECT * FROM deliveries \
                    WHERE state = 'pending' AND channel = ?1 AND target = ?2 \
-                   ORDER BY due_at, number LIMIT ?3";
+                   ORDER BY attempts, due_at, number LIMIT ?3";
         self.0
             .select(sql, (to.channel.name(), to.target.clone(), MAX_PENDING_PER_TARGET), delivery)
             .await
@@ -218,6 +236,27 @@ impl DeliveryTable<'_> {
                    detail = coalesce(?4, '') WHERE id = ?1 AND channel = ?2 AND target = ?3";
         let saved = self.0.change(move |connection| {
             connection.execute(sql, (id.0, to.channel.name(), &to.target, &failure))
+        });
+        saved.await.map(drop)
+    }
+
+    /// Ends a delivery whose event is no longer stored.
+    pub async fn finish_as_removed(self, id: EventId, to: Destination) -> Result<(), StoreError> {
+        let sql = "UPDATE deliveries SET state = 'removed', \
+                   detail = 'the event was deleted, replaced or evicted' \
+                   WHERE id = ?1 AND channel = ?2 AND target = ?3";
+        let saved = self.0.change(move |connection| {
+            connection.execute(sql, (id.0, to.channel.name(), &to.target))
+        });
+        saved.await.map(drop)
+    }
+
+    /// Counts that a relay was sent the event, and has not taken it.
+    pub async fn count_attempt(self, id: EventId, to: Destination) -> Result<(), StoreError> {
+        let sql = "UPDATE deliveries SET attempts = attempts + 1 \
+                   WHERE id = ?1 AND channel = ?2 AND target = ?3";
+        let saved = self.0.change(move |connection| {
+            connection.execute(sql, (id.0, to.channel.name(), &to.target))
         });
         saved.await.map(drop)
     }

@@ -1,4 +1,4 @@
-//! The tables of upstream streams: cursors, dropped events and pauses.
+//! The tables of upstream streams: cursors, dropped events, pauses and the limits of relays.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
     Span, StoreError,
     upstream_store::{
         DroppedEvent, MAX_CURSORS, MAX_DROPPED, MAX_REASON, MAX_SPANS, PublishCursor, QueryPartId,
-        Receipt, StreamRelay, UpstreamStore,
+        Receipt, SavedLimit, StreamRelay, UpstreamStore,
     },
 };
 use nostr_gateway_protocol::EventId;
@@ -128,6 +128,37 @@ impl UpstreamTables {
         Ok(events.collect())
     }
 
+    async fn read_limits(&self, url: Arc<str>) -> Result<Vec<SavedLimit>, StoreError> {
+        let query = sqlx::query_as(
+            "SELECT identity, name, max, expires_at FROM relay_limits WHERE url = ?1",
+        )
+        .bind(url.to_string());
+        let rows: Vec<(String, String, i64, i64)> =
+            query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
+        let limits = rows.into_iter().map(|(identity, name, max, expires_at)| SavedLimit {
+            identity,
+            name,
+            max: max.cast_unsigned(),
+            expires_at: expires_at.cast_unsigned(),
+        });
+        Ok(limits.collect())
+    }
+
+    async fn write_limits(&self, url: Arc<str>, limits: Vec<SavedLimit>) -> Result<(), StoreError> {
+        let now = number(unix_now());
+        let saved = self.0.change(move |connection, _| {
+            for SavedLimit { identity, name, max, expires_at } in &limits {
+                connection.execute(
+                    "REPLACE INTO relay_limits (url, identity, name, max, expires_at) \
+                     VALUES (?1, ?2, ?3, ?4, ?5)",
+                    (&*url, identity, name, number(*max), number(*expires_at)),
+                )?;
+            }
+            connection.execute("DELETE FROM relay_limits WHERE expires_at <= ?1", [now])
+        });
+        saved.await.map(drop)
+    }
+
     async fn read_paused(&self) -> Result<Vec<(String, u64)>, StoreError> {
         let query = sqlx::query_as("SELECT stream, since FROM upstream_paused ORDER BY stream");
         let rows: Vec<(String, i64)> =
@@ -197,6 +228,18 @@ impl UpstreamStore for UpstreamTables {
                 .sum()
         });
         Box::pin(async move { saved.await.map(drop) })
+    }
+
+    fn relay_limits(&self, url: Arc<str>) -> BoxFuture<'_, Result<Vec<SavedLimit>, StoreError>> {
+        Box::pin(self.read_limits(url))
+    }
+
+    fn save_relay_limits(
+        &self,
+        url: Arc<str>,
+        limits: Vec<SavedLimit>,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(self.write_limits(url, limits))
     }
 
     fn add_to_quota(

@@ -48,16 +48,16 @@ async fn times_of_a_clock_that_was_ahead_are_due() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_deliveries_that_failed_for_a_reason_are_retried_when_it_ends() {
+async fn only_the_deliveries_to_a_relay_that_is_back_become_due() {
     let dir = tempfile::tempdir().unwrap();
     let (store, id, later) = (open(&dir).await, EventId([1; 32]), unix_now() + 1_800);
-    for reason in ["off", "busy"] {
-        let relay = to(Channel::Relay, reason);
+    for target in ["back", "away"] {
+        let relay = to(Channel::Relay, target);
         store.deliveries().enqueue(id, vec![relay.clone()]).await.unwrap();
-        store.deliveries().schedule(relay, vec![(id, later)], reason.to_owned()).await.unwrap();
+        store.deliveries().schedule(relay, vec![(id, later)], String::new()).await.unwrap();
     }
-    store.deliveries().retry_now("off").await.unwrap();
+    store.deliveries().retry_now(Channel::Relay, Some("back".to_owned())).await.unwrap();
     let pending = store.deliveries().pending_destinations(3_600).await.unwrap();
     let due = pending.iter().map(|(to, at)| (to.target.as_str(), *at <= unix_now()));
-    assert_eq!(Vec::from_iter(due), [("off", true), ("busy", false)]);
+    assert_eq!(Vec::from_iter(due), [("back", true), ("away", false)]);
 }

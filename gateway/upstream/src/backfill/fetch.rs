@@ -5,12 +5,12 @@ use std::collections::HashSet;
 use nostr_gateway_pipeline::Span;
 use nostr_gateway_protocol::{Event, EventId, Filter, id_set::Difference};
 
-use super::{
-    Backfill, BackfillError, Failed, Listing,
-    listing::including,
-    query::{is_rate_limit, query},
+use super::{Backfill, BackfillError, Failed, Listing, listing::including, query::query};
+use crate::{
+    intake::IntakeBatch,
+    relay_query::QueryPart,
+    relays::{Answer, Cause, Connection},
 };
-use crate::{client::RelayClient, intake::IntakeBatch, relay_query::QueryPart};
 
 /// Ids that a relay may withhold, in addition to as many that it does send.
 const MAX_WITHHELD: u64 = 1_000_000;
@@ -30,7 +30,7 @@ pub(crate) struct Delivery {
 
 /// Requests events by their ids, and submits those that `takes` accepts.
 pub(crate) async fn request_ids(
-    client: &RelayClient,
+    client: &Connection,
     intake_batch: &mut IntakeBatch<'_>,
     ids: Vec<EventId>,
     takes: impl Fn(&Event) -> bool,
@@ -54,7 +54,7 @@ impl Delivery {
     /// events after that.
     async fn request_again(
         &mut self,
-        client: &RelayClient,
+        client: &Connection,
         intake_batch: &mut IntakeBatch<'_>,
         takes: &impl Fn(&Event) -> bool,
     ) -> Result<(), BackfillError> {
@@ -66,7 +66,7 @@ impl Delivery {
     /// Requests the missing events once. Returns whether any came.
     async fn request(
         &mut self,
-        client: &RelayClient,
+        client: &Connection,
         intake_batch: &mut IntakeBatch<'_>,
         per_filter: usize,
         takes: &impl Fn(&Event) -> bool,
@@ -80,13 +80,16 @@ impl Delivery {
             self.times = including(self.times, event.created_at);
             received.insert(event.id) && takes(event)
         };
-        match query(client, intake_batch, 0, &filters, takes_new).await {
+        match query(client, intake_batch, 0, &filters, takes_new).await?.answer {
+            Answer::Complete { .. } => {}
+            // The rest is requested again.
+            Answer::Partial(Cause::NoEose) if !received.is_empty() => {}
             // Pages may have the events that the relay does give.
-            Err(BackfillError::Refused(why)) if !is_rate_limit(&why) => {
+            Answer::Partial(Cause::Closed(why) | Cause::Notice(why))
+            | Answer::Refused(Cause::Closed(why) | Cause::Notice(why)) => {
                 return Err(BackfillError::Compare(format!("a request by id was refused: {why}")));
             }
-            Err(error) => return Err(error),
-            Ok(_) => {}
+            Answer::Partial(cause) | Answer::Refused(cause) => return Err(cause.into()),
         }
         self.received += received.len() as u64;
         self.withheld.retain(|id| !received.contains(id));

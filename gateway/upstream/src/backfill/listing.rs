@@ -12,7 +12,10 @@ use super::{
     probes::{self, MIN_CAP, bounded, contains, second, widened},
     query::{filters_per_request, query},
 };
-use crate::{client::RelayClient, intake::IntakeBatch};
+use crate::{
+    intake::IntakeBatch,
+    relays::{Answer, Connection},
+};
 
 /// A relay that lists more differences does not cap its sets, and is not checked.
 const MAX_TRACKED: usize = 250_000;
@@ -76,7 +79,7 @@ impl Listing {
     /// Whether the probes find no events that the relay left out. Submits unlisted events if `is_stored`.
     pub async fn check(
         mut self,
-        client: &RelayClient,
+        client: &Connection,
         intake_batch: &mut IntakeBatch<'_>,
         filter: &Filter,
         is_stored: bool,
@@ -118,7 +121,12 @@ impl Listing {
                 times.extend(is_new.then_some(at));
                 is_new && is_stored && !self.have.contains(&event.id)
             };
-            query(client, intake_batch, 0, &filters, takes).await?;
+            match query(client, intake_batch, 0, &filters, takes).await?.answer {
+                Answer::Complete { .. } => {}
+                // Probes have other shapes than the filter, and a relay may have a rule against one.
+                Answer::Partial(cause) if cause.is_forbidden() => {}
+                Answer::Partial(cause) | Answer::Refused(cause) => return Err(cause.into()),
+            }
             let is_older = |at: &u64| before.is_some_and(|ends| *at < ends.from);
             if probes::are_overlooked(&times, self.started_at)
                 || (listed >= MIN_CAP && times.iter().any(is_older))
@@ -133,7 +141,7 @@ impl Listing {
     }
 
     /// Probes before and after the listed events, at both ends, and in the middle.
-    fn probes(&self, client: &RelayClient, filter: &Filter, kinds: &BTreeSet<u16>) -> Vec<Filter> {
+    fn probes(&self, client: &Connection, filter: &Filter, kinds: &BTreeSet<u16>) -> Vec<Filter> {
         let limit = if self.has_withheld { WIDE_PROBE_LIMIT } else { PROBE_LIMIT };
         let plain = |span: Span| bounded(filter, span, limit);
         let outer = widened(self.window);

@@ -7,6 +7,7 @@
 mod coverage;
 mod fetch;
 mod listing;
+mod pager;
 mod paging;
 mod plan;
 mod probes;
@@ -23,39 +24,39 @@ use nostr_gateway_pipeline::{
     EventReader, Span, StoreError, Target,
     upstream_store::{QueryPartId, StreamRelay, UpstreamStore},
 };
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
 use parking_lot::Mutex;
 use tokio::{sync::Mutex as AsyncMutex, time::Instant};
 
 pub(super) use coverage::{Coverage, Pending};
 pub(super) use fetch::{Delivery, request_ids};
 pub(super) use listing::Listing;
-pub(super) use paging::{Pager, fitting};
+pub(super) use pager::Pager;
 pub(super) use probes::MIN_CAP;
-pub(super) use query::{is_rate_limit, query};
+pub(super) use query::Reply;
 pub(super) use reconcile::Reconciler;
 use reconcile::{Purpose, ReconcileOutcome};
 
 use super::{
-    client::{NegError, RelayClient, RelayClientError},
     config::History,
     intake::{IntakeBatch, IntakeResult, IntakeSource},
     relay_query::QueryPart,
     relay_status::RelayStatusTracker,
+    relays::{Cause, Connection, NegError, RelayClientError},
 };
 
 /// After a failed reconciliation, only paging is used for this long.
 const NEGENTROPY_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 /// With more events that could not be stored, the backfill stops and is retried later.
 const MAX_FAILED: usize = 500;
+/// Makes the key of a mark differ from that of its query: see [`Backfill::distrust_wide_requests`].
+const NARROWED: QueryPartId = 0x6e61_7272_6f77_6564;
 
 /// Why a backfill ended early.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackfillError {
-    #[error("the relay refused the request: {0}")]
-    Refused(String),
-    #[error("the relay did not answer within {} s", .0.as_secs())]
-    Silent(Duration),
+    #[error(transparent)]
+    Unanswered(#[from] Cause),
     /// The relay's answers are unusable.
     #[error("{0}")]
     Misbehaved(String),
@@ -82,7 +83,7 @@ impl From<NegError> for BackfillError {
                 Self::Compare(error.to_string())
             }
             NegError::Client(error) => Self::Client(error),
-            NegError::Refused(why) if is_rate_limit(&why) => Self::RateLimited(why),
+            NegError::RateLimited(why) => Self::RateLimited(why),
             error => Self::Compare(error.to_string()),
         }
     }
@@ -153,7 +154,7 @@ impl BackfillState {
 
 /// What a backfill works with.
 pub(super) struct Backfill<'a> {
-    pub client: &'a RelayClient,
+    pub client: &'a Connection,
     pub source: &'a IntakeSource,
     pub backfill: &'a BackfillState,
     pub status_tracker: &'a RelayStatusTracker,
@@ -166,6 +167,7 @@ impl<'a> Backfill<'a> {
     /// When the relay does not send them, or they cannot be stored. Progress up to then is kept.
     pub async fn part(&self, wanted: &QueryPart) -> Result<(), BackfillError> {
         let coverage = self.backfill.coverage(wanted.part).await?;
+        self.distrust_wide_requests(wanted, &coverage).await?;
         coverage.lock().await.begin();
         let Some(since) = self.since(wanted, &coverage).await else { return Ok(()) };
         let outcome = self.try_reconcile(wanted, since, &coverage, Purpose::Backfill).await?;
@@ -182,7 +184,34 @@ impl<'a> Backfill<'a> {
             }
         }
         cut_seconds.into_iter().rev().for_each(|second| self.crowded(second));
+        if let refused @ 1.. = self.client.refused_values(&wanted.filter) {
+            let values = pluralize(refused as u64, "value", "values");
+            self.report_problem(format!(
+                "the relay refuses {values} of the filter; the rest is read"
+            ));
+        }
         result
+    }
+
+    /// Starts over, once, if the query has more values than the relay turns out to allow. Version 0.3.0 took the
+    /// empty answers to such a request as complete.
+    async fn distrust_wide_requests(
+        &self,
+        wanted: &QueryPart,
+        coverage: &AsyncMutex<Coverage>,
+    ) -> Result<(), StoreError> {
+        let (limits, filter) = (self.client.limits(), &wanted.filter);
+        let is_too_wide = filter.kinds.as_ref().is_some_and(|kinds| kinds.len() > limits.kinds)
+            || filter.tags.iter().any(|(_, values)| values.len() > limits.tag_values);
+        let BackfillState { store, key, .. } = self.backfill;
+        let mark = wanted.part ^ NARROWED;
+        if !is_too_wide || !store.covered_spans(key.clone(), mark).await?.is_empty() {
+            return Ok(());
+        }
+        let mut coverage = coverage.lock().await;
+        coverage.cut_from(0);
+        coverage.save(&**store).await;
+        store.save_covered_spans(key.clone(), mark, vec![Span { from: 0, until: 0 }]).await
     }
 
     /// Reconciles if that is possible. Fails only for reasons that affect paging, too.
@@ -198,7 +227,7 @@ impl<'a> Backfill<'a> {
         let is_possible = is_simple
             && self.source.is_public()
             && self.source.target != Target::FETCHED
-            && self.client.limits().negentropy
+            && self.client.announced().negentropy
             && self.backfill.may_reconcile();
         if !is_possible {
             return Ok(ReconcileOutcome::NotUseful);
@@ -337,7 +366,7 @@ mod tests {
         assert!(matches!(too_long.into(), BackfillError::Compare(_)));
         let ended = NegError::Client(RelayClientError::ClosedHere);
         assert!(matches!(ended.into(), BackfillError::Client(_)));
-        let busy = NegError::Refused("rate-limited: try again later".to_owned());
+        let busy = NegError::RateLimited("rate-limited: try again later".to_owned());
         assert!(matches!(busy.into(), BackfillError::RateLimited(_)), "NIP-77 stays on");
     }
 }

@@ -10,12 +10,14 @@ mod queries;
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use nostr_gateway_pipeline::Span;
-use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey};
+use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey, kinds};
 
 use super::{
+    BackfillError,
     probes::{self, MAX_PARTS, MIN_CAP, contains, second},
     query::Reply,
 };
+use crate::relays::{Answer as RelayAnswer, Cause};
 
 /// One of this many pages is sampled, starting with the first.
 const SAMPLE_INTERVAL: u64 = 32;
@@ -32,6 +34,8 @@ pub(super) struct PageLimits {
     pub usual: u64,
     pub largest: u64,
     pub filters: usize,
+    /// Filters are scarce, so a short page is checked only if hidden events may have filled it.
+    pub is_sparing: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -65,8 +69,8 @@ struct Answer {
     has_newer: bool,
 }
 
-pub(super) struct Plan<'f> {
-    filter: &'f Filter,
+pub(super) struct Plan {
+    filter: Filter,
     span: Span,
     limits: PageLimits,
     started_at: u64,
@@ -95,8 +99,8 @@ pub(super) struct Plan<'f> {
     reached: Option<u64>,
 }
 
-impl<'f> Plan<'f> {
-    pub fn new(filter: &'f Filter, span: Span, limits: PageLimits, now: u64) -> Self {
+impl Plan {
+    pub fn new(filter: Filter, span: Span, limits: PageLimits, now: u64) -> Self {
         let mut plan = Self {
             filter,
             span,
@@ -120,6 +124,10 @@ impl<'f> Plan<'f> {
         };
         plan.push_page(span.from, span.until);
         plan
+    }
+
+    pub const fn filter(&self) -> &Filter {
+        &self.filter
     }
 
     pub fn is_done(&self) -> bool {
@@ -162,9 +170,16 @@ impl<'f> Plan<'f> {
     }
 
     /// Ends the query, and plans the next ones. Fails with what is wrong with the relay's answers.
-    pub fn advance(&mut self, reply: &Reply) -> Result<(), String> {
+    pub fn advance(&mut self, reply: &Reply) -> Result<(), BackfillError> {
         let Some(task) = self.tasks.pop() else { return Ok(()) };
         let answer = std::mem::take(&mut self.answer);
+        let (is_whole, is_exhaustive) = match &reply.answer {
+            RelayAnswer::Complete { is_exhaustive } => (true, *is_exhaustive),
+            RelayAnswer::Partial(cause) if can_go_on(task, &answer, cause) => (false, false),
+            RelayAnswer::Partial(cause) | RelayAnswer::Refused(cause) => {
+                return Err(cause.clone().into());
+            }
+        };
         let (count, mismatched) = (answer.ids.len() as u64, reply.mismatched);
         if matches!(task.step, Step::Page { .. } | Step::Measure) && count > self.max_count {
             self.max_count = count;
@@ -172,10 +187,12 @@ impl<'f> Plan<'f> {
         }
         match task.step {
             Step::Page { .. } if answer.fresh.is_empty() && mismatched > count => {
-                return Err(format!("a page had {mismatched} events that do not match the filter"));
+                let text = format!("a page had {mismatched} events that do not match the filter");
+                return Err(BackfillError::Misbehaved(text));
             }
-            Step::Page { .. } if reply.is_complete && !self.has_omitted => {}
-            Step::Page { expected } => self.after_page(task, expected, answer),
+            Step::Page { .. } if is_exhaustive && !self.has_omitted => {}
+            Step::Page { .. } if is_whole && self.needs_no_check(count) => {}
+            Step::Page { expected } => self.after_page(task, expected, answer, is_whole),
             Step::Sample { .. } => {
                 if probes::are_overlooked(&answer.fresh, self.started_at) {
                     self.restart_unordered();
@@ -202,12 +219,21 @@ impl<'f> Plan<'f> {
         }
         self.update_progress();
         if self.tasks.len() > MAX_TASKS || self.seen.len() > MAX_SEEN {
-            return Err("its answers do not come to an end".to_owned());
+            return Err(BackfillError::Misbehaved("its answers do not come to an end".to_owned()));
         }
         Ok(())
     }
 
-    fn after_page(&mut self, task: Task, expected: Option<usize>, answer: Answer) {
+    /// Whether a page of so many events is too short to be cut, and of kinds that relays show to everyone.
+    fn needs_no_check(&self, count: u64) -> bool {
+        let is_public = |all: &Vec<u16>| !all.iter().copied().any(kinds::is_for_parties_only);
+        self.limits.is_sparing
+            && !self.has_omitted
+            && count < MIN_CAP
+            && self.filter.kinds.as_ref().is_some_and(is_public)
+    }
+
+    fn after_page(&mut self, task: Task, expected: Option<usize>, answer: Answer, is_whole: bool) {
         let Answer { ids, mut times, fresh, has_older, has_newer } = answer;
         let (span, count) = (task.span, ids.len() as u64);
         if count >= MIN_CAP && !times.is_sorted_by(|a, b| a >= b) {
@@ -224,7 +250,7 @@ impl<'f> Plan<'f> {
             return self.push_check(span, 0);
         };
         let is_at_limit = count >= self.limit(span);
-        let is_full = is_at_limit || count >= self.max_count.max(MIN_CAP);
+        let is_full = is_at_limit || !is_whole || count >= self.max_count.max(MIN_CAP);
         if span.from == span.until {
             // Paging cannot split a second.
             if is_at_limit {
@@ -368,31 +394,60 @@ impl<'f> Plan<'f> {
     }
 }
 
+/// Whether the plan still finds all events after an answer that may lack some.
+fn can_go_on(task: Task, answer: &Answer, cause: &Cause) -> bool {
+    match task.step {
+        // The next page begins where this one has ended.
+        Step::Page { .. } => !answer.fresh.is_empty() && task.span.from < task.span.until,
+        Step::Sample { .. } => cause.is_forbidden() || *cause == Cause::NoEose,
+        // Probes have other shapes than the filter, and a relay may have a rule against one.
+        Step::Check { .. } | Step::Recount { .. } | Step::Measure => cause.is_forbidden(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn plan(filter: &Filter) -> Plan<'_> {
-        let limits = PageLimits { usual: 500, largest: 8_000, filters: 10 };
-        Plan::new(filter, Span { from: 0, until: 10_000 }, limits, 10_000)
+    fn plan(filter: &str, is_sparing: bool) -> Plan {
+        let limits = PageLimits { usual: 500, largest: 8_000, filters: 10, is_sparing };
+        Plan::new(Filter::parse(filter).unwrap(), Span { from: 0, until: 10_000 }, limits, 10_000)
+    }
+
+    fn whole(is_exhaustive: bool) -> Reply {
+        Reply { answer: RelayAnswer::Complete { is_exhaustive }, mismatched: 0 }
     }
 
     #[test]
     fn a_page_of_events_that_do_not_match_fails() {
-        let reply = Reply { mismatched: 5, ..Reply::default() };
-        let error = plan(&Filter::default()).advance(&reply).unwrap_err();
-        assert_eq!(error, "a page had 5 events that do not match the filter");
+        let reply = Reply { mismatched: 5, ..whole(false) };
+        let error = plan("{}", false).advance(&reply).unwrap_err();
+        assert_eq!(error.to_string(), "a page had 5 events that do not match the filter");
     }
 
     #[test]
-    fn an_empty_page_is_checked_unless_the_relay_says_that_it_has_no_more() {
-        let filter = Filter::default();
-        for is_complete in [true, false] {
-            let mut plan = plan(&filter);
-            plan.advance(&Reply { is_complete, ..Reply::default() }).unwrap();
-            assert_eq!(plan.is_done(), is_complete);
-            plan.advance(&Reply::default()).unwrap();
+    fn an_empty_page_is_checked_unless_nothing_can_be_hidden_behind_it() {
+        for (filter, is_sparing, is_exhaustive, is_done) in [
+            ("{}", false, true, true),
+            ("{}", false, false, false),
+            (r#"{"kinds":[1]}"#, false, false, false),
+            (r#"{"kinds":[1]}"#, true, false, true),
+            (r#"{"kinds":[1,4]}"#, true, false, false),
+            ("{}", true, false, false),
+        ] {
+            let mut plan = plan(filter, is_sparing);
+            plan.advance(&whole(is_exhaustive)).unwrap();
+            assert_eq!(plan.is_done(), is_done, "{filter} {is_sparing}");
+            plan.advance(&whole(false)).unwrap();
             assert_eq!((plan.is_done(), plan.reached()), (true, Some(0)));
         }
+    }
+
+    #[test]
+    fn a_check_without_a_whole_answer_proves_nothing() {
+        let mut plan = plan("{}", false);
+        plan.advance(&whole(false)).unwrap();
+        let stalled = Reply { answer: RelayAnswer::Partial(Cause::NoEose), mismatched: 0 };
+        assert!(matches!(plan.advance(&stalled), Err(BackfillError::Unanswered(Cause::NoEose))));
     }
 }

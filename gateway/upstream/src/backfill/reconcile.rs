@@ -24,9 +24,9 @@ use super::{
     probes::{self, NOSTR_EPOCH},
 };
 use crate::{
-    client::{NegError, RelayClient},
     intake::IntakeSource,
     relay_query::QueryPart,
+    relays::{Connection, NegError},
 };
 
 /// Local ids in one session.
@@ -165,7 +165,7 @@ impl Backfill<'_> {
 
 /// Finds the differences between the events of a relay and the local ones that match a filter.
 pub(crate) struct Reconciler<'a> {
-    pub client: &'a RelayClient,
+    pub client: &'a Connection,
     pub source: &'a IntakeSource,
     pub reader: &'a dyn EventReader,
     pub filter: &'a Filter,
@@ -284,10 +284,7 @@ impl Reconciler<'_> {
         let mut session = self.client.negentropy(&within(self.filter, wide)).await?;
         let mut waited = Duration::ZERO;
         for _ in 0..MAX_ROUNDS {
-            let (started_at, stalled) = (Instant::now(), self.client.stalled());
-            let response = session.exchange(&message).await;
-            waited += started_at.elapsed().saturating_sub(self.client.stalled() - stalled);
-            let response = match response {
+            let (response, took) = match self.client.reconcile(&mut session, &message).await {
                 Err(NegError::Refused(why))
                     if self.may_split && is_too_large(&why) && can_split(span) =>
                 {
@@ -295,6 +292,7 @@ impl Reconciler<'_> {
                 }
                 response => response?,
             };
+            waited += took;
             if waited > SESSION_TIMEOUT {
                 let seconds = SESSION_TIMEOUT.as_secs();
                 return Err(BackfillError::Compare(format!("not finished within {seconds} s")));
@@ -315,7 +313,7 @@ impl Reconciler<'_> {
 
     /// The longest negentropy message that the relay accepts.
     fn max_message(&self) -> usize {
-        let longest = self.client.limits().max_message_length.unwrap_or(2 * MAX_MESSAGE);
+        let longest = self.client.announced().max_message_length.unwrap_or(2 * MAX_MESSAGE);
         (longest / 2).saturating_sub(1_024).clamp(MIN_MAX_MESSAGE, MAX_MESSAGE)
     }
 }
@@ -394,9 +392,6 @@ fn halves(span: Span, ids: Option<&[(u64, EventId)]>) -> Vec<Span> {
 /// Whether a relay refused a set because of its size. Relays word this differently.
 fn is_too_large(why: &str) -> bool {
     let word = why.split_once(':').map(|(word, _)| word);
-    if super::is_rate_limit(why) {
-        return false;
-    }
     let why = why.to_ascii_lowercase();
     word == Some(Prefix::Blocked.as_str())
         || ["too many", "too big", "too large", "max", "limit"]
@@ -469,7 +464,7 @@ mod tests {
         for yes in ["blocked: too many query results", "Negentropy: set too large", "max_results"] {
             assert!(is_too_large(yes), "{yes}");
         }
-        for no in ["unsupported", "auth-required: who are you", "rate-limited: too many requests"] {
+        for no in ["unsupported", "auth-required: who are you"] {
             assert!(!is_too_large(no), "{no}");
         }
     }

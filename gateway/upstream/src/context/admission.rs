@@ -1,9 +1,6 @@
 //! Decides which events from a relay are context, and submits those that the limits allow.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::atomic::Ordering,
-};
+use std::collections::{BTreeSet, HashMap};
 
 use nostr_gateway_pipeline::{
     StoreError,
@@ -17,7 +14,10 @@ use nostr_gateway_protocol::{
     references::{self, Reference},
 };
 
-use super::{RelayContext, session::Session};
+use super::{
+    RelayContext,
+    session::{Failure, Session},
+};
 use crate::{backfill::BackfillError, intake::IntakeBatch};
 
 impl RelayContext {
@@ -115,8 +115,7 @@ impl Session<'_> {
         });
         self.context.add_refused(new.into_iter().flat_map(|(_, wants)| wants), rules);
         if batch.take_settled().iter().any(|(_, result)| result.failed().is_some()) {
-            self.has_failed.store(true, Ordering::Relaxed);
-            self.context.wake.notify_one();
+            self.fail(Failure::NotStored);
         }
         if source.taken.is_mostly_forged() {
             return Err(BackfillError::Misbehaved(

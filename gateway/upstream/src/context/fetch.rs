@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    mem::discriminant,
+    mem::{Discriminant, discriminant},
     sync::atomic::Ordering,
 };
 
@@ -14,10 +14,10 @@ use nostr_gateway_protocol::{
     references::Reference,
 };
 
-use super::session::Session;
+use super::session::{Failure, Session};
 use crate::{
-    backfill::{BackfillError, MIN_CAP, Pager, fitting, query},
-    intake::IntakeBatch,
+    backfill::{BackfillError, MIN_CAP, Pager, Reply},
+    relays::{Answer, Cause, Fetched, Priority},
 };
 
 /// Event text of one answer that is kept in memory. A longer answer counts as cut.
@@ -25,19 +25,26 @@ const MAX_ANSWER_BYTES: usize = 4 << 20;
 /// Pages and checks for the answers of one kind to one note.
 const MAX_PAGES: usize = 200;
 
+/// What a filter for a want looks like: events or answers, by id or by address.
+pub(super) type Shape = (Discriminant<Want>, Discriminant<Reference>);
+
+fn shape(want: &Want) -> Shape {
+    (discriminant(want), discriminant(want.reference()))
+}
+
 /// The events of one request.
 #[derive(Default)]
-struct Answer {
+struct Received {
     events: Vec<Event>,
     bytes: usize,
 }
 
-impl Answer {
-    /// Returns false, because events are submitted only after their admission.
-    fn add(&mut self, event: &Event) -> bool {
+impl Received {
+    fn add(&mut self, event: Event) {
         self.bytes += event.json().len();
-        self.events.extend((self.bytes <= MAX_ANSWER_BYTES).then(|| event.clone()));
-        false
+        if self.bytes <= MAX_ANSWER_BYTES {
+            self.events.push(event);
+        }
     }
 }
 
@@ -47,6 +54,7 @@ impl Session<'_> {
         &self,
         mut wants: Vec<Want>,
         since: Option<u64>,
+        priority: Priority,
     ) -> Result<BTreeSet<PublicKey>, BackfillError> {
         let stream = &self.context.stream;
         let mut authors = BTreeSet::new();
@@ -59,19 +67,22 @@ impl Session<'_> {
             }
             _ => true,
         });
-        // One shape in a request, so that no refused filter is overlooked beside an accepted one.
-        let shape = |want: &Want| (discriminant(want), discriminant(want.reference()));
+        // One shape in a request, so that the length of an answer says something about its filters.
         for mut rest in wants.chunk_by(|a, b| shape(a) == shape(b)) {
-            let mut size = self.max_values;
-            while !rest.is_empty() {
-                let batch = &rest[..size.clamp(1, self.max_values).min(rest.len())];
-                let (count, is_cut) = self.fetch_batch(batch, since, &mut authors).await?;
+            let mut size = self.max_values();
+            while rest
+                .first()
+                .is_some_and(|want| !self.refused_shapes.lock().contains(&shape(want)))
+            {
+                let batch = &rest[..size.clamp(1, self.max_values()).min(rest.len())];
+                let (count, is_cut) =
+                    self.fetch_batch(batch, since, priority, &mut authors).await?;
                 if is_cut && batch.len() > 1 {
                     size = batch.len() / 2;
                     continue;
                 }
                 if is_cut {
-                    self.fetch_pages(&batch[0], since, &mut authors).await?;
+                    self.fetch_pages(&batch[0], since, priority, &mut authors).await?;
                 }
                 // The next answer should be a quarter shorter than the longest.
                 let longest = self.largest_answer.load(Ordering::Relaxed).max(MIN_CAP as usize);
@@ -85,52 +96,55 @@ impl Session<'_> {
         Ok(authors)
     }
 
-    /// The events that a subscription has missed while the relay refused it.
-    pub async fn missed(
-        &self,
-        filters: Vec<Filter>,
-        since: u64,
-    ) -> Result<Vec<Event>, BackfillError> {
-        let (since, limit) = (Some(since), Some(MAX_ANSWERS as u64));
-        let filters =
-            Vec::from_iter(filters.into_iter().map(|filter| Filter { since, limit, ..filter }));
-        let (mut unused, mut answer) = (IntakeBatch::new(&self.relay.source), Answer::default());
-        query(&self.client, &mut unused, 0, &filters, |event| answer.add(event)).await?;
-        Ok(answer.events)
-    }
-
     /// Returns the most events of one filter, and whether the relay may have more.
     async fn fetch_batch(
         &self,
         wants: &[Want],
         since: Option<u64>,
+        priority: Priority,
         authors: &mut BTreeSet<PublicKey>,
     ) -> Result<(usize, bool), BackfillError> {
-        let (mut filters, mut answer) = (Vec::new(), Answer::default());
-        for filter in context::filters(wants) {
-            filters.extend(fitting(
-                &self.client,
-                &Filter { since, limit: Some(MAX_ANSWERS as u64), ..filter },
-            )?);
-        }
-        let mut unused = IntakeBatch::new(&self.relay.source);
-        let reply =
-            query(&self.client, &mut unused, 0, &filters, |event| answer.add(event)).await?;
-        answer.events.sort_unstable_by_key(|event| event.id);
-        answer.events.dedup_by_key(|event| event.id);
-        let count = answer.events.len();
+        let bounded = |filter| Filter { since, limit: Some(MAX_ANSWERS as u64), ..filter };
+        let filters = Vec::from_iter(context::filters(wants).into_iter().map(bounded));
+        let mut received = Received::default();
+        let answer =
+            self.client.fetch(&filters, priority).for_each(|event| received.add(event)).await?;
+        received.events.sort_unstable_by_key(|event| event.id);
+        received.events.dedup_by_key(|event| event.id);
+        let count = received.events.len();
+        // As they were sent.
+        let filters = Vec::from_iter(filters.iter().flat_map(|filter| self.client.fit(filter)));
         let matches =
-            |filter: &Filter| answer.events.iter().filter(|event| filter.matches(event)).count();
+            |filter: &Filter| received.events.iter().filter(|event| filter.matches(event)).count();
         // A request may also be limited as a whole, but only a filter shows what the relay returns at least.
         let longest = filters.iter().map(matches).max().unwrap_or(0).min(MAX_ANSWERS);
         let longest =
             self.largest_answer.fetch_max(longest, Ordering::Relaxed).max(MIN_CAP as usize);
         let met: HashSet<Want> =
-            answer.events.iter().flat_map(context::names).map(Want::Event).collect();
-        let is_complete = reply.is_complete || wants.iter().all(|want| met.contains(want));
-        let is_cut = answer.bytes > MAX_ANSWER_BYTES || count >= longest && !is_complete;
-        authors.extend(self.admit_answer(answer, wants).await?);
+            received.events.iter().flat_map(context::names).map(Want::Event).collect();
+        let has_all = wants.iter().all(|want| met.contains(want));
+        let is_complete = has_all || answer == Answer::Complete { is_exhaustive: true };
+        let is_cut = received.bytes > MAX_ANSWER_BYTES || count >= longest && !is_complete;
+        authors.extend(self.admit_received(received, wants).await?);
+        match answer {
+            Answer::Complete { .. } => {}
+            Answer::Partial(_) if has_all => {}
+            Answer::Partial(cause) => self.unanswered(cause)?,
+            Answer::Refused(cause) => {
+                self.unanswered(cause)?;
+                self.refused_shapes.lock().extend(wants.first().map(shape));
+            }
+        }
         Ok((if is_complete { 0 } else { count }, is_cut))
+    }
+
+    /// Records a request without a whole answer. Fails if others would get none either.
+    fn unanswered(&self, cause: Cause) -> Result<(), BackfillError> {
+        self.fail(Failure::Unanswered(cause.clone()));
+        match cause {
+            Cause::Silent(_) | Cause::RateLimited(_) => Err(cause.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Reads the answers to one note kind by kind, so that reactions cannot displace replies.
@@ -138,36 +152,61 @@ impl Session<'_> {
         &self,
         want: &Want,
         since: Option<u64>,
+        priority: Priority,
         authors: &mut BTreeSet<PublicKey>,
     ) -> Result<(), BackfillError> {
-        let (wants, span) =
-            (std::slice::from_ref(want), Span { from: since.unwrap_or(0), until: u64::MAX });
-        let mut unused = IntakeBatch::new(&self.relay.source);
+        let wants = std::slice::from_ref(want);
+        let span = Span { from: since.unwrap_or(0), until: u64::MAX };
         for filter in context::filters(wants) {
             for kind in filter.kinds.iter().flatten() {
                 let filter = Filter { kinds: Some(vec![*kind]), ..filter.clone() };
-                let (mut pager, mut answer) =
-                    (Pager::new(&self.client, &filter, span), Answer::default());
-                for _ in 0..MAX_PAGES {
-                    let page = pager.next_page(&mut unused, 0, |event| answer.add(event)).await?;
-                    let is_paged = (MIN_CAP as usize..MAX_ANSWERS).contains(&answer.events.len());
-                    if page.is_last || !is_paged || answer.bytes > MAX_ANSWER_BYTES {
-                        break;
-                    }
+                let mut received = Received::default();
+                let pager = Pager::new(self.client, &filter, span);
+                let paged = self.read_pages(pager, priority, &mut received).await;
+                authors.extend(self.admit_received(received, wants).await?);
+                match paged {
+                    Err(BackfillError::Unanswered(cause)) => self.unanswered(cause)?,
+                    paged => paged?,
                 }
-                authors.extend(self.admit_answer(answer, wants).await?);
             }
         }
         Ok(())
     }
 
-    async fn admit_answer(
+    /// Reads pages until there are no more, or as many events as count as context.
+    async fn read_pages(
         &self,
-        answer: Answer,
+        mut pager: Pager<'_>,
+        priority: Priority,
+        received: &mut Received,
+    ) -> Result<(), BackfillError> {
+        for _ in 0..MAX_PAGES {
+            let mut fetch = self.client.fetch(&pager.filters(), priority);
+            let answer = loop {
+                match fetch.next().await? {
+                    Fetched::Event(event) if pager.record(&event) => received.add(event),
+                    Fetched::Event(_) => {}
+                    Fetched::End(answer) => break answer,
+                }
+            };
+            let page = pager.advance(&Reply { answer, mismatched: fetch.mismatched() })?;
+            let count = received.events.len();
+            let is_too_short_to_be_cut = count < MIN_CAP as usize && page.problem.is_none();
+            let is_enough = count >= MAX_ANSWERS || received.bytes > MAX_ANSWER_BYTES;
+            if page.is_last || is_too_short_to_be_cut || is_enough {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn admit_received(
+        &self,
+        received: Received,
         wants: &[Want],
     ) -> Result<BTreeSet<PublicKey>, BackfillError> {
         // Otherwise long events that name thousands of notes could cause downloads without end.
-        self.context.stream.quota.charge(answer.bytes.saturating_sub(MAX_ANSWER_BYTES) as u64);
-        self.admit(answer.events, |want| wants.binary_search(want).is_ok()).await
+        self.context.stream.quota.charge(received.bytes.saturating_sub(MAX_ANSWER_BYTES) as u64);
+        self.admit(received.events, |want| wants.binary_search(want).is_ok()).await
     }
 }

@@ -1,12 +1,10 @@
-//! Subscribes to the context of recent notes, with the narrowest filters that the relay has room for: by
-//! note, by the notes' authors, or by kind. Only wanted events are submitted.
+//! Chooses the subscriptions for the context of recent notes, with the narrowest filters that the relay has room
+//! for: by note, by the notes' authors, or by kind.
 //!
 //! New notes have a small subscription of their own, so that the large ones are rarely sent again.
 
 use std::{
     collections::{BTreeSet, HashSet},
-    future::poll_fn,
-    task::Poll,
     time::Duration,
 };
 
@@ -16,14 +14,8 @@ use nostr_gateway_protocol::{
     references::Reference,
 };
 use nostr_gateway_sys::clock::unix_now;
-use tokio::time::sleep;
 
 use super::{LIVE_S, Note, session::Session};
-use crate::{
-    backfill::{BackfillError, is_rate_limit},
-    client::{Item, Request},
-    relay_query::{grouped, split_to_fit},
-};
 
 /// Wants of one relay: in all, in the subscription for new notes, and named in filters. A stream that follows
 /// people names fewer, because it has many relays.
@@ -33,11 +25,6 @@ const MAX_NAMED: usize = 8_000;
 const MAX_NAMED_IF_FOLLOWING: usize = 500;
 /// Stored events for each filter. They cover the moment in which a subscription is replaced.
 const OVERLAP_EVENTS: u64 = 20;
-/// How long before a refusal the missed events may be dated.
-const GAP_MARGIN_S: u64 = 300;
-const MAX_BATCH: usize = 256;
-const MAX_RETRIES: u32 = 8;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Without subscriptions: the shortest time between two passes, and the wants for each further second.
 const MIN_POLL_INTERVAL_S: usize = 15;
 const POLLED_PER_S: usize = 20;
@@ -103,80 +90,22 @@ impl Session<'_> {
         self.context.status.lock().polling.then_some(Duration::from_secs(seconds as u64))
     }
 
-    /// Returns only with an error.
-    pub async fn listen(&self) -> Result<(), BackfillError> {
-        let (mut open, mut large) = (Vec::<(Vec<Filter>, Request)>::new(), Vec::new());
-        let (mut retries, mut gap_since) = (0, None);
-        self.context.status.lock().polling = false;
-        loop {
-            let ready = poll_fn(|cx| {
-                let mut items = Vec::new();
-                for (filters, request) in &mut open {
-                    while items.len() < MAX_BATCH
-                        && let Poll::Ready(Some(item)) = request.poll_next(cx)
-                    {
-                        if matches!(item, Item::Closed(_)) {
-                            filters.clear();
-                        }
-                        items.push(item);
-                    }
-                }
-                if items.is_empty() { Poll::Pending } else { Poll::Ready(items) }
-            });
-            let items = tokio::select! {
-                // Received events first, because those of a replaced subscription would be lost.
-                biased;
-                items = ready => items,
-                () = self.watched_changed.notified() => Vec::new(),
-            };
-            if items.is_empty() {
-                let mut wanted = self.subscriptions(&mut large);
-                open.retain(|(filters, _)| wanted.contains(filters));
-                wanted.retain(|filters| open.iter().all(|(other, _)| other != filters));
-                for filters in wanted {
-                    open.push((filters.clone(), self.client.request(&filters).await?));
-                }
-            }
-            let mut events = Vec::new();
-            for item in items {
-                match item {
-                    Item::Event(event) => events.push(event),
-                    Item::Eose { .. } => retries = 0,
-                    Item::Closed(why) if is_rate_limit(&why) && retries < MAX_RETRIES => {
-                        retries += 1;
-                        gap_since.get_or_insert(unix_now().saturating_sub(GAP_MARGIN_S));
-                        sleep(RETRY_DELAY * retries).await;
-                        self.watched_changed.notify_one();
-                    }
-                    Item::Closed(why) => return Err(BackfillError::Refused(why)),
-                }
-            }
-            if open.iter().all(|(filters, _)| !filters.is_empty())
-                && let Some(since) = gap_since.take_if(|_| retries == 0)
-            {
-                for filters in Vec::from_iter(open.iter().map(|(filters, _)| filters.clone())) {
-                    events.extend(self.missed(filters, since).await?);
-                }
-            }
-            let is_watched = |want: &Want| self.watched.lock().contains(want);
-            for note in self.admit(events, is_watched).await?.into_iter().map(Note::of_profile) {
-                if !note.wants.iter().all(is_watched) {
-                    self.context.add_note(note);
-                }
-            }
-        }
-    }
-
     /// The filters of each subscription. Updates the `large` ones when the new notes no longer fit into one.
-    fn subscriptions(&self, large: &mut Vec<Vec<Filter>>) -> Vec<Vec<Filter>> {
+    /// With `is_rebuilt`, also those that would still do.
+    pub fn subscriptions(
+        &self,
+        large: &mut Vec<Vec<Filter>>,
+        is_rebuilt: bool,
+    ) -> Vec<Vec<Filter>> {
+        let (max_values, max_subscriptions) = (self.max_values(), self.max_subscriptions());
         let mut watched = self.watched.lock();
-        let by_note = |wants: &[Want]| {
-            Vec::from_iter(wants.chunks(self.max_values).flat_map(context::filters))
-        };
-        let room = self.max_subscriptions.saturating_sub(1).max(1).min(self.max_subscriptions);
-        if watched.fresh.len() <= MAX_FRESH
+        let by_note =
+            |wants: &[Want]| Vec::from_iter(wants.chunks(max_values).flat_map(context::filters));
+        let room = max_subscriptions.saturating_sub(1).max(1).min(max_subscriptions);
+        if !is_rebuilt
+            && watched.fresh.len() <= MAX_FRESH
             && let Some(fresh) =
-                self.fit(by_note(&watched.fresh), self.max_subscriptions - large.len())
+                self.fit(by_note(&watched.fresh), max_subscriptions.saturating_sub(large.len()))
         {
             return [large.clone(), fresh].concat();
         }
@@ -196,7 +125,7 @@ impl Session<'_> {
         let choices = [
             by_note(&watched.named),
             authors
-                .chunks(self.max_values)
+                .chunks(max_values)
                 .filter(|_| authors.len() < MAX_NAMED)
                 .flat_map(by_author)
                 .collect(),
@@ -212,11 +141,11 @@ impl Session<'_> {
 
     /// Groups filters into at most `max` subscriptions.
     fn fit(&self, filters: Vec<Filter>, max: usize) -> Option<Vec<Vec<Filter>>> {
-        let (limits, mut pieces) = (self.client.limits(), Vec::new());
+        let mut pieces = Vec::new();
         for filter in filters {
-            let filter = Filter { limit: Some(OVERLAP_EVENTS), ..filter };
-            pieces.extend(split_to_fit(&filter, limits.filter_bytes())?);
+            pieces.extend(self.client.fit(&Filter { limit: Some(OVERLAP_EVENTS), ..filter }));
         }
-        Some(grouped(pieces, |filter| filter, limits)).filter(|groups| groups.len() <= max)
+        Some(self.client.limits().group(pieces, |filter| filter))
+            .filter(|groups| groups.len() <= max)
     }
 }

@@ -1,19 +1,23 @@
 //! Brings the context of a stream's events: see [`nostr_gateway_protocol::context`].
 //!
 //! Each relay has a second connection for it, so that a refused request never costs the stream its own events.
+//! If the relay allows none, context is polled on that of the stream.
 //! A [`Session`](session::Session) on that connection takes new notes from the [`RelayContext`], and stored ones
 //! from a [`Pass`](pass::Pass). It requests their context (`fetch.rs`), subscribes to that of the last week
-//! (`live.rs`), and submits what the limits allow (`admission.rs`).
+//! (`live.rs`, `listener.rs`), and submits what the limits allow (`admission.rs`).
 
 mod admission;
 mod fetch;
+mod listener;
 mod live;
 mod pass;
 mod quota;
 mod session;
+mod supervisor;
 
 use std::{
     collections::{BTreeSet, HashSet},
+    mem,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -37,7 +41,7 @@ use tokio::sync::{Notify, watch};
 use crate::{
     StreamSetup, UpstreamConfig,
     publish::{AnswerSelection, PublishSelection},
-    relay_query::RelayQuery,
+    relay_query::{QueryPart, RelayQuery},
 };
 
 /// Notes of this age get their context live.
@@ -65,6 +69,7 @@ pub struct ContextStatus {
 }
 
 /// An event whose context is wanted.
+#[derive(Clone)]
 pub struct Note {
     author: PublicKey,
     created_at: u64,
@@ -168,22 +173,23 @@ impl StreamContext {
         }
     }
 
-    /// Passes on what one relay of followed authors lacks: notes to all others, and profiles to those of `discover`.
+    /// Passes on what one relay of followed authors lacks: notes to the others that are read for
+    /// notes, and profiles to those of `discover`.
     fn forward(&self, from: &str, mut wants: Vec<Want>) {
         let mut forwarded = self.forwarded.lock();
         wants.retain(|want| !forwarded.contains(&want.key()));
         wants.iter().for_each(|want| forwarded.insert(want.key()));
-        let all: Arc<[Want]> = wants.as_slice().into();
-        wants.retain(
-            |want| !matches!(want.reference(), Reference::Address(at) if at.identifier.is_empty()),
-        );
-        let notes: Arc<[Want]> = wants.into();
+        let is_profile = |want: &Want| matches!(want.reference(), Reference::Address(at) if at.identifier.is_empty());
+        let (profiles, notes): (Vec<Want>, Vec<Want>) = wants.into_iter().partition(is_profile);
+        let [profiles, notes] = [profiles, notes].map(Arc::<[Want]>::from);
         let discover =
             Vec::from_iter(self.config.discover.iter().filter_map(|url| normal_url(url)));
         for relay in self.relays().iter().filter(|relay| *relay.url != *from) {
-            let wants = if discover.iter().any(|url| **url == *relay.url) { &all } else { &notes };
-            if !wants.is_empty() && relay.pending.lock().forwarded.len() < MAX_PENDING {
-                relay.add(|pending| pending.forwarded.push(wants.clone()));
+            if discover.iter().any(|url| **url == *relay.url) {
+                relay.add_forwarded(&profiles);
+            }
+            if relay.demand.borrow().wanted.iter().any(QueryPart::has_posts) {
+                relay.add_forwarded(&notes);
             }
         }
     }
@@ -206,6 +212,11 @@ struct Pending {
     notes: Vec<Note>,
     has_lost_notes: bool,
     forwarded: Vec<Arc<[Want]>>,
+    /// What a session has taken, until the relay has answered all of it. The next session begins with the rest.
+    taken_notes: Vec<Note>,
+    taken_forwarded: Vec<Arc<[Want]>>,
+    /// A subscription was not open for a time.
+    has_gap: bool,
     /// The queries whose backfill has ended on this connection.
     backfilled: HashSet<QueryPartId>,
     /// Wants whose events were refused, and the version of the rules that refused the first.
@@ -213,6 +224,28 @@ struct Pending {
     refusing_rules: u64,
     /// Something was added, or is not finished.
     has_work: bool,
+}
+
+impl Pending {
+    fn take(&mut self) -> (Vec<Note>, Vec<Arc<[Want]>>) {
+        let (notes, forwarded) = (mem::take(&mut self.notes), mem::take(&mut self.forwarded));
+        let room = MAX_PENDING.saturating_sub(self.taken_notes.len());
+        self.taken_notes.extend(notes.iter().take(room).cloned());
+        let room = MAX_PENDING.saturating_sub(self.taken_forwarded.len());
+        self.taken_forwarded.extend(forwarded.iter().take(room).cloned());
+        (notes, forwarded)
+    }
+
+    fn finish_taken(&mut self) {
+        self.taken_notes = Vec::new();
+        self.taken_forwarded = Vec::new();
+    }
+
+    fn put_back_taken(&mut self) {
+        self.notes.append(&mut self.taken_notes);
+        self.forwarded.append(&mut self.taken_forwarded);
+        self.has_work |= !self.notes.is_empty() || !self.forwarded.is_empty();
+    }
 }
 
 impl RelayContext {
@@ -223,6 +256,12 @@ impl RelayContext {
                 ..MAX_PENDING => pending.notes.push(note),
                 _ => pending.has_lost_notes = true,
             });
+        }
+    }
+
+    fn add_forwarded(&self, wants: &Arc<[Want]>) {
+        if !wants.is_empty() && self.pending.lock().forwarded.len() < MAX_PENDING {
+            self.add(|pending| pending.forwarded.push(wants.clone()));
         }
     }
 

@@ -17,8 +17,9 @@ const PAGE: u64 = 1_000;
 const MAX_PER_SECOND: u64 = 50_000;
 /// How late an event may reach the relay.
 const OVERLAP_S: u64 = 3_600;
-/// Makes the cursor differ from that of the query.
-const OF_CONTEXT: QueryPartId = 0x0063_6f6e_7465_7874;
+/// Makes the cursor differ from that of the query. Its first byte is a version: cursors of version 0 may have
+/// passed requests without a whole answer, and are not read.
+const OF_CONTEXT: QueryPartId = 0x0163_6f6e_7465_7874;
 
 const OF_REPLIES: QueryPartId = 0x0072_6570_6c69_6573;
 

@@ -1,8 +1,7 @@
-//! Runs the connection for context, and asks for less at a time when the relay refuses.
+//! Requests the context of new and of stored notes, and saves progress while every request gets a whole answer.
 
 use std::{
     collections::{BTreeSet, HashSet},
-    convert::Infallible,
     mem,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::Duration,
@@ -18,157 +17,157 @@ use tokio::{
 
 use super::{
     DailyQuota, LIVE_S, Note, RelayContext,
+    fetch::Shape,
     live::Watched,
     pass::{Pass, sent_replies},
 };
 use crate::{
-    backfill::BackfillError, client::RelayClient, relay::UpstreamRelay, relay_status::RelayState,
+    backfill::BackfillError,
+    relay::UpstreamRelay,
+    relay_status::RelayState,
+    relays::{Cause, Connection, Priority},
 };
 
-/// Values in a filter, and live subscriptions. Relays announce few of their limits, and word refusals
-/// differently, so each failure leads to the next pair.
-const STEPS: [(usize, usize); 7] =
-    [(350, 5), (100, 2), (50, 1), (20, 1), (10, 1), (100, 0), (10, 0)];
+/// Values in a filter, and live subscriptions, unless the relay allows fewer.
+const MAX_VALUES: usize = 350;
+const MAX_SUBSCRIPTIONS: usize = 5;
 /// An id takes this much of a request, because two filters name it.
 const BYTES_PER_VALUE: usize = 138;
 /// A new session drops notes that are no longer live, and finds what the subscriptions have missed.
 const SESSION_TTL: Duration = Duration::from_secs(6 * 3_600);
-/// Time until events are requested again that could not be stored. A session that fails later keeps its step.
+/// Time until events are requested again that could not be stored, and until a second connection is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// Time between two checks whether the rules that refused context have changed.
 const RULES_INTERVAL: Duration = Duration::from_secs(10);
-const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(2);
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
+/// Time until requests are repeated that had no whole answer. It doubles with each session that fails.
+const MIN_BACKOFF: Duration = Duration::from_secs(2);
+/// The longest such time if the relay has refused them by a rule.
+const MAX_FORBIDDEN_BACKOFF: Duration = Duration::from_secs(3_600);
 /// Notes of this time share their requests: live, and during a backfill.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 const BACKFILL_BATCH_DELAY: Duration = Duration::from_secs(2);
 /// Wants that are not requested again until all work is done.
 const MAX_ASKED: usize = 100_000;
 
+/// Why a session saves no progress. It goes on with other requests, and the next one repeats all since.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("some events could not be stored; retrying")]
+    NotStored,
+    #[error(transparent)]
+    Unanswered(Cause),
+}
+
 pub(super) struct Session<'r> {
     pub relay: &'r UpstreamRelay,
     pub context: &'r RelayContext,
-    pub client: RelayClient,
-    pub max_values: usize,
-    pub max_subscriptions: usize,
+    pub client: &'r Connection,
+    /// The connection is that of the stream, which needs its subscriptions.
+    is_shared: bool,
     pub watched: Mutex<Watched>,
     pub watched_changed: Notify,
     /// The most events that the relay has returned for one filter.
     pub largest_answer: AtomicUsize,
-    /// An event could not be stored, so no progress is saved.
-    pub has_failed: AtomicBool,
+    /// The kinds of requests that the relay has refused. They are not sent again.
+    pub refused_shapes: Mutex<HashSet<Shape>>,
+    /// The first failure, and when the session ends for it.
+    failure: Mutex<Option<(Failure, Instant)>>,
+    /// Sessions in a row before this one that have failed.
+    earlier_failures: u32,
+    has_succeeded: AtomicBool,
+    /// The passes repeat what the subscriptions may have missed.
+    is_filling_gap: AtomicBool,
     asked: Mutex<RecentSet<u64>>,
 }
 
-impl RelayContext {
-    /// Runs beside the relay's main connection.
-    pub(crate) async fn run(&self, relay: &UpstreamRelay, main: &RelayClient) -> Infallible {
-        let (mut step, mut failures) = (0_usize, 0_u32);
-        loop {
-            while !self.pending.lock().has_work {
-                self.wake.notified().await;
-            }
-            let started_at = Instant::now();
-            let result = match Box::pin(self.connect(relay, main, step)).await {
-                Ok(session) => {
-                    let result = tokio::select! {
-                        result = Box::pin(session.work()) => result,
-                        result = Box::pin(session.listen()) => result,
-                        why = session.client.closed() => Err(why.into()),
-                    };
-                    match result {
-                        _ if started_at.elapsed() >= SESSION_TTL => (step, failures) = (0, 0),
-                        _ if started_at.elapsed() >= RETRY_INTERVAL => failures = 0,
-                        Ok(()) | Err(BackfillError::Store(_) | BackfillError::OverQuota) => {}
-                        Err(_) => step = (step + 1) % STEPS.len(),
-                    }
-                    result
-                }
-                Err(error) => Err(error),
-            };
-            self.pending.lock().has_work = true;
-            if let Err(error) = result {
-                let problem = Some(error.to_string());
-                if mem::replace(&mut self.status.lock().problem, problem.clone()) != problem {
-                    let (stream, url) = (&*relay.source.stream, &*self.url);
-                    tracing::warn!(stream, url, %error, "cannot fetch context; retrying");
-                }
-                failures += 1;
-                sleep(doubled(
-                    MIN_BACKOFF,
-                    failures.saturating_sub(STEPS.len() as u32),
-                    RETRY_INTERVAL,
-                ))
-                .await;
-            }
-        }
-    }
-
-    /// Makes the passes wait for the backfill of a new main connection.
-    pub(crate) fn reset(&self) {
-        self.pending.lock().backfilled.clear();
-    }
-
-    async fn connect<'r>(
-        &'r self,
+impl<'r> Session<'r> {
+    pub fn new(
         relay: &'r UpstreamRelay,
-        main: &RelayClient,
-        step: usize,
-    ) -> Result<Session<'r>, BackfillError> {
-        if self.stream.quota.left().await? == 0 {
-            return Err(BackfillError::OverQuota);
-        }
-        let ((values, subscriptions), mut limits) = (STEPS[step], main.limits().clone());
-        let max_values = values.min(limits.filter_bytes() / BYTES_PER_VALUE);
-        // One is for fetching.
-        let max_subscriptions =
-            limits.max_subscriptions.map_or(subscriptions, |max| subscriptions.min(max - 1));
-        let mut options = relay.options.clone();
-        if step > 0 {
-            limits.max_message_length =
-                Some(limits.filter_bytes().min((max_values + 4) * BYTES_PER_VALUE));
-            options.allow_long_messages();
-        }
-        let client =
-            RelayClient::open_with_limits(main.url(), &options, Some(limits), &relay.tasks).await?;
-        if main.is_authenticated() {
-            // Until then, the relay may hide events. Some send a challenge only when they refuse something.
-            let _ = timeout(CHALLENGE_TIMEOUT, client.authenticated()).await;
-        }
-        Ok(Session {
-            client,
+        context: &'r RelayContext,
+        client: &'r Connection,
+        is_shared: bool,
+        earlier_failures: u32,
+    ) -> Self {
+        Self {
             relay,
-            context: self,
-            max_values,
-            max_subscriptions,
-            watched: Mutex::new(Watched::new(!self.stream.config.follow.is_empty())),
+            context,
+            client,
+            is_shared,
+            watched: Mutex::new(Watched::new(!context.stream.config.follow.is_empty())),
             watched_changed: Notify::new(),
             largest_answer: AtomicUsize::new(0),
-            has_failed: AtomicBool::new(false),
+            refused_shapes: Mutex::default(),
+            failure: Mutex::default(),
+            earlier_failures,
+            has_succeeded: AtomicBool::new(false),
+            is_filling_gap: AtomicBool::new(false),
             asked: Mutex::new(RecentSet::new(MAX_ASKED)),
-        })
+        }
     }
-}
 
-impl Session<'_> {
+    /// How many notes one filter names.
+    pub fn max_values(&self) -> usize {
+        let limits = self.client.limits();
+        MAX_VALUES.min(limits.bytes / BYTES_PER_VALUE).min(limits.tag_values).max(1)
+    }
+
+    /// Live subscriptions. One more stays free for short requests.
+    pub fn max_subscriptions(&self) -> usize {
+        match self.client.limits().subscriptions {
+            _ if self.is_shared => 0,
+            Some(max) => MAX_SUBSCRIPTIONS.min(max - 1),
+            None => MAX_SUBSCRIPTIONS,
+        }
+    }
+
+    /// Whether all of its work was done at some time.
+    pub fn has_succeeded(&self) -> bool {
+        self.has_succeeded.load(Ordering::Relaxed)
+    }
+
+    pub fn fail(&self, failure: Failure) {
+        let failures = if self.has_succeeded() { 0 } else { self.earlier_failures };
+        let delay = match &failure {
+            Failure::NotStored => RETRY_INTERVAL,
+            Failure::Unanswered(cause) if cause.is_forbidden() => {
+                doubled(MIN_BACKOFF, failures, MAX_FORBIDDEN_BACKOFF)
+            }
+            Failure::Unanswered(_) => doubled(MIN_BACKOFF, failures, RETRY_INTERVAL),
+        };
+        let mut first = self.failure.lock();
+        if first.is_none() {
+            self.context.report_problem(self.relay, failure.to_string());
+            *first = Some((failure, Instant::now() + delay));
+        }
+        self.context.wake.notify_one();
+    }
+
+    fn has_failed(&self) -> bool {
+        self.failure.lock().is_some()
+    }
+
     /// Requests context until the session must be replaced.
-    async fn work(&self) -> Result<(), BackfillError> {
+    pub async fn work(&self) -> Result<(), BackfillError> {
         let Self { relay, context, .. } = *self;
         let (mut passes, mut passed) = (Vec::<Pass<'_>>::new(), HashSet::new());
-        let (started_at, mut passed_at) = (Instant::now(), Instant::now());
+        let ends_at = Instant::now() + if self.is_shared { RETRY_INTERVAL } else { SESSION_TTL };
+        let mut passed_at = Instant::now();
         let is_catching_up = || *relay.state().borrow() == RelayState::CatchingUp;
         loop {
             let (notes, forwarded, backfilled) = {
                 let mut pending = context.pending.lock();
                 let is_due = self.poll_interval().is_some_and(|time| passed_at.elapsed() >= time);
-                if is_due || pending.has_lost_notes && passes.is_empty() {
-                    (passes, passed, pending.has_lost_notes) = Default::default();
+                if is_due || (pending.has_lost_notes || pending.has_gap) && passes.is_empty() {
+                    passes.clear();
+                    passed.clear();
+                    pending.has_lost_notes = false;
+                    if mem::take(&mut pending.has_gap) {
+                        self.is_filling_gap.store(true, Ordering::Relaxed);
+                        self.asked.lock().clear();
+                    }
                 }
-                (
-                    mem::take(&mut pending.notes),
-                    mem::take(&mut pending.forwarded),
-                    pending.backfilled.clone(),
-                )
+                let (notes, forwarded) = pending.take();
+                (notes, forwarded, pending.backfilled.clone())
             };
             let mut parts = context.demand.borrow().wanted.clone();
             parts.retain(|part| backfilled.contains(&part.part) && passed.insert(part.part));
@@ -182,11 +181,14 @@ impl Session<'_> {
             for part in parts {
                 passes.push(Pass::load(relay, part).await?);
             }
-            self.bring(notes, None).await?;
+            self.bring(notes, None, Priority::Live).await?;
             self.retry_refused().await?;
             let forwarded = forwarded.iter().flat_map(|wants| wants.iter().cloned()).collect();
             let forwarded = self.missing(forwarded).await?;
-            self.bring_with_profiles(forwarded, None, false).await?;
+            self.bring_with_profiles(forwarded, None, false, Priority::History).await?;
+            if !self.has_failed() {
+                context.pending.lock().finish_taken();
+            }
 
             // Older notes leave a quarter of the quota to the live ones.
             let quota = &context.stream.quota;
@@ -198,8 +200,8 @@ impl Session<'_> {
             let newest = passes.iter_mut().max_by_key(|pass| pass.until);
             if let Some(pass) = newest.filter(|pass| pass.until >= Some(oldest)) {
                 let (notes, since) = pass.read().await?;
-                self.bring(notes, since).await?;
-                if !self.has_failed.load(Ordering::Relaxed) {
+                self.bring(notes, since, Priority::History).await?;
+                if !self.has_failed() {
                     pass.save().await?;
                 }
                 passes.retain(|pass| pass.until.is_some());
@@ -207,11 +209,15 @@ impl Session<'_> {
                 continue;
             }
 
-            let has_failed = self.has_failed.load(Ordering::Relaxed);
-            let problem = has_failed.then_some("some events could not be stored; retrying");
-            let problem = problem.or((!passes.is_empty()).then_some(DailyQuota::REACHED));
-            context.status.lock().problem = problem.map(str::to_owned);
-            if started_at.elapsed() >= if has_failed { RETRY_INTERVAL } else { SESSION_TTL } {
+            self.is_filling_gap.store(false, Ordering::Relaxed);
+            let retry_at = self.failure.lock().as_ref().map(|(_, retry_at)| *retry_at);
+            if retry_at.is_none() {
+                self.has_succeeded.store(true, Ordering::Relaxed);
+                context.status.lock().problem =
+                    (!passes.is_empty()).then(|| DailyQuota::REACHED.to_owned());
+            }
+            let left = retry_at.unwrap_or(ends_at).saturating_duration_since(Instant::now());
+            if left.is_zero() {
                 return Ok(());
             }
             if !is_catching_up() || self.poll_interval().is_some() {
@@ -222,6 +228,7 @@ impl Session<'_> {
                 pending.has_work = !pending.notes.is_empty()
                     || !pending.forwarded.is_empty()
                     || pending.has_lost_notes
+                    || pending.has_gap
                     || pending.backfilled != backfilled;
             }
             let pause = if context.pending.lock().refused.is_empty() {
@@ -229,26 +236,35 @@ impl Session<'_> {
             } else {
                 RULES_INTERVAL
             };
-            let _ = timeout(self.poll_interval().unwrap_or(pause), context.wake.notified()).await;
+            let pause = self.poll_interval().unwrap_or(pause).min(left);
+            let _ = timeout(pause, context.wake.notified()).await;
             sleep(if is_catching_up() { BACKFILL_BATCH_DELAY } else { BATCH_DELAY }).await;
         }
     }
 
     async fn retry_refused(&self) -> Result<(), BackfillError> {
         let rules = self.context.pending.lock().refusing_rules;
-        if rules == self.relay.source.rules_version() {
+        if rules == self.relay.source.rules_version() || self.has_failed() {
             return Ok(());
         }
         let wants = Vec::from_iter(mem::take(&mut self.context.pending.lock().refused));
-        let result = self.bring_with_profiles(wants.clone(), None, false).await;
-        result.inspect_err(|_| self.context.add_refused(wants.into_iter(), rules))
+        let result = self.bring_with_profiles(wants.clone(), None, false, Priority::History).await;
+        if result.is_err() || self.has_failed() {
+            self.context.add_refused(wants.into_iter(), rules);
+        }
+        result
     }
 
     /// Requests the context of notes, and subscribes to that of the recent ones.
-    async fn bring(&self, notes: Vec<Note>, since: Option<u64>) -> Result<(), BackfillError> {
+    async fn bring(
+        &self,
+        notes: Vec<Note>,
+        since: Option<u64>,
+        priority: Priority,
+    ) -> Result<(), BackfillError> {
         let wants = self.not_asked(notes.iter().flat_map(|note| note.wants.iter().cloned()));
         let has_recent = self.watch(notes);
-        self.bring_with_profiles(wants, since, has_recent).await
+        self.bring_with_profiles(wants, since, has_recent, priority).await
     }
 
     /// Context brings only the profiles of its authors, so that it cannot grow without end.
@@ -257,20 +273,22 @@ impl Session<'_> {
         wants: Vec<Want>,
         since: Option<u64>,
         are_recent: bool,
+        priority: Priority,
     ) -> Result<(), BackfillError> {
-        let authors = self.fetch(wants, since).await?;
+        let authors = self.fetch(wants, since, priority).await?;
         let profiles = self.not_asked(
             authors.iter().flat_map(|author| context::profile(*author)).map(Want::Event),
         );
         if are_recent {
             self.watch(authors.into_iter().map(Note::of_profile).collect());
         }
-        self.fetch(profiles, None).await.map(drop)
+        self.fetch(profiles, None, priority).await.map(drop)
     }
 
     /// Sorts wants, and leaves out those that were just requested or are live.
     fn not_asked(&self, wants: impl Iterator<Item = Want>) -> Vec<Want> {
-        let is_live = self.poll_interval().is_none();
+        let is_live =
+            self.poll_interval().is_none() && !self.is_filling_gap.load(Ordering::Relaxed);
         let (mut asked, watched) = (self.asked.lock(), self.watched.lock());
         let wants =
             BTreeSet::from_iter(wants.filter(|want| {

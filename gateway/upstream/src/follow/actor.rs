@@ -16,7 +16,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Follow, FollowStatus, StartFollow, Trust,
+    Follow, FollowStatus, INDEX_RELAYS, StartFollow, Trust,
     author_lists::{AuthorLists, ListChange},
     list_reader::ListReader,
     plan::{AuthorAssignment, Limits, Plan, PlanInput, RelayHealth},
@@ -241,7 +241,9 @@ impl FollowActor {
 
     async fn make_plan(&mut self) {
         let (authors, health) = (self.author_lists.lists(), self.healths.for_planner(self.now()));
-        let (fallback, last_resort) = (self.fallback.clone(), self.discover.clone());
+        let fallback = self.fallback.clone();
+        let mut last_resort = self.discover.clone();
+        last_resort.retain(|relay| !INDEX_RELAYS.contains(&relay.as_str()));
         let (limits, current) = (self.limits, std::mem::take(&mut self.plan));
         // Takes a while for thousands of authors.
         let made = tasks::blocking(move || {

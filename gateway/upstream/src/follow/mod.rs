@@ -30,6 +30,10 @@ pub use status::{Exception, FollowStatus};
 use super::{config::UpstreamConfig, relay::UpstreamRelay, relay_query::RelayQuery};
 use actor::FollowActor;
 
+/// Well-known relays that collect profiles, follow lists and relay lists, and have no notes.
+pub const INDEX_RELAYS: [&str; 3] =
+    ["wss://purplepag.es", "wss://indexer.coracle.social", "wss://user.kindpag.es"];
+
 /// Who chose a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {

@@ -1,7 +1,7 @@
 //! Synchronizes with one relay once (`nostr-gateway sync URL`): transfers the events that one side lacks, and
 //! saves no progress.
 
-mod backoff;
+mod publish;
 mod reconcile;
 mod transfer;
 
@@ -9,22 +9,20 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target};
 use nostr_gateway_protocol::{EventId, Filter, TopicName};
-use nostr_gateway_sys::{pacer::Pacer, tasks::Tasks};
+use nostr_gateway_sys::{pacer::Pacer, plural::pluralize, tasks::Tasks};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use url::Url;
 
 use super::{
-    backfill::{BackfillError, is_rate_limit},
-    client::{RelayClient, RelayClientError, RelayClientOptions},
+    backfill::BackfillError,
     config::SYNC_NAME,
-    egress_policy::EgressPolicy,
     intake::{Intake, IntakeSource},
     refused_events::RefusedEvents,
+    relays::{Access, Cause, Connection, Purpose, RelayClientError, RelayClientOptions, Relays},
     seen::SeenEvents,
 };
-use backoff::RateLimitBackoff;
 
 /// Maximum number of events on each side in one run. A filter or a time range splits a larger sync.
 const MAX_EVENTS: usize = 2_000_000;
@@ -59,7 +57,7 @@ pub struct SyncServices {
     pub reader: Arc<dyn EventReader>,
     pub private: PrivateTopics,
     pub options: RelayClientOptions,
-    pub egress: Arc<EgressPolicy>,
+    pub relays: Relays,
 }
 
 /// Progress of a run, and its final result.
@@ -185,8 +183,11 @@ pub enum RelaySyncError {
 impl From<BackfillError> for RelaySyncError {
     fn from(error: BackfillError) -> Self {
         match error {
-            BackfillError::Refused(why) if is_rate_limit(&why) => Self::RateLimited(why),
-            BackfillError::Refused(why) => Self::Closed(why),
+            BackfillError::Unanswered(Cause::RateLimited(why)) => Self::RateLimited(why),
+            BackfillError::Unanswered(Cause::Closed(why)) => Self::Closed(why),
+            BackfillError::Unanswered(Cause::Notice(text)) => {
+                Self::Closed(format!("notice: {text}"))
+            }
             BackfillError::Compare(why) | BackfillError::RateLimited(why) => {
                 Self::ReconcileFailed(why)
             }
@@ -226,32 +227,39 @@ async fn connect_and_sync(
 ) -> Result<(), RelaySyncError> {
     let client = connect(parts, wanted, tasks).await?;
     let source = source(parts, wanted, counts);
-    let backoff = RateLimitBackoff::default();
-    let run = SyncRun { parts, wanted, counts, tasks, client, source, backoff };
+    let run = SyncRun { parts, wanted, counts, tasks, client, source };
     let have = run.compare().await?;
     let malformed = run.client.stats().malformed;
     if malformed > 0 {
         let reason = "invalid: the message is malformed or too long".to_owned();
         counts.change().reasons.insert(reason, malformed);
     }
-    if !wanted.up {
-        return Ok(());
+    let refused_values = run.client.refused_values(&wanted.filter);
+    if wanted.up {
+        counts.change().missing_there = have.len() as u64;
+        if !wanted.dry_run {
+            run.publish(have).await?;
+        }
     }
-    counts.change().missing_there = have.len() as u64;
-    if wanted.dry_run { Ok(()) } else { run.publish(have).await }
+    if wanted.down && refused_values > 0 {
+        let values = pluralize(refused_values as u64, "value", "values");
+        return Err(RelaySyncError::Incomplete(format!("it refuses {values} of the filter")));
+    }
+    Ok(())
 }
 
 async fn connect(
     parts: &SyncServices,
     wanted: &SyncRequest,
     tasks: &Tasks,
-) -> Result<RelayClient, RelaySyncError> {
-    let mut options = parts.options.clone();
-    options.allow_long_messages();
-    let client = RelayClient::open(&wanted.url, &options, tasks).await;
-    let url = || Box::new(wanted.url.clone());
-    let client = client.map_err(|error| RelaySyncError::Unreachable { url: url(), error })?;
-    if options.auth.is_some() {
+) -> Result<Connection, RelaySyncError> {
+    let is_private = wanted.topic.as_ref().is_some_and(|topic| parts.private.contains(topic));
+    let access = Access { is_private, ..Access::new(parts.options.clone()) };
+    let relay = parts.relays.get(wanted.url.as_str());
+    let client = relay.connect(&access, Purpose::Command, tasks).await.map_err(|unavailable| {
+        RelaySyncError::Unreachable { url: Box::new(wanted.url.clone()), error: unavailable.error }
+    })?;
+    if access.options.auth.is_some() {
         // Many relays send a challenge only when they refuse something.
         let _ = timeout(CHALLENGE_TIMEOUT, client.authenticated()).await;
     }
@@ -290,17 +298,15 @@ struct SyncRun<'r> {
     wanted: &'r SyncRequest,
     counts: &'r SharedSyncCounts,
     tasks: &'r Tasks,
-    client: RelayClient,
+    client: Connection,
     source: IntakeSource,
-    /// Backoff when the relay is rate-limiting.
-    backoff: RateLimitBackoff,
 }
 
 impl SyncRun<'_> {
     /// Fetches what is missing here, if that is wanted. Returns the events that the relay lacks.
     async fn compare(&self) -> Result<Vec<EventId>, RelaySyncError> {
         // Relays must learn nothing about a private topic, not even its ids.
-        if self.client.limits().negentropy && self.source.is_public() {
+        if self.client.announced().negentropy && self.source.is_public() {
             match self.reconcile().await {
                 Err(RelaySyncError::ReconcileFailed(why)) => {
                     tracing::debug!(why, "the relay cannot reconcile; paging instead");

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::{MAX_EVENTS, RelaySyncError, SyncRun};
 use crate::{
-    backfill::{Listing, Pager, Reconciler, fitting},
+    backfill::{Listing, Pager, Reconciler},
     intake::IntakeBatch,
 };
 
@@ -124,23 +124,20 @@ impl SyncRun<'_> {
         remote_ids: &mut HashSet<EventId>,
     ) -> Result<(), RelaySyncError> {
         let is_stored = self.wanted.down && !self.wanted.dry_run;
-        for filter in fitting(&self.client, &self.wanted.filter)? {
-            let mut pager = Pager::new(&self.client, &filter, self.span());
-            loop {
-                let takes = |event: &Event| remote_ids.insert(event.id) && is_stored;
-                let page = pager.next_page(intake_batch, 0, takes).await?;
-                self.counts.change().cut_seconds += page.cut_seconds.len() as u64;
-                // The observer has counted them.
-                intake_batch.take_settled();
-                self.check_forged()?;
-                if remote_ids.len() > MAX_EVENTS {
-                    return Err(RelaySyncError::TooMany);
-                }
-                if page.is_last {
-                    break;
-                }
+        let mut pager = Pager::new(&self.client, &self.wanted.filter, self.span());
+        loop {
+            let takes = |event: &Event| remote_ids.insert(event.id) && is_stored;
+            let page = pager.next_page(intake_batch, 0, takes).await?;
+            self.counts.change().cut_seconds += page.cut_seconds.len() as u64;
+            // The observer has counted them.
+            intake_batch.take_settled();
+            self.check_forged()?;
+            if remote_ids.len() > MAX_EVENTS {
+                return Err(RelaySyncError::TooMany);
+            }
+            if page.is_last {
+                return Ok(());
             }
         }
-        Ok(())
     }
 }

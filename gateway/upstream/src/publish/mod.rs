@@ -5,7 +5,6 @@ mod answers;
 mod delivery;
 mod explain;
 mod low_watermark;
-pub mod ok_message;
 mod queue;
 mod rewind;
 mod selection;
@@ -13,14 +12,14 @@ mod status;
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
     DroppedEvent, EphemeralEvent, EventReader, PublishCursor, Receipt, Seq, StoreError,
-    StreamRelay, UpstreamStore, Withheld,
+    StreamRelay, UpstreamStore,
     metrics::{Metrics, StreamOutcomeLabels},
     upstream_store::MAX_DROPPED,
 };
-use nostr_gateway_protocol::{EventId, Prefix};
+use nostr_gateway_protocol::EventId;
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
 use tokio::{
@@ -30,16 +29,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    client::{RelayClient, RelayClientError},
     config::History,
-    egress_policy::EgressPolicy,
+    relays::{Connection, PublishRefusal, SendResult},
 };
 use crate::context::DailyQuota;
 pub use answers::AnswerSelection;
-use delivery::{SendOutcome, Sending};
+use delivery::Sending;
 pub use explain::{StreamVerdict, explain};
-use ok_message::PublishRefusal;
-use queue::{PublishPause, PublishQueue, QueueAction, QueuedEvent};
+use queue::{PublishQueue, QueueAction, QueuedEvent};
 use rewind::{CLOCK_CHECK_INTERVAL, rewound};
 pub use selection::PublishSelection;
 pub use status::PublishStatus;
@@ -69,12 +66,11 @@ pub struct RelayPublisherConfig {
     /// Events per second; 0 is unlimited.
     pub per_second: u32,
     /// The current connection.
-    pub connection: watch::Receiver<Option<RelayClient>>,
+    pub connection: watch::Receiver<Option<Connection>>,
     /// Whether the relay itself has sent this event recently.
     pub seen: Box<dyn Fn(&EventId) -> bool + Send + Sync>,
     pub reader: Arc<dyn EventReader>,
     pub store: Arc<dyn UpstreamStore>,
-    pub egress: Arc<EgressPolicy>,
     pub ephemerals: broadcast::Receiver<EphemeralEvent>,
     pub metrics: Arc<Metrics>,
 }
@@ -163,9 +159,10 @@ impl RelayPublisher {
     async fn send_loop(&mut self, status: &Mutex<PublishStatus>, token: &CancellationToken) {
         let mut sending: FuturesUnordered<Sending> = FuturesUnordered::new();
         let mut ephemerals: FuturesUnordered<Sending> = FuturesUnordered::new();
-        let mut client: Option<RelayClient> = None;
+        let mut client: Option<Connection> = None;
         let mut connection = self.start.connection.clone();
         connection.mark_changed();
+        let mut retry_now: Option<watch::Receiver<()>> = None;
         let mut save_at = Instant::now() + SAVE_INTERVAL;
         let has_span = matches!(self.start.history, History::Seconds(_));
         let mut check_clock_at = Instant::now();
@@ -184,7 +181,7 @@ impl RelayPublisher {
                     continue;
                 }
             };
-            self.report_status(client.is_some(), status);
+            self.report_status(client.as_ref(), status);
             let is_dirty = self.publish_queue.watermark().position() != self.cursor.seq;
             let read_on = !failed && self.publish_queue.has_room();
             let mut ephemeral = None;
@@ -203,6 +200,7 @@ impl RelayPublisher {
                 }
                 Some((seq, done)) = sending.next() => self.done(seq, done),
                 Some(_) = ephemerals.next() => {}
+                Some(_) = OptionFuture::from(retry_now.as_mut().map(watch::Receiver::changed)) => {}
                 event = self.start.ephemerals.recv(), if !self.ephemerals_ended => match event {
                     Ok(event) => ephemeral = Some(event),
                     // Best effort: missed events are lost.
@@ -225,9 +223,7 @@ impl RelayPublisher {
             // First, because an ephemeral event may have arrived together with the connection.
             if connection.has_changed().unwrap_or(false) {
                 client = connection.borrow_and_update().clone();
-                sending.clear();
-                ephemerals.clear();
-                self.publish_queue.disconnected((Instant::now(), unix_now()));
+                retry_now = client.as_ref().map(|client| client.relay().retry_now());
             }
             let now = Instant::now();
             if let Some((event, client)) = ephemeral.zip(client.as_ref())
@@ -287,17 +283,17 @@ impl RelayPublisher {
     }
 
     /// The next event to send, or until when to wait.
-    fn send(&mut self, client: Option<&RelayClient>) -> Step {
+    fn send(&mut self, client: Option<&Connection>) -> Step {
         let now = Instant::now();
-        if client.is_none_or(RelayClient::is_closed) {
+        let Some(client) = client.filter(|client| !client.is_closed()) else {
             return Step::Until(None);
-        }
+        };
         loop {
             let due = self.rate_limit.next(now);
             if due > now {
                 return Step::Until(self.publish_queue.has_events().then_some(due));
             }
-            match self.publish_queue.next(now) {
+            match self.publish_queue.next(now, |id| client.send_due(id)) {
                 QueueAction::Send(queued_event) if (self.start.seen)(&queued_event.event.id) => {
                     self.publish_queue.skip(queued_event.seq);
                 }
@@ -313,59 +309,33 @@ impl RelayPublisher {
 
     /// An ephemeral event, if it is to be sent. It has no position in the log.
     fn select_ephemeral(&self, ephemeral: &EphemeralEvent) -> Option<QueuedEvent> {
-        let is_paused = self.publish_queue.current_pause().is_some();
+        let is_paused = self.publish_queue.plugin_pause().is_some();
         let wanted = !is_paused
             && self.start.choice.wants_ephemeral(ephemeral, unix_now())
             && !(self.start.seen)(&ephemeral.event.id);
         wanted.then(|| QueuedEvent::ephemeral(ephemeral))
     }
 
-    fn done(&mut self, seq: Seq, done: SendOutcome) {
-        let at = (Instant::now(), unix_now());
-        let before = self.publish_queue.current_pause().cloned();
-        match done {
-            SendOutcome::Acked(ack) => {
-                let answer = ok_message::read(ack.accepted, &ack.message);
-                self.publish_queue.plugin_accepted();
-                self.publish_queue.answered(seq, answer, &ack.message, at);
-            }
-            SendOutcome::RuledOut(refusal, reason) => {
-                self.publish_queue.ruled_out(seq, refusal, reason, at)
-            }
-            SendOutcome::Stays(Withheld::Silently) => self.publish_queue.skip(seq),
-            // A plugin that failed or is missing may be back soon.
-            SendOutcome::Stays(Withheld::Because(reason)) if reason.prefix == Prefix::Error => {
-                self.publish_queue.defer(seq, &reason.to_string(), at);
-            }
-            SendOutcome::Stays(Withheld::Because(reason)) => {
-                self.publish_queue.plugin_accepted();
-                self.publish_queue.ruled_out(seq, PublishRefusal::Plugin, reason.to_string(), at);
-            }
-            SendOutcome::NotNow => self.publish_queue.not_sent(seq, at.0 + RETRY_DELAY),
-            SendOutcome::Failed(RelayClientError::Unanswered(_)) => {
-                self.publish_queue.plugin_accepted();
-                self.publish_queue.unanswered(seq, at);
-            }
-            SendOutcome::Failed(_) => self.publish_queue.disconnected(at),
-        }
-        if self.publish_queue.current_pause() != before.as_ref() {
-            self.log_pause(at.0);
-        }
+    fn done(&mut self, seq: Seq, result: SendResult) {
+        self.publish_queue.finish(seq, result, (Instant::now(), unix_now()));
     }
 
-    fn log_pause(&self, now: Instant) {
-        let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
-        let pause_s = |until: &Instant| until.duration_since(now).as_secs();
-        match self.publish_queue.current_pause() {
-            Some(PublishPause::Paused { until, reason }) => tracing::warn!(
-                stream, url, %reason, pause_s = pause_s(until),
-                "relay accepts no events; pausing"
-            ),
-            Some(PublishPause::Hindered { until, reason }) => tracing::warn!(
-                stream, url, %reason, pause_s = pause_s(until),
-                "a failing plugin blocks outgoing events; pausing"
-            ),
-            Some(PublishPause::RateLimited { .. }) | None => {}
+    /// The state for the status, with its reason.
+    fn state(&self, client: Option<&Connection>, unread: u64) -> (&'static str, Option<Arc<str>>) {
+        let queue = &self.publish_queue;
+        let Some(client) = client else { return ("away", None) };
+        if let Some(pause) = queue.plugin_pause() {
+            ("waiting", Some(pause.reason.clone()))
+        } else if !queue.has_events() && unread == 0 {
+            ("idle", None)
+        } else if client.is_rate_limited() {
+            ("slower", None)
+        } else if let Some(reason) =
+            client.refuses_all().map(Arc::from).or_else(|| queue.stuck_on())
+        {
+            ("paused", Some(reason))
+        } else {
+            ("sending", None)
         }
     }
 
@@ -401,17 +371,18 @@ impl RelayPublisher {
     }
 
     /// Updates the status and the metrics.
-    fn report_status(&mut self, is_connected: bool, status: &Mutex<PublishStatus>) {
+    fn report_status(&mut self, client: Option<&Connection>, status: &Mutex<PublishStatus>) {
         let (watermark, sent) = (self.publish_queue.watermark(), &self.publish_queue.sent);
         let unread = self.head.borrow().saturating_sub(watermark.read());
-        let (state, reason) = match self.publish_queue.current_pause() {
-            _ if !is_connected => ("away", None),
-            Some(PublishPause::RateLimited { .. }) => ("slower", None),
-            Some(PublishPause::Paused { reason, .. }) => ("paused", Some(reason.clone())),
-            Some(PublishPause::Hindered { reason, .. }) => ("waiting", Some(reason.clone())),
-            None if !self.publish_queue.has_events() && unread == 0 => ("idle", None),
-            None => ("sending", None),
-        };
+        let (state, reason) = self.state(client, unread);
+        if let Some(reason) = reason.as_ref().filter(|_| self.reported.reason.is_none()) {
+            let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
+            if self.publish_queue.plugin_pause().is_some() {
+                tracing::warn!(stream, url, %reason, "a failing plugin blocks outgoing events; pausing");
+            } else {
+                tracing::warn!(stream, url, %reason, "relay accepts no events; pausing");
+            }
+        }
         let now = PublishStatus {
             state: state.into(),
             reason,

@@ -54,13 +54,11 @@ impl PublishSelection {
             && self.filter.matches(&ephemeral.event)
     }
 
-    /// Whether a selected event may no longer be sent.
-    pub fn is_withdrawn(&self, queued_event: &QueuedEvent, now: u64) -> bool {
+    /// Whether the topic of a selected event has become private.
+    pub fn is_private_now(&self, queued_event: &QueuedEvent) -> bool {
         // Events without a log position were selected a moment ago.
-        let has_place = queued_event.seq > 0;
-        WayOut::Relay.bars(&queued_event.event, now).is_some()
-            || has_place
-                && queued_event.topic.as_ref().is_some_and(|topic| self.private.contains(topic))
+        queued_event.seq > 0
+            && queued_event.topic.as_ref().is_some_and(|topic| self.private.contains(topic))
     }
 
     /// Whether the event has just become public, or has entered a topic of this stream.
@@ -194,22 +192,15 @@ mod tests {
     }
 
     #[test]
-    fn selected_events_can_be_withdrawn() {
+    fn a_selected_event_stays_if_its_topic_has_become_private() {
         let all = choice("{}", &[]);
         let queued_event = |event: Event, name: Option<&str>| {
             let entry = entry(event, name.map(topic), public(), "client");
             QueuedEvent::of(&entry, tokio::time::Instant::now())
         };
-        assert!(!all.is_withdrawn(&queued_event(note(), None), NOW));
-        assert!(!all.is_withdrawn(&queued_event(note(), Some("x")), NOW));
-        assert!(
-            all.is_withdrawn(&queued_event(note(), Some("family")), NOW),
-            "it has become private"
-        );
-        let tags: &[&[&str]] = &[&["expiration", "1700000001"]];
-        let expiring = Author::new(1).sign(1_600_000_000, 1, tags, "");
-        assert!(!all.is_withdrawn(&queued_event(expiring.clone(), None), NOW));
-        assert!(all.is_withdrawn(&queued_event(expiring, None), NOW + 1), "it has expired");
+        assert!(!all.is_private_now(&queued_event(note(), None)));
+        assert!(!all.is_private_now(&queued_event(note(), Some("x"))));
+        assert!(all.is_private_now(&queued_event(note(), Some("family"))));
     }
 
     #[test]

@@ -15,8 +15,8 @@ use tokio::{
 use super::{Signals, UpstreamRelay};
 use crate::{
     backfill::{Backfill, BackfillError},
-    client::{RelayClient, RelayClientError},
     relay_query::{QueryPart, RelayQuery},
+    relays::{Connection, RelayClientError},
 };
 
 /// The first delay after a failure; doubled after each further one.
@@ -29,7 +29,7 @@ impl UpstreamRelay {
     /// Returns when the connection is of no further use.
     pub(super) async fn run_backfill(
         &self,
-        client: &RelayClient,
+        client: &Connection,
         signals: &Signals,
         delay: Duration,
     ) -> RelayClientError {
@@ -47,6 +47,8 @@ impl UpstreamRelay {
         let mut again = Instant::now();
         let mut poll_at = Instant::now() + POLL_INTERVAL;
         let mut failures = 0;
+        // The text of the last one, which is shown until nothing fails any more.
+        let mut failure: Option<String> = None;
         let mut is_busy = false;
         // Completion is logged once for each time that there was something to fetch.
         let mut is_logged = false;
@@ -143,6 +145,9 @@ impl UpstreamRelay {
                     }
                     if later.is_empty() {
                         failures = 0;
+                        self.status_tracker.catch_up(|status| {
+                            status.trouble.take_if(|trouble| Some(&*trouble) == failure.as_ref());
+                        });
                     }
                 }
                 Err(BackfillError::Client(why)) if client.is_closed() => return why,
@@ -157,6 +162,7 @@ impl UpstreamRelay {
                     again = Instant::now() + pause;
                     later.insert(next.part);
                     self.report_failure(&error, pause);
+                    failure = Some(error.to_string());
                 }
             }
         }
@@ -192,8 +198,8 @@ fn poll(at: &mut Instant, signals: &Signals, done: &mut HashSet<QueryPartId>) {
 }
 
 /// Whether the relay allows only one subscription; then live events come after the backfill.
-pub(super) fn has_sole_subscription(client: &RelayClient) -> bool {
-    client.limits().max_subscriptions == Some(1)
+pub(super) fn has_sole_subscription(client: &Connection) -> bool {
+    client.limits().subscriptions == Some(1)
 }
 
 /// Waits for a change of the demand; forever if there is no sender.

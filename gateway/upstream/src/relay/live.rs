@@ -11,10 +11,14 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::{BoxFuture, OptionFuture};
 use nostr_gateway_pipeline::{Span, upstream_store::QueryPartId};
 use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::{backoff::doubled, clock::unix_now};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 
 use super::{
     Signals, UpstreamRelay,
@@ -22,10 +26,10 @@ use super::{
 };
 use crate::{
     backfill::Pending,
-    client::{Item, RelayClient, RelayClientError, Request},
     config::History,
     intake::IntakeBatch,
-    relay_query::{self, RelayQuery, grouped},
+    relay_query::{self, RelayQuery},
+    relays::{Cause, Connection, Diagnosis, RelayClientError, Reply, RequestLimits, Subscription},
 };
 
 /// Subscriptions, for a relay that does not announce a limit; the backfill uses one more.
@@ -39,20 +43,22 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 const OVERLAP: u64 = 60;
 /// A subscription that was open this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// Refusals in a row that are not shown, because a narrower or repeated request may well succeed.
+const MAX_QUIET_RETRIES: u32 = 4;
 
 /// One live subscription.
 struct Open {
-    request: Request,
+    subscription: Subscription,
     /// Without `limit`.
     filters: Vec<(QueryPartId, Filter)>,
     opened: Instant,
-    /// For how long our readers had blocked the relay by then.
-    stalled: Duration,
     /// Since when no events were missed, in Unix seconds.
     since: u64,
     /// Events created since then are new, even if they come as stored ones.
     new_from: u64,
     answered: bool,
+    /// It had no answer in time, and is replaced at the next attempt unless one comes.
+    is_silent: bool,
     /// EOSE was received.
     is_live: bool,
 }
@@ -62,17 +68,25 @@ struct Open {
     reason = "there is only one on the stack, and mostly the large variant"
 )]
 enum LiveEvent {
-    Item(usize, Option<Item>),
+    Reply(usize, Option<Reply>),
+    Diagnosed(Refusal, Result<Diagnosis, RelayClientError>),
+    /// The queries have changed, or the limits of the relay.
     Demand,
     /// The sole subscription is needed for the backfill.
     Needed,
     Clock,
 }
 
+/// A subscription that the relay has refused, with the query of each filter.
+struct Refusal {
+    parts: Vec<QueryPartId>,
+    cause: Cause,
+}
+
 /// The live subscriptions of one connection.
 struct LiveSubscriptions<'a> {
     relay: &'a UpstreamRelay,
-    client: &'a RelayClient,
+    client: &'a Connection,
     signals: &'a Signals,
     intake_batch: IntakeBatch<'a>,
     open: Vec<Open>,
@@ -86,11 +100,19 @@ struct LiveSubscriptions<'a> {
     /// Closed subscriptions in a row, and when they are opened again.
     ends: u32,
     again: Option<Instant>,
+    quiet_retries: u32,
+    /// Runs beside the reading of the other subscriptions, whose events would otherwise block its answers.
+    diagnosis: Option<BoxFuture<'a, LiveEvent>>,
+    /// Queries that get their own subscriptions, because a relay that refuses one closes the other filters, too.
+    apart: HashSet<QueryPartId>,
+    /// The limits that the open subscriptions were made for.
+    limits: RequestLimits,
+    limits_changed: watch::Receiver<()>,
 }
 
 impl UpstreamRelay {
     /// Runs until the connection ends.
-    pub(super) async fn live(&self, client: &RelayClient, signals: &Signals) -> RelayClientError {
+    pub(super) async fn live(&self, client: &Connection, signals: &Signals) -> RelayClientError {
         let mut pending = Pending::default();
         let live = LiveSubscriptions {
             relay: self,
@@ -105,6 +127,12 @@ impl UpstreamRelay {
             caught_up_at: unix_now(),
             ends: 0,
             again: None,
+            quiet_retries: 0,
+            diagnosis: None,
+            // Many relays refuse the requests of all authors.
+            apart: HashSet::from([relay_query::OF_REQUESTS]),
+            limits: client.limits(),
+            limits_changed: client.relay().limits_changed(),
         };
         live.run().await
     }
@@ -128,7 +156,7 @@ impl LiveSubscriptions<'_> {
             }
             let wanted = demand.borrow_and_update().clone();
             self.relay.source.rate_limit.lock().set_rate(wanted.events_per_s);
-            if self.again.is_none()
+            if self.may_subscribe()
                 && let Err(why) = self.subscribe(&wanted).await
             {
                 if self.client.is_closed() {
@@ -147,8 +175,18 @@ impl LiveSubscriptions<'_> {
                         self.open.clear();
                         break;
                     }
-                    LiveEvent::Item(_, None) => return self.client.closed().await,
-                    LiveEvent::Item(at, Some(item)) => self.take(at, item, &wanted).await,
+                    LiveEvent::Reply(_, None) => return self.client.closed().await,
+                    LiveEvent::Reply(at, Some(reply)) => self.take(at, reply, &wanted).await,
+                    LiveEvent::Diagnosed(_, Err(why)) if self.client.is_closed() => return why,
+                    LiveEvent::Diagnosed(refusal, diagnosis) => {
+                        self.diagnosed(refusal, diagnosis.unwrap_or(Diagnosis::Unknown));
+                    }
+                    // A learned limit may have ended.
+                    LiveEvent::Clock
+                        if self.limits != self.client.limits() && self.may_subscribe() =>
+                    {
+                        break;
+                    }
                     LiveEvent::Clock => {}
                 }
                 self.check_timeouts();
@@ -165,16 +203,13 @@ impl LiveSubscriptions<'_> {
         }
     }
 
-    async fn next_event(
-        &mut self,
-        demand: &mut tokio::sync::watch::Receiver<RelayQuery>,
-    ) -> LiveEvent {
-        let max_wait = self.client.timeouts().answer;
+    fn may_subscribe(&self) -> bool {
+        self.again.is_none() && self.diagnosis.is_none()
+    }
+
+    async fn next_event(&mut self, demand: &mut watch::Receiver<RelayQuery>) -> LiveEvent {
         let unanswered = self.open.iter().filter(|open| !open.answered);
-        let stalled = self.client.stalled();
-        let answer = unanswered
-            .map(|open| open.opened + max_wait + stalled.saturating_sub(open.stalled))
-            .min();
+        let answer = unanswered.filter_map(|open| open.subscription.answer_deadline()).min();
         let deadline = [answer, self.again].into_iter().flatten().min();
         let deadline = deadline.map_or(self.checkpoint, |at| at.min(self.checkpoint));
         let is_shared = has_sole_subscription(self.client) && !self.open.is_empty();
@@ -182,19 +217,23 @@ impl LiveSubscriptions<'_> {
         let (open, caught_up_at) = (&mut self.open, &mut self.caught_up_at);
         let next = poll_fn(|cx| {
             for (at, open) in open.iter_mut().enumerate() {
-                if let Poll::Ready(item) = open.request.poll_next(cx) {
+                if let Poll::Ready(item) = open.subscription.poll_next(cx) {
                     return Poll::Ready((at, item));
                 }
             }
             *caught_up_at = unix_now();
             Poll::Pending
         });
+        let (diagnosis, limits_changed) =
+            (OptionFuture::from(self.diagnosis.as_mut()), &mut self.limits_changed);
         self.intake_batch
             .drain_while(async {
                 tokio::select! {
                     biased;
                     () = changed(demand) => LiveEvent::Demand,
-                    (at, item) = next => LiveEvent::Item(at, item),
+                    Some(diagnosed) = diagnosis => diagnosed,
+                    Ok(()) = limits_changed.changed() => LiveEvent::Demand,
+                    (at, reply) = next => LiveEvent::Reply(at, reply),
                     () = signals.busy(), if is_shared => LiveEvent::Needed,
                     () = sleep_until(deadline) => LiveEvent::Clock,
                 }
@@ -202,19 +241,20 @@ impl LiveSubscriptions<'_> {
             .await
     }
 
-    async fn take(&mut self, at: usize, item: Item, wanted: &RelayQuery) {
-        if !std::mem::replace(&mut self.open[at].answered, true) && !matches!(item, Item::Closed(_))
-        {
+    async fn take(&mut self, at: usize, reply: Reply, wanted: &RelayQuery) {
+        self.open[at].is_silent = false;
+        let is_first = !std::mem::replace(&mut self.open[at].answered, true);
+        if is_first && !matches!(reply, Reply::Refused(_)) {
             self.answered();
         }
-        match item {
-            Item::Event(event) => {
+        match reply {
+            Reply::Event(event) => {
                 self.relay.status_tracker.record_event();
                 let open = &self.open[at];
                 // Some relays never send an EOSE.
                 let is_new = open.is_live
                     || event.created_at >= open.new_from
-                    || open.opened.elapsed() >= self.client.timeouts().answer;
+                    || open.opened.elapsed() >= self.client.answer_timeout();
                 let mut takers = wanted.wanted.iter().filter(|wanted| wanted.accepts(&event));
                 // Queries without history get no stored events.
                 if takers.any(|wanted| is_new || wanted.history != History::None) {
@@ -222,17 +262,20 @@ impl LiveSubscriptions<'_> {
                     self.intake_batch.send(event, self.mark).await;
                 }
             }
-            Item::Eose { .. } => {
+            Reply::Eose { .. } => {
                 self.open[at].is_live = true;
                 self.answered();
             }
-            Item::Closed(reason) => self.closed(at, &reason),
+            Reply::Refused(cause) => self.closed(at, cause),
         }
     }
 
     /// Called when the relay answers. Once all subscriptions are answered, the backfill starts.
     fn answered(&mut self) {
-        if self.again.is_none() && self.open.iter().all(|open| open.answered) {
+        if self.may_subscribe() && self.open.iter().all(|open| open.answered) {
+            if self.open.iter().all(|open| open.is_live) {
+                self.quiet_retries = 0;
+            }
             self.relay.status_tracker.serves();
             self.signals.set_ready();
         } else if self.again.is_some() && self.has_live() {
@@ -254,21 +297,47 @@ impl LiveSubscriptions<'_> {
         }
     }
 
-    fn closed(&mut self, at: usize, reason: &str) {
-        let open = self.open.swap_remove(at);
-        if open.opened.elapsed() >= STABLE_AFTER {
+    fn closed(&mut self, at: usize, cause: Cause) {
+        let Open { subscription, filters, opened, is_live, .. } = self.open.swap_remove(at);
+        if opened.elapsed() >= STABLE_AFTER {
             self.ends = 0;
         }
+        let parts: Vec<QueryPartId> = filters.iter().map(|(part, _)| *part).collect();
         // It may take long until it is open again; events that are missed until then are fetched afterwards.
-        self.signals.missed(open.filters.iter().map(|(part, _)| *part));
-        self.refused(format!("the relay closed the subscription: {reason}"));
+        self.signals.missed(parts.iter().copied());
+        if is_live {
+            self.refused(describe(&cause));
+        } else if self.diagnosis.is_none() {
+            let client = self.client;
+            self.diagnosis = Some(Box::pin(async move {
+                let diagnosis = client.diagnose(subscription, cause.clone()).await;
+                LiveEvent::Diagnosed(Refusal { parts, cause }, diagnosis)
+            }));
+        }
+    }
+
+    fn diagnosed(&mut self, Refusal { parts, cause }: Refusal, diagnosis: Diagnosis) {
+        self.diagnosis = None;
+        let may_succeed = match diagnosis {
+            Diagnosis::Narrowed | Diagnosis::Passed => true,
+            Diagnosis::FilterRefused(at) => {
+                self.apart.insert(parts[at]) && parts.iter().any(|part| *part != parts[at])
+            }
+            Diagnosis::RefusesAll | Diagnosis::Unknown => false,
+        };
+        if may_succeed && self.quiet_retries < MAX_QUIET_RETRIES {
+            self.quiet_retries += 1;
+            self.again.get_or_insert_with(Instant::now);
+        } else {
+            self.refused(describe(&cause));
+        }
     }
 
     /// Schedules another attempt to subscribe.
     fn refused(&mut self, why: String) {
         let pause = doubled(MIN_BACKOFF, self.ends, MAX_BACKOFF);
         self.ends = self.ends.saturating_add(1);
-        let again = Instant::now() + pause;
+        let again = (Instant::now() + pause).max(self.client.next_request_at());
         self.again = Some(self.again.map_or(again, |at| at.max(again)));
         let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
         tracing::warn!(
@@ -285,17 +354,17 @@ impl LiveSubscriptions<'_> {
     /// Opens missing subscriptions, and closes those that are no longer wanted.
     async fn subscribe(&mut self, demand: &RelayQuery) -> Result<(), RelayClientError> {
         let limits = self.client.limits();
-        let bytes = limits.filter_bytes();
+        self.limits = limits;
         let mut filters = Vec::new();
         for wanted in &demand.wanted {
-            let pieces = relay_query::split_to_fit(&wanted.filter, bytes);
-            let too_long = || RelayClientError::TooLong {
-                bytes: relay_query::length(&wanted.filter),
-                max: bytes,
-            };
-            filters
-                .extend(pieces.ok_or_else(too_long)?.into_iter().map(|piece| (wanted.part, piece)));
+            let pieces = self.client.fit(&wanted.filter);
+            filters.extend(pieces.into_iter().map(|piece| (wanted.part, piece)));
         }
+        self.open.retain(|open| !open.is_silent);
+        self.apart.retain(|part| {
+            *part == relay_query::OF_REQUESTS
+                || demand.wanted.iter().any(|wanted| wanted.part == *part)
+        });
         self.wanted.clone_from(&filters);
         self.open.retain(|open| open.filters.iter().any(|filter| filters.contains(filter)));
         let missing = filters
@@ -303,16 +372,19 @@ impl LiveSubscriptions<'_> {
             .filter(|filter| !self.open.iter().any(|open| open.filters.contains(filter)))
             .cloned()
             .collect();
-        let allowed = match limits.max_subscriptions {
+        let allowed = match limits.subscriptions {
             // One is for the backfill.
             Some(max) => (max - 1).clamp(1, SUBSCRIPTIONS),
             None => SUBSCRIPTIONS,
         };
-        // A relay may refuse the requests of all authors, and would close the other filters with them.
         let grouped = |all: Vec<(QueryPartId, Filter)>| {
-            let (own, broad) =
-                all.into_iter().partition(|(part, _)| *part != relay_query::OF_REQUESTS);
-            [own, broad].map(|all| grouped(all, |(_, filter)| filter, limits)).concat()
+            let (apart, together): (Vec<_>, Vec<_>) =
+                all.into_iter().partition(|(part, _)| self.apart.contains(part));
+            let mut groups = limits.group(together, |(_, filter)| filter);
+            for of_part in apart.chunk_by(|a, b| a.0 == b.0) {
+                groups.extend(limits.group(of_part.to_vec(), |(_, filter)| filter));
+            }
+            groups
         };
         let mut groups = grouped(missing);
         if self.open.len() + groups.len() > allowed && !self.open.is_empty() {
@@ -346,7 +418,9 @@ impl LiveSubscriptions<'_> {
                     }
                 })
                 .collect();
-            let request = self.intake_batch.drain_while(self.client.request(&asked)).await?;
+            // Boxed, because it is large and brief.
+            let subscribing = Box::pin(self.client.subscribe(asked));
+            let subscription = self.intake_batch.drain_while(subscribing).await?;
             if self.signals.is_ready() && !is_sole {
                 // Events may have been missed since it was last open, or since it has been wanted.
                 self.signals.missed(group.iter().map(|(part, _)| *part));
@@ -355,34 +429,37 @@ impl LiveSubscriptions<'_> {
             // are missing; a time that is not recorded as complete is requested again.
             let since = unix_now();
             let open = Open {
-                request,
+                subscription,
                 filters: group,
                 opened: Instant::now(),
-                stalled: self.client.stalled(),
                 since,
                 new_from: if is_sole { from } else { since },
                 answered: false,
+                is_silent: false,
                 is_live: false,
             };
             self.open.push(open);
+        }
+        // Late answers may have left nothing to open.
+        if !self.open.is_empty() && self.open.iter().all(|open| open.answered) {
+            self.answered();
         }
         Ok(())
     }
 
     fn check_timeouts(&mut self) {
-        let max_wait = self.client.timeouts().answer;
-        let stalled = self.client.stalled();
-        let is_late = |open: &Open| {
-            !open.answered
-                && open.opened.elapsed() >= max_wait + stalled.saturating_sub(open.stalled)
-        };
-        if self.open.iter().any(is_late) {
-            // It may still send events later: the connection is alive, because pings are answered.
-            self.open.iter_mut().for_each(|open| open.answered = true);
-            let seconds = max_wait.as_secs();
-            let why = format!("the relay did not answer the subscription within {seconds} s");
-            self.report_partial(why);
-            self.signals.set_ready();
+        let now = Instant::now();
+        let mut silence = None;
+        for open in self.open.iter_mut().filter(|open| !open.answered) {
+            if open.subscription.answer_deadline().is_some_and(|deadline| deadline <= now) {
+                // It stays open for now, because some relays send nothing before the first live event.
+                open.answered = true;
+                open.is_silent = true;
+                silence = Some(open.subscription.silence());
+            }
+        }
+        if let Some(cause) = silence {
+            self.refused(describe(&cause));
         }
         if self.checkpoint <= Instant::now() {
             self.checkpoint = Instant::now() + CHECKPOINT_INTERVAL;
@@ -428,6 +505,19 @@ impl LiveSubscriptions<'_> {
     }
 }
 
+fn describe(cause: &Cause) -> String {
+    match cause {
+        Cause::Silent(timeout) => {
+            format!("the relay did not answer the subscription within {} s", timeout.as_secs())
+        }
+        Cause::Notice(text) => format!("the relay closed the subscription: notice: {text}"),
+        Cause::RateLimited(text) | Cause::Closed(text) => {
+            format!("the relay closed the subscription: {text}")
+        }
+        cause => cause.to_string(),
+    }
+}
+
 /// The queries whose filters are all in live subscriptions, and since when.
 fn all_live<'a>(
     wanted: &[(QueryPartId, Filter)],
@@ -445,8 +535,6 @@ fn all_live<'a>(
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_protocol::PublicKey;
-
     use super::*;
 
     #[test]
@@ -463,31 +551,5 @@ mod tests {
         // This filter no longer belongs to the query.
         let former = [(1, filter(9))];
         assert_eq!(of(&[first, (&former[..], 20)]), HashMap::new());
-    }
-
-    #[test]
-    fn filters_share_subscriptions_within_the_limits() {
-        let filter = |n: u8, authors: u8| {
-            let authors = Some((0..authors).map(|author| PublicKey([author; 32])).collect());
-            (u64::from(n), Filter { authors, kinds: Some(vec![n.into()]), ..Filter::default() })
-        };
-        let grouped = |all: Vec<(QueryPartId, Filter)>, filters, bytes| {
-            let (max_filters, max_message_length) = (Some(filters), Some(bytes));
-            let limits = crate::client::RemoteLimits {
-                max_filters,
-                max_message_length,
-                ..Default::default()
-            };
-            grouped(all, |(_, filter)| filter, &limits)
-        };
-        let small: Vec<_> = (0..25).map(|n| filter(n, 1)).collect();
-        let sizes =
-            |groups: &[Vec<(QueryPartId, Filter)>]| groups.iter().map(Vec::len).collect::<Vec<_>>();
-        assert_eq!(sizes(&grouped(small.clone(), 10, 100_000)), [10, 10, 5]);
-        assert_eq!(sizes(&grouped(small.clone(), 1, 100_000)), [1; 25]);
-        let large: Vec<_> = (0..4).map(|n| filter(n, 100)).collect();
-        assert_eq!(sizes(&grouped(large, 10, 15_000)), [2, 2]);
-        assert_eq!(grouped(small.clone(), 10, 100_000).concat(), small);
-        assert!(grouped(Vec::new(), 10, 100).is_empty());
     }
 }

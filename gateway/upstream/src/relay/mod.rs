@@ -2,12 +2,11 @@
 //! events, and reconnects.
 
 mod backfill;
-mod backoff;
 mod early_events;
 mod live;
 mod signals;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use nostr_gateway_pipeline::{
@@ -17,31 +16,21 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer, tasks::Tasks};
-use parking_lot::Mutex;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
-use url::Url;
 
 use super::{
     backfill::BackfillState,
-    client::{Document, RelayClient, RelayClientError, RelayClientOptions, RemoteLimits},
     intake::{Intake, IntakeSource},
     refused_events::RefusedEvents,
     relay_query::RelayQuery,
     relay_status::{RelayState, RelayStatus, RelayStatusTracker},
+    relays::{Access, Connection, Purpose, RelayClientError, RemoteRelay, Unavailable},
     seen::SeenEvents,
 };
 use crate::context::RelayContext;
-use backoff::{AttemptOutcome, ReconnectBackoff};
 use signals::Signals;
 
-/// How long a NIP-11 document is reused, so that a reconnect does not fetch it again.
-const NIP11_TTL: Duration = Duration::from_secs(3_600);
-/// The same if there was none.
-const NIP11_RETRY_AFTER: Duration = Duration::from_secs(600);
 /// How many ids of received events are remembered at least, if events are also sent to the relay.
 const SEEN: usize = 8_192;
 
@@ -62,7 +51,8 @@ pub struct StartRelay {
     /// Shared by the relays of the stream.
     pub refusals: Arc<RefusedEvents>,
     pub private: PrivateTopics,
-    pub options: RelayClientOptions,
+    pub remote: Arc<RemoteRelay>,
+    pub access: Access,
     pub intake: Intake,
     pub reader: Arc<dyn EventReader>,
     pub store: Arc<dyn UpstreamStore>,
@@ -76,11 +66,10 @@ pub struct UpstreamRelay {
     pub(crate) backfill: BackfillState,
     status_tracker: RelayStatusTracker,
     demand: watch::Receiver<RelayQuery>,
-    pub(crate) options: RelayClientOptions,
+    pub(crate) remote: Arc<RemoteRelay>,
+    pub(crate) access: Access,
     pub(crate) tasks: Tasks,
     metrics: Arc<Metrics>,
-    /// Limits learned by an earlier connection, and when.
-    limits: Mutex<Option<(Instant, RemoteLimits)>>,
 }
 
 impl UpstreamRelay {
@@ -95,7 +84,8 @@ impl UpstreamRelay {
             up,
             refusals,
             private,
-            options,
+            remote,
+            access,
             intake,
             reader,
             store,
@@ -125,10 +115,10 @@ impl UpstreamRelay {
             backfill: BackfillState::new(key, store, reader),
             status_tracker: RelayStatusTracker::new(),
             demand,
-            options,
+            remote,
+            access,
             tasks,
             metrics,
-            limits: Mutex::default(),
         })
     }
 
@@ -137,7 +127,7 @@ impl UpstreamRelay {
     }
 
     /// The current connection, for sending events to this relay.
-    pub fn client(&self) -> watch::Receiver<Option<RelayClient>> {
+    pub fn client(&self) -> watch::Receiver<Option<Connection>> {
         self.status_tracker.client()
     }
 
@@ -148,7 +138,9 @@ impl UpstreamRelay {
 
     pub fn status(&self) -> RelayStatus {
         let context = self.source.context.as_ref().map(|context| context.status());
-        RelayStatus { context, ..self.status_tracker.status(&self.source.url, &self.source.taken) }
+        let learned_limits = self.remote.learned_limits(&self.access);
+        let status = self.status_tracker.status(&self.source.url, &self.source.taken);
+        RelayStatus { context, learned_limits, ..status }
     }
 
     /// Records that a `sync` has fetched everything the relay has since this time, in Unix seconds.
@@ -182,68 +174,46 @@ impl UpstreamRelay {
         // Cloned first: a lasting borrow would block all changes, including our own.
         let client = self.status_tracker.client().borrow().clone();
         if let Some(client) = client {
-            client.close();
             self.status_tracker.lost(&client);
         }
         self.status_tracker.set(RelayState::Ended);
     }
 
-    /// Returns only if the URL is invalid.
+    /// Never returns.
     async fn connect_loop(&self) {
         let (stream, url) = (&*self.source.stream, &*self.source.url);
-        let parsed = match Url::parse(url) {
-            Ok(parsed) => parsed,
-            Err(error) => {
-                tracing::error!(stream, url, %error, "invalid relay URL");
-                return self.status_tracker.set_unreachable(error.to_string(), 1);
-            }
-        };
-        let mut pauses = ReconnectBackoff::default();
         // Further failures are not logged as warnings until an attempt succeeds.
         let mut has_warned = false;
-        let mut options = Box::new(self.options.clone());
         loop {
-            let known = self.known_limits();
             // Boxed, so that an open connection does not reserve memory for connecting.
-            let opened =
-                Box::pin(RelayClient::open_with_limits(&parsed, &options, known, &self.tasks))
-                    .await;
-            let (why, ending) = match opened {
+            let connecting =
+                Box::pin(self.remote.connect(&self.access, Purpose::Stream, &self.tasks));
+            let connected = connecting.await;
+            let (is_lost, was_flapping) = (connected.is_ok(), self.remote.is_flapping());
+            let Unavailable { error, retry_after, failures } = match connected {
                 Ok(client) => {
                     self.metrics.upstream_connects.inc();
-                    if pauses.is_flapping() {
+                    if was_flapping {
                         tracing::debug!(stream, url, "connected to relay");
                     } else {
                         tracing::info!(stream, url, "connected to relay");
                         has_warned = false;
                     }
-                    self.connected(&client, pauses.backfill_delay()).await
+                    self.connected(client).await
                 }
-                Err(why) => {
-                    let retry_after = match &why {
-                        RelayClientError::Http { retry_after, .. } => *retry_after,
-                        _ => None,
-                    };
-                    (why, AttemptOutcome::Failed { retry_after })
-                }
+                Err(unavailable) => unavailable,
             };
-            let ending = match &why {
-                RelayClientError::Oversized(_) if options.allow_long_messages() => {
-                    AttemptOutcome::Worked(Duration::ZERO)
-                }
-                _ => ending,
-            };
-            let is_lost = !matches!(ending, AttemptOutcome::Failed { .. });
-            let was_flapping = pauses.is_flapping();
-            let pause = pauses.after(ending, rand::random());
-            let pause_s = pause.as_secs_f64().ceil();
-            let why = why.to_string();
-            if is_lost && pauses.is_flapping() && !was_flapping {
+            let mut retry_now = self.remote.retry_now();
+            let (why, pause_s) = (error.to_string(), retry_after.as_secs_f64().ceil());
+            let is_flapping = self.remote.is_flapping();
+            if matches!(error, RelayClientError::TakingTurns { .. }) {
+                tracing::info!(stream, url, why, "disconnected for other work");
+            } else if is_lost && is_flapping && !was_flapping {
                 let text = "relay connection is unstable; not logging further reconnects until \
                             it is stable";
                 tracing::warn!(stream, url, why, pause_s, "{text}");
                 has_warned = true;
-            } else if is_lost && pauses.is_flapping() {
+            } else if is_lost && is_flapping {
                 tracing::debug!(stream, url, why, pause_s, "relay disconnected again");
             } else if is_lost {
                 tracing::warn!(stream, url, why, pause_s, "relay disconnected; reconnecting");
@@ -255,53 +225,32 @@ impl UpstreamRelay {
                 tracing::warn!(stream, url, why, pause_s, "{text}");
                 has_warned = true;
             }
-            self.status_tracker.set_unreachable(why, pauses.failures());
-            sleep(pause).await;
+            self.status_tracker.set_unreachable(why, failures);
+            // Either way, it is time for the next attempt.
+            let _ = timeout(retry_after, retry_now.changed()).await;
             self.status_tracker.set(RelayState::Connecting);
         }
     }
 
     /// Serves one connection until it ends.
-    async fn connected(
-        &self,
-        client: &RelayClient,
-        backfill_delay: Duration,
-    ) -> (RelayClientError, AttemptOutcome) {
-        let started_at = Instant::now();
-        let limits = client.limits().clone();
-        *self.limits.lock() = Some((started_at, limits));
+    async fn connected(&self, client: Connection) -> Unavailable {
         self.source.taken.reset();
-        self.status_tracker.connected(client);
+        self.status_tracker.connected(&client);
         let signals = Signals::default();
         signals.set_fetched_at(unix_now());
         self.source.context.iter().for_each(|context| context.reset());
         let context = OptionFuture::from(
-            self.source.context.as_ref().map(|context| context.run(self, client)),
+            self.source.context.as_ref().map(|context| context.run(self, &client)),
         );
         let why = tokio::select! {
             why = client.closed() => why,
-            why = self.live(client, &signals) => why,
-            why = self.run_backfill(client, &signals, backfill_delay) => why,
+            why = self.live(&client, &signals) => why,
+            why = self.run_backfill(&client, &signals, self.remote.backfill_delay()) => why,
             never = self.fetch_early_events(&signals) => match never {},
             Some(never) = context => match never {},
         };
-        client.close();
-        self.status_tracker.lost(client);
-        let ending = match &why {
-            RelayClientError::Misbehaved(_) | RelayClientError::Oversized(_) => {
-                AttemptOutcome::Misbehaved
-            }
-            _ if client.stats().good > 0 => AttemptOutcome::Worked(started_at.elapsed()),
-            _ => AttemptOutcome::Failed { retry_after: None },
-        };
-        (why, ending)
-    }
-
-    fn known_limits(&self) -> Option<RemoteLimits> {
-        let limits = self.limits.lock();
-        let (at, limits) = limits.as_ref()?;
-        let lasts = if limits.document == Document::Read { NIP11_TTL } else { NIP11_RETRY_AFTER };
-        (at.elapsed() < lasts).then(|| limits.clone())
+        self.status_tracker.lost(&client);
+        client.end(why)
     }
 }
 

@@ -16,7 +16,8 @@ use tempfile::TempDir;
 
 use super::{events, eventually, in_no_time, paused_time::Instantaneous, relay};
 use crate::{
-    EgressPolicy, Intake, RelayClientOptions, StartStreams, StreamSetup, Streams, UpstreamConfig,
+    EgressPolicy, Intake, RelayClientOptions, Relays, StartStreams, StreamSetup, Streams,
+    UpstreamConfig,
 };
 
 /// The topic of this name is private.
@@ -64,15 +65,17 @@ impl Gateway {
             refusals: Default::default(),
         })
         .unwrap();
+        let egress = Arc::new(EgressPolicy::new(Arc::new(NoPlugins)));
+        let tables = Arc::new(Instantaneous(Arc::new(store.upstream_tables())));
         let setup = Arc::new(StreamSetup {
+            relays: Relays::new(tables.clone(), egress.clone()),
             intake: Intake::new(ingest.clone(), metrics.clone()),
             ingest,
             options,
             reader: Arc::new(Instantaneous(store.clone())),
-            store: Arc::new(Instantaneous(Arc::new(store.upstream_tables()))),
+            store: tables,
             follows: Arc::new(Instantaneous(Arc::new(store.follow_groups()))),
             own_urls: Default::default(),
-            egress: Arc::new(EgressPolicy::new(Arc::new(NoPlugins))),
             secrets: Arc::new(MemorySecrets::default()),
             key_turn: Default::default(),
             private: private.clone(),
@@ -81,7 +84,7 @@ impl Gateway {
         let streams = Streams::new(StartStreams {
             setup: setup.clone(),
             store: setup.store.clone(),
-            egress: setup.egress.clone(),
+            egress,
             scopes: Default::default(),
             joined,
             private,

@@ -11,7 +11,7 @@ use super::{
     scripted::Script,
     sync::{sync_as, up},
 };
-use crate::client::{RelayClientOptions, pool::RelayPool};
+use crate::relays::client::{RelayClientOptions, pool::RelayPool};
 
 /// The length of an event's content, and how many connections it ends before it is given up.
 pub const LOST_CONNECTIONS: [(usize, u64); 2] = [(20_000, 3), (10_000, 5)];

@@ -18,7 +18,9 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Count, DroppedEvent, EventReader, FollowStore, IdSet, LogEntry, Placement, PublishCursor,
     Receipt, SavedGroup, Scan, ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds,
-    UpstreamStore, Viewer, context::ByReference, upstream_store::QueryPartId,
+    UpstreamStore, Viewer,
+    context::ByReference,
+    upstream_store::{QueryPartId, SavedLimit},
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, TopicName, kinds::TopicPart, references::Reference,
@@ -150,6 +152,8 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
         dropped(stream: Arc<str>) -> Vec<DroppedEvent>;
         add_to_quota(name: String, day: u64, bytes: u64) -> u64;
+        relay_limits(url: Arc<str>) -> Vec<SavedLimit>;
+        save_relay_limits(url: Arc<str>, limits: Vec<SavedLimit>) -> ();
         paused() -> Vec<(String, u64)>;
         pause(stream: Arc<str>, since: Option<u64>) -> ();
     }

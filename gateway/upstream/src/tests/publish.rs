@@ -259,12 +259,13 @@ async fn deleted_and_expired_events_are_not_sent() {
 async fn each_kind_of_rejection_is_handled() {
     const EVENTS: u64 = 12;
     let gateway = Gateway::start().await;
-    let final_rejections = [
-        ("blocked", "blocked: not here"),
-        ("invalid", "invalid: too new"),
-        ("restricted", "restricted: members only"),
-        ("pow", "pow: 30 bits at least"),
-        ("unprefixed", "I do not like it"),
+    // A clear rejection is final at once. After another, some events are sent again as probes.
+    let rejections = [
+        ("blocked", "blocked: not here", 2),
+        ("invalid", "invalid: too new", 1),
+        ("restricted", "restricted: members only", 2),
+        ("pow", "pow: 30 bits at least", 1),
+        ("unprefixed", "I do not like it", 2),
     ];
     let auth = Auth { to_write: true, to_read: false };
     let limited_until = (Instant::now() + Duration::from_secs(12)).into_std();
@@ -279,7 +280,7 @@ async fn each_kind_of_rejection_is_handled() {
         ("auth", Script { auth, ..Script::default() }, 2),
         ("no-auth", Script { auth, ..Script::default() }, 2),
     ];
-    cases.extend(final_rejections.map(|(name, reason)| (name, refusing(reason), 1)));
+    cases.extend(rejections.map(|(name, reason, max)| (name, refusing(reason), max)));
     let (mut relays, mut streams) = (Vec::new(), Vec::new());
     for (name, script, _) in &cases {
         let (relay, may_authenticate) = (Relay::new(script.clone(), &[]), *name == "auth");
@@ -294,7 +295,6 @@ async fn each_kind_of_rejection_is_handled() {
     for name in ["thrice", "silent", "limited", "auth"] {
         relays[at(name)].has_exactly(&all).await;
     }
-    // Ends before the relays that reject everything are tried again, after 30 seconds.
     let sent = join_all(relays.iter().map(|relay| relay.events_when_quiet(QUIET_PERIOD))).await;
     let counts = relays[at("auth")].counts();
     assert!(counts.auth_failures.is_empty() && !counts.authenticated.is_empty(), "{counts:?}");
@@ -302,7 +302,7 @@ async fn each_kind_of_rejection_is_handled() {
     assert_eq!(relays[at("no-auth")].counts().verb("AUTH"), 0);
 
     // The relay's reason is shown in the status, or with the dropped events.
-    for (name, reason) in final_rejections {
+    for (name, reason, _) in rejections {
         eventually(async || {
             let dropped = gateway.streams.dropped(name).await.unwrap();
             let shown = format!("{} {dropped:?}", gateway.status(name));

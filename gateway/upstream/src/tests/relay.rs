@@ -17,7 +17,7 @@ use super::{
     scripted::{Script, ScriptedRelay},
     until,
 };
-use crate::client::RelayClientError;
+use crate::relays::RelayClientError;
 
 thread_local! {
     /// The reachable relays of this test, by URL.

@@ -52,7 +52,7 @@ pub async fn sync_as(
         reader: setup.reader.clone(),
         private: setup.private.clone(),
         options: setup.options.clone(),
-        egress: setup.egress.clone(),
+        relays: setup.relays.clone(),
     };
     services.options.auth = keys.map(Arc::new);
     let counts = SharedSyncCounts::default();

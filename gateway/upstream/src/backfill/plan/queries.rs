@@ -11,12 +11,12 @@ const LONG_SPAN: u64 = 86_400;
 /// Probes per check for a relay that has omitted events.
 const MAX_PROBES: usize = 20;
 
-impl Plan<'_> {
+impl Plan {
     /// The next query. It may be empty.
     pub fn filters(&self) -> Vec<Filter> {
         let Some(&Task { span, step }) = self.tasks.last() else { return Vec::new() };
         let limit = self.limit(span);
-        let plain = |span: Span| bounded(self.filter, span, limit);
+        let plain = |span: Span| bounded(&self.filter, span, limit);
         let by_kinds = |span: Span| probes::by_kinds(&plain(span), &self.kinds);
         let with_slack = Span {
             from: span.from.saturating_sub(self.slack.0),

@@ -23,15 +23,28 @@ fn publish_queue(seqs: std::ops::RangeInclusive<Seq>, now: Instant) -> PublishQu
 
 fn sent(publish_queue: &mut PublishQueue, now: Instant) -> Vec<Seq> {
     let mut seqs = Vec::new();
-    while let QueueAction::Send(queued_event) = publish_queue.next(now) {
+    while let QueueAction::Send(queued_event) = publish_queue.next(now, |_| None) {
         seqs.push(queued_event.seq);
     }
     seqs
 }
 
-fn answer(publish_queue: &mut PublishQueue, seq: Seq, text: &str, now: Instant) {
-    let answer = crate::publish::ok_message::read(text.is_empty(), text);
-    publish_queue.answered(seq, answer, text, (now, 1));
+const ACCEPTED: SendResult = SendResult::Accepted { is_new: true };
+
+fn later(cause: Delay, text: &str) -> SendResult {
+    SendResult::Later { cause, text: text.to_owned(), retry_after: Duration::ZERO }
+}
+
+fn plugin_failed() -> SendResult {
+    later(Delay::PluginFailed, "error: plugin p failed")
+}
+
+fn blocked() -> SendResult {
+    later(Delay::Unclear(PublishRefusal::Blocked), "blocked: no")
+}
+
+fn answer(publish_queue: &mut PublishQueue, seq: Seq, result: SendResult, now: Instant) {
+    publish_queue.finish(seq, result, (now, 1));
 }
 
 fn seconds(seconds: u64) -> Duration {
@@ -43,13 +56,13 @@ fn events_in_flight_are_limited_and_answers_move_the_position() {
     let now = Instant::now();
     let mut publish_queue = publish_queue(1..=100, now);
     assert_eq!(sent(&mut publish_queue, now), (1..=64).collect::<Vec<_>>());
-    answer(&mut publish_queue, 2, "", now);
-    answer(&mut publish_queue, 3, "duplicate: have it", now);
+    answer(&mut publish_queue, 2, ACCEPTED, now);
+    answer(&mut publish_queue, 3, SendResult::Accepted { is_new: false }, now);
     assert_eq!(
         (publish_queue.watermark().position(), sent(&mut publish_queue, now)),
         (0, vec![65, 66])
     );
-    answer(&mut publish_queue, 1, "", now);
+    answer(&mut publish_queue, 1, ACCEPTED, now);
     assert_eq!(publish_queue.watermark().position(), 3);
     assert_eq!((publish_queue.sent.taken, publish_queue.sent.known), (2, 1));
     publish_queue.skip(4);
@@ -65,142 +78,43 @@ fn events_from_topics_are_delayed() {
     publish_queue.read_to(2);
     assert_eq!(sent(&mut publish_queue, now), [2]);
     assert!(
-        matches!(publish_queue.next(now), QueueAction::At(at) if TOPIC_EVENT_DELAY.contains(&(at - now)))
+        matches!(publish_queue.next(now, |_| None), QueueAction::At(at) if TOPIC_EVENT_DELAY.contains(&(at - now)))
     );
     assert_eq!(sent(&mut publish_queue, now + TOPIC_EVENT_DELAY.end), [1]);
 }
 
 #[test]
-fn unanswered_events_are_sent_again_after_a_reconnect() {
+fn events_keep_their_order_when_the_connection_is_lost_or_the_relay_is_busy() {
     let now = Instant::now();
-    let mut publish_queue = publish_queue(1..=3, now);
-    assert_eq!(sent(&mut publish_queue, now), [1, 2, 3]);
-    answer(&mut publish_queue, 2, "", now);
-    publish_queue.disconnected((now, 1));
-    // A late answer from the previous connection is ignored.
-    answer(&mut publish_queue, 1, "invalid: no", now);
-    assert_eq!((publish_queue.watermark().position(), publish_queue.dropped()), (0, vec![]));
-    assert_eq!(sent(&mut publish_queue, now), [1, 3]);
-}
-
-#[test]
-fn a_stream_gives_up_an_event_that_ends_the_connection() {
-    let start = Instant::now();
-    for (len, lost) in crate::tests::LOST_CONNECTIONS {
-        let mut publish_queue = PublishQueue::new("wss://a".into(), 0);
-        let event = Arc::new(Author::new(1).sign(1, 1, &[], &"x".repeat(len)));
-        publish_queue.take(&LogEntry { event, ..entry(1, "client") }, start + seconds(1));
-        for attempt in 1..=lost {
-            let now = start + seconds(60 * attempt);
-            // Another event is due first, and is answered.
-            publish_queue.take(&entry(1 + attempt, "client"), start);
-            assert!(matches!(publish_queue.next(now), QueueAction::Send(_)));
-            answer(&mut publish_queue, 1 + attempt, "", now);
-            assert_eq!(sent(&mut publish_queue, now), [1]);
-            publish_queue.disconnected((now, 1));
-            let dropped = publish_queue.dropped().len();
-            assert_eq!(dropped, usize::from(attempt == lost), "{len}: attempt {attempt}");
+    for cause in [Delay::ConnectionLost, Delay::RateLimited, Delay::RefusesAll] {
+        let mut publish_queue = publish_queue(1..=3, now);
+        assert_eq!(sent(&mut publish_queue, now), [1, 2, 3]);
+        publish_queue.take(&entry(4, "client"), now + seconds(1));
+        answer(&mut publish_queue, 2, ACCEPTED, now + seconds(2));
+        for seq in [3, 1] {
+            answer(&mut publish_queue, seq, later(cause, ""), now + seconds(2));
         }
+        assert_eq!((publish_queue.watermark().position(), publish_queue.dropped()), (0, vec![]));
+        assert_eq!(sent(&mut publish_queue, now + seconds(2)), [1, 3, 4]);
     }
 }
 
 #[test]
-fn a_rate_limiting_relay_is_sent_fewer_events() {
+fn refused_events_delay_no_new_ones_and_are_dropped_after_a_week() {
     let now = Instant::now();
-    let mut publish_queue = publish_queue(1..=200, now);
-    assert_eq!(sent(&mut publish_queue, now).len(), 64);
-    for seq in 1..=64 {
-        answer(&mut publish_queue, seq, "rate-limited: slow down", now);
-    }
-    assert_eq!(
-        publish_queue.current_pause(),
-        Some(&PublishPause::RateLimited { until: now + seconds(1) })
-    );
-    assert!(sent(&mut publish_queue, now).is_empty());
-    let later = now + seconds(1);
-    assert_eq!(
-        sent(&mut publish_queue, later),
-        (1..=32).collect::<Vec<_>>(),
-        "the same again, half of it"
-    );
-    answer(&mut publish_queue, 1, "rate-limited: slow down", later);
-    assert_eq!(
-        publish_queue.current_pause(),
-        Some(&PublishPause::RateLimited { until: later + seconds(2) })
-    );
-    answer(&mut publish_queue, 2, "", later);
-    answer(&mut publish_queue, 3, "rate-limited: slow down", later + seconds(3));
-    assert_eq!(publish_queue.watermark().position(), 0, "nothing was dropped");
-    assert!(publish_queue.sent.refused.is_empty());
-}
-
-#[test]
-fn events_are_retried_after_errors_and_then_dropped() {
-    let mut now = Instant::now();
     let mut publish_queue = publish_queue(1..=1, now);
-    for pause in RETRY_DELAYS {
-        assert_eq!(sent(&mut publish_queue, now), [1]);
-        answer(&mut publish_queue, 1, "error: disk full", now);
-        assert!(sent(&mut publish_queue, now).is_empty());
-        now += pause;
-    }
-    assert_eq!(sent(&mut publish_queue, now), [1]);
-    answer(&mut publish_queue, 1, "error: disk full", now);
-    assert_eq!(publish_queue.watermark().position(), 1);
-    let [dropped] = &publish_queue.dropped()[..] else { panic!("one") };
-    assert_eq!((&*dropped.reason, dropped.at), ("error: disk full", 1));
-    assert_eq!(publish_queue.sent.refused, BTreeMap::from([("error", 1)]));
-}
-
-#[test]
-fn a_silent_relay_is_paused_and_loses_nothing() {
-    let mut now = Instant::now();
-    let mut publish_queue = publish_queue(1..=100, now);
-    for pause in [10, 20, 40, 80, 160, 320, 600, 600] {
-        let all = sent(&mut publish_queue, now);
-        assert!(!all.is_empty());
-        all.iter().for_each(|seq| publish_queue.unanswered(*seq, (now, 1)));
-        let until = now + seconds(pause);
-        assert!(
-            matches!(publish_queue.current_pause(), Some(PublishPause::Paused { until: at, .. }) if *at == until)
-        );
-        assert!(sent(&mut publish_queue, now).is_empty());
-        now = until;
-    }
-    assert_eq!((publish_queue.watermark().position(), publish_queue.dropped().len()), (0, 0));
-    assert!(publish_queue.sent.refused.is_empty());
-    // The relay answers again.
-    loop {
-        let few = sent(&mut publish_queue, now);
-        if few.is_empty() {
-            break;
-        }
-        few.iter().for_each(|seq| answer(&mut publish_queue, *seq, "", now));
-    }
-    assert_eq!((publish_queue.watermark().position(), publish_queue.sent.taken), (100, 100));
-    assert_eq!(publish_queue.current_pause(), None);
-}
-
-#[test]
-fn a_single_unanswered_event_is_finally_dropped() {
-    let mut now = Instant::now();
-    let mut publish_queue = publish_queue(1..=10, now);
-    let mut tries = 0;
-    while publish_queue.watermark().position() == 0 {
-        publish_queue.take(&entry(11 + tries, "client"), now);
-        let all = sent(&mut publish_queue, now);
-        assert!(all.contains(&1), "it is tried again");
-        for seq in all.into_iter().filter(|seq| *seq != 1) {
-            answer(&mut publish_queue, seq, "", now);
-        }
-        publish_queue.unanswered(1, (now, 7));
-        tries += 1;
-        now += seconds(60);
-    }
-    assert_eq!(tries, 4);
-    let [dropped] = &publish_queue.dropped()[..] else { panic!("one") };
-    assert_eq!((&*dropped.reason, dropped.at), ("no answer", 7));
-    assert_eq!(publish_queue.sent.refused, BTreeMap::from([("silent", 1)]));
+    sent(&mut publish_queue, now);
+    answer(&mut publish_queue, 1, blocked(), now);
+    assert_eq!(publish_queue.stuck_on().as_deref(), Some("blocked: no"));
+    publish_queue.take(&entry(2, "client"), now);
+    assert_eq!(publish_queue.stuck_on(), None);
+    let probe_at = now + GIVE_UP_AFTER;
+    let send_due = |refused: Option<&EventId>| refused.map(|_| probe_at);
+    assert!(matches!(publish_queue.next(now, send_due), QueueAction::Send(new) if new.seq == 2));
+    assert!(matches!(publish_queue.next(now, send_due), QueueAction::At(at) if at == probe_at));
+    assert_eq!(sent(&mut publish_queue, probe_at), [1]);
+    answer(&mut publish_queue, 1, blocked(), probe_at);
+    assert_eq!(publish_queue.sent.refused, BTreeMap::from([("blocked", 1)]));
 }
 
 /// Plugin failures say nothing about the relay, however long they last.
@@ -211,8 +125,8 @@ fn a_failing_plugin_delays_events_and_loses_none() {
     for round in 0..50 {
         let all = sent(&mut publish_queue, now);
         assert!(!all.is_empty(), "{round}");
-        all.iter().for_each(|seq| publish_queue.defer(*seq, "error: plugin p failed", (now, 1)));
-        let Some(PublishPause::Hindered { until, .. }) = publish_queue.current_pause() else {
+        all.iter().for_each(|seq| answer(&mut publish_queue, *seq, plugin_failed(), now));
+        let Some(PluginPause { until, .. }) = publish_queue.plugin_pause() else {
             panic!("{round}")
         };
         assert!(*until <= now + seconds(60), "{round}");
@@ -226,8 +140,7 @@ fn a_failing_plugin_delays_events_and_loses_none() {
             break;
         }
         for seq in &few {
-            publish_queue.plugin_accepted();
-            answer(&mut publish_queue, *seq, "", now);
+            answer(&mut publish_queue, *seq, ACCEPTED, now);
         }
         gone.extend(few);
     }
@@ -247,131 +160,33 @@ fn an_event_on_which_a_plugin_always_fails_is_finally_dropped() {
         next += 1;
         for seq in sent(&mut publish_queue, now) {
             if seq == 1 {
-                publish_queue.defer(1, "error: plugin p failed", (now, 1));
+                answer(&mut publish_queue, 1, plugin_failed(), now);
             } else {
-                publish_queue.plugin_accepted();
-                answer(&mut publish_queue, seq, "", now);
+                answer(&mut publish_queue, seq, ACCEPTED, now);
             }
         }
         now += seconds(60);
     }
     assert_eq!(publish_queue.watermark().position(), next - 1);
     assert_eq!(publish_queue.sent.refused, BTreeMap::from([("plugin", 1)]));
-    assert_eq!(publish_queue.current_pause(), None);
+    assert_eq!(publish_queue.plugin_pause(), None);
 }
 
 #[test]
-fn refusals_about_the_event_are_final() {
+fn a_final_refusal_drops_the_event() {
     let now = Instant::now();
-    let mut publish_queue = publish_queue(1..=2, now);
+    let mut publish_queue = publish_queue(1..=1, now);
     sent(&mut publish_queue, now);
-    answer(&mut publish_queue, 1, "blocked: spam", now);
-    answer(&mut publish_queue, 2, "no", now);
-    assert_eq!(publish_queue.watermark().position(), 2);
-    let reasons: Vec<_> = publish_queue.dropped().into_iter().map(|event| event.reason).collect();
-    assert_eq!(reasons, ["blocked: spam", "no"]);
-}
-
-#[test]
-fn a_relay_that_refuses_us_is_paused_and_loses_nothing_at_first() {
-    let mut now = Instant::now();
-    let mut publish_queue = publish_queue(1..=30, now);
-    let text = "restricted: pay first";
-    for seq in sent(&mut publish_queue, now) {
-        answer(&mut publish_queue, seq, text, now);
-    }
-    let pause = PublishPause::Paused { until: now + seconds(30), reason: text.into() };
-    assert_eq!(publish_queue.current_pause(), Some(&pause));
-    assert_eq!((publish_queue.watermark().position(), publish_queue.dropped().len()), (0, 0));
-    now += seconds(30);
-    // The relay was paid.
-    let mut again = Vec::new();
-    loop {
-        let few = sent(&mut publish_queue, now);
-        if few.is_empty() {
-            break;
-        }
-        few.iter().for_each(|seq| answer(&mut publish_queue, *seq, "", now));
-        again.extend(few);
-    }
-    assert_eq!(again, (1..=30).collect::<Vec<_>>());
-    assert_eq!((publish_queue.watermark().position(), publish_queue.sent.taken), (30, 30));
-    assert!(publish_queue.sent.refused.is_empty());
-}
-
-#[test]
-fn repeated_refusals_lengthen_the_pause_and_drop_events() {
-    let mut now = Instant::now();
-    let mut publish_queue = publish_queue(1..=40, now);
-    let mut dropped = 0;
-    for (pause, lost) in [(30, 0), (60, 13), (120, 13), (240, 13)] {
-        loop {
-            let sent = sent(&mut publish_queue, now);
-            if sent.is_empty() {
-                break;
-            }
-            for seq in sent {
-                answer(&mut publish_queue, seq, "restricted: no", now);
-            }
-        }
-        let until = now + seconds(pause);
-        let paused = publish_queue.current_pause().map(|pause| pause.until());
-        assert_eq!(paused, Some(until), "{pause}");
-        let more = publish_queue.dropped().len();
-        assert!(more <= lost, "{more}");
-        dropped += more;
-        assert_eq!(publish_queue.watermark().position(), dropped as Seq);
-        now = until;
-    }
-    assert!(dropped >= 30, "it goes on in the end: {dropped}");
-}
-
-#[test]
-fn a_refusal_about_us_is_final_after_a_delay_or_when_others_are_accepted() {
-    let now = Instant::now();
-    let mut publish_queue = publish_queue(1..=3, now);
-    sent(&mut publish_queue, now);
-    answer(&mut publish_queue, 1, "restricted: old events", now);
-    assert_eq!(publish_queue.watermark().position(), 0);
-    answer(&mut publish_queue, 2, "", now);
-    assert_eq!((publish_queue.watermark().position(), publish_queue.dropped().len()), (2, 1));
-    answer(&mut publish_queue, 3, "auth-required: who are you", now);
-    assert_eq!(publish_queue.watermark().position(), 2);
-    assert!(
-        matches!(publish_queue.next(now), QueueAction::At(at) if at == now + REFUSAL_CONFIRM_TIME)
+    let text = "invalid: too new".to_owned();
+    answer(
+        &mut publish_queue,
+        1,
+        SendResult::Refused { refusal: PublishRefusal::Invalid, text },
+        now,
     );
-    assert!(matches!(publish_queue.next(now + REFUSAL_CONFIRM_TIME), QueueAction::Nothing));
-    assert_eq!((publish_queue.watermark().position(), publish_queue.dropped().len()), (3, 1));
-}
-
-#[test]
-fn refusing_one_kind_of_event_does_not_stop_the_others() {
-    let now = Instant::now();
-    let mut publish_queue = publish_queue(1..=100, now);
-    for seq in sent(&mut publish_queue, now) {
-        let text = if seq == 1 { "" } else { "blocked: this kind" };
-        answer(&mut publish_queue, seq, text, now);
-    }
-    assert_eq!(publish_queue.current_pause(), None, "it accepted one not long ago");
-    assert_eq!(sent(&mut publish_queue, now).len(), 36);
-}
-
-#[test]
-fn events_dropped_locally_do_not_count_against_the_relay() {
-    let now = Instant::now();
-    let mut publish_queue = publish_queue(1..=30, now);
-    for seq in sent(&mut publish_queue, now) {
-        publish_queue.ruled_out(seq, PublishRefusal::TooLong, "too long".to_owned(), (now, 1));
-    }
-    assert_eq!(
-        (
-            publish_queue.watermark().position(),
-            publish_queue.dropped().len(),
-            publish_queue.current_pause()
-        ),
-        (30, 30, None)
-    );
-    assert_eq!(publish_queue.sent.refused, BTreeMap::from([("too-long", 30)]));
+    assert_eq!(publish_queue.watermark().position(), 1);
+    let [dropped] = &publish_queue.dropped()[..] else { panic!("one") };
+    assert_eq!((&*dropped.reason, dropped.at), ("invalid: too new", 1));
 }
 
 #[test]
@@ -386,7 +201,7 @@ fn an_event_in_several_topics_is_sent_once() {
     publish_queue.take(&again, now);
     publish_queue.read_to(2);
     assert_eq!(sent(&mut publish_queue, now), [1]);
-    answer(&mut publish_queue, 1, "", now);
+    answer(&mut publish_queue, 1, ACCEPTED, now);
     assert_eq!(publish_queue.watermark().position(), 2);
 }
 
@@ -398,6 +213,6 @@ fn the_log_is_read_ahead_within_bounds() {
     publish_queue.take(&entry(2_048, "client"), now);
     assert!(!publish_queue.has_room());
     sent(&mut publish_queue, now);
-    answer(&mut publish_queue, 1, "", now);
+    answer(&mut publish_queue, 1, ACCEPTED, now);
     assert!(publish_queue.has_room());
 }

@@ -1,0 +1,124 @@
+//! Sends the queued events of one relay, and records what became of each.
+
+use std::time::Duration;
+
+use super::{
+    OwnerService,
+    dispatcher::{Retry, Timing},
+    outbox::barred,
+    relay_lists::discover_relays,
+};
+use crate::{
+    pipeline::StoreError,
+    protocol::EventId,
+    store::owners::{deferred_sharing::LocatedEvent, deliveries::Destination},
+    upstream::relays::{
+        Access, Connection, Delay, Outgoing, Priority, Purpose, SendResult, Unavailable,
+        Withholding,
+    },
+};
+
+/// The stream as which plugins see these events. No `[[upstream]]` can have this name.
+const STREAM: &str = "@outbox";
+
+impl OwnerService {
+    /// URLs from lists must not lead into the local network, unlike those of the configuration.
+    pub(super) async fn visit(
+        &self,
+        url: &str,
+        purpose: Purpose,
+    ) -> Result<Connection, Unavailable> {
+        let (services, config) = (&self.setup.relays, &self.outbox().config);
+        let mut options = services.options.clone();
+        options.only_global =
+            !config.allow_private_relays && !discover_relays(config).contains(url);
+        let access = Access { is_guest: true, ..Access::new(options) };
+        services.relays.get(url).connect(&access, purpose, &self.setup.tasks).await
+    }
+
+    pub(super) async fn send_to_relay(
+        &self,
+        to: &Destination,
+        events: &[LocatedEvent],
+    ) -> Result<(), Retry> {
+        let relay = self
+            .visit(&to.target, Purpose::Delivery)
+            .await
+            .map_err(|unavailable| retry(unavailable.error.to_string(), unavailable.retry_after))?;
+        // Before sending, because a relay may store an event without answering.
+        let copies =
+            events.iter().map(|stored| (stored.event.clone(), to.target.clone())).collect();
+        self.setup.store.save_relay_copies(copies).await?;
+        // The reason and the delay of the event that may be sent again first.
+        let mut next: Option<(String, Duration)> = None;
+        for stored in events {
+            let id = stored.event.id;
+            let (cause, text, retry_after) = match self.send_one(&relay, stored).await {
+                SendResult::Later { cause, text, retry_after } => (cause, text, retry_after),
+                result => {
+                    self.record(id, to, result).await?;
+                    continue;
+                }
+            };
+            if matches!(cause, Delay::Unclear(_) | Delay::ConnectionLost) {
+                self.setup.store.deliveries().count_attempt(id, to.clone()).await?;
+            }
+            match cause {
+                Delay::PluginFailed | Delay::StoreFailed => return Err(text.into()),
+                Delay::RateLimited => return Err(retry(text, retry_after)),
+                // The others need not wait for this one.
+                Delay::ConnectionLost if events.len() > 1 => {
+                    return Err(retry(text, Duration::ZERO));
+                }
+                _ if next.as_ref().is_some_and(|(_, earlier)| *earlier <= retry_after) => {}
+                _ => next = Some((text, retry_after)),
+            }
+        }
+        next.map_or(Ok(()), |(text, retry_after)| Err(retry(text, retry_after)))
+    }
+
+    async fn send_one(&self, relay: &Connection, stored: &LocatedEvent) -> SendResult {
+        if let Some(why) = barred(stored) {
+            return SendResult::Withheld(Withholding::Barred(why));
+        }
+        let outgoing = Outgoing {
+            event: stored.event.clone(),
+            stream: STREAM.into(),
+            topics: stored.placement.topics.clone(),
+            origin: stored.origin.clone(),
+            priority: Priority::Owner,
+        };
+        let look_up = async {
+            Ok(match self.setup.store.locate(stored.event.id).await? {
+                Some(now) => barred(&now).map(Withholding::Barred),
+                None => Some(Withholding::Removed),
+            })
+        };
+        relay.send(&outgoing, look_up).await
+    }
+
+    /// Ends a delivery, unless it is to be repeated.
+    async fn record(
+        &self,
+        id: EventId,
+        to: &Destination,
+        result: SendResult,
+    ) -> Result<(), StoreError> {
+        match result {
+            SendResult::Accepted { .. } => self.finish(id, to, None).await,
+            SendResult::Refused { text, .. } => self.finish(id, to, Some(&text)).await,
+            SendResult::Withheld(Withholding::Barred(why)) => self.finish(id, to, Some(why)).await,
+            SendResult::Withheld(Withholding::Plugin(_)) => {
+                self.finish(id, to, Some("a plugin withheld it")).await
+            }
+            SendResult::Withheld(Withholding::Removed) => {
+                self.setup.store.deliveries().finish_as_removed(id, to.clone()).await
+            }
+            SendResult::Later { .. } => Ok(()),
+        }
+    }
+}
+
+fn retry(why: String, delay: Duration) -> Retry {
+    Retry { why, timing: Timing::After(delay) }
+}

@@ -1,0 +1,171 @@
+//! Keeps the subscriptions for context open, and submits the wanted events among those that they return.
+
+use std::{future::poll_fn, task::Poll, time::Duration};
+
+use nostr_gateway_protocol::{Event, Filter, context::Want};
+use nostr_gateway_sys::backoff::doubled;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Note, session::Session};
+use crate::{
+    backfill::BackfillError,
+    relays::{Cause, Diagnosis, Reply, Subscription},
+};
+
+const MAX_BATCH: usize = 256;
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(900);
+/// After so many refusals in a row, context is polled until the relay accepts the subscriptions.
+const POLL_AFTER: u32 = 3;
+
+struct Open {
+    filters: Vec<Filter>,
+    subscription: Subscription,
+    is_live: bool,
+    /// Why it has ended.
+    refusal: Option<Cause>,
+}
+
+struct Listener<'s, 'r> {
+    session: &'s Session<'r>,
+    open: Vec<Open>,
+    /// The filters of the subscriptions for all but the newest notes.
+    large: Vec<Vec<Filter>>,
+    /// When the subscriptions are brought up to date.
+    update_at: Option<Instant>,
+    /// Refusals since all subscriptions were last live.
+    refusals: u32,
+    /// The subscriptions must be chosen again, because the relay's limits have changed, or context is polled.
+    must_rebuild: bool,
+}
+
+impl Session<'_> {
+    /// Returns only with an error.
+    pub async fn listen(&self) -> Result<(), BackfillError> {
+        self.context.status.lock().polling = false;
+        let mut listener = Listener {
+            session: self,
+            open: Vec::new(),
+            large: Vec::new(),
+            update_at: None,
+            refusals: 0,
+            must_rebuild: false,
+        };
+        loop {
+            listener.step().await?;
+        }
+    }
+}
+
+impl Listener<'_, '_> {
+    async fn step(&mut self) -> Result<(), BackfillError> {
+        let Session { client, watched_changed, .. } = self.session;
+        let answers = self.open.iter().filter_map(|open| open.subscription.answer_deadline());
+        let deadline = answers.chain(self.update_at).min();
+        tokio::select! {
+            // Received events first, because those of a replaced subscription would be lost.
+            biased;
+            events = receive(&mut self.open) => self.submit(events).await?,
+            // The old subscriptions are read until the new ones can be sent.
+            () = watched_changed.notified() => {
+                self.update_at.get_or_insert_with(|| client.next_request_at());
+            }
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                self.handle_deadlines().await?;
+            }
+        }
+        if let Some(at) = self.open.iter().position(|open| open.refusal.is_some()) {
+            self.handle_refusal(at).await?;
+        } else if self.refusals > 0
+            && self.update_at.is_none()
+            && self.open.iter().all(|open| open.is_live)
+        {
+            self.refusals = 0;
+            self.session.context.add(|pending| pending.has_gap = true);
+        }
+        Ok(())
+    }
+
+    async fn submit(&self, events: Vec<Event>) -> Result<(), BackfillError> {
+        let session = self.session;
+        let is_watched = |want: &Want| session.watched.lock().contains(want);
+        for note in session.admit(events, is_watched).await?.into_iter().map(Note::of_profile) {
+            if !note.wants.iter().all(is_watched) {
+                session.context.add_note(note);
+            }
+        }
+        Ok(())
+    }
+
+    async fn handle_deadlines(&mut self) -> Result<(), BackfillError> {
+        let now = Instant::now();
+        for open in &mut self.open {
+            if open.subscription.answer_deadline().is_some_and(|deadline| deadline <= now) {
+                open.refusal = Some(open.subscription.silence());
+                return Ok(());
+            }
+        }
+        if self.update_at.take_if(|at| *at <= now).is_none() {
+            return Ok(());
+        }
+        let must_rebuild = std::mem::take(&mut self.must_rebuild);
+        let mut wanted = self.session.subscriptions(&mut self.large, must_rebuild);
+        self.open.retain(|open| wanted.contains(&open.filters));
+        wanted.retain(|filters| self.open.iter().all(|open| open.filters != *filters));
+        for filters in wanted {
+            let subscription = self.session.client.subscribe(filters.clone()).await?;
+            self.open.push(Open { filters, subscription, is_live: false, refusal: None });
+        }
+        Ok(())
+    }
+
+    async fn handle_refusal(&mut self, at: usize) -> Result<(), BackfillError> {
+        let Session { client, context, .. } = self.session;
+        let Open { subscription, is_live, refusal, .. } = self.open.swap_remove(at);
+        // Those that have ended together count once.
+        self.open.retain(|open| open.refusal.is_none());
+        if let Some(cause @ (Cause::Closed(_) | Cause::Notice(_))) = refusal.filter(|_| !is_live) {
+            let mut diagnosing = std::pin::pin!(client.diagnose(subscription, cause));
+            let diagnosis = loop {
+                // Unread events would block the answers to its probes.
+                tokio::select! {
+                    diagnosis = &mut diagnosing => break diagnosis?,
+                    events = receive(&mut self.open) => self.submit(events).await?,
+                }
+            };
+            self.open.retain(|open| open.refusal.is_none());
+            self.must_rebuild |= diagnosis == Diagnosis::Narrowed;
+        }
+        let backoff = doubled(MIN_BACKOFF, self.refusals, MAX_BACKOFF);
+        self.update_at = Some((Instant::now() + backoff).max(client.next_request_at()));
+        self.refusals = self.refusals.saturating_add(1);
+        if self.refusals >= POLL_AFTER {
+            self.must_rebuild = true;
+            context.status.lock().polling = true;
+            context.wake.notify_one();
+        }
+        Ok(())
+    }
+}
+
+/// Waits until any subscription has a reply, and returns the events among the replies. Safe to cancel.
+async fn receive(open: &mut [Open]) -> Vec<Event> {
+    poll_fn(|context| {
+        let (mut events, mut has_reply) = (Vec::new(), false);
+        for open in open.iter_mut() {
+            while events.len() < MAX_BATCH
+                && open.refusal.is_none()
+                && let Poll::Ready(Some(reply)) = open.subscription.poll_next(context)
+            {
+                has_reply = true;
+                match reply {
+                    Reply::Event(event) => events.push(event),
+                    Reply::Eose { .. } => open.is_live = true,
+                    Reply::Refused(cause) => open.refusal = Some(cause),
+                }
+            }
+        }
+        if has_reply { Poll::Ready(events) } else { Poll::Pending }
+    })
+    .await
+}

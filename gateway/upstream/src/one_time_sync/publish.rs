@@ -1,0 +1,192 @@
+//! Sends the events that the relay lacks. A sync must end, so it tries each only a few times.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use nostr_gateway_pipeline::{Role, Scope, StoreError};
+use nostr_gateway_protocol::{Event, EventId, Filter};
+use tokio::time::{Instant, sleep};
+
+use super::{RelaySyncError, SyncRun, connect, count};
+use crate::{
+    config::SYNC_NAME,
+    publish::RECHECK_AFTER,
+    relays::{
+        Connection, Delay, ENDS_CONNECTION, Outgoing, Priority, PublishRefusal, SendResult,
+        Withholding,
+    },
+};
+
+/// Events that are read from the store at once.
+const IDS: usize = 200;
+/// Events sent to the relay and not yet answered.
+const MAX_UNACKED: usize = 32;
+/// How often an event is sent that the relay refuses without a clear reason, and the delay in between.
+const MAX_REFUSALS: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often the connection may end on one event.
+const MAX_LOSSES: u32 = 5;
+/// The sync ends when the relay's pause for the rate has grown beyond this: after about two minutes.
+const MAX_PAUSE: Duration = Duration::from_secs(100);
+/// If the relay refuses this many events before accepting one, the sync ends.
+const REFUSALS: u64 = 20;
+
+/// An event that is not done yet.
+struct Offer {
+    outgoing: Outgoing,
+    read_at: Instant,
+    refusals: u32,
+    losses: u32,
+    /// The relay's last unclear refusal, and how many events it had accepted by then.
+    refused: Option<(PublishRefusal, String, u64)>,
+}
+
+impl SyncRun<'_> {
+    /// Sends events to the relay, except those that are never shared.
+    pub(super) async fn publish(&self, ids: Vec<EventId>) -> Result<(), RelaySyncError> {
+        let mut client = self.client.clone();
+        for ids in ids.chunks(IDS) {
+            let mut offers = self.offers(ids).await?;
+            while !offers.is_empty() {
+                if client.is_closed() {
+                    client = connect(self.parts, self.wanted, self.tasks).await?;
+                }
+                // An event that may end the connection must not take others with it.
+                let has_losses = offers.iter().any(|offer| offer.losses > 0);
+                let sending = stream::iter(offers).map(|offer| self.offer(&client, offer));
+                let left: Vec<Option<Offer>> = sending
+                    .buffer_unordered(if has_losses { 1 } else { MAX_UNACKED })
+                    .try_collect()
+                    .await?;
+                offers = Vec::new();
+                for offer in left.into_iter().flatten() {
+                    offers.extend(self.worth_repeating(offer)?);
+                }
+                if !offers.is_empty() {
+                    offers.sort_by_key(|offer| offer.losses);
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn offers(&self, ids: &[EventId]) -> Result<Vec<Offer>, StoreError> {
+        let read_at = Instant::now();
+        let events = self.read(ids.to_vec()).await?;
+        let mut origins = self.parts.reader.origins(ids.to_vec()).await?;
+        let mut offers = Vec::new();
+        for event in events {
+            // An event without an origin has just been removed.
+            let Some(origin) = origins.remove(&event.id) else { continue };
+            let outgoing = Outgoing {
+                event,
+                stream: SYNC_NAME.into(),
+                topics: self.wanted.topic.iter().cloned().collect(),
+                origin,
+                priority: Priority::History,
+            };
+            offers.push(Offer { outgoing, read_at, refusals: 0, losses: 0, refused: None });
+        }
+        Ok(offers)
+    }
+
+    /// Reads the events that a relay may get. Local ones are sent only if the filter asks for their author.
+    async fn read(&self, ids: Vec<EventId>) -> Result<Vec<Arc<Event>>, StoreError> {
+        let filter = Filter { limit: Some(ids.len() as u64), ids: Some(ids), ..Filter::default() };
+        let relay = Role::Relay { gets_local: self.wanted.filter.authors.is_some() };
+        self.parts
+            .reader
+            .scan(vec![filter], Scope::All, Arc::new(relay.into()))
+            .collect(Arc::new)
+            .await
+    }
+
+    /// Sends one event, and waits while the relay limits the rate. Returns it if it is not done.
+    async fn offer(
+        &self,
+        client: &Connection,
+        mut offer: Offer,
+    ) -> Result<Option<Offer>, RelaySyncError> {
+        if client.is_closed() {
+            return Ok(Some(offer));
+        }
+        let (cause, text) = loop {
+            let look_up = async {
+                let is_gone = offer.read_at.elapsed() > RECHECK_AFTER
+                    && self.read(vec![offer.outgoing.event.id]).await?.is_empty();
+                Ok(is_gone.then_some(Withholding::Removed))
+            };
+            match client.send(&offer.outgoing, look_up).await {
+                SendResult::Accepted { .. } => self.counts.change().sent += 1,
+                SendResult::Withheld(_)
+                | SendResult::Refused { refusal: PublishRefusal::Expiring, .. } => {
+                    self.counts.change().stayed += 1;
+                }
+                SendResult::Refused { refusal, text } => {
+                    self.not_taken(text, refusal.is_failure())?
+                }
+                SendResult::Later { cause: Delay::RateLimited, retry_after, .. }
+                    if retry_after <= MAX_PAUSE =>
+                {
+                    sleep(retry_after).await;
+                    continue;
+                }
+                SendResult::Later { cause, text, .. } => break (cause, text),
+            }
+            return Ok(None);
+        };
+        match cause {
+            Delay::RateLimited => return Err(RelaySyncError::RateLimited(text)),
+            Delay::RefusesAll | Delay::RefusedBefore => {
+                return Err(RelaySyncError::RefusesAll(text));
+            }
+            Delay::PluginFailed | Delay::StoreFailed => {
+                let mut counts = self.counts.change();
+                counts.stayed += 1;
+                counts.undecided_there += 1;
+                count(&mut counts.reasons_there, text);
+                return Ok(None);
+            }
+            Delay::Unclear(refusal) => {
+                offer.refusals += 1;
+                offer.refused = Some((refusal, text, self.counts.change().sent));
+            }
+            Delay::ConnectionLost => {
+                offer.losses += 1;
+                offer.refused = None;
+            }
+        }
+        Ok(Some(offer))
+    }
+
+    /// Returns the event if another attempt may succeed. Otherwise counts it.
+    fn worth_repeating(&self, offer: Offer) -> Result<Option<Offer>, RelaySyncError> {
+        if offer.losses >= MAX_LOSSES {
+            // Its size does not explain it, so another run may succeed.
+            self.not_taken(ENDS_CONNECTION.to_owned(), true)?;
+            return Ok(None);
+        }
+        let Some((refusal, text, sent_then)) = &offer.refused else { return Ok(Some(offer)) };
+        let has_accepted_since = self.counts.change().sent > *sent_then;
+        if offer.refusals < MAX_REFUSALS
+            && (has_accepted_since || *refusal == PublishRefusal::Error)
+        {
+            return Ok(Some(offer));
+        }
+        self.not_taken(text.clone(), refusal.is_failure())?;
+        Ok(None)
+    }
+
+    /// Counts an event that the relay did not accept; `is_undecided` if it has failed on it.
+    fn not_taken(&self, why: String, is_undecided: bool) -> Result<(), RelaySyncError> {
+        let mut counts = self.counts.change();
+        counts.not_taken += 1;
+        counts.undecided_there += u64::from(is_undecided);
+        if counts.sent == 0 && counts.not_taken >= REFUSALS {
+            return Err(RelaySyncError::RefusesAll(why));
+        }
+        count(&mut counts.reasons_there, why);
+        Ok(())
+    }
+}

@@ -1,0 +1,395 @@
+//! Gives a part of the gateway a connection: an open one that it may share, a new one, or, if the relay allows
+//! too few, its turn.
+
+mod choice;
+
+use std::{sync::Arc, time::Duration};
+
+use nostr_gateway_sys::tasks::Tasks;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use url::Url;
+
+use super::{
+    Access, Connection, Purpose, RelayClientError, RemoteLimits, RemoteRelay,
+    backoff::{AttemptOutcome, MAX_BACKOFF, ReconnectBackoff},
+    client::{Dialed, Document, NoticeKind, NoticeReader, RelayClient, read_document},
+    limits::{GUESS_TTL, LIMIT_TTL, Limit},
+    link::{Client, Link},
+};
+use choice::Choice;
+
+/// How long a NIP-11 document is reused, so that a reconnect does not fetch it again.
+const DOCUMENT_TTL: Duration = Duration::from_secs(3_600);
+/// The same if there was none.
+const DOCUMENT_RETRY_AFTER: Duration = Duration::from_secs(600);
+/// After HTTP 429 without `Retry-After`. The user's own client shares the relay's limit for this address.
+const RATE_LIMIT_DELAY: Duration = Duration::from_secs(60);
+/// A visit's connection stays open this long, because a note is often followed by a lookup or another note.
+const VISIT_LINGER: Duration = Duration::from_secs(15);
+/// Interval between checks for a turn.
+const TURN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Time for the relay to notice that a connection has ended, before another takes its place.
+const RELEASE_DELAY: Duration = Duration::from_millis(250);
+/// nostream loses the messages that arrive before it has looked up the rate limit of a new connection.
+const NOSTREAM_DELAY: Duration = Duration::from_millis(500);
+/// A relay that ends a connection this soon, without any answer, has turned it away.
+const TURNED_AWAY_WITHIN: Duration = Duration::from_secs(3);
+/// No relay closes the connection on a shorter request than this, in bytes.
+const MIN_FATAL_REQUEST: usize = 2_000;
+
+/// Why there is no connection, and how long none will be tried.
+#[derive(Debug, Clone)]
+pub struct Unavailable {
+    pub error: RelayClientError,
+    pub retry_after: Duration,
+    /// Failed attempts of all parts since the relay last answered.
+    pub failures: u32,
+}
+
+/// The connections to one relay, and the attempts to open them.
+pub(super) struct Connections {
+    state: Mutex<State>,
+    /// Held while one is opened, so that others learn from the result.
+    opening: tokio::sync::Mutex<()>,
+    /// Streams get their turns in the order of this lock.
+    stream_queue: tokio::sync::Mutex<()>,
+}
+
+struct State {
+    links: Vec<Arc<Link>>,
+    backoff: ReconnectBackoff,
+    /// Why no new connection is opened, and until when.
+    not_before: Option<(RelayClientError, Instant)>,
+    document: Option<(RemoteLimits, Instant)>,
+    /// When it last refused a connection beside open ones.
+    turned_away_at: Option<Instant>,
+    /// The length of a request during which the last connection ended.
+    fatal_request_bytes: Option<usize>,
+    /// It has sent a message that is longer than any event that the gateway accepts.
+    has_long_messages: bool,
+    used_at: Instant,
+}
+
+impl Connections {
+    pub fn new() -> Self {
+        let state = State {
+            links: Vec::new(),
+            backoff: ReconnectBackoff::default(),
+            not_before: None,
+            document: None,
+            turned_away_at: None,
+            fatal_request_bytes: None,
+            has_long_messages: false,
+            used_at: Instant::now(),
+        };
+        Self {
+            state: Mutex::new(state),
+            opening: tokio::sync::Mutex::default(),
+            stream_queue: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub fn used_at(&self) -> Instant {
+        self.state.lock().used_at
+    }
+
+    /// Records the first answer on a connection.
+    pub fn record_answer(&self) {
+        self.state.lock().backoff.reset_failures();
+    }
+
+    /// Records that a request of this length was answered, and so does not end connections.
+    pub fn record_answered_request(&self, bytes: usize) {
+        self.state.lock().fatal_request_bytes.take_if(|fatal| *fatal <= bytes);
+    }
+
+    pub fn network_changed(&self) {
+        let mut state = self.state.lock();
+        state.links.iter().for_each(|link| link.check_alive());
+        state.backoff.reset_failures();
+        // What the relay has asked for still holds.
+        state.not_before.take_if(|(error, _)| requested_delay(error).is_none());
+    }
+}
+
+impl State {
+    fn drop_ended(&mut self) {
+        self.links.retain(|link| link.end_reason().is_none());
+    }
+
+    /// Starts the backoff after an attempt or a connection has ended.
+    fn back_off(&mut self, error: RelayClientError, outcome: AttemptOutcome) -> Unavailable {
+        let retry_after = self.backoff.after(outcome, rand::random());
+        self.not_before = Some((error.clone(), Instant::now() + retry_after));
+        Unavailable { error, retry_after, failures: self.backoff.failures() }
+    }
+}
+
+/// How long the relay has asked us to stay away.
+fn requested_delay(error: &RelayClientError) -> Option<Duration> {
+    match error {
+        RelayClientError::Http { retry_after: Some(delay), .. } => Some(*delay),
+        RelayClientError::Http { status: 429, .. } => Some(RATE_LIMIT_DELAY),
+        _ => None,
+    }
+}
+
+impl RemoteRelay {
+    /// Returns a connection. One that is opened for a stream or a command ends with `tasks`. Waits for a turn
+    /// if the relay has no room, except for [`Purpose::Context`].
+    ///
+    /// # Errors
+    /// When none can be opened, or an attempt has failed a short time ago.
+    pub async fn connect(
+        self: &Arc<Self>,
+        access: &Access,
+        purpose: Purpose,
+        tasks: &Tasks,
+    ) -> Result<Connection, Unavailable> {
+        self.load_limits().await;
+        self.save_limits().await;
+        let _place_in_queue = match purpose {
+            Purpose::Stream => Some(self.connections.stream_queue.lock().await),
+            _ => None,
+        };
+        loop {
+            // Sharing does not wait for an attempt of another part.
+            if let Choice::Share(link) = self.choose(access, purpose) {
+                return Ok(Connection::shared(self.clone(), link, access, purpose));
+            }
+            let opening = self.connections.opening.lock().await;
+            match self.choose(access, purpose) {
+                Choice::Share(_) => continue,
+                Choice::Fail(unavailable) => return Err(unavailable),
+                Choice::Wait => {
+                    drop(opening);
+                    sleep(TURN_CHECK_INTERVAL).await;
+                    continue;
+                }
+                Choice::Replace(link) => {
+                    link.usage.lock().gave_way_at_limit = self.max_connections();
+                    link.close();
+                    link.closed().await;
+                    sleep(RELEASE_DELAY).await;
+                }
+                Choice::Open => {}
+            }
+            let started_at = Instant::now();
+            // Boxed, so that a caller does not reserve memory for connecting while it is connected.
+            match Box::pin(self.open(access, purpose, tasks)).await {
+                Ok(link) => return Ok(self.opened(link)),
+                Err(error) if self.learn_from_refused_connection(&error) => {
+                    self.save_limits().await;
+                }
+                Err(error) => return Err(self.failed(error, purpose, started_at.elapsed())),
+            }
+        }
+    }
+
+    /// Whether connections end so often that this is no longer logged.
+    pub fn is_flapping(&self) -> bool {
+        self.connections.state.lock().backoff.is_flapping()
+    }
+
+    /// How long a new connection must last before its backfill starts.
+    pub fn backfill_delay(&self) -> Duration {
+        self.connections.state.lock().backoff.backfill_delay()
+    }
+
+    async fn open(
+        self: &Arc<Self>,
+        access: &Access,
+        purpose: Purpose,
+        tasks: &Tasks,
+    ) -> Result<Link, RelayClientError> {
+        let url =
+            Url::parse(&self.url).map_err(|error| RelayClientError::Url(error.to_string()))?;
+        let mut options = access.options.clone();
+        let (known, has_long_messages) = {
+            let state = self.connections.state.lock();
+            (state.document.clone(), state.has_long_messages)
+        };
+        if has_long_messages || purpose == Purpose::Command {
+            options.allow_long_messages();
+        }
+        let dialed = Dialed::to(&url, &options).await?;
+        let announced = match known {
+            Some((limits, expires_at))
+                if Instant::now() < expires_at && purpose != Purpose::Command =>
+            {
+                limits
+            }
+            _ => {
+                let limits = read_document(&url, &options).await;
+                self.remember_document(&limits);
+                limits
+            }
+        };
+        if announced.software.as_ref().is_some_and(|software| software.contains("nostream")) {
+            sleep(NOSTREAM_DELAY).await;
+        }
+        let notices = self.notice_reader();
+        let client = if purpose.is_visit() {
+            Client::Pooled(self.services.pool.adopt(dialed, notices).await?)
+        } else {
+            Client::Own(RelayClient::start(dialed, &options, announced.clone(), notices, tasks))
+        };
+        Ok(Link::new(client, access.clone(), purpose, announced))
+    }
+
+    fn remember_document(&self, limits: &RemoteLimits) {
+        let is_read = limits.document == Document::Read;
+        let expires_at = Instant::now() + if is_read { DOCUMENT_TTL } else { DOCUMENT_RETRY_AFTER };
+        self.connections.state.lock().document = Some((limits.clone(), expires_at));
+        self.pacing.set_software(limits.software.as_deref());
+    }
+
+    fn notice_reader(self: &Arc<Self>) -> NoticeReader {
+        let relay = Arc::downgrade(self);
+        Arc::new(move |text| {
+            relay.upgrade().map_or(NoticeKind::Unclear, |relay| relay.read_notice(text))
+        })
+    }
+
+    fn opened(self: &Arc<Self>, link: Link) -> Connection {
+        let link = Arc::new(link);
+        let (count, was_away) = {
+            let mut state = self.connections.state.lock();
+            state.drop_ended();
+            state.links.push(link.clone());
+            let was_away = state.not_before.take().is_some();
+            (state.links.len(), was_away)
+        };
+        if self.max_connections().is_some_and(|max| count > max) {
+            self.learn("", Limit::Connections, count, Duration::ZERO);
+        }
+        // A visit that ends each connection must not make its own deliveries due.
+        if was_away || count == 1 && !link.purpose.is_visit() {
+            self.report_reached();
+        }
+        if !link.purpose.is_visit() {
+            return Connection::owned(self.clone(), link);
+        }
+        let connection = Connection::shared(self.clone(), link.clone(), &link.access, link.purpose);
+        self.services.tasks.spawn("relay visit", self.clone().end_visit(link));
+        connection
+    }
+
+    /// Closes the connection of a visit when it is no longer used.
+    async fn end_visit(self: Arc<Self>, link: Arc<Link>) {
+        let idle = async {
+            loop {
+                match VISIT_LINGER.checked_sub(link.idle_for().unwrap_or_default()) {
+                    Some(left) if !left.is_zero() => sleep(left).await,
+                    _ => return,
+                }
+            }
+        };
+        tokio::select! {
+            () = idle => {}
+            _ = link.closed() => {}
+            () = self.services.tasks.token().cancelled() => {}
+        }
+        self.release(&link);
+        if let Client::Pooled(relay) = &link.client {
+            self.services.pool.remove(relay).await;
+        }
+    }
+
+    /// Learns the limit on connections if the relay refuses one beside others. Returns whether it did.
+    fn learn_from_refused_connection(&self, error: &RelayClientError) -> bool {
+        let (ttl, retry_after) = match error {
+            RelayClientError::Http { status: 429, retry_after, .. } => (LIMIT_TTL, *retry_after),
+            // The default of nginx for this, but also that of a relay that restarts.
+            RelayClientError::Http { status: 503, retry_after, .. } => (GUESS_TTL, *retry_after),
+            _ => return false,
+        };
+        let is_learned = self.learn_connection_limit(ttl);
+        if is_learned && let Some(delay) = retry_after {
+            let not_before = (error.clone(), Instant::now() + delay);
+            self.connections.state.lock().not_before = Some(not_before);
+        }
+        is_learned
+    }
+
+    /// Takes the open connections as all that the relay allows. Returns whether there are any.
+    fn learn_connection_limit(&self, ttl: Duration) -> bool {
+        let open = {
+            let mut state = self.connections.state.lock();
+            state.drop_ended();
+            state.turned_away_at = Some(Instant::now());
+            state.links.len()
+        };
+        if open > 0 {
+            self.learn("", Limit::Connections, open, ttl);
+        }
+        open > 0
+    }
+
+    fn failed(&self, error: RelayClientError, purpose: Purpose, took: Duration) -> Unavailable {
+        let requested = requested_delay(&error);
+        // These say nothing about the relay: other work may skip the address check, or use another proxy.
+        let is_of_caller = matches!(error, RelayClientError::PrivateAddress(_))
+            || purpose == Purpose::Command && requested.is_none();
+        if is_of_caller {
+            return Unavailable { error, retry_after: MAX_BACKOFF, failures: 1 };
+        }
+        // At least as long as it took, so that lookups skip a silent relay.
+        let retry_after = requested.max(Some(took));
+        self.connections.state.lock().back_off(error, AttemptOutcome::Failed { retry_after })
+    }
+
+    /// Starts the backoff after a stream has lost its connection.
+    pub(super) fn stream_lost(&self, link: &Link, why: RelayClientError) -> Unavailable {
+        let mut state = self.connections.state.lock();
+        let outcome = match &why {
+            RelayClientError::TakingTurns { .. } | RelayClientError::ClosedHere => {
+                return Unavailable { error: why, retry_after: RELEASE_DELAY, failures: 0 };
+            }
+            RelayClientError::Oversized(_) if !state.has_long_messages => {
+                AttemptOutcome::Worked(Duration::ZERO)
+            }
+            RelayClientError::Misbehaved(_) | RelayClientError::Oversized(_) => {
+                AttemptOutcome::Misbehaved
+            }
+            _ if link.usage.lock().has_answered => AttemptOutcome::Worked(link.opened_at.elapsed()),
+            _ => AttemptOutcome::Failed { retry_after: None },
+        };
+        state.has_long_messages |= matches!(why, RelayClientError::Oversized(_));
+        state.back_off(why, outcome)
+    }
+
+    /// Closes a link, and learns from the way in which it has ended.
+    pub(super) fn release(&self, link: &Link) {
+        let why = link.end_reason();
+        link.close();
+        let (has_answered, lost_request) = {
+            let usage = link.usage.lock();
+            (usage.has_answered, usage.lost_request_bytes)
+        };
+        match (why, lost_request) {
+            (Some(RelayClientError::Oversized(_)), _) => {
+                self.connections.state.lock().has_long_messages = true;
+            }
+            (Some(RelayClientError::Ended(_)), Some(bytes)) if bytes > MIN_FATAL_REQUEST => {
+                self.learn_from_fatal_request(&link.access.identity(), bytes);
+            }
+            (Some(RelayClientError::Ended(_)), _)
+                if !has_answered && link.opened_at.elapsed() < TURNED_AWAY_WITHIN =>
+            {
+                self.learn_connection_limit(GUESS_TTL);
+            }
+            _ => {}
+        }
+    }
+
+    /// Some relays close the connection on a long request. It also ends by chance, so once proves nothing.
+    fn learn_from_fatal_request(&self, identity: &str, bytes: usize) {
+        let previous = self.connections.state.lock().fatal_request_bytes.replace(bytes);
+        if previous.is_some() {
+            let max = (bytes / 2).max(MIN_FATAL_REQUEST / 2);
+            self.learn(identity, Limit::RequestBytes, max, LIMIT_TTL);
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! The handle through which a part of the gateway uses a connection.
+
+use std::{sync::Arc, time::Duration};
+
+use nostr_gateway_protocol::Filter;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{
+    Access, NegError, NegSession, Priority, Purpose, RelayClientError, RelayClientStats,
+    RemoteLimits, RemoteRelay, RequestLimits, Unavailable, is_rate_limit,
+    limits::Fitted,
+    link::{Client, Link},
+    pacing::{Lane, Ticket},
+    remote::Treatment,
+};
+
+/// A part's use of a connection, which others may share. Cheap to clone. If this part has opened the connection
+/// for itself, that ends with the last clone.
+#[derive(Clone)]
+pub struct Connection(Arc<Lease>);
+
+struct Lease {
+    relay: Arc<RemoteRelay>,
+    link: Arc<Link>,
+    treatment: Arc<Mutex<Treatment>>,
+    purpose: Purpose,
+    is_guest: bool,
+    is_owner: bool,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        {
+            let mut usage = self.link.usage.lock();
+            usage.users -= 1;
+            usage.released_at = Instant::now();
+        }
+        if self.is_owner {
+            self.relay.release(&self.link);
+        }
+    }
+}
+
+impl Lease {
+    fn new(relay: Arc<RemoteRelay>, link: Arc<Link>, access: &Access, purpose: Purpose) -> Self {
+        link.usage.lock().users += 1;
+        let treatment = relay.treatment(&access.identity());
+        if purpose == Purpose::Command {
+            treatment.lock().refused_sends.end_pause();
+        }
+        Self { relay, link, treatment, purpose, is_guest: access.is_guest, is_owner: false }
+    }
+}
+
+impl Connection {
+    pub(super) fn owned(relay: Arc<RemoteRelay>, link: Arc<Link>) -> Self {
+        let mut lease = Lease::new(relay, link.clone(), &link.access, link.purpose);
+        lease.is_owner = true;
+        Self(Arc::new(lease))
+    }
+
+    pub(super) fn shared(
+        relay: Arc<RemoteRelay>,
+        link: Arc<Link>,
+        access: &Access,
+        purpose: Purpose,
+    ) -> Self {
+        Self(Arc::new(Lease::new(relay, link, access, purpose)))
+    }
+
+    pub fn relay(&self) -> &RemoteRelay {
+        &self.0.relay
+    }
+
+    /// What the relay's NIP-11 document says.
+    pub fn announced(&self) -> &RemoteLimits {
+        &self.0.link.announced
+    }
+
+    /// What fits into requests. It shrinks when the relay shows a limit.
+    pub fn limits(&self) -> RequestLimits {
+        self.treatment().lock().limits.with_announced(self.announced())
+    }
+
+    /// Cuts a filter into those that fit the relay's limits. Values that it refuses are left out.
+    pub fn fit(&self, filter: &Filter) -> Vec<Filter> {
+        self.fitted(filter).pieces
+    }
+
+    /// How many values of the filter the relay refuses.
+    pub fn refused_values(&self, filter: &Filter) -> usize {
+        self.fitted(filter).left_out
+    }
+
+    fn fitted(&self, filter: &Filter) -> Fitted {
+        let max_bytes = self.limits().bytes;
+        self.treatment().lock().limits.fit(filter, max_bytes)
+    }
+
+    /// Whether its requests come out of a small allowance, and should be few.
+    pub fn is_guest(&self) -> bool {
+        self.0.is_guest
+    }
+
+    /// When a request could be sent, if no other waits.
+    pub fn next_request_at(&self) -> Instant {
+        self.relay().pacing.due(self.request_ticket(Priority::Live, 1))
+    }
+
+    /// How long the relay may take for an answer.
+    pub fn answer_timeout(&self) -> Duration {
+        self.link().access.options.timeouts.answer
+    }
+
+    /// Total time in which slow readers have kept this connection from being read.
+    pub fn stalled(&self) -> Duration {
+        self.own_client().map_or(Duration::ZERO, |client| client.stalled())
+    }
+
+    /// Prepares a reconciliation (NIP-77). Use it with [`Self::reconcile`].
+    ///
+    /// # Errors
+    /// When too many are open for too long, or the connection has ended, or is only for a visit.
+    pub async fn negentropy(&self, filter: &Filter) -> Result<NegSession, RelayClientError> {
+        self.own_client().ok_or(RelayClientError::ClosedHere)?.negentropy(filter).await
+    }
+
+    /// Sends one message of a reconciliation in its turn, and returns the answer with the time that it took.
+    ///
+    /// # Errors
+    /// When the relay refuses, does not answer in time, or does not know NIP-77; the session is over then.
+    pub async fn reconcile(
+        &self,
+        session: &mut NegSession,
+        message: &[u8],
+    ) -> Result<(Vec<u8>, Duration), NegError> {
+        let filters = usize::from(!session.is_open());
+        self.wait_for_turn(self.request_ticket(Priority::History, filters)).await?;
+        let (sent_at, stalled) = (Instant::now(), self.stalled());
+        match session.exchange(message).await {
+            Ok(answer) => {
+                self.record_answer(Lane::Requests, sent_at);
+                Ok((answer, sent_at.elapsed().saturating_sub(self.stalled() - stalled)))
+            }
+            Err(NegError::Refused(why) | NegError::Notice(why)) if is_rate_limit(&why) => {
+                self.relay().pacing.record_objection(Lane::Requests, sent_at);
+                Err(NegError::RateLimited(why))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until the gateway has authenticated (NIP-42), which may never happen.
+    pub async fn authenticated(&self) {
+        match self.own_client() {
+            Some(client) => client.authenticated().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    pub fn is_authenticated(&self) -> bool {
+        self.own_client().is_some_and(|client| client.is_authenticated())
+    }
+
+    /// The relay's last NOTICE, shortened and printable.
+    pub fn last_notice(&self) -> Option<Arc<str>> {
+        self.own_client()?.last_notice()
+    }
+
+    pub fn stats(&self) -> RelayClientStats {
+        self.own_client().map(|client| client.stats()).unwrap_or_default()
+    }
+
+    /// Waits until the connection has ended, and returns why.
+    pub async fn closed(&self) -> RelayClientError {
+        self.link().closed().await
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.link().end_reason().is_some()
+    }
+
+    /// Ends the connection of a stream for this reason, and starts the relay's backoff.
+    pub fn end(&self, why: RelayClientError) -> Unavailable {
+        let why = match self.link().end_reason() {
+            Some(reason) if why == RelayClientError::ClosedHere => reason,
+            _ => why,
+        };
+        self.link().close();
+        self.relay().stream_lost(self.link(), why)
+    }
+
+    pub(super) fn link(&self) -> &Link {
+        &self.0.link
+    }
+
+    pub(super) fn treatment(&self) -> &Mutex<Treatment> {
+        &self.0.treatment
+    }
+
+    pub(super) fn purpose(&self) -> Purpose {
+        self.0.purpose
+    }
+
+    pub(super) fn request_ticket(&self, priority: Priority, filters: usize) -> Ticket {
+        let guest_filters = if self.is_guest() { filters } else { 0 };
+        Ticket { lane: Lane::Requests, priority, guest_filters }
+    }
+
+    /// Waits until the relay's pace allows a message. Fails if the connection ends meanwhile.
+    pub(super) async fn wait_for_turn(&self, ticket: Ticket) -> Result<(), RelayClientError> {
+        tokio::select! {
+            biased;
+            why = self.closed() => Err(why),
+            () = self.relay().pacing.wait(ticket) => Ok(()),
+        }
+    }
+
+    /// Waits for an answer, without counting time in which slow readers keep the connection from being read.
+    pub(super) async fn in_time<T>(&self, answer: impl Future<Output = T>) -> Option<T> {
+        match self.own_client() {
+            Some(client) => client.in_time(self.answer_timeout(), answer).await,
+            None => tokio::time::timeout(self.answer_timeout(), answer).await.ok(),
+        }
+    }
+
+    /// Records that the relay has answered a message that was sent at this time.
+    pub(super) fn record_answer(&self, lane: Lane, sent_at: Instant) {
+        self.relay().pacing.record_answer(lane, sent_at);
+        let had_answered = std::mem::replace(&mut self.link().usage.lock().has_answered, true);
+        if !had_answered {
+            self.relay().connections.record_answer();
+        }
+    }
+
+    fn own_client(&self) -> Option<&super::client::RelayClient> {
+        match &self.link().client {
+            Client::Own(client) => Some(client),
+            Client::Pooled(_) => None,
+        }
+    }
+}

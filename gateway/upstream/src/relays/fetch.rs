@@ -1,0 +1,233 @@
+//! Fetches the stored events for some filters, in as many requests as the relay's limits need.
+
+use std::{collections::VecDeque, time::Duration};
+
+use nostr_gateway_protocol::{Event, Filter};
+use tokio::time::sleep;
+
+use super::{
+    Cause, Connection, Diagnosis, Priority, RelayClientError, RequestLimits,
+    diagnosis::RefusedRequest,
+    filter_lists::List,
+    request::{MAX_RATE_LIMITED, Step, StoredRequest},
+};
+
+/// Filters per request, even if the relay allows more.
+const MAX_FILTERS: usize = 10;
+/// How often the limits are narrowed for one fetch.
+const MAX_NARROWINGS: u32 = 8;
+/// Before a request is repeated, so that a failure can pass, and live subscriptions can make room.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// If the relay refuses this many filters and answers none, the others are not tried.
+const MAX_REFUSED_FILTERS: u32 = 3;
+/// A relay that ignores requests with no longer list than this does not do so for their size.
+const SMALL_LIST: usize = 10;
+
+/// How a relay has answered a fetch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// Each filter was answered up to its EOSE, apart from single [values](Connection::refused_values) that the
+    /// relay refuses. It may still have applied a limit, unless it says that the answer is exhaustive (NIP-67).
+    Complete { is_exhaustive: bool },
+    /// Events may be missing.
+    Partial(Cause),
+    /// No filter was answered.
+    Refused(Cause),
+}
+
+/// What a fetch yields.
+#[derive(Debug)]
+pub enum Fetched {
+    /// Matches a filter, but is not verified. An event may come more than once.
+    Event(Event),
+    End(Answer),
+}
+
+pub struct Fetch<'c> {
+    connection: &'c Connection,
+    priority: Priority,
+    /// The filters that have no answer yet. They fit the relay's limits.
+    pending: VecDeque<Filter>,
+    /// For the first of them.
+    request: Option<StoredRequest<'c>>,
+    max_filters: usize,
+    /// How often the first of them was refused for the rate, and whether it was repeated for another cause.
+    rate_limited: u32,
+    is_repeated: bool,
+    narrowings: u32,
+    answered_requests: u32,
+    refused_filters: u32,
+    is_exhaustive: bool,
+    has_events: bool,
+    mismatched: u64,
+    /// Why the answer is not complete.
+    cause: Option<Cause>,
+}
+
+impl Connection {
+    /// Prepares a fetch of stored events. A filter that exceeds the relay's limits is cut, and its `limit` then
+    /// applies to each piece.
+    pub fn fetch(&self, filters: &[Filter], priority: Priority) -> Fetch<'_> {
+        Fetch {
+            connection: self,
+            priority,
+            pending: filters.iter().flat_map(|filter| self.fit(filter)).collect(),
+            request: None,
+            max_filters: MAX_FILTERS,
+            rate_limited: 0,
+            is_repeated: false,
+            narrowings: 0,
+            answered_requests: 0,
+            refused_filters: 0,
+            is_exhaustive: false,
+            has_events: false,
+            mismatched: 0,
+            cause: None,
+        }
+    }
+}
+
+impl Fetch<'_> {
+    /// The next event, or the end.
+    ///
+    /// # Errors
+    /// When the connection has ended, or a filter is too long for the relay even with single values.
+    pub async fn next(&mut self) -> Result<Fetched, RelayClientError> {
+        loop {
+            let Some(request) = &mut self.request else {
+                if self.pending.is_empty() {
+                    return Ok(Fetched::End(self.answer()));
+                }
+                let sending =
+                    StoredRequest::send(self.connection, self.next_filters(), self.priority);
+                self.request = Some(sending.await?);
+                continue;
+            };
+            let step = request.next().await?;
+            if let Step::Event(event) = step {
+                self.has_events = true;
+                return Ok(Fetched::Event(event));
+            }
+            let count = request.subscription.filters().len();
+            self.mismatched += request.subscription.mismatched();
+            match step {
+                Step::Failed(cause) => {
+                    let refused = RefusedRequest::of(&request.subscription, cause);
+                    self.request = None;
+                    // Boxed, because it is large and rare.
+                    Box::pin(self.handle_failure(refused)).await?;
+                }
+                Step::Whole { is_exhaustive } => {
+                    self.request = None;
+                    self.is_exhaustive = is_exhaustive && self.answered_requests == 0;
+                    self.answered_requests += 1;
+                    self.advance(count);
+                }
+                Step::Event(_) => {}
+            }
+        }
+    }
+
+    /// Reads all events, and passes each to `take`.
+    ///
+    /// # Errors
+    /// Those of [`Self::next`].
+    pub async fn for_each(
+        mut self,
+        mut take: impl FnMut(Event),
+    ) -> Result<Answer, RelayClientError> {
+        loop {
+            match self.next().await? {
+                Fetched::Event(event) => take(event),
+                Fetched::End(answer) => return Ok(answer),
+            }
+        }
+    }
+
+    /// How many events did not match, in the requests that have ended.
+    pub const fn mismatched(&self) -> u64 {
+        self.mismatched
+    }
+
+    fn answer(&self) -> Answer {
+        match self.cause.clone() {
+            None => Answer::Complete { is_exhaustive: self.is_exhaustive },
+            Some(cause) if self.answered_requests > 0 || self.has_events => Answer::Partial(cause),
+            Some(cause) => Answer::Refused(cause),
+        }
+    }
+
+    fn next_filters(&self) -> Vec<Filter> {
+        let limits = self.connection.limits();
+        let limits = RequestLimits { filters: limits.filters.min(self.max_filters), ..limits };
+        let first = self.pending.iter().take(limits.filters).cloned().collect();
+        limits.group(first, |filter| filter).into_iter().next().unwrap_or_default()
+    }
+
+    /// Goes on after so many filters.
+    fn advance(&mut self, count: usize) {
+        self.pending.drain(..count);
+        self.rate_limited = 0;
+        self.is_repeated = false;
+    }
+
+    /// Ends the fetch, because further requests would fare no better.
+    fn give_up(&mut self, cause: Cause) {
+        self.pending.clear();
+        self.cause = Some(cause);
+    }
+
+    async fn handle_failure(&mut self, refused: RefusedRequest) -> Result<(), RelayClientError> {
+        match &refused.cause {
+            Cause::RateLimited(_) if self.rate_limited < MAX_RATE_LIMITED => self.rate_limited += 1,
+            Cause::NoEose if !self.is_repeated => self.is_repeated = true,
+            Cause::Closed(_) | Cause::Notice(_) => return self.handle_refusal(refused).await,
+            Cause::Silent(_) if self.may_be_too_large(&refused.filters) => {
+                return self.handle_refusal(refused).await;
+            }
+            _ => self.give_up(refused.cause),
+        }
+        Ok(())
+    }
+
+    fn may_be_too_large(&self, filters: &[Filter]) -> bool {
+        let has_long_list =
+            |filter: &Filter| List::all_of(filter).iter().any(|list| list.len(filter) > SMALL_LIST);
+        self.connection.link().usage.lock().has_answered && filters.iter().any(has_long_list)
+    }
+
+    async fn handle_refusal(&mut self, refused: RefusedRequest) -> Result<(), RelayClientError> {
+        let diagnosis = if self.narrowings < MAX_NARROWINGS {
+            self.connection.diagnose_request(&refused, self.priority).await?
+        } else {
+            Diagnosis::Unknown
+        };
+        let RefusedRequest { filters, cause, .. } = refused;
+        match diagnosis {
+            Diagnosis::Narrowed => {
+                self.narrowings += 1;
+                let pending = std::mem::take(&mut self.pending);
+                self.pending =
+                    pending.iter().flat_map(|filter| self.connection.fit(filter)).collect();
+                sleep(RETRY_DELAY).await;
+            }
+            Diagnosis::Passed if !self.is_repeated => self.is_repeated = true,
+            Diagnosis::RefusesAll => self.give_up(cause),
+            _ if matches!(cause, Cause::Silent(_)) => self.give_up(cause),
+            // A filter that it refuses must not cost the others.
+            _ if filters.len() > 1 => self.max_filters = 1,
+            _ => {
+                self.advance(1);
+                self.refused_filters += 1;
+                if self.answered_requests == 0 && self.refused_filters >= MAX_REFUSED_FILTERS {
+                    self.pending.clear();
+                }
+                // A rule against one filter must not hide a failure on another.
+                if self.cause.as_ref().is_none_or(Cause::is_forbidden) {
+                    self.cause = Some(cause);
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! When messages get their turn.
+
+use futures_util::future::join_all;
+
+use super::*;
+
+fn request(priority: Priority, guest_filters: usize) -> Ticket {
+    Ticket { lane: Lane::Requests, priority, guest_filters }
+}
+
+const EVENT: Ticket = Ticket { lane: Lane::Events, priority: Priority::Owner, guest_filters: 0 };
+
+/// The milliseconds after which each of these messages, which wait together, is sent.
+async fn delays(pacing: &Pacing, tickets: &[Ticket]) -> Vec<u128> {
+    let started_at = Instant::now();
+    join_all(tickets.iter().map(|ticket| async move {
+        pacing.wait(*ticket).await;
+        started_at.elapsed().as_millis()
+    }))
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_guests_wait_before_the_relay_objects() {
+    let pacing = Pacing::new();
+    assert_eq!(delays(&pacing, &[request(Priority::History, 0); 500]).await, [0; 500]);
+    assert_eq!(delays(&pacing, &[request(Priority::History, 10); 6]).await, [0; 6]);
+    let [history, owner] = [Priority::History, Priority::Owner].map(|rank| request(rank, 1));
+    let found = delays(&pacing, &[history, owner, EVENT, request(Priority::History, 0)]).await;
+    assert!((9_990..10_010).contains(&found[0]) && found[1..] == [0; 3], "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_pause_the_owner_is_first_and_history_is_last() {
+    let pacing = Pacing::new();
+    pacing.record_objection(Lane::All, Instant::now());
+    let tickets = [request(Priority::History, 0), request(Priority::Live, 0), EVENT];
+    assert_eq!(delays(&pacing, &tickets).await, [1_500, 1_250, 1_000]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_reading_does_not_starve_history() {
+    let (pacing, live) = (Pacing::new(), request(Priority::Live, 5));
+    pacing.wait(request(Priority::Live, 60)).await;
+    let busy = async {
+        loop {
+            pacing.wait(live).await;
+        }
+    };
+    let started_at = Instant::now();
+    tokio::select! {
+        () = busy => {}
+        () = pacing.wait(request(Priority::History, 1)) => {}
+    }
+    assert!((60..=120).contains(&started_at.elapsed().as_secs()), "{:?}", started_at.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pauses_double_and_messages_in_flight_together_count_once() {
+    let (pacing, ticket) = (Pacing::new(), request(Priority::Live, 0));
+    for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
+        let sent_at = Instant::now();
+        (0..64).for_each(|_| pacing.record_objection(Lane::Requests, sent_at));
+        assert_eq!(pacing.events_paused_until(), None);
+        assert_eq!(delays(&pacing, &[ticket]).await, [seconds * 1_000]);
+    }
+    for _ in 0..160 {
+        pacing.wait(ticket).await;
+        pacing.record_answer(Lane::Requests, Instant::now());
+    }
+    assert_eq!(delays(&pacing, &[ticket; 3]).await, [0; 3], "the speed is back");
+}

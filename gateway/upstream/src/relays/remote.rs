@@ -1,0 +1,188 @@
+//! What is known of one relay, whichever part of the gateway has found it out.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use nostr_gateway_pipeline::upstream_store::SavedLimit;
+use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OnceCell, watch},
+    time::Instant,
+};
+
+use super::{
+    Access, Reached, Services,
+    client::NoticeKind,
+    connect::Connections,
+    limits::{LearnedLimits, Limit},
+    losses::LostEvents,
+    pacing::{Lane, Pacing},
+    refusal::{is_rate_limit, wording},
+    refused_sends::RefusedSends,
+};
+
+/// Longer than the longest delay between two attempts.
+const UNUSED_AFTER: Duration = Duration::from_secs(2 * 3_600);
+/// Requests that look for limits: at once, and per second.
+const PROBE_ALLOWANCE: (f64, f64) = (100.0, 1.0 / 60.0);
+const MAX_HARMLESS_NOTICES: usize = 8;
+
+/// One relay. [`Self::connect`] leads to everything else.
+pub struct RemoteRelay {
+    /// In normal form.
+    pub(super) url: Arc<str>,
+    pub(super) services: Arc<Services>,
+    pub(super) connections: Connections,
+    pub(super) pacing: Pacing,
+    pub(super) lost_events: Mutex<LostEvents>,
+    /// By [`Access::identity`].
+    identities: Mutex<HashMap<String, Arc<Mutex<Treatment>>>>,
+    /// The wordings of NOTICEs that it sends along with good answers.
+    harmless_notices: Mutex<VecDeque<String>>,
+    /// Set once the saved limits are read.
+    loaded: OnceCell<()>,
+    unsaved: Mutex<Vec<SavedLimit>>,
+    limits_changed: watch::Sender<()>,
+    /// Changes when it lets us connect, accepts events again, or the network changes.
+    retry_now: watch::Sender<()>,
+}
+
+/// How a relay treats one identity. It may allow an authenticated key more, or less.
+pub(super) struct Treatment {
+    pub limits: LearnedLimits,
+    pub refused_sends: RefusedSends,
+    /// Bounds the requests that look for limits.
+    pub probes: Pacer,
+}
+
+impl RemoteRelay {
+    pub(super) fn new(url: Arc<str>, services: Arc<Services>) -> Self {
+        Self {
+            url,
+            services,
+            connections: Connections::new(),
+            pacing: Pacing::new(),
+            lost_events: Mutex::default(),
+            identities: Mutex::default(),
+            harmless_notices: Mutex::default(),
+            loaded: OnceCell::new(),
+            unsaved: Mutex::default(),
+            limits_changed: watch::Sender::new(()),
+            retry_now: watch::Sender::new(()),
+        }
+    }
+
+    /// The limits that it has shown to work on these terms, by name.
+    pub fn learned_limits(&self, access: &Access) -> BTreeMap<String, usize> {
+        let mut all: Vec<(Limit, usize)> =
+            self.treatment(&access.identity()).lock().limits.all().collect();
+        all.extend(self.max_connections().map(|max| (Limit::Connections, max)));
+        all.into_iter().map(|(limit, max)| (limit.name().to_owned(), max)).collect()
+    }
+
+    /// Changes when a limit is learned.
+    pub fn limits_changed(&self) -> watch::Receiver<()> {
+        self.limits_changed.subscribe()
+    }
+
+    /// Changes when waiting for this relay may be over early, because another part has reached it.
+    pub fn retry_now(&self) -> watch::Receiver<()> {
+        self.retry_now.subscribe()
+    }
+
+    pub(super) fn report_reached(&self) {
+        self.retry_now.send_replace(());
+        // Fails if nothing waits.
+        let _ = self.services.reached.send(Reached::Relay(self.url.clone()));
+    }
+
+    pub(super) fn network_changed(&self) {
+        self.connections.network_changed();
+        self.retry_now.send_replace(());
+    }
+
+    pub(super) fn was_used_lately(&self) -> bool {
+        self.connections.used_at().elapsed() < UNUSED_AFTER
+    }
+
+    pub(super) fn treatment(&self, identity: &str) -> Arc<Mutex<Treatment>> {
+        let create = || {
+            let (burst, per_second) = PROBE_ALLOWANCE;
+            Arc::new(Mutex::new(Treatment {
+                limits: LearnedLimits::new(),
+                refused_sends: RefusedSends::new(),
+                probes: Pacer::new(per_second, burst, Instant::now()),
+            }))
+        };
+        self.identities.lock().entry(identity.to_owned()).or_insert_with(create).clone()
+    }
+
+    /// Connections are counted before authentication, so this limit is the same for all identities.
+    pub(super) fn max_connections(&self) -> Option<usize> {
+        self.treatment("").lock().limits.get(Limit::Connections)
+    }
+
+    /// Records a limit for so long. [`Self::save_limits`] makes it last.
+    pub(super) fn learn(&self, identity: &str, limit: Limit, max: usize, ttl: Duration) {
+        let expires_at = unix_now() + ttl.as_secs();
+        self.treatment(identity).lock().limits.set(limit, max, expires_at);
+        if !ttl.is_zero() {
+            let (url, limit) = (&*self.url, limit.name());
+            tracing::info!(url, limit, max, "the relay has a limit that it does not announce");
+        }
+        self.unsaved.lock().push(SavedLimit {
+            identity: identity.to_owned(),
+            name: limit.name().to_owned(),
+            max: max as u64,
+            expires_at,
+        });
+        self.limits_changed.send_replace(());
+    }
+
+    /// Saves new limits. If that fails, they are learned again after a restart.
+    pub(super) async fn save_limits(&self) {
+        let limits = std::mem::take(&mut *self.unsaved.lock());
+        if !limits.is_empty()
+            && let Err(error) =
+                self.services.store.save_relay_limits(self.url.clone(), limits).await
+        {
+            tracing::warn!(url = &*self.url, %error, "cannot save the limits of a relay");
+        }
+    }
+
+    /// Reads the limits of earlier runs, the first time.
+    pub(super) async fn load_limits(&self) {
+        let load = async || {
+            // The store logs why it fails, and the limits are learned again.
+            let saved = self.services.store.relay_limits(self.url.clone()).await;
+            for SavedLimit { identity, name, max, expires_at } in saved.unwrap_or_default() {
+                if let (Some(limit), Ok(max)) = (Limit::named(&name), usize::try_from(max)) {
+                    self.treatment(&identity).lock().limits.set(limit, max, expires_at);
+                }
+            }
+        };
+        self.loaded.get_or_init(load).await;
+    }
+
+    /// Classifies a NOTICE on any connection, and pauses if it objects to the rate.
+    pub(super) fn read_notice(&self, text: &str) -> NoticeKind {
+        if self.harmless_notices.lock().contains(&wording(text)) {
+            NoticeKind::Harmless
+        } else if is_rate_limit(text) {
+            self.pacing.record_objection(Lane::All, Instant::now());
+            NoticeKind::RateLimit
+        } else {
+            NoticeKind::Unclear
+        }
+    }
+
+    pub(super) fn ignore_notice(&self, text: &str) {
+        let mut harmless = self.harmless_notices.lock();
+        harmless.truncate(MAX_HARMLESS_NOTICES - 1);
+        harmless.push_front(wording(text));
+    }
+}

@@ -1,0 +1,101 @@
+//! Reads the stored events of one REQ, until the relay ends them or stops making sense.
+
+use std::time::Duration;
+
+use nostr_gateway_protocol::{Event, Filter};
+use tokio::{sync::MutexGuard, time::Instant};
+
+use super::{Cause, Connection, Priority, RelayClientError, Reply, Subscription, limits::Limit};
+
+/// Total time that a relay may take for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// The events that are expected for a filter without `limit`.
+const DEFAULT_LIMIT: u64 = 500;
+/// How often a request is sent again after the relay's pause. These take three minutes.
+pub(super) const MAX_RATE_LIMITED: u32 = 8;
+
+pub(super) enum Step {
+    Event(Event),
+    /// `is_exhaustive`: the relay says that it has no other events (NIP-67).
+    Whole {
+        is_exhaustive: bool,
+    },
+    Failed(Cause),
+}
+
+pub(super) struct StoredRequest<'c> {
+    connection: &'c Connection,
+    pub subscription: Subscription,
+    _spare_subscription: Option<MutexGuard<'c, ()>>,
+    pub events: u64,
+    max_events: u64,
+    /// A request for ids needs no EOSE once all of them have come.
+    ids: Option<u64>,
+    /// Only the time that the relay has taken, not that in which events have waited for the caller.
+    waited: Duration,
+}
+
+impl<'c> StoredRequest<'c> {
+    /// Sends the request in its turn.
+    pub async fn send(
+        connection: &'c Connection,
+        filters: Vec<Filter>,
+        priority: Priority,
+    ) -> Result<Self, RelayClientError> {
+        let limit: u64 = filters.iter().map(|filter| filter.limit.unwrap_or(DEFAULT_LIMIT)).sum();
+        let ids = filters.iter().map(|filter| Some(filter.ids.as_ref()?.len() as u64)).sum();
+        connection.wait_for_turn(connection.request_ticket(priority, filters.len())).await?;
+        let is_limited = connection.treatment().lock().limits.get(Limit::Subscriptions).is_some();
+        let mut spare_subscription = None;
+        if is_limited {
+            spare_subscription = Some(connection.link().spare_subscription.lock().await);
+        }
+        Ok(Self {
+            connection,
+            subscription: connection.subscribe_now(filters).await?,
+            _spare_subscription: spare_subscription,
+            events: 0,
+            max_events: limit.saturating_mul(2).saturating_add(100),
+            ids,
+            waited: Duration::ZERO,
+        })
+    }
+
+    /// The next event, or how the request has ended.
+    pub async fn next(&mut self) -> Result<Step, RelayClientError> {
+        if self.events > 0 && Some(self.events) == self.ids {
+            return Ok(Step::Whole { is_exhaustive: false });
+        }
+        if let Some(cause) = self.misbehavior() {
+            return Ok(Step::Failed(cause));
+        }
+        let (started_at, stalled) = (Instant::now(), self.connection.stalled());
+        let Some(reply) = self.connection.in_time(self.subscription.next()).await else {
+            let has_begun = self.events > 0 || self.subscription.mismatched() > 0;
+            let cause = if has_begun { Cause::NoEose } else { self.subscription.silence() };
+            return Ok(Step::Failed(cause));
+        };
+        self.waited += started_at.elapsed().saturating_sub(self.connection.stalled() - stalled);
+        match reply {
+            Some(Reply::Event(event)) => {
+                self.events += 1;
+                Ok(Step::Event(event))
+            }
+            Some(Reply::Eose { is_exhaustive }) => Ok(Step::Whole { is_exhaustive }),
+            Some(Reply::Refused(cause)) => Ok(Step::Failed(cause)),
+            None => Err(self.connection.closed().await),
+        }
+    }
+
+    fn misbehavior(&self) -> Option<Cause> {
+        if self.events >= self.max_events {
+            Some(Cause::Endless)
+        } else if self.waited > REQUEST_TIMEOUT {
+            Some(Cause::Slow)
+        } else if self.subscription.mismatched() > self.max_events {
+            Some(Cause::Mismatched)
+        } else {
+            None
+        }
+    }
+}

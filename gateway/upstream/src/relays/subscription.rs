@@ -1,0 +1,206 @@
+//! One REQ, and the reading of what the relay sends for it.
+
+use std::{
+    future::poll_fn,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream::BoxStream};
+use nostr_gateway_protocol::{Event, Filter};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{
+    Cause, Connection, Priority, RelayClientError,
+    client::{Item, Notice, Request},
+    filter_lists::length,
+    is_rate_limit,
+    link::Client,
+    pacing::Lane,
+};
+
+/// What a relay sends for a subscription, in order.
+#[derive(Debug)]
+pub enum Reply {
+    /// Matches the filters, but is not verified.
+    Event(Event),
+    /// All stored events have been sent. `is_exhaustive`: the relay says that it has no others (NIP-67).
+    Eose { is_exhaustive: bool },
+    /// The subscription is of no further use.
+    Refused(Cause),
+}
+
+enum Items {
+    Own(Request),
+    /// The lock only makes it `Sync`.
+    Pooled(Mutex<BoxStream<'static, Item>>),
+}
+
+/// An open subscription. Dropping it closes it.
+pub struct Subscription {
+    connection: Connection,
+    items: Items,
+    filters: Vec<Filter>,
+    /// For each filter, whether a stored event has matched it. Empty after the EOSE.
+    is_matched: Vec<bool>,
+    sent_at: Instant,
+    /// For how long slow readers had blocked the connection by then.
+    stalled_before: Duration,
+    /// Subscriptions that were open on the connection then.
+    others: usize,
+    has_answer: bool,
+    /// The NOTICE before its EOSE, if no other request can have caused that.
+    own_notice: Option<String>,
+}
+
+impl Connection {
+    /// Opens a subscription in its turn. The filters must [fit](Self::fit) into one request.
+    ///
+    /// # Errors
+    /// When the request exceeds what the relay announces, or the connection has ended.
+    pub async fn subscribe(&self, filters: Vec<Filter>) -> Result<Subscription, RelayClientError> {
+        self.wait_for_turn(self.request_ticket(Priority::Live, filters.len())).await?;
+        self.subscribe_now(filters).await
+    }
+
+    pub(super) async fn subscribe_now(
+        &self,
+        mut filters: Vec<Filter>,
+    ) -> Result<Subscription, RelayClientError> {
+        let max_events = self.limits().events.unwrap_or(u64::MAX);
+        for limit in filters.iter_mut().filter_map(|filter| filter.limit.as_mut()) {
+            *limit = max_events.min(*limit);
+        }
+        let items = match &self.link().client {
+            Client::Own(client) => Items::Own(client.request(&filters).await?),
+            Client::Pooled(relay) => Items::Pooled(relay.request(&filters).await?.into()),
+        };
+        let mut usage = self.link().usage.lock();
+        let others = usage.subscriptions;
+        usage.subscriptions += 1;
+        usage.new_requests += 1;
+        Ok(Subscription {
+            connection: self.clone(),
+            items,
+            is_matched: vec![false; filters.len()],
+            filters,
+            sent_at: Instant::now(),
+            stalled_before: self.stalled(),
+            others,
+            has_answer: false,
+            own_notice: None,
+        })
+    }
+}
+
+impl Subscription {
+    /// The next reply; `None` if the connection has ended. Safe to cancel.
+    pub async fn next(&mut self) -> Option<Reply> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Reply>> {
+        let item = match &mut self.items {
+            Items::Own(request) => request.poll_next(context),
+            Items::Pooled(items) => items.get_mut().poll_next_unpin(context),
+        };
+        item.map(|item| Some(self.read(item?)))
+    }
+
+    /// When the relay counts as silent, if it has not answered yet.
+    pub fn answer_deadline(&self) -> Option<Instant> {
+        let stalled = self.connection.stalled().saturating_sub(self.stalled_before);
+        (!self.has_answer).then(|| self.sent_at + self.connection.answer_timeout() + stalled)
+    }
+
+    /// Explains a missing answer, and tests whether the connection is dead.
+    pub fn silence(&self) -> Cause {
+        if self.connection.relay().pacing.has_notice_since(self.sent_at) {
+            return Cause::RateLimited("it has asked us to slow down".to_owned());
+        }
+        self.connection.link().check_alive();
+        Cause::Silent(self.connection.answer_timeout())
+    }
+
+    pub fn filters(&self) -> &[Filter] {
+        &self.filters
+    }
+
+    /// How many events from the relay did not match.
+    pub(super) fn mismatched(&self) -> u64 {
+        match &self.items {
+            Items::Own(request) => request.mismatched(),
+            Items::Pooled(_) => 0,
+        }
+    }
+
+    pub(super) const fn others(&self) -> usize {
+        self.others
+    }
+
+    pub(super) fn own_notice(&self) -> Option<&str> {
+        self.own_notice.as_deref()
+    }
+
+    fn read(&mut self, item: Item) -> Reply {
+        let reply = match item {
+            Item::Event(event) => {
+                for (filter, is_matched) in self.filters.iter().zip(&mut self.is_matched) {
+                    *is_matched = *is_matched || filter.matches(&event);
+                }
+                Reply::Event(event)
+            }
+            Item::Eose { complete, notice } => self.read_eose(complete, notice),
+            Item::Closed(reason) if is_rate_limit(&reason) => {
+                // One that was live counts from now.
+                let sent_at = if self.has_answer { Instant::now() } else { self.sent_at };
+                self.connection.relay().pacing.record_objection(Lane::Requests, sent_at);
+                Reply::Refused(Cause::RateLimited(reason))
+            }
+            Item::Closed(reason) => Reply::Refused(Cause::Closed(reason)),
+            Item::Notice(text) => Reply::Refused(notice_cause(text)),
+        };
+        if !std::mem::replace(&mut self.has_answer, true) {
+            self.connection.link().usage.lock().new_requests -= 1;
+            if !matches!(reply, Reply::Refused(_)) {
+                self.connection.record_answer(Lane::Requests, self.sent_at);
+                self.connection.relay().connections.record_answered_request(self.bytes());
+            }
+        }
+        reply
+    }
+
+    /// khatru reports a filter that it cannot serve by a NOTICE, and then ends the request like any other.
+    fn read_eose(&mut self, is_exhaustive: bool, notice: Option<Notice>) -> Reply {
+        let has_empty_filter = std::mem::take(&mut self.is_matched).contains(&false);
+        match notice {
+            Some(Notice { text, .. }) if has_empty_filter => {
+                return Reply::Refused(notice_cause(text));
+            }
+            Some(Notice { text, is_for_one_request: true }) => self.own_notice = Some(text),
+            Some(_) | None => {}
+        }
+        self.connection.link().usage.lock().accepted_filter = self.filters.first().cloned();
+        Reply::Eose { is_exhaustive }
+    }
+
+    fn bytes(&self) -> usize {
+        self.filters.iter().map(length).sum()
+    }
+}
+
+fn notice_cause(text: String) -> Cause {
+    if is_rate_limit(&text) { Cause::RateLimited(text) } else { Cause::Notice(text) }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let link = self.connection.link();
+        let lost_bytes = (!self.has_answer && link.is_cut()).then(|| self.bytes());
+        let mut usage = link.usage.lock();
+        usage.subscriptions -= 1;
+        usage.new_requests -= usize::from(!self.has_answer);
+        usage.lost_request_bytes = usage.lost_request_bytes.max(lost_bytes);
+    }
+}

@@ -66,8 +66,8 @@ impl OwnerService {
             match cause {
                 Delay::PluginFailed | Delay::StoreFailed => return Err(text.into()),
                 Delay::RateLimited => return Err(retry(text, retry_after)),
-                // The others need not wait for this one.
-                Delay::ConnectionLost if events.len() > 1 => {
+                // The others need not wait as long as this one.
+                Delay::ConnectionLost if relay.is_closed() && events.len() > 1 => {
                     return Err(retry(text, Duration::ZERO));
                 }
                 _ if next.as_ref().is_some_and(|(_, earlier)| *earlier <= retry_after) => {}

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use nostr_gateway_protocol::{Event, EventId, PublicKey};
 
 use super::{
+    INDEX_RELAYS,
     lists::{self, FOLLOWS, ListedRelays, RELAY_LIST},
     plan::KnownRelayList,
     relay_address::{AddressRefusal, AddressRules, RelayAddress},
@@ -150,12 +151,16 @@ impl AuthorLists {
         if !is_news(self.relays.get(&event.pubkey).map(|(version, _)| *version)) {
             return ListChange::Nothing;
         }
-        let relays = lists::write_relays(event, &self.rules);
+        // Many people list an index relay, but it has no notes of theirs.
+        let has_notes = |relay: &RelayAddress| !INDEX_RELAYS.contains(&relay.as_str());
+        let mut relays = lists::write_relays(event, &self.rules);
+        relays.relays.retain(has_notes);
         let before = self.relays.insert(event.pubkey, (version, relays.clone()));
         let mut same = before.is_some_and(|(_, before)| before.relays == relays.relays);
         if self.roots.contains(&event.pubkey) {
-            let own =
+            let mut own =
                 [relays.relays, lists::relays_marked(event, "read", &self.rules).relays].concat();
+            own.retain(has_notes);
             same &= self.own_relays.insert(event.pubkey, own.clone()) == Some(own);
         }
         if same { ListChange::Nothing } else { ListChange::Relays }

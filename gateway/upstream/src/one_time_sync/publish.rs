@@ -26,8 +26,8 @@ const MAX_REFUSALS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often the connection may end on one event.
 const MAX_LOSSES: u32 = 5;
-/// The sync ends when the relay's pause for the rate has grown beyond this: after about two minutes.
-const MAX_PAUSE: Duration = Duration::from_secs(100);
+/// The sync ends if the relay limits the rate, and would accept nothing for this long.
+const MAX_WAIT: Duration = Duration::from_secs(240);
 /// If the relay refuses this many events before accepting one, the sync ends.
 const REFUSALS: u64 = 20;
 
@@ -111,6 +111,7 @@ impl SyncRun<'_> {
         if client.is_closed() {
             return Ok(Some(offer));
         }
+        let mut progress = (self.counts.change().sent, Instant::now());
         let (cause, text) = loop {
             let look_up = async {
                 let is_gone = offer.read_at.elapsed() > RECHECK_AFTER
@@ -126,9 +127,14 @@ impl SyncRun<'_> {
                 SendResult::Refused { refusal, text } => {
                     self.not_taken(text, refusal.is_failure())?
                 }
-                SendResult::Later { cause: Delay::RateLimited, retry_after, .. }
-                    if retry_after <= MAX_PAUSE =>
-                {
+                SendResult::Later { cause: Delay::RateLimited, text, retry_after } => {
+                    let sent = self.counts.change().sent;
+                    if sent > progress.0 {
+                        progress = (sent, Instant::now());
+                    }
+                    if progress.1.elapsed() + retry_after > MAX_WAIT {
+                        break (Delay::RateLimited, text);
+                    }
                     sleep(retry_after).await;
                     continue;
                 }

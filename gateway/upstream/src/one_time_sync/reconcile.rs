@@ -11,8 +11,9 @@ use tokio::sync::mpsc;
 
 use super::{MAX_EVENTS, RelaySyncError, SyncRun};
 use crate::{
-    backfill::{Listing, Pager, Reconciler},
+    backfill::{BackfillError, Listing, Pager, Reconciler},
     intake::IntakeBatch,
+    relays::Cause,
 };
 
 impl SyncRun<'_> {
@@ -124,10 +125,15 @@ impl SyncRun<'_> {
         remote_ids: &mut HashSet<EventId>,
     ) -> Result<(), RelaySyncError> {
         let is_stored = self.wanted.down && !self.wanted.dry_run;
+        let only_sends = !self.wanted.down && !self.wanted.dry_run;
         let mut pager = Pager::new(&self.client, &self.wanted.filter, self.span());
         loop {
             let takes = |event: &Event| remote_ids.insert(event.id) && is_stored;
-            let page = pager.next_page(intake_batch, 0, takes).await?;
+            let page = match pager.next_page(intake_batch, 0, takes).await {
+                // An empty relay that greets each request answers like this. Sending needs no whole list.
+                Err(BackfillError::Unanswered(Cause::Notice(_))) if only_sends => return Ok(()),
+                page => page?,
+            };
             self.counts.change().cut_seconds += page.cut_seconds.len() as u64;
             // The observer has counted them.
             intake_batch.take_settled();

@@ -4,17 +4,15 @@
 //! that hardly any stored ones are. If the relay allows only one subscription, it is shared with the
 //! backfill, and requests the events from the time in between when it opens again.
 
-use std::{
-    collections::{BTreeSet, HashMap, HashSet},
-    future::poll_fn,
-    task::Poll,
-    time::Duration,
-};
+mod progress;
+mod refusals;
+
+use std::{collections::HashSet, future::poll_fn, task::Poll, time::Duration};
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use nostr_gateway_pipeline::{Span, upstream_store::QueryPartId};
 use nostr_gateway_protocol::Filter;
-use nostr_gateway_sys::{backoff::doubled, clock::unix_now};
+use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -29,23 +27,16 @@ use crate::{
     config::History,
     intake::IntakeBatch,
     relay_query::{self, RelayQuery},
-    relays::{Cause, Connection, Diagnosis, RelayClientError, Reply, RequestLimits, Subscription},
+    relays::{Connection, Diagnosis, RelayClientError, Reply, RequestLimits, Subscription},
 };
+use refusals::{Refusal, describe};
 
 /// Subscriptions, for a relay that does not announce a limit; the backfill uses one more.
 const SUBSCRIPTIONS: usize = 6;
 /// How often the progress of live events is saved on a lasting connection.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(240);
-/// The first delay after the relay closed a subscription; doubled after each further time.
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// A sole subscription also requests events from this long before the backfill started, in seconds.
 const OVERLAP: u64 = 60;
-/// A subscription that was open this long resets the backoff.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// Refusals in a row that are not shown, because a narrower or repeated request may well succeed.
-const MAX_QUIET_RETRIES: u32 = 4;
-
 /// One live subscription.
 struct Open {
     subscription: Subscription,
@@ -75,12 +66,6 @@ enum LiveEvent {
     /// The sole subscription is needed for the backfill.
     Needed,
     Clock,
-}
-
-/// A subscription that the relay has refused, with the query of each filter.
-struct Refusal {
-    parts: Vec<QueryPartId>,
-    cause: Cause,
 }
 
 /// The live subscriptions of one connection.
@@ -297,60 +282,6 @@ impl LiveSubscriptions<'_> {
         }
     }
 
-    fn closed(&mut self, at: usize, cause: Cause) {
-        let Open { subscription, filters, opened, is_live, .. } = self.open.swap_remove(at);
-        if opened.elapsed() >= STABLE_AFTER {
-            self.ends = 0;
-        }
-        let parts: Vec<QueryPartId> = filters.iter().map(|(part, _)| *part).collect();
-        // It may take long until it is open again; events that are missed until then are fetched afterwards.
-        self.signals.missed(parts.iter().copied());
-        if is_live {
-            self.refused(describe(&cause));
-        } else if self.diagnosis.is_none() {
-            let client = self.client;
-            self.diagnosis = Some(Box::pin(async move {
-                let diagnosis = client.diagnose(subscription, cause.clone()).await;
-                LiveEvent::Diagnosed(Refusal { parts, cause }, diagnosis)
-            }));
-        }
-    }
-
-    fn diagnosed(&mut self, Refusal { parts, cause }: Refusal, diagnosis: Diagnosis) {
-        self.diagnosis = None;
-        let may_succeed = match diagnosis {
-            Diagnosis::Narrowed | Diagnosis::Passed => true,
-            Diagnosis::FilterRefused(at) => {
-                self.apart.insert(parts[at]) && parts.iter().any(|part| *part != parts[at])
-            }
-            Diagnosis::RefusesAll | Diagnosis::Unknown => false,
-        };
-        if may_succeed && self.quiet_retries < MAX_QUIET_RETRIES {
-            self.quiet_retries += 1;
-            self.again.get_or_insert_with(Instant::now);
-        } else {
-            self.refused(describe(&cause));
-        }
-    }
-
-    /// Schedules another attempt to subscribe.
-    fn refused(&mut self, why: String) {
-        let pause = doubled(MIN_BACKOFF, self.ends, MAX_BACKOFF);
-        self.ends = self.ends.saturating_add(1);
-        let again = (Instant::now() + pause).max(self.client.next_request_at());
-        self.again = Some(self.again.map_or(again, |at| at.max(again)));
-        let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
-        tracing::warn!(
-            stream,
-            url,
-            why,
-            pause_s = pause.as_secs(),
-            "no live events from the relay; resubscribing"
-        );
-        self.report_partial(why);
-        self.signals.set_ready();
-    }
-
     /// Opens missing subscriptions, and closes those that are no longer wanted.
     async fn subscribe(&mut self, demand: &RelayQuery) -> Result<(), RelayClientError> {
         let limits = self.client.limits();
@@ -466,90 +397,5 @@ impl LiveSubscriptions<'_> {
             self.pending.ended(self.mark, Some(Span { from: 0, until: self.caught_up_at }));
             self.mark = self.pending.open();
         }
-    }
-
-    /// Records how far live events are complete, once all of them are committed.
-    async fn settle(&mut self) {
-        let settled = self.intake_batch.take_settled();
-        if self.pending.settled(&settled) > 0 {
-            // Events that could not be stored must be fetched again, so no span that contains them is
-            // complete. The subscription that returned them may have ended.
-            let parts: HashSet<QueryPartId> = self.wanted.iter().map(|(part, _)| *part).collect();
-            // They may be older than the overlap of the backfill.
-            let failed: BTreeSet<u64> =
-                settled.iter().filter_map(|(_, how)| how.failed()).collect();
-            let backfill = &self.relay.backfill;
-            for part in &parts {
-                // A coverage that cannot be loaded is not extended either.
-                let Ok(coverage) = backfill.coverage(*part).await else { continue };
-                let mut coverage = coverage.lock().await;
-                coverage.cut(&failed);
-                coverage.save(&*backfill.store).await;
-            }
-            self.signals.missed(parts);
-            let now = unix_now();
-            self.open.iter_mut().for_each(|open| open.since = now);
-        }
-        let backfill = &self.relay.backfill;
-        for Span { until, .. } in self.pending.complete() {
-            let live = self.open.iter().filter(|open| open.is_live);
-            let live = live.map(|open| (&open.filters[..], open.since));
-            for (part, from) in all_live(&self.wanted, live) {
-                // The next checkpoint covers the same time.
-                let Ok(coverage) = backfill.coverage(part).await else { continue };
-                let mut coverage = coverage.lock().await;
-                coverage.add(Span { from, until });
-                coverage.save_if_due(&*backfill.store).await;
-            }
-        }
-    }
-}
-
-fn describe(cause: &Cause) -> String {
-    match cause {
-        Cause::Silent(timeout) => {
-            format!("the relay did not answer the subscription within {} s", timeout.as_secs())
-        }
-        Cause::Notice(text) => format!("the relay closed the subscription: notice: {text}"),
-        Cause::RateLimited(text) | Cause::Closed(text) => {
-            format!("the relay closed the subscription: {text}")
-        }
-        cause => cause.to_string(),
-    }
-}
-
-/// The queries whose filters are all in live subscriptions, and since when.
-fn all_live<'a>(
-    wanted: &[(QueryPartId, Filter)],
-    live: impl Iterator<Item = (&'a [(QueryPartId, Filter)], u64)>,
-) -> HashMap<QueryPartId, u64> {
-    let live: Vec<_> = live.collect();
-    let mut parts: HashMap<QueryPartId, Option<u64>> = HashMap::new();
-    for filter in wanted {
-        let open = live.iter().find(|(filters, _)| filters.contains(filter));
-        let since = parts.entry(filter.0).or_insert(Some(0));
-        *since = since.zip(open).map(|(since, (_, from))| since.max(*from));
-    }
-    parts.into_iter().filter_map(|(part, since)| Some((part, since?))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_part_is_live_when_all_its_filters_are() {
-        let filter = |kind: u16| Filter { kinds: Some(vec![kind]), ..Filter::default() };
-        let wanted: Vec<(QueryPartId, Filter)> =
-            [(1, 0), (1, 1), (2, 2)].map(|(part, kind)| (part, filter(kind))).to_vec();
-        let of = |live: &[(&[(QueryPartId, Filter)], u64)]| all_live(&wanted, live.iter().copied());
-        assert_eq!(of(&[]), HashMap::new());
-        let first = (&wanted[..1], 10);
-        assert_eq!(of(&[first]), HashMap::new());
-        assert_eq!(of(&[first, (&wanted[1..], 20)]), HashMap::from([(1, 20), (2, 20)]));
-        assert_eq!(of(&[first, (&wanted[2..], 20)]), HashMap::from([(2, 20)]));
-        // This filter no longer belongs to the query.
-        let former = [(1, filter(9))];
-        assert_eq!(of(&[first, (&former[..], 20)]), HashMap::new());
     }
 }

@@ -34,6 +34,11 @@ impl Purpose {
     pub(super) const fn is_visit(self) -> bool {
         matches!(self, Self::Delivery | Self::Lookup)
     }
+
+    /// Whether it ends by itself.
+    pub(super) const fn is_brief(self) -> bool {
+        self.is_visit() || matches!(self, Self::Command)
+    }
 }
 
 impl Access {

@@ -2,6 +2,7 @@
 //! too few, its turn.
 
 mod choice;
+mod endings;
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,9 +13,9 @@ use url::Url;
 
 use super::{
     Access, Connection, Purpose, RelayClientError, RemoteLimits, RemoteRelay,
-    backoff::{AttemptOutcome, MAX_BACKOFF, ReconnectBackoff},
+    backoff::{AttemptOutcome, ReconnectBackoff},
     client::{Dialed, Document, NoticeKind, NoticeReader, RelayClient, read_document},
-    limits::{GUESS_TTL, LIMIT_TTL, Limit},
+    limits::Limit,
     link::{Client, Link},
 };
 use choice::Choice;
@@ -33,10 +34,6 @@ const TURN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RELEASE_DELAY: Duration = Duration::from_millis(250);
 /// nostream loses the messages that arrive before it has looked up the rate limit of a new connection.
 const NOSTREAM_DELAY: Duration = Duration::from_millis(500);
-/// A relay that ends a connection this soon, without any answer, has turned it away.
-const TURNED_AWAY_WITHIN: Duration = Duration::from_secs(3);
-/// No relay closes the connection on a shorter request than this, in bytes.
-const MIN_FATAL_REQUEST: usize = 2_000;
 
 /// Why there is no connection, and how long none will be tried.
 #[derive(Debug, Clone)]
@@ -294,102 +291,6 @@ impl RemoteRelay {
         self.release(&link);
         if let Client::Pooled(relay) = &link.client {
             self.services.pool.remove(relay).await;
-        }
-    }
-
-    /// Learns the limit on connections if the relay refuses one beside others. Returns whether it did.
-    fn learn_from_refused_connection(&self, error: &RelayClientError) -> bool {
-        let (ttl, retry_after) = match error {
-            RelayClientError::Http { status: 429, retry_after, .. } => (LIMIT_TTL, *retry_after),
-            // The default of nginx for this, but also that of a relay that restarts.
-            RelayClientError::Http { status: 503, retry_after, .. } => (GUESS_TTL, *retry_after),
-            _ => return false,
-        };
-        let is_learned = self.learn_connection_limit(ttl);
-        if is_learned && let Some(delay) = retry_after {
-            let not_before = (error.clone(), Instant::now() + delay);
-            self.connections.state.lock().not_before = Some(not_before);
-        }
-        is_learned
-    }
-
-    /// Takes the open connections as all that the relay allows. Returns whether there are any.
-    fn learn_connection_limit(&self, ttl: Duration) -> bool {
-        let open = {
-            let mut state = self.connections.state.lock();
-            state.drop_ended();
-            state.turned_away_at = Some(Instant::now());
-            state.links.len()
-        };
-        if open > 0 {
-            self.learn("", Limit::Connections, open, ttl);
-        }
-        open > 0
-    }
-
-    fn failed(&self, error: RelayClientError, purpose: Purpose, took: Duration) -> Unavailable {
-        let requested = requested_delay(&error);
-        // These say nothing about the relay: other work may skip the address check, or use another proxy.
-        let is_of_caller = matches!(error, RelayClientError::PrivateAddress(_))
-            || purpose == Purpose::Command && requested.is_none();
-        if is_of_caller {
-            return Unavailable { error, retry_after: MAX_BACKOFF, failures: 1 };
-        }
-        // At least as long as it took, so that lookups skip a silent relay.
-        let retry_after = requested.max(Some(took));
-        self.connections.state.lock().back_off(error, AttemptOutcome::Failed { retry_after })
-    }
-
-    /// Starts the backoff after a stream has lost its connection.
-    pub(super) fn stream_lost(&self, link: &Link, why: RelayClientError) -> Unavailable {
-        let mut state = self.connections.state.lock();
-        let outcome = match &why {
-            RelayClientError::TakingTurns { .. } | RelayClientError::ClosedHere => {
-                return Unavailable { error: why, retry_after: RELEASE_DELAY, failures: 0 };
-            }
-            RelayClientError::Oversized(_) if !state.has_long_messages => {
-                AttemptOutcome::Worked(Duration::ZERO)
-            }
-            RelayClientError::Misbehaved(_) | RelayClientError::Oversized(_) => {
-                AttemptOutcome::Misbehaved
-            }
-            _ if link.usage.lock().has_answered => AttemptOutcome::Worked(link.opened_at.elapsed()),
-            _ => AttemptOutcome::Failed { retry_after: None },
-        };
-        state.has_long_messages |= matches!(why, RelayClientError::Oversized(_));
-        state.back_off(why, outcome)
-    }
-
-    /// Closes a link, and learns from the way in which it has ended.
-    pub(super) fn release(&self, link: &Link) {
-        let why = link.end_reason();
-        link.close();
-        let (has_answered, lost_request) = {
-            let usage = link.usage.lock();
-            (usage.has_answered, usage.lost_request_bytes)
-        };
-        match (why, lost_request) {
-            (Some(RelayClientError::Oversized(_)), _) => {
-                self.connections.state.lock().has_long_messages = true;
-            }
-            (Some(RelayClientError::Ended(_)), Some(bytes)) if bytes > MIN_FATAL_REQUEST => {
-                self.learn_from_fatal_request(&link.access.identity(), bytes);
-            }
-            (Some(RelayClientError::Ended(_)), _)
-                if !has_answered && link.opened_at.elapsed() < TURNED_AWAY_WITHIN =>
-            {
-                self.learn_connection_limit(GUESS_TTL);
-            }
-            _ => {}
-        }
-    }
-
-    /// Some relays close the connection on a long request. It also ends by chance, so once proves nothing.
-    fn learn_from_fatal_request(&self, identity: &str, bytes: usize) {
-        let previous = self.connections.state.lock().fatal_request_bytes.replace(bytes);
-        if previous.is_some() {
-            let max = (bytes / 2).max(MIN_FATAL_REQUEST / 2);
-            self.learn(identity, Limit::RequestBytes, max, LIMIT_TTL);
         }
     }
 }

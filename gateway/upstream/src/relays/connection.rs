@@ -34,6 +34,7 @@ impl Drop for Lease {
         {
             let mut usage = self.link.usage.lock();
             usage.users -= 1;
+            usage.brief_users -= usize::from(self.purpose.is_brief());
             usage.released_at = Instant::now();
         }
         if self.is_owner {
@@ -44,7 +45,11 @@ impl Drop for Lease {
 
 impl Lease {
     fn new(relay: Arc<RemoteRelay>, link: Arc<Link>, access: &Access, purpose: Purpose) -> Self {
-        link.usage.lock().users += 1;
+        {
+            let mut usage = link.usage.lock();
+            usage.users += 1;
+            usage.brief_users += usize::from(purpose.is_brief());
+        }
         let treatment = relay.treatment(&access.identity());
         if purpose == Purpose::Command {
             treatment.lock().refused_sends.end_pause();

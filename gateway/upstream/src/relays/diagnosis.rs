@@ -116,7 +116,10 @@ impl Prober<'_> {
     async fn run(&self) -> Result<Diagnosis, Interruption> {
         let RefusedRequest { filters, cause, others } = self.refused;
         if cause.names_subscriptions() && *others > 0 {
-            return Ok(self.learn(Limit::Subscriptions, *others, LIMIT_TTL));
+            // Below its announced limit, it may still count some that we have closed.
+            let is_announced = self.connection.announced().max_subscriptions.is_some();
+            let ttl = if is_announced { GUESS_TTL } else { LIMIT_TTL };
+            return Ok(self.learn(Limit::Subscriptions, *others, ttl));
         }
         // Another part may have learned the limit since this request was made.
         let limits = self.connection.limits();
@@ -197,12 +200,12 @@ impl Prober<'_> {
         }
         let mut lists = List::all_of(filter);
         lists.retain(|list| list.len(filter) > 1);
-        let Some(end) = self.accepted_end(filter, &lists).await? else {
+        let Some(sample) = self.accepted_sample(filter, &lists).await? else {
             return Ok(Diagnosis::FilterRefused(at));
         };
         for list in &lists {
             let others: Vec<List> = lists.iter().copied().filter(|other| other != list).collect();
-            let with_list = end.single_values(filter, &others);
+            let with_list = sample.single_values(filter, &others);
             if !self.accepts(std::slice::from_ref(&with_list)).await? {
                 return self.bisect_list(with_list, *list).await;
             }
@@ -219,7 +222,9 @@ impl Prober<'_> {
         for list in List::all_of(filter) {
             let is_long = |at: &usize| list.value_bytes(filter, *at) > USUAL_VALUE_BYTES;
             let Some(at) = (0..list.len(filter)).find(is_long) else { continue };
+            // The other lists may be too long as well.
             let long = list.slice(filter, at..at + 1);
+            let long = Sample::First.single_values(&long, &List::all_of(&long));
             let mut short = long.clone();
             for value in short.tags.iter_mut().flat_map(|(_, values)| values) {
                 value.truncate(value.floor_char_boundary(USUAL_VALUE_BYTES));
@@ -231,18 +236,18 @@ impl Prober<'_> {
         Ok(None)
     }
 
-    /// Finds a narrowest variant that the relay accepts. There are two, because it may refuse one value.
-    async fn accepted_end(
+    /// Finds a narrowest variant that the relay accepts. There are several, because it may refuse some values.
+    async fn accepted_sample(
         &self,
         filter: &Filter,
         lists: &[List],
-    ) -> Result<Option<End>, Interruption> {
+    ) -> Result<Option<Sample>, Interruption> {
         if lists.is_empty() {
             return Ok(None);
         }
-        for end in [End::First, End::Last] {
-            if self.accepts(&[end.single_values(filter, lists)]).await? {
-                return Ok(Some(end));
+        for sample in [Sample::First, Sample::Last, Sample::Middle] {
+            if self.accepts(&[sample.single_values(filter, lists)]).await? {
+                return Ok(Some(sample));
             }
         }
         Ok(None)
@@ -337,17 +342,19 @@ impl Prober<'_> {
 
 /// Which value stands for a list in the narrowest variant of a filter.
 #[derive(Clone, Copy)]
-enum End {
+enum Sample {
     First,
+    Middle,
     Last,
 }
 
-impl End {
+impl Sample {
     /// The filter with only this value in each of the lists.
     fn single_values(self, filter: &Filter, lists: &[List]) -> Filter {
         lists.iter().fold(filter.clone(), |filter, list| {
             let at = match self {
                 Self::First => 0,
+                Self::Middle => list.len(&filter) / 2,
                 Self::Last => list.len(&filter) - 1,
             };
             list.slice(&filter, at..at + 1)

@@ -36,6 +36,8 @@ pub(super) struct Usage {
     /// The parts that hold a [`Connection`](super::Connection) to it, and when the last one has let go.
     pub users: usize,
     pub released_at: Instant,
+    /// Those users that end by themselves: visits and commands.
+    pub brief_users: usize,
     pub subscriptions: usize,
     /// Subscriptions without any answer yet.
     pub new_requests: usize,
@@ -55,6 +57,7 @@ impl Link {
         let usage = Usage {
             users: 0,
             released_at: now,
+            brief_users: 0,
             subscriptions: 0,
             new_requests: 0,
             lost_request_bytes: None,

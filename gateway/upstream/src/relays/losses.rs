@@ -6,14 +6,16 @@
 use std::{collections::HashMap, time::Duration};
 
 use nostr_gateway_protocol::EventId;
+use nostr_gateway_sys::backoff::doubled;
+use tokio::time::Instant;
 
 /// Relays close the connection on messages that are too long for them, but not on shorter ones than this.
 pub(super) const LARGE_EVENT_BYTES: usize = 16 * 1_024;
 /// Why the event was given up.
 pub const ENDS_CONNECTION: &str = "the relay closes the connection on this event";
-/// Before a suspect is sent again. Other events are sent meanwhile.
-const SUSPECT_DELAYS: [Duration; 3] =
-    [Duration::from_secs(2), Duration::from_secs(10), Duration::from_secs(60)];
+/// Before a suspect is sent again. It doubles with each loss, because each costs other work its connection.
+const MIN_DELAY: Duration = Duration::from_secs(2);
+const MAX_DELAY: Duration = Duration::from_secs(600);
 const MAX_EVENTS: usize = 1_024;
 
 /// The events that were in flight when a connection to one relay ended, and have had no answer since.
@@ -24,15 +26,19 @@ pub(super) struct LostEvents {
     answers: u64,
     /// The length of the shortest large event that was given up.
     fatal_len: Option<usize>,
+    /// Losses of suspects since the last answer, and until when no suspect is sent for that.
+    in_a_row: u32,
+    paused_until: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Losses {
     is_large: bool,
-    count: usize,
+    count: u32,
     strikes: usize,
     /// The relay's answers at the last loss.
     answers: u64,
+    not_before: Option<Instant>,
 }
 
 impl LostEvents {
@@ -43,15 +49,22 @@ impl LostEvents {
         self.is_fatal(len) || self.events.get(id).is_some_and(|losses| losses.count >= min_losses)
     }
 
+    /// When the event may be sent; `None` or a time in the past if now.
+    pub fn due(&self, id: &EventId) -> Option<Instant> {
+        self.events.get(id)?.not_before.map(|own| self.paused_until.map_or(own, |all| all.max(own)))
+    }
+
     pub fn record_answer(&mut self, id: &EventId, len: usize) {
+        self.in_a_row = 0;
+        self.paused_until = None;
         self.answers += 1;
         self.events.remove(id);
         self.fatal_len.take_if(|fatal| *fatal <= len);
     }
 
     /// Records that the connection ended on this event; `was_alone` if no other event and no new request was in
-    /// flight. Returns the delay before it is sent again, or `None` if it is given up.
-    pub fn record_loss(&mut self, id: EventId, len: usize, was_alone: bool) -> Option<Duration> {
+    /// flight. Returns whether it is given up.
+    pub fn record_loss(&mut self, id: EventId, len: usize, was_alone: bool) -> bool {
         if self.events.len() >= MAX_EVENTS {
             self.events.clear();
         }
@@ -72,12 +85,16 @@ impl LostEvents {
             if is_large && !is_fatal {
                 self.fatal_len = Some(len);
             }
-            return None;
+            return true;
         }
-        if !was_suspect {
-            return Some(Duration::ZERO);
+        if was_suspect {
+            let now = Instant::now();
+            losses.not_before =
+                Some(now + doubled(MIN_DELAY, losses.count.saturating_sub(2), MAX_DELAY));
+            self.paused_until = Some(now + doubled(MIN_DELAY, self.in_a_row, MAX_DELAY));
+            self.in_a_row = self.in_a_row.saturating_add(1);
         }
-        Some(SUSPECT_DELAYS[losses.count.saturating_sub(2).min(SUSPECT_DELAYS.len() - 1)])
+        false
     }
 
     fn is_fatal(&self, len: usize) -> bool {
@@ -109,7 +126,7 @@ mod tests {
             let mut lost = LostEvents::default();
             let position = history.chars().position(|loss| {
                 lost.record_answer(&OTHER, 1);
-                lost.record_loss(EVENT, len, loss == 'x').is_none()
+                lost.record_loss(EVENT, len, loss == 'x')
             });
             assert_eq!(position.map(|at| at + 1), given_up_at, "{len}: {history}");
         }
@@ -119,8 +136,12 @@ mod tests {
     fn no_event_is_given_up_while_the_relay_answers_nothing() {
         let mut lost = LostEvents::default();
         for _ in 0..20 {
-            assert!(lost.record_loss(OTHER, 1, true).is_some());
-            assert!(lost.record_loss(EVENT, 2 * LARGE_EVENT_BYTES, true).is_some());
+            assert!(!lost.record_loss(OTHER, 1, true));
+            assert!(!lost.record_loss(EVENT, 2 * LARGE_EVENT_BYTES, true));
         }
+        assert!(
+            lost.due(&OTHER) > Some(Instant::now() + MAX_DELAY / 2),
+            "suspects are rarely sent"
+        );
     }
 }

@@ -67,7 +67,7 @@ pub enum Delay {
     RefusesAll,
     /// The relay has refused it, but perhaps refuses everything for now.
     Unclear(PublishRefusal),
-    /// The connection has ended.
+    /// The connection has ended, now or at earlier attempts.
     ConnectionLost,
     /// A plugin for outgoing events has failed, or is missing.
     PluginFailed,
@@ -146,10 +146,15 @@ impl Connection {
         if let Some(until) = self.relay().pacing.events_paused_until() {
             return Some(later(Delay::RateLimited, &SLOW_DOWN, until - now));
         }
+        // A person is waiting, and the command ends by itself.
+        let skips_backoff = self.purpose() == Purpose::Command;
+        let after_loss = self.relay().lost_events.lock().due(id);
+        if let Some(due) = after_loss.filter(|due| *due > now && !skips_backoff) {
+            return Some(later(Delay::ConnectionLost, &ENDS_CONNECTION, due - now));
+        }
         let mut treatment = self.treatment().lock();
         let sends = &mut treatment.refused_sends;
-        // A person is waiting, and the command ends by itself.
-        if self.purpose() == Purpose::Command && sends.contains(id) {
+        if skips_backoff && sends.contains(id) {
             return None;
         }
         if let Some(due) = sends.due(id).filter(|due| *due > now) {
@@ -239,15 +244,14 @@ impl Connection {
 
     fn lost(&self, event: &Event, error: &RelayClientError, was_alone: bool) -> SendResult {
         let len = event.json().len();
-        match self.relay().lost_events.lock().record_loss(event.id, len, was_alone) {
-            Some(delay) => later(Delay::ConnectionLost, error, delay),
-            None => {
-                let is_large = len > LARGE_EVENT_BYTES;
-                SendResult::Refused {
-                    refusal: if is_large { PublishRefusal::TooLong } else { PublishRefusal::Other },
-                    text: format!("{ENDS_CONNECTION} ({len} bytes)"),
-                }
-            }
+        let mut lost_events = self.relay().lost_events.lock();
+        if !lost_events.record_loss(event.id, len, was_alone) {
+            return later(Delay::ConnectionLost, error, time_until(lost_events.due(&event.id)));
+        }
+        let is_large = len > LARGE_EVENT_BYTES;
+        SendResult::Refused {
+            refusal: if is_large { PublishRefusal::TooLong } else { PublishRefusal::Other },
+            text: format!("{ENDS_CONNECTION} ({len} bytes)"),
         }
     }
 }

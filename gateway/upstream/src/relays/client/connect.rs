@@ -262,12 +262,12 @@ async fn websocket(
     match timeout_at(deadline, client_async_with_config(request, counted, Some(config))).await {
         Ok(Ok((socket, _))) => Ok(socket),
         Ok(Err(error)) if url.scheme() == "ws" && suggests_tls(&error) => {
-            Err(RelayClientError::Unreachable(format!(
-                "no websocket: {error}; if this port speaks TLS, use wss:// instead of ws://"
+            Err(RelayClientError::NoWebsocket(format!(
+                "{error}; if this port speaks TLS, use wss:// instead of ws://"
             )))
         }
         Ok(Err(Error::Http(answer))) => Err(http(&answer)),
-        Ok(Err(error)) => Err(RelayClientError::Unreachable(format!("no websocket: {error}"))),
+        Ok(Err(error)) => Err(RelayClientError::NoWebsocket(error.to_string())),
         Err(_) => Err(RelayClientError::Slow { what: "websocket", after }),
     }
 }

@@ -10,6 +10,9 @@ pub enum RelayClientError {
     /// No address, no TCP connection or no TLS.
     #[error("{0}")]
     Unreachable(String),
+    /// The server has ended or broken off the websocket upgrade.
+    #[error("no websocket: {0}")]
+    NoWebsocket(String),
     /// The name in an untrusted URL leads to a private address.
     #[error("{0} is a private address")]
     PrivateAddress(String),

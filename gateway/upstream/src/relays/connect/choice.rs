@@ -88,17 +88,16 @@ impl State {
     }
 
     /// Finds the link that gives way. Context does so at once, because it can poll on its stream's connection.
-    /// Commands and visits end by themselves.
+    /// Commands and visits end by themselves, also on a link that they share.
     fn take_turns(&self, purpose: Purpose) -> Choice {
         if self.turned_away_at.is_none_or(|at| at.elapsed() >= ROOM_CHECK_INTERVAL) {
             return Choice::Open;
         }
         let turn = if purpose == Purpose::Stream { STREAM_TURN } else { SHORT_TURN };
-        let context = self.links.iter().find(|link| link.purpose == Purpose::Context);
-        let stream = self
-            .links
-            .iter()
-            .find(|link| link.purpose == Purpose::Stream && link.opened_at.elapsed() >= turn);
+        let mut links = self.links.iter().filter(|link| link.usage.lock().brief_users == 0);
+        let context = links.clone().find(|link| link.purpose == Purpose::Context);
+        let stream =
+            links.find(|link| link.purpose == Purpose::Stream && link.opened_at.elapsed() >= turn);
         context.or(stream).map_or(Choice::Wait, |link| Choice::Replace(link.clone()))
     }
 }

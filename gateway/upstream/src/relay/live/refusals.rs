@@ -1,0 +1,93 @@
+//! Decides when to subscribe again after the relay has refused or ended a live subscription.
+
+use std::time::Duration;
+
+use nostr_gateway_pipeline::upstream_store::QueryPartId;
+use nostr_gateway_sys::backoff::doubled;
+use tokio::time::Instant;
+
+use super::{LiveEvent, LiveSubscriptions, Open};
+use crate::relays::{Cause, Diagnosis};
+
+/// The first delay after the relay closed a subscription; doubled after each further time.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+/// A subscription that was open this long resets the backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// Refusals in a row that are not shown, because a narrower or repeated request may well succeed.
+const MAX_QUIET_RETRIES: u32 = 4;
+
+/// A subscription that the relay has refused, with the query of each filter.
+pub(super) struct Refusal {
+    parts: Vec<QueryPartId>,
+    cause: Cause,
+}
+
+impl LiveSubscriptions<'_> {
+    pub(super) fn closed(&mut self, at: usize, cause: Cause) {
+        let Open { subscription, filters, opened, is_live, .. } = self.open.swap_remove(at);
+        if opened.elapsed() >= STABLE_AFTER {
+            self.ends = 0;
+        }
+        let parts: Vec<QueryPartId> = filters.iter().map(|(part, _)| *part).collect();
+        // It may take long until it is open again; events that are missed until then are fetched afterwards.
+        self.signals.missed(parts.iter().copied());
+        if is_live {
+            self.refused(describe(&cause));
+        } else if self.diagnosis.is_none() {
+            let client = self.client;
+            self.diagnosis = Some(Box::pin(async move {
+                let diagnosis = client.diagnose(subscription, cause.clone()).await;
+                LiveEvent::Diagnosed(Refusal { parts, cause }, diagnosis)
+            }));
+        }
+    }
+
+    pub(super) fn diagnosed(&mut self, Refusal { parts, cause }: Refusal, diagnosis: Diagnosis) {
+        self.diagnosis = None;
+        let may_succeed = match diagnosis {
+            Diagnosis::Narrowed | Diagnosis::Passed => true,
+            Diagnosis::FilterRefused(at) => {
+                self.apart.insert(parts[at]) && parts.iter().any(|part| *part != parts[at])
+            }
+            Diagnosis::RefusesAll | Diagnosis::Unknown => false,
+        };
+        if may_succeed && self.quiet_retries < MAX_QUIET_RETRIES {
+            self.quiet_retries += 1;
+            self.again.get_or_insert_with(Instant::now);
+        } else {
+            self.refused(describe(&cause));
+        }
+    }
+
+    /// Schedules another attempt to subscribe.
+    pub(super) fn refused(&mut self, why: String) {
+        let pause = doubled(MIN_BACKOFF, self.ends, MAX_BACKOFF);
+        self.ends = self.ends.saturating_add(1);
+        let again = (Instant::now() + pause).max(self.client.next_request_at());
+        self.again = Some(self.again.map_or(again, |at| at.max(again)));
+        let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
+        tracing::warn!(
+            stream,
+            url,
+            why,
+            pause_s = pause.as_secs(),
+            "no live events from the relay; resubscribing"
+        );
+        self.report_partial(why);
+        self.signals.set_ready();
+    }
+}
+
+pub(super) fn describe(cause: &Cause) -> String {
+    match cause {
+        Cause::Silent(timeout) => {
+            format!("the relay did not answer the subscription within {} s", timeout.as_secs())
+        }
+        Cause::Notice(text) => format!("the relay closed the subscription: notice: {text}"),
+        Cause::RateLimited(text) | Cause::Closed(text) => {
+            format!("the relay closed the subscription: {text}")
+        }
+        cause => cause.to_string(),
+    }
+}

@@ -106,4 +106,3 @@ def wait_for_job(world: World, at: Gateway, dice: Random) -> None:
     wait_until(lambda: event.id in at.export(), f"{at} releases {event}")
     assert deleted.id not in at.export(), f"{at} has released {deleted}, which its operator deleted"
     event.acknowledged = True
-    at.dropped.remove(event.id)

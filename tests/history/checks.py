@@ -3,6 +3,7 @@
 from typing import Iterator
 
 from gateways import Gateway
+from losses import must_keep
 from model import (
     ANSWERS,
     DELETION,
@@ -19,7 +20,7 @@ from model import (
     obsoletes,
     profiles,
 )
-from snapshot import Snapshot, Violation, may_evict
+from snapshot import Snapshot, Violation
 from web import FETCH
 from world import World
 
@@ -106,13 +107,18 @@ def unhidden(now: Snapshot) -> Iterator[Violation]:
 def lost(now: Snapshot) -> Iterator[Violation]:
     """An acknowledged event stays at its gateway, in its topics. So a public version outlives private ones."""
     for at in now.world.gateways:
-        for event in now.current:
-            if event.origin != at.name or not event.acknowledged or event.id in at.dropped or may_evict(at, event):
-                continue
+        for event in must_keep(now.world, at):
             if event not in now.stored[at]:
                 yield Violation(f"{at} has lost {event}", event)
             elif event.kind not in REQUESTS and (missing := event.topics - now.topics(at, event)):
                 yield Violation(f"{at} does not have {event} in {missing}", event)
+
+
+def lost_in_restore(now: Snapshot) -> Iterator[Violation]:
+    """A gateway has its acknowledged events until a restore, and those of the backup right after it."""
+    for at, event, when, is_stored in now.world.inventory:
+        if not is_stored:
+            yield Violation(f"{at} lacked {event} {when}", event)
 
 
 def must_reach(now: Snapshot, new: Event, old: Event, peer: Gateway, link: str) -> bool:
@@ -251,6 +257,6 @@ def misbehaved(world: World) -> Iterator[Violation]:
     yield from map(Violation, world.counted_violations)
 
 
-ALWAYS = [leaked, leaked_file, leaked_by_plugin, misplaced, unhidden, oversent]
+ALWAYS = [leaked, leaked_file, leaked_by_plugin, misplaced, unhidden, oversent, lost_in_restore]
 EVENTUALLY = [lost, obsolete, diverged, incomplete, unrouted, without_context, unbridged, incomplete_timeline]
 EVENTUALLY += [missing_file, obsolete_file]

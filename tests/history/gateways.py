@@ -18,7 +18,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import client
 import websocket
-from model import DAY, PRIVATE_TOPIC, Event, Rules
+from model import DAY, PRIVATE_TOPIC, Event, Loss, Rules
 
 TIMEOUT = 120
 
@@ -65,8 +65,10 @@ class Gateway:
         self.id, self.state, self.days, self.joined = "", "down", 0, {topics[0]}
         self.rules, self.rules_of_backup = Rules(), Rules()
         self.evicted_kinds: list[int] = []
-        # Ids that a ban or a restore may have taken from here. They return if a neighbor has them.
-        self.dropped: set[str] = set()
+        # Ids that its operator may have taken from here. They return if a neighbor has them.
+        self.dropped: dict[str, Loss] = {}
+        self.dropped_of_backup: dict[str, Loss] = {}
+        self.events_before_backup = 0
         # Ids that may be waiting for a retry with backoff, and are due only after `topic sync`.
         self.deferred: set[str] = set()
         # Ids that its rules may have refused at any time. A stream need not read them again.

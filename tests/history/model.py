@@ -1,6 +1,7 @@
 """The model: what makes an event obsolete, where it may be, and what a gateway may refuse. It has no I/O."""
 
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Any, Optional
 
 PROFILE, NOTE, FOLLOWS, DELETION, VANISH, ARTICLE = 0, 1, 3, 5, 62, 30023
@@ -81,6 +82,16 @@ def allowed_topics(event: Event, events: list[Event]) -> set[str]:
     # A request also enters the topic in which a copy of its target was looked up.
     routed = PUBLIC_TOPICS if event.kind in REQUESTS and targets and event.origin != RELAY else set()
     return routed.union(*(own_topics(other, events) for other in [event, *targets]))
+
+
+class Loss(Enum):
+    """Why a gateway may lack an event that it has acknowledged."""
+
+    RESTORE = "newer than a restored backup"
+    MACHINE = "on a machine without a backup"
+    BAN = "by a banned author"
+    DELETE = "deleted by the operator"
+    RETENTION = "under a retention rule"
 
 
 @dataclass

@@ -14,6 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Callable, Iterable, Optional
 
+import losses
 from gateways import Gateway, Key, separate, wait_until
 from model import (
     ANSWERS,
@@ -32,6 +33,7 @@ from model import (
     REQUESTS,
     VANISH,
     Event,
+    Loss,
     Rules,
     allowed_topics,
     obsoletes,
@@ -363,7 +365,7 @@ def ban(world: World, at: Gateway, dice: Random) -> None:
     author = dice.choice([author for author in AUTHORS if author != at.owner])
     at.run("ban", "--key", world.keys[author].public)
     at.rules.banned.add(author)
-    at.dropped |= {event.id for event in world.events if event.author == author}
+    losses.drop(at, (event for event in world.events if event.author == author), Loss.BAN)
     world.log(f"ban {author}", at)
 
 
@@ -393,7 +395,7 @@ def operator_delete(world: World, at: Gateway, dice: Random) -> None:
     if event := any_event(world, dice, lambda event: event.topics & at.joined):
         at.run("delete", json.dumps({"ids": [event.id]}), "--yes")
         at.rules.deleted.add(event.id)
-        at.dropped.add(event.id)
+        losses.drop(at, [event], Loss.DELETE)
         world.log(f"the operator deletes {event}", at, [event])
 
 
@@ -485,6 +487,7 @@ def rejoin(world: World, at: Gateway, _: Random) -> None:
 def backup(world: World, at: Gateway, dice: Random) -> None:
     rejoin(world, at, dice)
     (at.home / "backup").unlink(missing_ok=True)
+    losses.record_backup(world, at)
     at.run("backup", at.home / "backup")
     at.rules_of_backup = deepcopy(at.rules)
     world.log("backup", at)
@@ -500,12 +503,14 @@ def restore(world: World, at: Gateway, dice: Random) -> None:
     set_policy(at, at.rules.policy)
     world.is_informed(at)
     before = at.export()
+    losses.take_inventory(world, at, "before a restore")
+    losses.record_restore(world, at)
     at.run("restore", at.home / "backup", "--force")
+    losses.take_inventory(world, at, "after a restore")
     requests, after = [e for e in world.events if e.kind in REQUESTS and e.id in before], at.export()
     for event in (event for event in world.events if event.id in after):
         assert not any(obsoletes(request, event) for request in requests), f"{at} has restored the deleted {event}"
     at.due_context.clear()
-    at.dropped |= {event.id for event in world.events}
     world.log(f"restore, with {at.rules}", at)
 
 
@@ -513,11 +518,11 @@ def restore(world: World, at: Gateway, dice: Random) -> None:
 def restore_and_import(world: World, at: Gateway, dice: Random) -> None:
     """Follows the manual, which loses no event that the restored rules accept."""
     time.sleep(SHARING_DELAY)
-    dropped = set(at.dropped)
+    dropped = dict(at.dropped)
     restore(world, at, dice)
     lines = at.run("export", data=next(at.data.glob("before-restore*")))
     import_lines(world, at, lines, *(["--budget"] if "--budget" in at.run("import", "--help") else []))
-    at.dropped = dropped | {event.id for event in world.events if at.rules.may_refuse(event, False)}
+    losses.record_import(world, at, dropped)
 
 
 @operation(1)
@@ -589,11 +594,11 @@ def lose_machine(world: World, at: Gateway, dice: Random) -> None:
         revive(world, world.laptop)
         rejoin(world, world.laptop, dice)
         await_same_members(world, world.laptop)
+    losses.take_inventory(world, at, "before the loss of its machine")
     world.stop(at, signal.SIGTERM)
     shutil.rmtree(at.data)
     at.is_informed = False
     at.due_context.clear()
-    at.dropped |= {event.id for event in world.events}
 
 
 @operation(1)
@@ -604,7 +609,9 @@ def restore_on_new_machine(world: World, at: Gateway, dice: Random) -> None:
     shutil.copy(key, at.data)
     at.rules, at.joined = deepcopy(at.rules_of_backup), set(at.topics)
     set_policy(at, at.rules.policy)
+    losses.record_restore(world, at)
     at.run("restore", at.home / "backup")
+    losses.take_inventory(world, at, "after a restore on a new machine")
     world.start(at)
     world.log(f"restore on a new machine, with {at.rules}", at)
     if PRIVATE_TOPIC in at.joined:
@@ -619,6 +626,7 @@ def recover_admin(world: World, _: Gateway, dice: Random) -> None:
     if (at := world.admin).state == "up":
         lost_id = at.id
         lose_machine(world, at, dice)
+        losses.drop(at, world.events, Loss.MACHINE)
         at.rules, at.joined = Rules(), {at.topics[0], PRIVATE_TOPIC}
         world.start(at)
         at.run("topic", "import-admin", world.admin_key, "--link", world.laptop.run("topic", "link", "global").strip())

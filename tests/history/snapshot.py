@@ -3,6 +3,7 @@
 from typing import Iterator, NamedTuple, Optional, Sequence
 
 from gateways import Gateway
+from losses import may_evict
 from model import Event, may_be_gone
 from world import World
 
@@ -47,7 +48,3 @@ class Snapshot:
         """Whether a stream or the routing of context may have left it out."""
         is_excluded = event.id in at.refused or event.id in at.rules.hidden
         return event not in self.current or is_excluded or self.may_lack(at, event)
-
-
-def may_evict(at: Gateway, event: Event) -> bool:
-    return event.kind in at.evicted_kinds and event.author != at.owner

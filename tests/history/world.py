@@ -58,6 +58,8 @@ class World:
         self.follows: dict[str, set[str]] = {gateway.owner: set() for gateway in self.gateways}
         self.last_created_at = dict.fromkeys(self.keys, 0)
         self.counted_violations: list[str] = []
+        # Each event that a gateway had to keep around a restore: when that was, and whether it was stored.
+        self.inventory: list[tuple[Gateway, Event, str, bool]] = []
         self.lines: list[tuple[str, Optional[Gateway], Sequence[Event]]] = []
 
     def log(self, text: str, gateway: Optional[Gateway] = None, events: Sequence[Event] = ()) -> None:

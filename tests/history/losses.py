@@ -1,0 +1,64 @@
+"""Tracks which acknowledged events their gateway must keep, and why it may lose the others."""
+
+from collections import Counter
+from typing import Iterable, Optional
+
+from gateways import Gateway
+from model import ANSWERS, Event, Loss, may_be_gone
+from world import World
+
+
+def may_evict(at: Gateway, event: Event) -> bool:
+    return event.kind in at.evicted_kinds and event.author != at.owner
+
+
+def exemption(at: Gateway, event: Event) -> Optional[Loss]:
+    return at.dropped.get(event.id, Loss.RETENTION if may_evict(at, event) else None)
+
+
+def acknowledged(world: World, at: Gateway) -> list[Event]:
+    """Returns the events that the gateway has acknowledged, and that their authors have not deleted or replaced."""
+    events = [event for event in world.events if event.origin == at.name and event.acknowledged]
+    return [event for event in events if not may_be_gone(event, world.events)]
+
+
+def must_keep(world: World, at: Gateway) -> list[Event]:
+    return [event for event in acknowledged(world, at) if not exemption(at, event)]
+
+
+def count_exemptions(world: World) -> Counter[str]:
+    """Counts the acknowledged events by their exemption. Those without one count as "checked"."""
+    losses = (exemption(at, event) for at in world.gateways for event in acknowledged(world, at))
+    return Counter(loss.value if loss else "checked" for loss in losses)
+
+
+def drop(at: Gateway, events: Iterable[Event], loss: Loss) -> None:
+    at.dropped = {event.id: loss for event in events} | at.dropped
+
+
+def record_backup(world: World, at: Gateway) -> None:
+    """Precedes a backup. A note or answer that has returned to its topics must be kept again."""
+    returned = [event for event in acknowledged(world, at) if event.id in at.dropped and event.kind in ANSWERS]
+    inside = {topic: at.export("--topic", topic) for topic in set().union(*(event.topics for event in returned))}
+    for event in returned:
+        if all(event.id in inside[topic] for topic in event.topics):
+            del at.dropped[event.id]
+    at.dropped_of_backup, at.events_before_backup = dict(at.dropped), len(world.events)
+
+
+def record_restore(world: World, at: Gateway) -> None:
+    """Sets aside only the events after the backup. Later bans and deletions by the operator are undone."""
+    at.dropped = dict(at.dropped_of_backup)
+    drop(at, world.events[at.events_before_backup :], Loss.RESTORE)
+
+
+def record_import(world: World, at: Gateway, dropped_of_export: dict[str, Loss]) -> None:
+    """Follows the import of what a restore has set aside, which brings back all that the restored rules accept."""
+    refused = {event.id for event in world.events if at.rules.may_refuse(event, event.author == at.owner)}
+    at.dropped = {id: loss for id, loss in at.dropped.items() if id in dropped_of_export or id in refused}
+
+
+def take_inventory(world: World, at: Gateway, when: str) -> None:
+    """Records which events the gateway has kept, before a later exemption or a neighbor's copy can hide a loss."""
+    stored = at.export()
+    world.inventory += [(at, event, when, event.id in stored) for event in must_keep(world, at)]

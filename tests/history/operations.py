@@ -1,7 +1,8 @@
 """What users and operators do, and the faults. To add an operation, write a function with `@operation(weight)`.
 
 An operation gets a running gateway. Its choices depend only on the dice and on earlier choices, never on a gateway's
-answers, so that a seed always has the same operations. It records in the model what the checks must know.
+answers, so that a seed always has the same operations. It records in the model what the checks must know, and
+returns whether it took effect. It also needs a place in `sequences.py`.
 """
 
 import json
@@ -46,7 +47,7 @@ STEP_INTERVAL = 0.15
 # Events on `/` wait two seconds for a private copy.
 SHARING_DELAY = 3
 
-Operation = Callable[[World, Gateway, Random], None]
+Operation = Callable[[World, Gateway, Random], bool]
 # Seconds until connections have timed out, and their peers are dialed only in turns.
 LONG_PARTITION = 50
 OPERATIONS: dict[str, tuple[Operation, float]] = {}
@@ -62,6 +63,7 @@ def operation(weight: float) -> Callable[[Operation], Operation]:
 
 def begin(world: World) -> None:
     dice = Random(world.seed)
+    world.tally.operations.update(dict.fromkeys(OPERATIONS, 0))
     for gateway in world.gateways[::2]:
         gateway.create_earlier_database()
     separate([], [])
@@ -93,9 +95,13 @@ def perform(world: World, step: int, without: list[str]) -> None:
         if dice.random() < 0.25:
             revive(world, gateway)
     elif function.__name__ not in without:
-        function(world, gateway, dice)
-    record_refusals(world)
+        apply(world, function, gateway, dice)
     time.sleep(max(0, ends_at - time.monotonic()))
+
+
+def apply(world: World, function: Operation, at: Gateway, dice: Random) -> None:
+    world.tally.operations[function.__name__] += function(world, at, dice)
+    record_refusals(world)
 
 
 def record_refusals(world: World) -> None:
@@ -134,15 +140,15 @@ def any_event(world: World, dice: Random, fits: Callable[[Event], object] = lamb
 
 
 @operation(20)
-def note(world: World, at: Gateway, dice: Random) -> None:
+def note(world: World, at: Gateway, dice: Random) -> bool:
     topic, age = dice.choice([None, *sorted(at.joined)]), dice.choice([0, 0, 0, 7200, 9 * DAY, 45 * DAY])
     # A large event is announced and fetched.
     tags = [["alt", "long " * 1500]] if dice.random() < 0.2 else []
-    world.publish(at, any_author(at, dice), NOTE, topic, tags, dice.choice(["ham", "spam"]), age)
+    return world.publish(at, any_author(at, dice), NOTE, topic, tags, dice.choice(["ham", "spam"]), age).acknowledged
 
 
 @operation(6)
-def profile(world: World, at: Gateway, dice: Random) -> None:
+def profile(world: World, at: Gateway, dice: Random) -> bool:
     topic = dice.choice([None, *sorted(at.joined)])
     event = world.publish(at, any_author(at, dice), PROFILE, topic)
     if not topic:
@@ -152,25 +158,27 @@ def profile(world: World, at: Gateway, dice: Random) -> None:
     if topic and PRIVATE_TOPIC in at.joined and dice.random() < 0.3 and not at.rules.may_refuse(event, False):
         event.topics.add(PRIVATE_TOPIC)
         world.send(at, event, PRIVATE_TOPIC)
+    return event.acknowledged
 
 
 @operation(12)
-def article(world: World, at: Gateway, dice: Random) -> None:
+def article(world: World, at: Gateway, dice: Random) -> bool:
     """Writes or edits an article. It names a topic, because on `/` the audience depends on the stored versions."""
     topic, text = dice.choice(sorted(at.joined)), dice.choice(["ham", "ham", "spam"])
-    world.publish(at, any_author(at, dice), ARTICLE, topic, [["d", dice.choice("xy")]], text)
+    return world.publish(at, any_author(at, dice), ARTICLE, topic, [["d", dice.choice("xy")]], text).acknowledged
 
 
 @operation(10)
-def answer(world: World, at: Gateway, dice: Random) -> None:
+def answer(world: World, at: Gateway, dice: Random) -> bool:
     """Answers a public note, mostly one that the bridge selects."""
     selected = dice.random() < 0.75
     if parent := any_event(world, dice, lambda e: e.kind == NOTE and not e.private and e.selected == selected):
         topic = dice.choice([None, dice.choice(sorted(at.joined))])
-        publish_answer(world, at, any_author(at, dice), dice.choice(ANSWERS), topic, parent)
+        return publish_answer(world, at, any_author(at, dice), dice.choice(ANSWERS), topic, parent).acknowledged
+    return False
 
 
-def publish_answer(world: World, at: Gateway, author: str, kind: int, topic: Optional[str], parent: Event) -> None:
+def publish_answer(world: World, at: Gateway, author: str, kind: int, topic: Optional[str], parent: Event) -> Event:
     before = {name: at.export("--topic", name) for name in at.joined & PUBLIC_TOPICS}
     # Only its audience keeps a private answer from the relay.
     tags = [["e", parent.id], *([["t", HASHTAG]] if topic == PRIVATE_TOPIC else [])]
@@ -182,10 +190,11 @@ def publish_answer(world: World, at: Gateway, author: str, kind: int, topic: Opt
     for version in profiles(event, world.events):
         if any(version.id in ids for ids in before.values()):
             at.due_context += [(version, event, name) for name in at.joined]
+    return event
 
 
 @operation(14)
-def delete(world: World, at: Gateway, dice: Random) -> None:
+def delete(world: World, at: Gateway, dice: Random) -> bool:
     """Deletes one or two events, wherever they were written."""
     author, is_member = any_author(at, dice), PRIVATE_TOPIC in at.topics
     chosen = [any_event(world, dice, lambda e: e.author == author and (is_member or not e.private)) for _ in range(2)]
@@ -201,46 +210,52 @@ def delete(world: World, at: Gateway, dice: Random) -> None:
         request.known_targets = {target for target in targets if target.id in before}
         # A gateway can keep only those ids private that it knows.
         request.private = any(target.private and target.id in request.tags("e") for target in request.known_targets)
+        return request.acknowledged
+    return False
 
 
 @operation(2)
-def delete_foreign(world: World, at: Gateway, dice: Random) -> None:
+def delete_foreign(world: World, at: Gateway, dice: Random) -> bool:
     author = dice.choice(GUESTS)
     if target := any_event(world, dice, lambda event: event.author != author):
-        world.publish(at, author, DELETION, at.topics[0], [["e", target.id]])
+        return world.publish(at, author, DELETION, at.topics[0], [["e", target.id]]).acknowledged
+    return False
 
 
 @operation(0.5)
-def vanish(world: World, at: Gateway, dice: Random) -> None:
-    world.publish(at, dice.choice(GUESTS), VANISH, None, [["relay", "ALL_RELAYS"]])
+def vanish(world: World, at: Gateway, dice: Random) -> bool:
+    return world.publish(at, dice.choice(GUESTS), VANISH, None, [["relay", "ALL_RELAYS"]]).acknowledged
 
 
 @operation(5)
-def follow(world: World, at: Gateway, dice: Random) -> None:
+def follow(world: World, at: Gateway, dice: Random) -> bool:
     """Follows an author, or unfollows one."""
     world.follows[at.owner] ^= {dice.choice([author for author in AUTHORS if author != at.owner])}
-    publish_follows(world, at)
+    return publish_follows(world, at).acknowledged
 
 
-def publish_follows(world: World, at: Gateway, *more: Key) -> None:
+def publish_follows(world: World, at: Gateway, *more: Key) -> Event:
     names = sorted(world.follows[at.owner])
     keys = [*(world.keys[name] for name in names), *more]
-    world.publish(at, at.owner, FOLLOWS, at.topics[0], [["p", key.public] for key in keys])
+    event = world.publish(at, at.owner, FOLLOWS, at.topics[0], [["p", key.public] for key in keys])
     world.log(f"{at.owner} follows {names}", at)
+    return event
 
 
 @operation(8)
-def look_up(world: World, at: Gateway, dice: Random) -> None:
+def look_up(world: World, at: Gateway, dice: Random) -> bool:
     if event := any_event(world, dice, lambda e: not e.private and (at.evicted_kinds or not e.topics & at.joined)):
         address = {"kinds": [event.kind], "authors": [event.signed["pubkey"]]}
         if event.kind == ARTICLE:
             address["#d"] = event.tags("d")
         at.query(address if event.address and dice.random() < 0.5 else {"ids": [event.id]})
         world.log(f"a client asks for {event}", at, [event])
+        return True
+    return False
 
 
 @operation(3)
-def visit(world: World, at: Gateway, _: Random) -> None:
+def visit(world: World, at: Gateway, _: Random) -> bool:
     """Reads through a tunnel after the owner has written. Visitors get public notes, but no private note or draft."""
     public = world.publish(at, at.owner, NOTE, at.topics[0])
     if PRIVATE_TOPIC in at.joined:
@@ -260,10 +275,11 @@ def visit(world: World, at: Gateway, _: Random) -> None:
         world.log(f"{visitor} reads {len(ids)} events", at, [public])
         assert not ids & withheld, f"{at}: {visitor} got the private notes or drafts {ids & withheld}"
         assert public.id in ids or not public.acknowledged, f"{at}: {visitor} did not get the public {public}"
+    return public.acknowledged
 
 
 @operation(1)
-def evict(world: World, _: Gateway, dice: Random) -> None:
+def evict(world: World, _: Gateway, dice: Random) -> bool:
     """Fills the small gateway with notes. Then a client asks it for what its operator has hidden."""
     if (at := world.small).state == "up":
         for number in range(13):
@@ -273,6 +289,8 @@ def evict(world: World, _: Gateway, dice: Random) -> None:
         time.sleep(1.5)
         at.query({"ids": [world.events[-1].id, *at.rules.hidden]}, listen=1)
         world.log("filled; a client asks for the hidden events", at)
+        return True
+    return False
 
 
 # The outside relay
@@ -313,37 +331,42 @@ def publish_outside(
 
 
 @operation(5)
-def relay_note(world: World, _: Gateway, dice: Random) -> None:
+def relay_note(world: World, _: Gateway, dice: Random) -> bool:
     """Posts a selected note in an old thread. Its parent is context, but the parent's parent is not."""
     root = publish_outside(world, BYSTANDER, NOTE, age=70 * DAY)
     parent = publish_outside(world, dice.choice(REPLIERS), NOTE, [["e", root.id]], 60 * DAY, is_bridged=True)
     tags = [["t", HASHTAG], ["e", parent.id]]
     publish_outside(world, dice.choice(POSTERS), NOTE, tags, is_bridged=True).parent = parent
+    return True
 
 
 @operation(5)
-def relay_answer(world: World, _: Gateway, dice: Random) -> None:
+def relay_answer(world: World, _: Gateway, dice: Random) -> bool:
     if parent := any_event(world, dice, lambda event: event.selected):
         author, kind = dice.choice(REPLIERS), dice.choice(ANSWERS)
         publish_outside(world, author, kind, [["e", parent.id]], is_bridged=True).parent = parent
+        return True
+    return False
 
 
 @operation(3)
-def relay_delete(world: World, _: Gateway, dice: Random) -> None:
+def relay_delete(world: World, _: Gateway, dice: Random) -> bool:
     if target := any_event(world, dice, lambda e: e.origin == RELAY and e.kind in ANSWERS and e.topics):
-        publish_outside(world, target.author, DELETION, [["e", target.id]])
+        return publish_outside(world, target.author, DELETION, [["e", target.id]]).acknowledged
+    return False
 
 
 @operation(3)
-def relay_unrelated(world: World, _: Gateway, dice: Random) -> None:
+def relay_unrelated(world: World, _: Gateway, dice: Random) -> bool:
     """Posts a note that only timelines read, and may delete such a note."""
     publish_outside(world, dice.choice([BYSTANDER, POSTERS[0]]), NOTE)
     if dice.random() < 0.5 and (target := any_event(world, dice, lambda e: e.kind == NOTE and not e.topics)):
         publish_outside(world, target.author, DELETION, [["e", target.id]])
+    return True
 
 
 @operation(3)
-def timeline(world: World, at: Gateway, dice: Random) -> None:
+def timeline(world: World, at: Gateway, dice: Random) -> bool:
     """Turns the owner's timeline on or off."""
     at.has_timeline = not at.has_timeline
     if at.has_timeline:
@@ -355,48 +378,64 @@ def timeline(world: World, at: Gateway, dice: Random) -> None:
         command = ["off"]
     at.run("timeline", *command)
     world.log(f"timeline {' '.join(command)}", at)
+    return True
 
 
 # Operators
 
 
 @operation(2)
-def ban(world: World, at: Gateway, dice: Random) -> None:
+def ban(world: World, at: Gateway, dice: Random) -> bool:
     author = dice.choice([author for author in AUTHORS if author != at.owner])
     at.run("ban", "--key", world.keys[author].public)
     at.rules.banned.add(author)
     losses.drop(at, (event for event in world.events if event.author == author), Loss.BAN)
     world.log(f"ban {author}", at)
+    return True
 
 
 @operation(5)
-def unban(world: World, at: Gateway, _: Random) -> None:
-    for author in sorted(at.rules.banned):
+def unban(world: World, at: Gateway, _: Random) -> bool:
+    authors = sorted(at.rules.banned)
+    for author in authors:
         at.run("unban", "--key", world.keys[author].public)
         world.log(f"unban {author}", at)
     at.rules.banned.clear()
+    return bool(authors)
 
 
 @operation(5)
-def hide(world: World, at: Gateway, dice: Random) -> None:
+def hide(world: World, at: Gateway, dice: Random) -> bool:
     if event := any_event(world, dice, lambda event: event.author != at.owner and event.topics & at.joined):
-        hide_event(world, at, event)
+        return hide_event(world, at, event)
+    return False
 
 
-def hide_event(world: World, at: Gateway, event: Event) -> None:
+@operation(2)
+def hide_file(world: World, at: Gateway, dice: Random) -> bool:
+    """Hides a private note whose file was uploaded at another member."""
+    notes = [note for note in world.files.values() if note.author != at.owner and note.origin != at.name]
+    return PRIVATE_TOPIC in at.joined and bool(notes) and hide_event(world, at, dice.choice(notes[::-1]))
+
+
+def hide_event(world: World, at: Gateway, event: Event) -> bool:
     # This fails if the event is not stored.
     if (code := at.attempt("hide", event.id).returncode) == 0:
         at.rules.hidden.add(event.id)
     world.log(f"hide {event}: exit code {code}", at, [event])
+    return code == 0
 
 
 @operation(1.5)
-def operator_delete(world: World, at: Gateway, dice: Random) -> None:
+def operator_delete(world: World, at: Gateway, dice: Random) -> bool:
     if event := any_event(world, dice, lambda event: event.topics & at.joined):
+        was_stored = event.id in at.export()
         at.run("delete", json.dumps({"ids": [event.id]}), "--yes")
         at.rules.deleted.add(event.id)
         losses.drop(at, [event], Loss.DELETE)
         world.log(f"the operator deletes {event}", at, [event])
+        return was_stored
+    return False
 
 
 def set_policy(at: Gateway, mode: Optional[str]) -> None:
@@ -422,9 +461,9 @@ def check_policy(at: Gateway, version: str) -> None:
 
 
 @operation(2)
-def add_policy(world: World, at: Gateway, dice: Random) -> None:
+def add_policy(world: World, at: Gateway, dice: Random) -> bool:
     if at.rules.policy not in (None, "accept"):
-        return
+        return False
     if not at.rules.policy:
         set_policy(at, "accept")
         install_policy(at, "1.0.0", "mode", "--shadow")
@@ -438,34 +477,40 @@ def add_policy(world: World, at: Gateway, dice: Random) -> None:
     install_policy(at, "2.0.0", "shadow-mode", "--shadow")
     set_policy(at, dice.choice(["refuse", "fail"]))
     world.log(f"the plugin begins to {at.rules.policy}", at)
+    return True
 
 
 @operation(6)
-def end_policy(world: World, at: Gateway, dice: Random) -> None:
-    if at.rules.policy and dice.random() < 0.5:
+def end_policy(world: World, at: Gateway, dice: Random) -> bool:
+    if not at.rules.policy:
+        return False
+    if dice.random() < 0.5:
         at.run("plugin", "remove", "policy-shadow")
         at.run("plugin", "remove", "policy")
         set_policy(at, None)
         world.log("the plugin is removed", at)
-    elif at.rules.policy:
+    else:
         at.deferred |= {event.id for event in world.events if at.rules.may_refuse(event, True)}
         set_policy(at, "accept")
         at.run("plugin", "enable", "policy")
         world.log("the plugin accepts again", at)
+    return True
 
 
 @operation(1)
-def web_of_trust(world: World, at: Gateway, _: Random) -> None:
+def web_of_trust(world: World, at: Gateway, _: Random) -> bool:
     at.rules.web_of_trust = not at.rules.web_of_trust
     command = ["add", "web-of-trust", "--grant", "lookup"] if at.rules.web_of_trust else ["remove", "web-of-trust"]
     at.run("plugin", *command)
     world.log(" ".join(command[:2]), at)
+    return True
 
 
 @operation(3)
-def leave(world: World, at: Gateway, dice: Random) -> None:
+def leave(world: World, at: Gateway, dice: Random) -> bool:
     if topics := sorted(at.joined - {at.topics[0], PRIVATE_TOPIC if at is world.admin else ""}):
         leave_topic(world, at, dice.choice(topics))
+    return bool(topics)
 
 
 def leave_topic(world: World, at: Gateway, topic: str) -> None:
@@ -476,25 +521,28 @@ def leave_topic(world: World, at: Gateway, topic: str) -> None:
 
 
 @operation(6)
-def rejoin(world: World, at: Gateway, _: Random) -> None:
-    for topic in sorted(set(at.topics) - at.joined):
+def rejoin(world: World, at: Gateway, _: Random) -> bool:
+    topics = sorted(set(at.topics) - at.joined)
+    for topic in topics:
         at.run("topic", "join", world.invite if topic == PRIVATE_TOPIC else topic)
         at.joined.add(topic)
         world.log(f"join {topic}", at)
+    return bool(topics)
 
 
 @operation(2)
-def backup(world: World, at: Gateway, dice: Random) -> None:
+def backup(world: World, at: Gateway, dice: Random) -> bool:
     rejoin(world, at, dice)
     (at.home / "backup").unlink(missing_ok=True)
     losses.record_backup(world, at)
     at.run("backup", at.home / "backup")
     at.rules_of_backup = deepcopy(at.rules)
     world.log("backup", at)
+    return True
 
 
 @operation(1)
-def restore(world: World, at: Gateway, dice: Random) -> None:
+def restore(world: World, at: Gateway, dice: Random) -> bool:
     rejoin(world, at, dice)
     world.save_metrics(at)
     for folder in at.data.glob("before-restore*"):
@@ -512,10 +560,11 @@ def restore(world: World, at: Gateway, dice: Random) -> None:
         assert not any(obsoletes(request, event) for request in requests), f"{at} has restored the deleted {event}"
     at.due_context.clear()
     world.log(f"restore, with {at.rules}", at)
+    return True
 
 
 @operation(1)
-def restore_and_import(world: World, at: Gateway, dice: Random) -> None:
+def restore_and_import(world: World, at: Gateway, dice: Random) -> bool:
     """Follows the manual, which loses no event that the restored rules accept."""
     time.sleep(SHARING_DELAY)
     dropped = dict(at.dropped)
@@ -523,10 +572,11 @@ def restore_and_import(world: World, at: Gateway, dice: Random) -> None:
     lines = at.run("export", data=next(at.data.glob("before-restore*")))
     import_lines(world, at, lines, *(["--budget"] if "--budget" in at.run("import", "--help") else []))
     losses.record_import(world, at, dropped)
+    return True
 
 
 @operation(1)
-def export_and_import(world: World, at: Gateway, dice: Random) -> None:
+def export_and_import(world: World, at: Gateway, dice: Random) -> bool:
     """Takes a file to another gateway. One with private events goes only to a member."""
     to = dice.choice([gateway for gateway in world.gateways if gateway is not at])
     if to.state == "up":
@@ -536,6 +586,8 @@ def export_and_import(world: World, at: Gateway, dice: Random) -> None:
             world.open_to_friend.update(events)
         world.log(f"gets the export of {at}", to)
         import_lines(world, to, "\n".join(map(json.dumps, events.values())))
+        return True
+    return False
 
 
 def import_lines(world: World, at: Gateway, lines: str, *flags: str) -> None:
@@ -550,7 +602,7 @@ def import_lines(world: World, at: Gateway, lines: str, *flags: str) -> None:
 
 
 @operation(2)
-def remove_member(world: World, _: Gateway, dice: Random) -> None:
+def remove_member(world: World, _: Gateway, dice: Random) -> bool:
     """Removes the friend by name. The admin may then restore a backup that still lists it."""
     if (at := world.admin).state == "up" and PRIVATE_TOPIC in world.friend.topics:
         command = ["confirm", PRIVATE_TOPIC, "--remove"] if at.membership()["paused"] else ["remove", PRIVATE_TOPIC]
@@ -562,10 +614,12 @@ def remove_member(world: World, _: Gateway, dice: Random) -> None:
         if dice.random() < 0.5:
             restore(world, at, dice)
         world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
+        return True
+    return False
 
 
 @operation(2)
-def phone_guest(world: World, at: Gateway, dice: Random) -> None:
+def phone_guest(world: World, at: Gateway, dice: Random) -> bool:
     """A guest reads and writes the private topic, no other, and only until `topic disallow` or `topic leave`."""
     if PRIVATE_TOPIC in at.joined:
         key, event = world.keys[PHONE_GUEST], world.write(at, PHONE_GUEST, NOTE, PRIVATE_TOPIC)
@@ -581,6 +635,8 @@ def phone_guest(world: World, at: Gateway, dice: Random) -> None:
         else:
             leave_topic(world, at, PRIVATE_TOPIC)
         assert at.use_phone(PRIVATE_TOPIC, key, event.signed) == (False, set()), f"{at} has served a revoked guest"
+        return event.acknowledged
+    return False
 
 
 def await_same_members(world: World, at: Gateway) -> None:
@@ -602,7 +658,7 @@ def lose_machine(world: World, at: Gateway, dice: Random) -> None:
 
 
 @operation(1)
-def restore_on_new_machine(world: World, at: Gateway, dice: Random) -> None:
+def restore_on_new_machine(world: World, at: Gateway, dice: Random) -> bool:
     key = shutil.copy(at.data / "secrets.key", at.home)
     lose_machine(world, at, dice)
     at.data.mkdir(0o700)
@@ -618,10 +674,11 @@ def restore_on_new_machine(world: World, at: Gateway, dice: Random) -> None:
         world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
     if at is world.admin:
         await_same_members(world, world.laptop)
+    return True
 
 
 @operation(0.6)
-def recover_admin(world: World, _: Gateway, dice: Random) -> None:
+def recover_admin(world: World, _: Gateway, dice: Random) -> bool:
     """Replaces the admin's machine with one that has only the configuration and the saved admin key."""
     if (at := world.admin).state == "up":
         lost_id = at.id
@@ -639,29 +696,34 @@ def recover_admin(world: World, _: Gateway, dice: Random) -> None:
         world.invite = at.run("topic", "invite", PRIVATE_TOPIC).strip()
         world.log("a new machine, recovered with the admin key", at)
         backup(world, at, dice)
+        return True
+    return False
 
 
 # Faults
 
 
 @operation(1.5)
-def kill(world: World, at: Gateway, dice: Random) -> None:
+def kill(world: World, at: Gateway, dice: Random) -> bool:
     dice.choice([note, article, delete])(world, at, dice)
     world.stop(at, signal.SIGKILL)
     world.log("killed", at)
+    return True
 
 
 @operation(1)
-def stop(world: World, at: Gateway, _: Random) -> None:
+def stop(world: World, at: Gateway, _: Random) -> bool:
     world.stop(at, signal.SIGTERM)
     world.log("stopped", at)
+    return True
 
 
 @operation(1)
-def freeze(world: World, at: Gateway, _: Random) -> None:
+def freeze(world: World, at: Gateway, _: Random) -> bool:
     at.process.send_signal(signal.SIGSTOP)
     at.state = "frozen"
     world.log("frozen", at)
+    return True
 
 
 def revive(world: World, at: Gateway) -> None:
@@ -675,23 +737,26 @@ def revive(world: World, at: Gateway) -> None:
 
 
 @operation(1.5)
-def partition(world: World, _: Gateway, dice: Random) -> None:
+def partition(world: World, _: Gateway, dice: Random) -> bool:
     side = dice.sample(world.gateways, dice.randint(1, 2)) + dice.choice([[], [world.friend]])
     separate(side, [gateway for gateway in world.all if gateway not in side])
     world.partitioned_at = time.monotonic()
     world.log(f"a partition cuts off {' and '.join(map(str, side))}")
+    return True
 
 
 @operation(3)
-def reconnect(world: World, _at: Gateway, _: Random) -> None:
+def reconnect(world: World, _at: Gateway, _: Random) -> bool:
     if world.partitioned_at:
         separate([], [])
         world.partitioned_at = 0
         world.log("the partition ends")
+        return True
+    return False
 
 
 @operation(0.8)
-def days_pass(world: World, _: Gateway, dice: Random) -> None:
+def days_pass(world: World, _: Gateway, dice: Random) -> bool:
     """Restarts the gateways with a later clock. One that is down stays down."""
     days, running = dice.choice([2, 35]), [gateway for gateway in world.all if gateway.state != "down"]
     for gateway in running:
@@ -705,3 +770,4 @@ def days_pass(world: World, _: Gateway, dice: Random) -> None:
     for gateway in running:
         world.start(gateway)
     world.log(f"{days} days have passed")
+    return True

@@ -8,7 +8,10 @@ from model import Event, may_be_gone
 from world import World
 
 
-class Violation(NamedTuple):
+class Case(NamedTuple):
+    """One subject of a check. The text describes the violation, and the history of the event and gateways follows."""
+
+    holds: bool
     text: str
     event: Optional[Event] = None
     gateways: Sequence[Gateway] = ()

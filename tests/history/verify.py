@@ -3,39 +3,52 @@
 import time
 from typing import Callable, Iterator, Sequence, TypeVar
 
-from checks import ALWAYS, EVENTUALLY, misbehaved, missing_file, obsolete_file, untrue_status
+import checks
 from gateways import Key
+from losses import count_exemptions
 from operations import publish_follows
-from snapshot import Snapshot, Violation
+from snapshot import Case, Snapshot
 from world import World
 
 AGREEMENT_TIMEOUT = 60
-# Files get this much longer, because cleanups and the backoff after a failed dial take a minute.
-FILE_DELAY = 70
+# Cleanups of files, and the backoff after a failed dial, take a minute.
+FILE_TIMEOUT = AGREEMENT_TIMEOUT + 70
 POLL_INTERVAL = 3
 
-Findings = dict[str, list[Violation]]
+ALWAYS = checks.ALWAYS
+# The checks that must pass in the end, with their timeouts.
+EVENTUALLY = dict.fromkeys(checks.EVENTUALLY, AGREEMENT_TIMEOUT) | dict.fromkeys(checks.EVENTUALLY_FILES, FILE_TIMEOUT)
+
+Findings = dict[str, list[Case]]
 Subject = TypeVar("Subject")
 
 
-def evaluate(checks: Sequence[Callable[[Subject], Iterator[Violation]]], subject: Subject) -> Findings:
-    return {check.__name__: violations for check in checks if (violations := list(check(subject)))}
+def evaluate(world: World, some: Sequence[Callable[[Subject], Iterator[Case]]], subject: Subject) -> Findings:
+    """Returns the violated cases of each check that has any, and counts all cases."""
+    found = {}
+    for check in some:
+        cases = list(check(subject))
+        world.tally.checks[check.__name__] = len(cases)
+        if violations := [case for case in cases if not case.holds]:
+            found[check.__name__] = violations
+    return found
 
 
 def await_agreement(world: World, earlier: Snapshot) -> Findings:
-    deadline, found = time.monotonic() + AGREEMENT_TIMEOUT, {}
+    started_at, found = time.monotonic(), {}
     while True:
-        overdue, now = time.monotonic() - deadline, Snapshot(world, earlier)
-        found.update(evaluate(ALWAYS, now))
-        pending = evaluate(EVENTUALLY, now)
-        only_files = pending.keys() <= {missing_file.__name__, obsolete_file.__name__}
-        if not pending or overdue > (FILE_DELAY if only_files else 0):
+        elapsed, now = time.monotonic() - started_at, Snapshot(world, earlier)
+        found.update(evaluate(world, ALWAYS, now))
+        pending = evaluate(world, list(EVENTUALLY), now)
+        overdue = [check.__name__ for check, timeout in EVENTUALLY.items() if elapsed > timeout]
+        found |= {name: pending[name] for name in overdue if name in pending}
+        if pending.keys() <= set(overdue):
             world.log("no agreement" if pending else "agreement")
-            for event in {violation.event for some in (found | pending).values() for violation in some}:
+            for event in {case.event for cases in found.values() for case in cases}:
                 if event:
                     places = [f"{at} {sorted(now.topics(at, event))}" for at in world.all if event in now.stored[at]]
                     world.log(f"{event} is at: {', '.join(places)}", None, [event])
-            return found | pending
+            return found
         time.sleep(POLL_INTERVAL)
 
 
@@ -48,10 +61,11 @@ def verify(world: World) -> Findings:
         world.log(f"ends with {at.rules}", at)
     found = await_agreement(world, earlier)
     agreed = not any(check.__name__ in found for check in EVENTUALLY)
-    found |= evaluate([untrue_status], world)
+    found |= evaluate(world, [checks.untrue_status], world)
     if agreed:
         for at in world.gateways:
             at.deferred.clear()
         found |= await_agreement(world, earlier)
     world.await_neighbors()
-    return found | evaluate([misbehaved], world)
+    world.tally.exemptions = count_exemptions(world)
+    return found | evaluate(world, [checks.misbehaved], world)

@@ -7,6 +7,7 @@ from typing import Iterable, Optional, Sequence
 
 from gateways import Gateway, Key, wait_until
 from model import DELETION, NOTE, PRIVATE_TOPIC, PROFILE, RELAY, Event, may_be_gone, obsoletes
+from tally import Tally
 from web import FETCH, Web
 
 # Name, owner and topics. The first is the admin of the private topic, and the last has little room.
@@ -50,6 +51,7 @@ class World:
         self.small.evicted_kinds = [NOTE, DELETION]
         self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = 12 }}]"
         self.invite, self.admin_key, self.partitioned_at = "", "", 0.0
+        self.tally = Tally()
         self.events: list[Event] = []
         # Each hash with the one private note that names it.
         self.files: dict[str, Event] = {}

@@ -92,7 +92,9 @@ def obsolete_file(now: Snapshot) -> Iterator[Case]:
 
 def leaked_by_plugin(now: Snapshot) -> Iterator[Case]:
     """A plugin with HTTP cannot tell its server of a private note or a draft."""
-    paths = set(now.world.web.paths)
+    # Without a request, the plugin was never installed.
+    if not (paths := set(now.world.web.paths)):
+        return
     if now.world.drafts:
         yield Case("/draft" not in paths, "the HTTP server knows of a draft")
     for event in (event for event in now.world.events if event.private and event.kind == NOTE):

@@ -47,9 +47,15 @@ def record_backup(world: World, at: Gateway) -> None:
 
 
 def record_restore(world: World, at: Gateway) -> None:
-    """Sets aside only the events after the backup. Later bans and deletions by the operator are undone."""
+    """Precedes a restore. It sets aside what is newer than the backup, and undoes later `ban`, `hide` and `delete`."""
+    later = world.events[at.events_before_backup :]
     at.dropped = dict(at.dropped_of_backup)
-    drop(at, world.events[at.events_before_backup :], Loss.RESTORE)
+    drop(at, later, Loss.RESTORE)
+    if at is world.sender:
+        # The outbox gets the queue of the backup. An import does not bring the later entries back.
+        world.outbox -= {note for note in later if note.id not in world.faulty.events}
+        shown = {note for note in world.hidden_unsent if note.id not in at.rules_of_backup.hidden}
+        world.hidden_unsent -= {note for note in shown if note.id not in world.faulty.offered}
 
 
 def record_import(world: World, at: Gateway, dropped_of_export: dict[str, Loss]) -> None:

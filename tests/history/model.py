@@ -10,6 +10,8 @@ REQUESTS, PROFILES, ANSWERS = (DELETION, VANISH), (PROFILE, RELAY_LIST), (NOTE, 
 POSTS = (*ANSWERS, ARTICLE)
 # The name of the outside relay and of its only topic, and the hashtag that the bridge selects.
 RELAY, HASHTAG = "relay", "bridged"
+# The same for the faulty relay, which has no topics.
+FAULTY_RELAY, FAULTY_HASHTAG = "faulty", "streamed"
 PUBLIC_TOPICS, PRIVATE_TOPIC = {"global", "cats"}, "family"
 DAY = 86400
 # The default of budget.history_days, less a day in which either result is right.

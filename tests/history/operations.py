@@ -112,6 +112,8 @@ def record_refusals(world: World) -> None:
 def heal(world: World) -> None:
     """Ends all faults. Bans and plugins that refuse stay."""
     dice = Random(f"{world.seed}/heal")
+    world.faulty.fault = None
+    world.log("the faults end")
     if world.partitioned_at:
         time.sleep(max(0, world.partitioned_at + LONG_PARTITION - time.monotonic()))
     reconnect(world, world.admin, dice)
@@ -262,6 +264,7 @@ def visit(world: World, at: Gateway, _: Random) -> bool:
         world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
     draft = world.keys[at.owner].sign(DRAFT, at.now(), [["d", str(len(world.drafts))]], f"{FETCH}/draft")
     world.drafts.add(draft["id"])
+    world.local.add(draft["id"])
     accepted, remark = at.publish(draft, None, None)
     assert accepted or at.rules.policy == "fail", f"{at} refused a draft: {remark}"
     withheld = world.drafts | {event.id for event in world.events if event.private}

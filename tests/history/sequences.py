@@ -1,13 +1,19 @@
 """Fixed sequences of operations. Together they let each operation take effect, and give each check a case."""
 
+import time
 from random import Random
 from typing import Callable
 
 import background
+import faulty_operations as faulty
 import operations as op
+from faulty_relay import Fault
 from gateways import Gateway, wait_until
 from model import NOTE, PRIVATE_TOPIC, Event
 from world import GUESTS, World
+
+# Seconds. A fault of the relay must outlast a few quick retries.
+FAULT_DURATION = 12
 
 
 class FirstChoice(Random):
@@ -72,4 +78,34 @@ def faults(world: World) -> None:
     do(world, laptop, op.backup, op.note, op.restore_on_new_machine)
 
 
-SEQUENCES: dict[str, Callable[[World], None]] = {"users": users, "faults": faults}
+def suffer(world: World, fault: Fault, verb: str, *functions: op.Operation) -> None:
+    """Applies the operations, and waits until the relay's fault has hit a message of this type."""
+    before = world.faulty.hits[fault, verb]
+    do(world, world.sender, *functions)
+    wait_until(lambda: world.faulty.hits[fault, verb] > before, f"the faulty relay has {fault.value} a {verb}")
+
+
+def outbox(world: World) -> None:
+    """Each fault of the relay hits each type of message that it can."""
+    at = world.sender
+    do(world, at, faulty.private_thread, faulty.local_notes, faulty.hidden_note)
+    # The backup has a note in the queue of the outbox.
+    suffer(world, Fault.THROTTLE, "EVENT", faulty.relay_throttles, faulty.owner_note)
+    do(world, at, op.backup, op.restore, faulty.relay_recovers)
+    wait_until(lambda: all(note.id in world.faulty.events for note in world.outbox), f"{at} delivers its queue")
+
+    # No restart follows these faults, because it could make up for a loss.
+    suffer(world, Fault.CUT, "REQ", faulty.relay_cuts, faulty.old_thread)
+    time.sleep(FAULT_DURATION)
+    do(world, at, faulty.relay_refuses)
+    for function in (faulty.owner_note, faulty.member_note):
+        suffer(world, Fault.REFUSE, "EVENT", function)
+    time.sleep(FAULT_DURATION)
+    for fault, switch in [(Fault.THROTTLE, faulty.relay_throttles), (Fault.STALL, faulty.relay_stalls)]:
+        suffer(world, fault, "REQ", switch, faulty.faulty_thread)
+        suffer(world, fault, "EVENT", faulty.owner_note, faulty.member_note)
+        time.sleep(FAULT_DURATION)
+    do(world, at, faulty.relay_recovers, faulty.faulty_reply)
+
+
+SEQUENCES: dict[str, Callable[[World], None]] = {"users": users, "faults": faults, "outbox": outbox}

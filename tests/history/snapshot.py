@@ -24,7 +24,7 @@ class Snapshot:
         self.world, self.earlier = world, earlier or self
         by_id = {event.id: event for event in world.events}
         self.stored = {
-            at: {by_id[id]: line for id, line in at.export().items() if id not in world.drafts}
+            at: {by_id[id]: line for id, line in at.export().items() if id not in world.local}
             for at in [*world.all, world.relay]
         }
         self.inside = {(at, t): {by_id[id] for id in at.export("--topic", t)} for at in world.all for t in at.topics}

@@ -14,6 +14,8 @@ class Tally:
 
     # How often each operation has taken effect.
     operations: Counter[str] = field(default_factory=Counter)
+    # How many messages each fault of the faulty relay has hit.
+    faults: Counter[str] = field(default_factory=Counter)
     # How many cases each check has examined.
     checks: Counter[str] = field(default_factory=Counter)
     # The acknowledged events, by their exemption from the check for loss.
@@ -35,7 +37,7 @@ class Tally:
         return total
 
     def zeros(self) -> list[str]:
-        return [name for counts in (self.operations, self.checks) for name in counts if not counts[name]]
+        return [name for counts in (self.operations, self.faults, self.checks) for name in counts if not counts[name]]
 
     def exempt_share(self) -> str:
         total = self.exemptions.total()
@@ -45,6 +47,7 @@ class Tally:
         causes = ", ".join(f"{count} {cause}" for cause, count in self.exemptions.most_common() if cause != "checked")
         lines = [
             f"operations that took effect: {listed(self.operations)}",
+            f"messages that faults hit: {listed(self.faults)}",
             f"cases of the checks: {listed(self.checks)}",
             f"{self.exempt_share()}: {causes or 'none'}",
         ]

@@ -4,6 +4,8 @@ import time
 from typing import Callable, Iterator, Sequence, TypeVar
 
 import checks
+import faulty_checks
+from faulty_relay import HITS
 from gateways import Key
 from losses import count_exemptions
 from operations import publish_follows
@@ -13,11 +15,14 @@ from world import World
 AGREEMENT_TIMEOUT = 60
 # Cleanups of files, and the backoff after a failed dial, take a minute.
 FILE_TIMEOUT = AGREEMENT_TIMEOUT + 70
+# After a relay's fault, a request may take 30 seconds to time out, and then waits for a backoff of up to a minute.
+RELAY_TIMEOUT = AGREEMENT_TIMEOUT + 90
 POLL_INTERVAL = 3
 
-ALWAYS = checks.ALWAYS
+ALWAYS = checks.ALWAYS + faulty_checks.ALWAYS
 # The checks that must pass in the end, with their timeouts.
 EVENTUALLY = dict.fromkeys(checks.EVENTUALLY, AGREEMENT_TIMEOUT) | dict.fromkeys(checks.EVENTUALLY_FILES, FILE_TIMEOUT)
+EVENTUALLY |= dict.fromkeys(faulty_checks.EVENTUALLY, RELAY_TIMEOUT)
 
 Findings = dict[str, list[Case]]
 Subject = TypeVar("Subject")
@@ -67,5 +72,6 @@ def verify(world: World) -> Findings:
             at.deferred.clear()
         found |= await_agreement(world, earlier)
     world.await_neighbors()
+    world.tally.faults.update({f"{verb}_{fault.value}": world.faulty.hits[fault, verb] for fault, verb in HITS})
     world.tally.exemptions = count_exemptions(world)
     return found | evaluate(world, [checks.misbehaved], world)

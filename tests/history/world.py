@@ -5,6 +5,7 @@ import time
 from pathlib import Path
 from typing import Iterable, Optional, Sequence
 
+from faulty_relay import FaultyRelay
 from gateways import Gateway, Key, wait_until
 from model import DELETION, NOTE, PRIVATE_TOPIC, PROFILE, RELAY, Event, may_be_gone, obsoletes
 from tally import Tally
@@ -48,6 +49,12 @@ class World:
         self.relay = Gateway(len(GATEWAYS) + 1, RELAY, "", [RELAY], binary, folder)
         self.bridge = self.gateways[2] if seed % 2 else self.admin
         self.bridged_topic = self.bridge.topics[0]
+        # The sender has the outbox, and a stream with the faulty relay. Its owner writes at no other gateway.
+        self.faulty, self.sender = FaultyRelay(folder / "faulty-relay.log"), self.gateways[2]
+        self.sender.settings |= {"outbox.enabled": "true", "outbox.allow_private_relays": "true"}
+        # The notes that the outbox must deliver, and those that were hidden before the stream could send them.
+        self.outbox: set[Event] = set()
+        self.hidden_unsent: set[Event] = set()
         self.small.evicted_kinds = [NOTE, DELETION]
         self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = 12 }}]"
         self.invite, self.admin_key, self.partitioned_at = "", "", 0.0
@@ -55,7 +62,8 @@ class World:
         self.events: list[Event] = []
         # Each hash with the one private note that names it.
         self.files: dict[str, Event] = {}
-        # Ids of drafts. They enter no topic, so the model leaves them out.
+        # Ids of events that enter no topic, so that the model leaves them out, and of the drafts for visitors.
+        self.local: set[str] = set()
         self.drafts: set[str] = set()
         self.follows: dict[str, set[str]] = {gateway.owner: set() for gateway in self.gateways}
         self.last_created_at = dict.fromkeys(self.keys, 0)
@@ -160,6 +168,9 @@ class World:
         login = None if topic or event.author == at.owner else self.keys[event.author]
         accepted, remark = at.publish(event.signed, topic, login)
         event.acknowledged |= accepted
+        is_owners_note = event.author == at.owner and event.kind == NOTE
+        if accepted and at is self.sender and is_owners_note and not topic and not event.private:
+            self.outbox.add(event)
         event.warned |= "does not reach all copies" in remark
         tags = [
             f"{name}={value[:8] if name == 'e' else value.split(':')[-1]}"

@@ -6,7 +6,7 @@ use futures_util::future::pending;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, join, split};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
-use super::{Document, OnConnect, Shared, session::Session};
+use super::{Document, Failure, Habits, OnConnect, Shared, session::Session};
 
 /// More than any gateway sends.
 const MAX_MESSAGE: usize = 64 << 20;
@@ -22,6 +22,11 @@ pub(super) type Stream = Box<dyn Io>;
 pub(super) async fn open(mut stream: Stream, shared: Arc<Shared>) {
     let script = shared.script();
     let Some(head) = head(&mut stream).await else { return };
+    let is_away = shared.usage().failures(&script.habits).contains(&Failure::Away);
+    if is_away {
+        shared.count_disturbance();
+        return refuse(stream, 503, None).await;
+    }
     if !head.to_lowercase().contains("upgrade: websocket") {
         shared.counts.add(|counts| counts.documents += 1);
         return document(stream, script.document).await;
@@ -32,11 +37,11 @@ pub(super) async fn open(mut stream: Stream, shared: Arc<Shared>) {
         OnConnect::HangUp => return,
         OnConnect::CloseAfter(lifetime) => Some(lifetime),
         OnConnect::Silent => return pending().await,
-        OnConnect::Refuse(status) => {
-            let answer = format!("HTTP/1.1 {status} No\r\nContent-Length: 0\r\n\r\n");
-            let _ = stream.write_all(answer.as_bytes()).await;
-            return;
-        }
+        OnConnect::Refuse(status) => return refuse(stream, status, None).await,
+    };
+    let Some(_open) = Open::admit(&shared, &script.habits) else {
+        shared.count_disturbance();
+        return refuse(stream, 429, script.habits.retry_after).await;
     };
     // The upgrade reads the head again.
     let (reader, writer) = split(stream);
@@ -46,7 +51,6 @@ pub(super) async fn open(mut stream: Stream, shared: Arc<Shared>) {
         .max_frame_size(Some(MAX_MESSAGE));
     let upgraded = tokio_tungstenite::accept_async_with_config(stream, Some(config)).await;
     let Ok(socket) = upgraded else { return };
-    let _open = Open::new(&shared);
     let session = Session::new(socket, shared.clone()).run();
     match lifetime {
         Some(lifetime) => drop(tokio::time::timeout(lifetime, session).await),
@@ -54,13 +58,29 @@ pub(super) async fn open(mut stream: Stream, shared: Arc<Shared>) {
     }
 }
 
+async fn refuse(mut stream: Stream, status: u16, retry_after: Option<Duration>) {
+    let header = retry_after.map(|delay| format!("Retry-After: {}\r\n", delay.as_secs()));
+    let header = header.unwrap_or_default();
+    let answer = format!("HTTP/1.1 {status} No\r\n{header}Content-Length: 0\r\n\r\n");
+    // The client may have disconnected.
+    let _ = stream.write_all(answer.as_bytes()).await;
+}
+
 /// Counts an open connection until it is dropped.
 struct Open<'a>(&'a Shared);
 
 impl<'a> Open<'a> {
-    fn new(shared: &'a Shared) -> Self {
-        shared.counts.add(|counts| counts.open += 1);
-        Self(shared)
+    /// Returns `None` if the relay allows no further connection.
+    fn admit(shared: &'a Shared, habits: &Habits) -> Option<Self> {
+        shared.counts.add(|counts| {
+            if habits.max_connections.is_some_and(|max| counts.open >= max) {
+                counts.turned_away += 1;
+                return None;
+            }
+            counts.open += 1;
+            counts.max_open = counts.max_open.max(counts.open);
+            Some(Self(shared))
+        })
     }
 }
 

@@ -17,6 +17,10 @@ pub struct Counts {
     pub connections: u64,
     /// Currently open connections.
     pub open: u64,
+    /// The maximum number of concurrent connections.
+    pub max_open: u64,
+    /// Connections that were refused because too many were open.
+    pub turned_away: u64,
     /// Requests for the NIP-11 document.
     pub documents: u64,
     /// Messages by their first element.
@@ -37,6 +41,10 @@ pub struct Counts {
     pub auth_failures: Vec<String>,
     /// Events sent to clients.
     pub events_sent: u64,
+    /// Filters in all REQ messages.
+    pub filters: u64,
+    /// How often a limit, an outage or a needless NOTICE of its habits has affected a client.
+    pub disturbances: u64,
 }
 
 impl Counts {
@@ -59,8 +67,8 @@ impl SharedCounts {
         self.0.lock().unwrap().clone()
     }
 
-    pub fn add(&self, change: impl FnOnce(&mut Counts)) {
-        change(&mut self.0.lock().unwrap());
+    pub fn add<T>(&self, change: impl FnOnce(&mut Counts) -> T) -> T {
+        change(&mut self.0.lock().unwrap())
     }
 
     /// Counts a message of this length.
@@ -69,6 +77,10 @@ impl SharedCounts {
             let verb = message[0].as_str().unwrap_or("?");
             *counts.verbs.entry(verb.to_owned()).or_default() += 1;
             counts.max_message_len = counts.max_message_len.max(length);
+            if verb == "REQ" {
+                let elements = message.as_array().map_or(0, Vec::len);
+                counts.filters += elements.saturating_sub(2) as u64;
+            }
             match verb {
                 "REQ" | "NEG-OPEN" => {
                     if counts.requests.len() == MAX_REQUESTS {

@@ -5,11 +5,15 @@
 mod accept;
 mod counts;
 mod events;
+mod habits;
 mod script;
 mod session;
+mod usage;
 
 use std::{
-    sync::{Arc, Mutex},
+    future::pending,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -25,9 +29,11 @@ use crate::free_port;
 use accept::Stream;
 use counts::SharedCounts;
 use events::{EventStore, Stored};
+use usage::Usage;
 
 pub use counts::Counts;
-pub use script::{Auth, Document, Habits, OnConnect, OnEvent, OnNeg, OnReq, Script};
+pub use habits::{Failure, Habits, Outage, UNCLEAR_REFUSAL};
+pub use script::{Auth, Document, OnConnect, OnEvent, OnNeg, OnReq, Script};
 
 /// Live events that a connection may lag behind; beyond that it is closed.
 const MAX_LIVE_LAG: usize = 65_536;
@@ -45,11 +51,14 @@ struct Shared {
     script: Mutex<Script>,
     store: Mutex<EventStore>,
     counts: SharedCounts,
+    usage: Mutex<Usage>,
     live: broadcast::Sender<Arc<Stored>>,
     /// Closes all open subscriptions with this reason.
     closing: broadcast::Sender<String>,
     /// Closes all open connections.
     hang_up: broadcast::Sender<()>,
+    /// Stops serving all open connections.
+    freeze: broadcast::Sender<()>,
 }
 
 impl ScriptedRelay {
@@ -75,9 +84,11 @@ impl ScriptedRelay {
             script: Mutex::new(script),
             store: Mutex::new(store),
             counts: SharedCounts::default(),
+            usage: Mutex::new(Usage::new()),
             live: broadcast::Sender::new(MAX_LIVE_LAG),
             closing: broadcast::Sender::new(16),
             hang_up: broadcast::Sender::new(1),
+            freeze: broadcast::Sender::new(1),
         });
         Self { shared, runtime: None }
     }
@@ -130,6 +141,12 @@ impl ScriptedRelay {
         let _ = self.shared.hang_up.send(());
     }
 
+    /// Stops serving the open connections without closing them, as after a change of the client's network.
+    pub fn freeze_connections(&self) {
+        // There may be no connection.
+        let _ = self.shared.freeze.send(());
+    }
+
     /// Stops the relay and all its connections. Events and counts are kept.
     pub fn stop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
@@ -175,6 +192,14 @@ impl Shared {
         self.script.lock().unwrap().clone()
     }
 
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap()
+    }
+
+    fn count_disturbance(&self) {
+        self.counts.add(|counts| counts.disturbances += 1);
+    }
+
     /// Stores an event and sends it to matching open subscriptions. Returns whether it is new.
     fn publish(&self, event: &Event) -> bool {
         let stored = self.store.lock().unwrap().insert(event);
@@ -195,10 +220,13 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 
 fn serve(stream: Stream, shared: Arc<Shared>) {
     let mut hang_up = shared.hang_up.subscribe();
+    let mut freeze = shared.freeze.subscribe();
     tokio::spawn(async move {
+        let mut connection = pin!(accept::open(stream, shared));
         tokio::select! {
-            () = accept::open(stream, shared) => {}
+            () = &mut connection => {}
             _ = hang_up.recv() => {}
+            Ok(()) = freeze.recv() => pending().await,
         }
     });
 }

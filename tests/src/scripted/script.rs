@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::Habits;
+
 /// The behaviour of one relay. The default is a correct relay without NIP-77.
 #[derive(Clone)]
 pub struct Script {
@@ -67,28 +69,6 @@ impl Script {
 
 fn claiming_negentropy() -> Document {
     Document::Json(json!({"name": "scripted", "supported_nips": [1, 11, 77]}))
-}
-
-/// What real relays do without announcing it.
-#[derive(Clone, Debug, Default)]
-pub struct Habits {
-    /// Events of this kind count for `limit` and are listed by NIP-77, but are never sent.
-    pub hidden_kind: Option<u16>,
-    /// `since` and `until` are exclusive.
-    pub has_exclusive_bounds: bool,
-    /// `limit` selects the oldest events.
-    pub takes_oldest: bool,
-    /// NIP-77 lists no more events than a REQ returns.
-    pub caps_negentropy: bool,
-    /// An anonymous client gets an empty answer or `restricted:`, instead of `auth-required:`.
-    pub hides_auth: bool,
-    /// A longer message ends the connection.
-    pub max_message: Option<usize>,
-    /// A REQ that follows the last one sooner is closed with `rate-limited:`.
-    pub req_interval: Duration,
-    /// A REQ is closed if a list in a filter is longer, or if this many subscriptions are open.
-    pub max_values: Option<usize>,
-    pub max_subscriptions: Option<usize>,
 }
 
 /// The answer to a request for the NIP-11 document.

@@ -196,7 +196,7 @@ pub fn topic(name: &str) -> TopicName {
     TopicName::new(name).unwrap()
 }
 
-struct NoPlugins;
+pub struct NoPlugins;
 
 impl Policy for NoPlugins {
     fn worker(&self) -> Box<dyn PolicyWorker> {

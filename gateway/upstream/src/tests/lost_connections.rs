@@ -1,20 +1,18 @@
 //! Tests that the outbox and `sync` give an event up after as many lost connections as the queue of a stream.
 
-use std::collections::HashSet;
-
-use nostr_gateway_protocol::test_events::Author;
 use nostr_sdk::Keys;
-use url::Url;
+use tokio::time::sleep;
 
 use super::{
-    Gateway, Relay, events, eventually, relay,
+    Gateway, Relay, events, eventually,
+    outbox::{Outbox, send},
     scripted::Script,
     sync::{sync_as, up},
 };
-use crate::relays::client::{RelayClientOptions, pool::RelayPool};
+use crate::relays::{Delay, Purpose, SendResult};
 
 /// The length of an event's content, and how many connections it ends before it is given up.
-pub const LOST_CONNECTIONS: [(usize, u64); 2] = [(20_000, 3), (10_000, 5)];
+const LOST_CONNECTIONS: [(usize, u64); 2] = [(20_000, 3), (10_000, 5)];
 
 fn relay_that_closes_above(len: usize) -> Relay {
     let mut script = Script::default();
@@ -38,20 +36,28 @@ async fn sync_gives_up_an_event_that_ends_the_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn the_outbox_gives_up_an_event_that_ends_the_connection() {
-    let mut options = RelayClientOptions::new(1);
-    options.connector = Some(relay::connect);
-    let pool = RelayPool::new(options, HashSet::new());
+    let gateway = Gateway::start().await;
+    let keys = Keys::generate();
     for (len, lost) in LOST_CONNECTIONS {
         let relay = relay_that_closes_above(len);
-        let url: Url = relay.url().parse().unwrap();
-        let fatal = Author::new(1).sign(1, 1, &[], &"x".repeat(len));
+        let outbox = Outbox::new(&gateway, &relay);
+        let fatal = events::note(&keys, &"x".repeat(len));
         for attempt in 1..=lost {
-            let connect = async || pool.connect(&url).await.map_err(|why| why.error.to_string());
+            let connect =
+                async || outbox.visit(Purpose::Delivery).await.map_err(|why| format!("{why:?}"));
             let connection = eventually(connect).await;
-            let other = Author::new(1).sign(attempt, 1, &[], "short");
-            assert!(connection.publish(&other).await.unwrap().accepted);
-            let accepted = connection.publish(&fatal).await.ok().map(|ack| ack.accepted);
-            assert_eq!(accepted, (attempt == lost).then_some(false), "{len}: attempt {attempt}");
+            let other = send(&connection, &events::note(&keys, &attempt.to_string())).await;
+            assert!(matches!(other, SendResult::Accepted { .. }), "{len}: {other:?}");
+            let result = send(&connection, &fatal).await;
+            let is_expected = match result {
+                SendResult::Later { cause: Delay::ConnectionLost, retry_after, .. } => {
+                    sleep(retry_after).await;
+                    attempt < lost
+                }
+                SendResult::Refused { .. } => attempt == lost,
+                _ => false,
+            };
+            assert!(is_expected, "{len}: attempt {attempt}: {result:?}");
         }
     }
 }

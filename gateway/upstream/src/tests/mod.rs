@@ -13,8 +13,10 @@ mod habits;
 mod live;
 mod lost_connections;
 mod misbehaving_relays;
+mod outbox;
 mod paused_time;
 mod publish;
+mod real_relays;
 #[path = "../../../../tests/src/realistic_events.rs"]
 mod realistic_events;
 mod relay;
@@ -33,7 +35,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use gateway::Gateway;
-pub use lost_connections::LOST_CONNECTIONS;
 pub use paused_time::in_no_time;
 use realistic_events::realistic_events;
 use relay::Relay;

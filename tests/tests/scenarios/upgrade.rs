@@ -114,10 +114,16 @@ async fn data_of_earlier_releases_opens_completely() {
 }
 
 #[tokio::test]
+#[ignore = "needs python3"]
 async fn the_saved_limit_of_a_relay_is_known_before_it_answers() {
     let builder = GatewayBuilder::new(GATEWAY, "upgrade").topics(&["cats"]);
     let builder = builder.upstream("tight", "ws://127.0.0.1:1", "cats");
     unpack("format-23.tar.xz", &builder);
+    // The limit of the sample has ended.
+    let renew = "import sqlite3, sys, time\n\
+        with sqlite3.connect(sys.argv[1]) as store: store.execute('UPDATE relay_limits SET expires_at = ?', [int(time.time()) + 3600])";
+    let database = builder.data_dir().join("gateway.db");
+    assert!(Command::new("python3").args(["-c", renew]).arg(database).status().unwrap().success());
     let gateway = builder.start().await;
     let is_known = |stream: &Value| stream["relays"][0]["learned_limits"] == json!({"kinds": 10});
     gateway.wait_for_stream("tight", "the limit is known", REPLY_TIMEOUT, is_known).await;

@@ -54,7 +54,8 @@ fn problem(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> Option
     let up = up.as_ref().and_then(|up| Some(format!("{}: {}", up.state, up.reason.as_ref()?)));
     let problem = up.or_else(|| Some(format!("{}: {}", plain(down.state), down.error.as_ref()?)));
     let incomplete = down.catch_up.crowded_at.map(|_| "incomplete".to_owned());
-    let context = || Some(format!("without context: {}", down.context.as_ref()?.problem.as_ref()?));
+    let context = down.context.as_ref().filter(|context| !context.complete);
+    let context = || Some(format!("without context: {}", context?.problem.as_ref()?));
     let problem = problem.or(incomplete).or_else(context)?;
     Some(match problem.char_indices().nth(MAX_PROBLEM_CHARS) {
         Some((end, _)) => format!("{}…", &problem[..end]),

@@ -112,6 +112,9 @@ impl Session<'_> {
         received.events.sort_unstable_by_key(|event| event.id);
         received.events.dedup_by_key(|event| event.id);
         let count = received.events.len();
+        if filters.iter().any(|filter| self.client.refused_values(filter) > 0) {
+            self.context.has_refused_values.store(true, Ordering::Relaxed);
+        }
         // As they were sent.
         let filters = Vec::from_iter(filters.iter().flat_map(|filter| self.client.fit(filter)));
         let matches =

@@ -26,6 +26,14 @@ struct Open {
     refusal: Option<Cause>,
 }
 
+impl Open {
+    /// When it is replaced, unless the relay begins or goes on with the stored events.
+    fn deadline(&self, timeout: Duration) -> Option<Instant> {
+        let unfinished = self.subscription.unfinished_since().map(|since| since + timeout);
+        self.subscription.answer_deadline().or(unfinished)
+    }
+}
+
 struct Listener<'s, 'r> {
     session: &'s Session<'r>,
     open: Vec<Open>,
@@ -60,7 +68,7 @@ impl Session<'_> {
 impl Listener<'_, '_> {
     async fn step(&mut self) -> Result<(), BackfillError> {
         let Session { client, watched_changed, .. } = self.session;
-        let answers = self.open.iter().filter_map(|open| open.subscription.answer_deadline());
+        let answers = self.open.iter().filter_map(|open| open.deadline(client.answer_timeout()));
         let deadline = answers.chain(self.update_at).min();
         tokio::select! {
             // Received events first, because those of a replaced subscription would be lost.
@@ -98,9 +106,9 @@ impl Listener<'_, '_> {
     }
 
     async fn handle_deadlines(&mut self) -> Result<(), BackfillError> {
-        let now = Instant::now();
+        let (now, timeout) = (Instant::now(), self.session.client.answer_timeout());
         for open in &mut self.open {
-            if open.subscription.answer_deadline().is_some_and(|deadline| deadline <= now) {
+            if open.deadline(timeout).is_some_and(|deadline| deadline <= now) {
                 open.refusal = Some(open.subscription.silence());
                 return Ok(());
             }

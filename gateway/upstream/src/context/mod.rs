@@ -18,7 +18,10 @@ mod supervisor;
 use std::{
     collections::{BTreeSet, HashSet},
     mem,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -53,6 +56,8 @@ const MAX_REFUSED: usize = 10_000;
 /// Wants that are not passed to the other relays again, and for how long.
 const MAX_FORWARDED: usize = 50_000;
 const FORWARDED_TTL: Duration = Duration::from_secs(86_400);
+const REFUSED_VALUES: &str =
+    "the relay refuses requests for some notes or addresses; the rest is read";
 
 /// The context of one relay, for `status`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +143,7 @@ impl StreamContext {
             demand,
             pending,
             status,
+            has_refused_values: AtomicBool::new(false),
             wake: Notify::new(),
         });
         let mut relays = self.relays.lock();
@@ -204,6 +210,8 @@ pub struct RelayContext {
     sent: Option<PublishSelection>,
     pending: Mutex<Pending>,
     status: Mutex<ContextStatus>,
+    /// The relay refuses requests that name certain notes or addresses, so these were left out.
+    has_refused_values: AtomicBool,
     wake: Notify,
 }
 
@@ -298,8 +306,12 @@ impl RelayContext {
 
     pub fn status(&self) -> ContextStatus {
         let status = self.status.lock().clone();
+        let has_refused_values = self.has_refused_values.load(Ordering::Relaxed);
         ContextStatus {
             complete: status.problem.is_none() && !self.pending.lock().has_work,
+            problem: status
+                .problem
+                .or_else(|| has_refused_values.then(|| REFUSED_VALUES.to_owned())),
             ..status
         }
     }

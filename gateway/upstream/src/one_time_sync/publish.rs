@@ -63,6 +63,9 @@ impl SyncRun<'_> {
                     offers.extend(self.worth_repeating(offer)?);
                 }
                 if !offers.is_empty() {
+                    if let Some(text) = client.refuses_all() {
+                        return Err(RelaySyncError::RefusesAll(text));
+                    }
                     offers.sort_by_key(|offer| offer.losses);
                     sleep(RETRY_DELAY).await;
                 }
@@ -144,9 +147,8 @@ impl SyncRun<'_> {
         };
         match cause {
             Delay::RateLimited => return Err(RelaySyncError::RateLimited(text)),
-            Delay::RefusesAll | Delay::RefusedBefore => {
-                return Err(RelaySyncError::RefusesAll(text));
-            }
+            // The sync ends once the other events of this round are counted.
+            Delay::RefusesAll | Delay::RefusedBefore => offer.refused = None,
             Delay::PluginFailed | Delay::StoreFailed => {
                 let mut counts = self.counts.change();
                 counts.stayed += 1;

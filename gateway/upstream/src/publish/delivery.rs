@@ -35,7 +35,7 @@ impl RelayPublisher {
                 Ok(is_gone.then_some(Withholding::Removed))
             };
             let result = client.send(&outgoing, look_up).await;
-            if seq > 0 && &*outgoing.origin == "client" {
+            if seq > 0 && &*outgoing.origin == "client" && !client.rules_out(&outgoing.event) {
                 record_receipt(&mut receipts.lock(), outgoing.event.id, &result);
             }
             (seq, result)

@@ -31,7 +31,7 @@ use crate::{
 };
 use refusals::{Refusal, describe};
 
-/// Subscriptions, for a relay that does not announce a limit; the backfill uses one more.
+/// Subscriptions, unless the connection has room for fewer.
 const SUBSCRIPTIONS: usize = 6;
 /// How often the progress of live events is saved on a lasting connection.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(240);
@@ -86,6 +86,8 @@ struct LiveSubscriptions<'a> {
     ends: u32,
     again: Option<Instant>,
     quiet_retries: u32,
+    /// Subscriptions in a row that were replaced because their EOSE did not come.
+    renewals: u32,
     /// Runs beside the reading of the other subscriptions, whose events would otherwise block its answers.
     diagnosis: Option<BoxFuture<'a, LiveEvent>>,
     /// Queries that get their own subscriptions, because a relay that refuses one closes the other filters, too.
@@ -113,6 +115,7 @@ impl UpstreamRelay {
             ends: 0,
             again: None,
             quiet_retries: 0,
+            renewals: 0,
             diagnosis: None,
             // Many relays refuse the requests of all authors.
             apart: HashSet::from([relay_query::OF_REQUESTS]),
@@ -127,7 +130,10 @@ impl LiveSubscriptions<'_> {
     async fn run(mut self) -> RelayClientError {
         let mut demand = self.relay.demand.clone();
         loop {
-            if has_sole_subscription(self.client) && self.open.is_empty() {
+            if has_sole_subscription(self.client)
+                && self.open.is_empty()
+                && self.diagnosis.is_none()
+            {
                 // The backfill uses the only subscription first.
                 self.intake_batch.drain_while(self.signals.idle()).await;
                 // A short second backfill, because the subscription may return too few of the new events.
@@ -195,7 +201,8 @@ impl LiveSubscriptions<'_> {
     async fn next_event(&mut self, demand: &mut watch::Receiver<RelayQuery>) -> LiveEvent {
         let unanswered = self.open.iter().filter(|open| !open.answered);
         let answer = unanswered.filter_map(|open| open.subscription.answer_deadline()).min();
-        let deadline = [answer, self.again].into_iter().flatten().min();
+        let renewal = self.open.iter().filter_map(|open| self.renewal_time(open)).min();
+        let deadline = [answer, renewal, self.again].into_iter().flatten().min();
         let deadline = deadline.map_or(self.checkpoint, |at| at.min(self.checkpoint));
         let is_shared = has_sole_subscription(self.client) && !self.open.is_empty();
         let signals = self.signals;
@@ -260,6 +267,7 @@ impl LiveSubscriptions<'_> {
         if self.may_subscribe() && self.open.iter().all(|open| open.answered) {
             if self.open.iter().all(|open| open.is_live) {
                 self.quiet_retries = 0;
+                self.renewals = 0;
             }
             self.relay.status_tracker.serves();
             self.signals.set_ready();
@@ -303,11 +311,7 @@ impl LiveSubscriptions<'_> {
             .filter(|filter| !self.open.iter().any(|open| open.filters.contains(filter)))
             .cloned()
             .collect();
-        let allowed = match limits.subscriptions {
-            // One is for the backfill.
-            Some(max) => (max - 1).clamp(1, SUBSCRIPTIONS),
-            None => SUBSCRIPTIONS,
-        };
+        let allowed = self.client.live_subscriptions().min(SUBSCRIPTIONS);
         let grouped = |all: Vec<(QueryPartId, Filter)>| {
             let (apart, together): (Vec<_>, Vec<_>) =
                 all.into_iter().partition(|(part, _)| self.apart.contains(part));
@@ -392,6 +396,7 @@ impl LiveSubscriptions<'_> {
         if let Some(cause) = silence {
             self.refused(describe(&cause));
         }
+        self.renew_unfinished(now);
         if self.checkpoint <= Instant::now() {
             self.checkpoint = Instant::now() + CHECKPOINT_INTERVAL;
             self.pending.ended(self.mark, Some(Span { from: 0, until: self.caught_up_at }));

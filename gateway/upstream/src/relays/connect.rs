@@ -228,7 +228,7 @@ impl RemoteRelay {
         }
         let notices = self.notice_reader();
         let client = if purpose.is_visit() {
-            Client::Pooled(self.services.pool.adopt(dialed, notices).await?)
+            Client::Pooled(Box::new(self.services.pool.adopt(dialed, notices).await?))
         } else {
             Client::Own(RelayClient::start(dialed, &options, announced.clone(), notices, tasks))
         };
@@ -260,6 +260,9 @@ impl RemoteRelay {
         };
         if self.max_connections().is_some_and(|max| count > max) {
             self.learn("", Limit::Connections, count, Duration::ZERO);
+        }
+        if was_away && !link.purpose.is_visit() {
+            self.allow_probe();
         }
         // A visit that ends each connection must not make its own deliveries due.
         if was_away || count == 1 && !link.purpose.is_visit() {

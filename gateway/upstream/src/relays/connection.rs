@@ -51,6 +51,9 @@ impl Lease {
             usage.brief_users += usize::from(purpose.is_brief());
         }
         let treatment = relay.treatment(&access.identity());
+        if purpose == Purpose::Stream && link.usage.lock().lasting_users() > 1 {
+            relay.report_limits_changed();
+        }
         if purpose == Purpose::Command {
             treatment.lock().refused_sends.end_pause();
         }
@@ -86,6 +89,12 @@ impl Connection {
     /// What fits into requests. It shrinks when the relay shows a limit.
     pub fn limits(&self) -> RequestLimits {
         self.treatment().lock().limits.with_announced(self.announced())
+    }
+
+    /// How many subscriptions this part may keep open; at least 1. Streams that share a connection get equal parts.
+    pub fn live_subscriptions(&self) -> usize {
+        let streams = self.link().usage.lock().lasting_users().max(1);
+        (self.limits().lasting_subscriptions() / streams).max(1)
     }
 
     /// Cuts a filter into those that fit the relay's limits. Values that it refuses are left out.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use nostr_gateway_protocol::Filter;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{
     Cause, Connection, Priority, RelayClientError, Subscription,
@@ -17,13 +17,15 @@ use super::{
 };
 
 /// The limits that operators choose. One of these is tried when bisection has found the range.
-const ROUND_LIMITS: [usize; 9] = [1_000, 500, 256, 200, 100, 50, 20, 10, 5];
+pub(super) const ROUND_LIMITS: [usize; 9] = [1_000, 500, 256, 200, 100, 50, 20, 10, 5];
 /// strfry refuses a request with a longer value, in bytes.
 const USUAL_VALUE_BYTES: usize = 255;
 /// Filters that are accepted alone, but not together, are limited by length if they are longer, in bytes.
 const LONG_REQUEST: usize = 16 * 1_024;
 /// The `limit` that is tried when a relay objects to a higher one.
 const LOW_EVENT_LIMIT: u64 = 100;
+/// The longest delay before a probe is repeated whose NOTICE may have been for another request.
+const SHARED_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Why a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,19 +45,23 @@ pub enum Diagnosis {
 pub(super) struct RefusedRequest {
     pub filters: Vec<Filter>,
     pub cause: Cause,
+    /// It was refused before, and a probe has passed in between.
+    pub is_repeated: bool,
     /// Subscriptions that were open beside it.
     others: usize,
 }
 
 impl RefusedRequest {
     pub fn of(subscription: &Subscription, cause: Cause) -> Self {
-        Self { filters: subscription.filters().to_vec(), cause, others: subscription.others() }
+        let filters = subscription.filters().to_vec();
+        Self { filters, cause, is_repeated: false, others: subscription.others() }
     }
 }
 
 /// Why a diagnosis has ended early.
 enum Interruption {
-    RateLimited,
+    /// A probe got no clear answer, however often it was repeated.
+    Unclear,
     Client(RelayClientError),
 }
 
@@ -89,11 +95,12 @@ impl Connection {
         refused: &RefusedRequest,
         priority: Priority,
     ) -> Result<Diagnosis, RelayClientError> {
+        let _diagnosing = self.link().diagnosing.lock().await;
         let diagnosis = Prober { connection: self, priority, refused }.run().await;
         self.relay().save_limits().await;
         match diagnosis {
             Ok(diagnosis) => Ok(diagnosis),
-            Err(Interruption::RateLimited) => Ok(Diagnosis::Unknown),
+            Err(Interruption::Unclear) => Ok(Diagnosis::Unknown),
             Err(Interruption::Client(error)) => Err(error),
         }
     }
@@ -114,7 +121,7 @@ struct Probed {
 
 impl Prober<'_> {
     async fn run(&self) -> Result<Diagnosis, Interruption> {
-        let RefusedRequest { filters, cause, others } = self.refused;
+        let RefusedRequest { filters, cause, others, .. } = self.refused;
         if cause.names_subscriptions() && *others > 0 {
             // Below its announced limit, it may still count some that we have closed.
             let is_announced = self.connection.announced().max_subscriptions.is_some();
@@ -123,7 +130,10 @@ impl Prober<'_> {
         }
         // Another part may have learned the limit since this request was made.
         let limits = self.connection.limits();
-        let fits = |filter: &Filter| self.connection.fit(filter) == std::slice::from_ref(filter);
+        let fits = |filter: &Filter| {
+            limits.events.is_none_or(|max| filter.limit <= Some(max))
+                && self.connection.fit(filter) == std::slice::from_ref(filter)
+        };
         if filters.len() > limits.filters || !filters.iter().all(fits) {
             return Ok(Diagnosis::Narrowed);
         }
@@ -151,10 +161,12 @@ impl Prober<'_> {
 
     /// Probes have the lowest `limit`, so it may have been the only difference.
     fn check_event_limit(&self) -> Diagnosis {
-        let RefusedRequest { filters, cause, .. } = self.refused;
+        let RefusedRequest { filters, cause, is_repeated, .. } = self.refused;
         let names_limit = cause.text().is_some_and(|text| text.to_lowercase().contains("limit"));
-        if names_limit && filters.iter().any(|filter| filter.limit > Some(LOW_EVENT_LIMIT)) {
-            return self.learn(Limit::Events, LOW_EVENT_LIMIT as usize, LIMIT_TTL);
+        let is_high = |filter: &Filter| filter.limit > Some(LOW_EVENT_LIMIT);
+        if (names_limit || *is_repeated) && filters.iter().any(is_high) {
+            let ttl = if names_limit { LIMIT_TTL } else { GUESS_TTL };
+            return self.learn(Limit::Events, LOW_EVENT_LIMIT as usize, ttl);
         }
         Diagnosis::Passed
     }
@@ -325,6 +337,10 @@ impl Prober<'_> {
                 match request.next().await? {
                     Step::Event(_) => {}
                     Step::Failed(Cause::RateLimited(_)) => break None,
+                    Step::Failed(_) if request.subscription.has_shared_notice() => {
+                        sleep(SHARED_NOTICE_DELAY.mul_f64(rand::random())).await;
+                        break None;
+                    }
                     Step::Failed(Cause::Closed(_) | Cause::Notice(_) | Cause::Silent(_)) => {
                         break Some(false);
                     }
@@ -336,7 +352,7 @@ impl Prober<'_> {
                 return Ok(Probed { is_accepted, own_notice });
             }
         }
-        Err(Interruption::RateLimited)
+        Err(Interruption::Unclear)
     }
 }
 

@@ -112,13 +112,19 @@ impl Fetch<'_> {
             self.mismatched += request.subscription.mismatched();
             match step {
                 Step::Failed(cause) => {
-                    let refused = RefusedRequest::of(&request.subscription, cause);
+                    let mut refused = RefusedRequest::of(&request.subscription, cause);
+                    refused.is_repeated = self.is_repeated;
                     self.request = None;
                     // Boxed, because it is large and rare.
                     Box::pin(self.handle_failure(refused)).await?;
                 }
                 Step::Whole { is_exhaustive } => {
+                    let unmatched = request.subscription.take_unmatched();
                     self.request = None;
+                    if self.connection.find_silent_limit(&unmatched, self.priority).await? {
+                        self.fit_again();
+                        continue;
+                    }
                     self.is_exhaustive = is_exhaustive && self.answered_requests == 0;
                     self.answered_requests += 1;
                     self.advance(count);
@@ -171,6 +177,13 @@ impl Fetch<'_> {
         self.is_repeated = false;
     }
 
+    /// Cuts the pending filters to a new limit.
+    fn fit_again(&mut self) {
+        self.narrowings += 1;
+        let pending = std::mem::take(&mut self.pending);
+        self.pending = pending.iter().flat_map(|filter| self.connection.fit(filter)).collect();
+    }
+
     /// Ends the fetch, because further requests would fare no better.
     fn give_up(&mut self, cause: Cause) {
         self.pending.clear();
@@ -205,10 +218,7 @@ impl Fetch<'_> {
         let RefusedRequest { filters, cause, .. } = refused;
         match diagnosis {
             Diagnosis::Narrowed => {
-                self.narrowings += 1;
-                let pending = std::mem::take(&mut self.pending);
-                self.pending =
-                    pending.iter().flat_map(|filter| self.connection.fit(filter)).collect();
+                self.fit_again();
                 sleep(RETRY_DELAY).await;
             }
             Diagnosis::Passed if !self.is_repeated => self.is_repeated = true,

@@ -5,7 +5,7 @@ use std::{
     ops::Range,
 };
 
-use nostr_gateway_protocol::Filter;
+use nostr_gateway_protocol::{Event, Filter};
 
 /// One list of a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +54,38 @@ impl List {
 
     pub fn slice(self, filter: &Filter, range: Range<usize>) -> Filter {
         self.retained(filter, |at| range.contains(&at))
+    }
+
+    /// Removes this condition from the filter.
+    pub fn remove(self, filter: &mut Filter) {
+        match self {
+            Self::Kinds => filter.kinds = None,
+            Self::Ids => filter.ids = None,
+            Self::Authors => filter.authors = None,
+            Self::Tag(tag) => drop(filter.tags.remove(tag)),
+        }
+    }
+
+    /// Cuts this list to `len` values, one of which is the event's, if that has such a tag.
+    pub fn include(self, filter: &mut Filter, event: &Event, len: usize) {
+        fn include<T: Ord>(values: Option<&mut Vec<T>>, value: Option<T>, len: usize) {
+            if let (Some(values), Some(value)) = (values, value) {
+                values.retain(|other| *other != value);
+                values.truncate(len - 1);
+                values.push(value);
+                values.sort_unstable();
+            }
+        }
+        match self {
+            Self::Kinds => include(filter.kinds.as_mut(), Some(event.kind), len),
+            Self::Ids => include(filter.ids.as_mut(), Some(event.id), len),
+            Self::Authors => include(filter.authors.as_mut(), Some(event.pubkey), len),
+            Self::Tag(tag) => {
+                let (letter, values) = &mut filter.tags[tag];
+                let name = char::from(*letter).to_string();
+                include(Some(values), event.tag_values(&name).next().map(str::to_owned), len);
+            }
+        }
     }
 
     /// Cuts this list into as few parts of about equal length as have at most `max` values each.

@@ -7,6 +7,7 @@ use nostr_gateway_sys::{clock::unix_now, recent_set::RecentSet};
 
 use super::{
     RemoteLimits,
+    client::SUBSCRIPTIONS,
     filter_lists::{List, length},
 };
 
@@ -207,6 +208,11 @@ pub struct RequestLimits {
 }
 
 impl RequestLimits {
+    /// The subscriptions of a connection that may stay open. One more is for short requests.
+    pub(super) fn lasting_subscriptions(&self) -> usize {
+        self.subscriptions.unwrap_or(SUBSCRIPTIONS) - 1
+    }
+
     /// Ids per request, so that they fit into one message, and their events into one answer.
     pub fn ids_per_request(&self) -> usize {
         let events = self.events.and_then(|max| usize::try_from(max).ok()).unwrap_or(MAX_IDS);

@@ -15,10 +15,11 @@ use super::{
 pub(super) enum Client {
     Own(RelayClient),
     /// That of nostr-sdk, for a short visit.
-    Pooled(PooledRelay),
+    Pooled(Box<PooledRelay>),
 }
 
 pub(super) struct Link {
+    pub id: u64,
     pub client: Client,
     /// Those of the part that has opened it.
     pub access: Access,
@@ -28,6 +29,8 @@ pub(super) struct Link {
     pub usage: Mutex<Usage>,
     /// Held for a short request, if the relay has shown a limit on subscriptions.
     pub spare_subscription: tokio::sync::Mutex<()>,
+    /// Held while a refusal is diagnosed, because a NOTICE does not say which probe it is about.
+    pub diagnosing: tokio::sync::Mutex<()>,
     /// Held for writing by an event that must be sent alone.
     pub sending: RwLock<()>,
 }
@@ -51,6 +54,13 @@ pub(super) struct Usage {
     pub gave_way_at_limit: Option<usize>,
 }
 
+impl Usage {
+    /// The streams that use the link, or 1 for that of context.
+    pub const fn lasting_users(&self) -> usize {
+        self.users - self.brief_users
+    }
+}
+
 impl Link {
     pub fn new(client: Client, access: Access, purpose: Purpose, announced: RemoteLimits) -> Self {
         let now = Instant::now();
@@ -67,6 +77,7 @@ impl Link {
             gave_way_at_limit: None,
         };
         Self {
+            id: rand::random(),
             client,
             access,
             purpose,
@@ -74,6 +85,7 @@ impl Link {
             opened_at: now,
             usage: Mutex::new(usage),
             spare_subscription: tokio::sync::Mutex::default(),
+            diagnosing: tokio::sync::Mutex::default(),
             sending: RwLock::default(),
         }
     }

@@ -30,6 +30,7 @@ mod refused_sends;
 mod remote;
 mod request;
 mod send;
+mod silent_limits;
 mod subscription;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};

@@ -33,7 +33,10 @@ const MAX_TEMPORARY_WORDINGS: usize = 8;
 /// The events that a relay has refused to one identity without a clear reason.
 pub(super) struct RefusedSends {
     events: HashMap<EventId, Refused>,
-    accepted: u64,
+    /// How many events were sent.
+    sent: u64,
+    /// Among the accepted events, the one that was sent last.
+    last_accepted: Option<Attempt>,
     accepted_at: Option<Instant>,
     /// Since the last accepted event: probes, new events that were refused in this round, and pauses.
     probes: u32,
@@ -47,11 +50,23 @@ pub(super) struct RefusedSends {
     temporary_wordings: VecDeque<String>,
 }
 
+/// The sending of one event.
+#[derive(Clone, Copy)]
+pub(super) struct Attempt {
+    id: EventId,
+    link: u64,
+    /// Its place among the events that were sent.
+    number: u64,
+    /// The relay has refused the event, and has accepted none since.
+    is_probe: bool,
+}
+
 struct Refused {
     wording: String,
     at: Instant,
-    /// How many events the relay had accepted by then.
-    accepted: u64,
+    attempt: Attempt,
+    /// How many events had been sent when the refusal came.
+    sent_by_then: u64,
     /// How often it was refused again although others were accepted in between.
     strikes: u32,
 }
@@ -60,7 +75,8 @@ impl RefusedSends {
     pub fn new() -> Self {
         Self {
             events: HashMap::new(),
-            accepted: 0,
+            sent: 0,
+            last_accepted: None,
             accepted_at: None,
             probes: 0,
             in_a_row: 0,
@@ -90,6 +106,10 @@ impl RefusedSends {
         self.in_a_row = 0;
     }
 
+    pub fn allow_probe(&mut self, now: Instant) {
+        self.next_probe_at = self.next_probe_at.min(Some(now));
+    }
+
     pub fn contains(&self, id: &EventId) -> bool {
         self.events.contains_key(id)
     }
@@ -98,7 +118,7 @@ impl RefusedSends {
     pub fn due(&self, id: &EventId) -> Option<Instant> {
         match self.events.get(id) {
             None => self.paused_until,
-            Some(refused) if refused.accepted < self.accepted => {
+            Some(refused) if self.has_accepted_after(refused) => {
                 let own = refused.at + doubled(MIN_RETRY_DELAY, refused.strikes, MAX_DELAY);
                 self.paused_until.max(Some(own))
             }
@@ -106,23 +126,44 @@ impl RefusedSends {
         }
     }
 
-    /// Records that an event is about to be sent. If it is a probe, the next one waits longer.
-    pub fn record_attempt(&mut self, id: &EventId, now: Instant) {
-        if self.events.get(id).is_some_and(|refused| refused.accepted == self.accepted) {
+    /// Whether the relay has accepted an event that it got after this one. An OK that is merely read later may
+    /// be from before a ban. Only within a connection is the order of sending also that of arrival.
+    fn has_accepted_after(&self, refused: &Refused) -> bool {
+        self.last_accepted.is_some_and(|accepted| {
+            accepted.number > refused.sent_by_then
+                || accepted.link == refused.attempt.link && accepted.number > refused.attempt.number
+        })
+    }
+
+    fn is_probe(&self, id: &EventId) -> bool {
+        self.events.get(id).is_some_and(|refused| !self.has_accepted_after(refused))
+    }
+
+    /// Records that an event waits for its turn. If it is a probe, the next one waits longer.
+    pub fn record_admitted(&mut self, id: &EventId, now: Instant) {
+        if self.is_probe(id) {
             self.probes = self.probes.saturating_add(1);
             self.next_probe_at = Some(now + doubled(MIN_RETRY_DELAY, self.probes, MAX_DELAY));
         }
     }
 
+    /// Records that an event is sent now, on the link with this id.
+    pub fn record_sent(&mut self, id: EventId, link: u64) -> Attempt {
+        self.sent += 1;
+        Attempt { id, link, number: self.sent, is_probe: self.is_probe(&id) }
+    }
+
     /// Records an accepted event. Returns whether the relay had been refusing.
-    pub fn record_accepted(&mut self, id: &EventId, now: Instant) -> bool {
-        if let Some(Refused { wording, .. }) = self.events.remove(id)
+    pub fn record_accepted(&mut self, attempt: Attempt, now: Instant) -> bool {
+        if let Some(Refused { wording, .. }) = self.events.remove(&attempt.id)
             && !self.temporary_wordings.contains(&wording)
         {
             self.temporary_wordings.truncate(MAX_TEMPORARY_WORDINGS - 1);
             self.temporary_wordings.push_front(wording);
         }
-        self.accepted += 1;
+        if self.last_accepted.is_none_or(|last| last.number < attempt.number) {
+            self.last_accepted = Some(attempt);
+        }
         self.accepted_at = Some(now);
         self.probes = 0;
         self.pauses = 0;
@@ -131,17 +172,24 @@ impl RefusedSends {
         self.reason.take().is_some()
     }
 
+    /// Records that the relay already has an event. Some say so before they check a ban, so this counts as
+    /// accepted only if they had refused the event. Returns whether the relay had been refusing.
+    pub fn record_duplicate(&mut self, attempt: Attempt, now: Instant) -> bool {
+        self.in_a_row = 0;
+        self.contains(&attempt.id) && self.record_accepted(attempt, now)
+    }
+
     /// Records an unclear refusal. Returns whether it is final.
     pub fn record_refusal(
         &mut self,
-        id: EventId,
+        attempt: Attempt,
         refusal: PublishRefusal,
         text: &str,
         now: Instant,
     ) -> bool {
         let wording = wording(text);
+        let Attempt { id, is_probe, .. } = attempt;
         let previous = self.events.remove(&id);
-        let is_probe = previous.as_ref().is_some_and(|refused| refused.accepted == self.accepted);
         let strikes = previous.map_or(0, |refused| refused.strikes + u32::from(!is_probe));
         let max_strikes = if refusal.is_failure() { MAX_FAILURES } else { 1 };
         if strikes >= max_strikes && !self.temporary_wordings.contains(&wording) {
@@ -151,7 +199,8 @@ impl RefusedSends {
             // They count as new events again, which costs one more attempt for each.
             self.events.clear();
         }
-        self.events.insert(id, Refused { wording, at: now, accepted: self.accepted, strikes });
+        self.events
+            .insert(id, Refused { wording, at: now, attempt, sent_by_then: self.sent, strikes });
         self.reason = Some(text.to_owned());
         self.next_probe_at.get_or_insert(now + MIN_RETRY_DELAY);
         if !is_probe {
@@ -176,71 +225,4 @@ impl RefusedSends {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const BLOCKED: PublishRefusal = PublishRefusal::Blocked;
-
-    fn id(n: u8) -> EventId {
-        EventId([n; 32])
-    }
-
-    #[test]
-    fn a_refusal_is_final_only_after_another_event_was_accepted() {
-        let (mut sends, mut now) = (RefusedSends::new(), Instant::now());
-        assert!(!sends.record_refusal(id(1), BLOCKED, "blocked: no", now));
-        for seconds in [2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600] {
-            assert_eq!(sends.due(&id(1)), Some(now + Duration::from_secs(seconds)));
-            assert_eq!(sends.due(&id(2)), None, "new events pass");
-            now += Duration::from_secs(seconds);
-            sends.record_attempt(&id(1), now);
-            assert!(!sends.record_refusal(id(1), BLOCKED, "blocked: no", now));
-        }
-        assert!(sends.record_accepted(&id(2), now));
-        assert_eq!(sends.due(&id(1)), Some(now + MIN_RETRY_DELAY));
-        assert!(sends.record_refusal(id(1), BLOCKED, "blocked: no", now));
-    }
-
-    #[test]
-    fn words_that_were_temporary_once_are_never_final() {
-        let (mut sends, now) = (RefusedSends::new(), Instant::now());
-        for n in 0..10 {
-            assert!(!sends.record_refusal(id(n), BLOCKED, "blocked: 5 events used", now));
-        }
-        for n in 0..9 {
-            sends.record_accepted(&id(n), now);
-            assert!(!sends.record_refusal(
-                id(9),
-                BLOCKED,
-                &format!("blocked: {n} events used"),
-                now
-            ));
-        }
-    }
-
-    #[test]
-    fn an_error_is_final_the_third_time_between_accepted_events() {
-        let (mut sends, now) = (RefusedSends::new(), Instant::now());
-        let found = [1, 2, 3, 4].map(|other| {
-            sends.record_accepted(&id(other), now);
-            sends.record_refusal(id(0), PublishRefusal::Error, "error: cannot store it", now)
-        });
-        assert_eq!(found, [false, false, false, true]);
-    }
-
-    #[test]
-    fn new_events_pause_after_many_refusals_and_later_if_the_relay_has_worked() {
-        let now = Instant::now();
-        for (has_worked, expected) in [(false, 20), (true, 200)] {
-            let mut sends = RefusedSends::new();
-            if has_worked {
-                sends.record_accepted(&id(255), now);
-            }
-            let paused_after = (1..255).find(|n| {
-                sends.record_refusal(id(*n), BLOCKED, "blocked: no", now);
-                sends.is_paused(now)
-            });
-            assert_eq!((paused_after, sends.due(&id(0))), (Some(expected), Some(now + MIN_PAUSE)));
-        }
-    }
-}
+mod tests;

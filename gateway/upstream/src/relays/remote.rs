@@ -23,6 +23,7 @@ use super::{
     pacing::{Lane, Pacing},
     refusal::{is_rate_limit, wording},
     refused_sends::RefusedSends,
+    silent_limits::TrustedLengths,
 };
 
 /// Longer than the longest delay between two attempts.
@@ -54,6 +55,7 @@ pub struct RemoteRelay {
 /// How a relay treats one identity. It may allow an authenticated key more, or less.
 pub(super) struct Treatment {
     pub limits: LearnedLimits,
+    pub trusted_lengths: TrustedLengths,
     pub refused_sends: RefusedSends,
     /// Bounds the requests that look for limits.
     pub probes: Pacer,
@@ -84,7 +86,7 @@ impl RemoteRelay {
         all.into_iter().map(|(limit, max)| (limit.name().to_owned(), max)).collect()
     }
 
-    /// Changes when a limit is learned.
+    /// Changes when a limit is learned, or another stream shares a connection.
     pub fn limits_changed(&self) -> watch::Receiver<()> {
         self.limits_changed.subscribe()
     }
@@ -98,6 +100,13 @@ impl RemoteRelay {
         self.retry_now.send_replace(());
         // Fails if nothing waits.
         let _ = self.services.reached.send(Reached::Relay(self.url.clone()));
+    }
+
+    /// Lets one refused event be sent at once, because the relay may have been restarted.
+    pub(super) fn allow_probe(&self) {
+        for treatment in self.identities.lock().values() {
+            treatment.lock().refused_sends.allow_probe(Instant::now());
+        }
     }
 
     pub(super) fn network_changed(&self) {
@@ -114,6 +123,7 @@ impl RemoteRelay {
             let (burst, per_second) = PROBE_ALLOWANCE;
             Arc::new(Mutex::new(Treatment {
                 limits: LearnedLimits::new(),
+                trusted_lengths: TrustedLengths::default(),
                 refused_sends: RefusedSends::new(),
                 probes: Pacer::new(per_second, burst, Instant::now()),
             }))
@@ -140,6 +150,10 @@ impl RemoteRelay {
             max: max as u64,
             expires_at,
         });
+        self.report_limits_changed();
+    }
+
+    pub(super) fn report_limits_changed(&self) {
         self.limits_changed.send_replace(());
     }
 

@@ -82,6 +82,10 @@ impl<'c> StoredRequest<'c> {
                 Ok(Step::Event(event))
             }
             Some(Reply::Eose { is_exhaustive }) => Ok(Step::Whole { is_exhaustive }),
+            // chorus ends a request for ids like this, because no further events can match.
+            Some(Reply::Refused(Cause::Closed(text))) if text.is_empty() && self.ids.is_some() => {
+                Ok(Step::Whole { is_exhaustive: false })
+            }
             Some(Reply::Refused(cause)) => Ok(Step::Failed(cause)),
             None => Err(self.connection.closed().await),
         }

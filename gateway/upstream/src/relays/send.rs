@@ -14,6 +14,7 @@ use super::{
     losses::{ENDS_CONNECTION, LARGE_EVENT_BYTES},
     ok_message::{self, OkMeaning},
     pacing::{Lane, Ticket},
+    refused_sends::Attempt,
 };
 
 /// What a message contains besides the event.
@@ -120,6 +121,11 @@ impl Connection {
         self.publish(event).await
     }
 
+    /// Whether the relay's NIP-11 document shows that it would refuse the event, which is then not sent.
+    pub fn rules_out(&self, event: &Event) -> bool {
+        ruled_out(self.announced(), event).is_some()
+    }
+
     /// When the relay may get this event, or any new one, if that is not now.
     pub fn send_due(&self, id: Option<&EventId>) -> Option<Instant> {
         let treatment = self.treatment().lock();
@@ -162,7 +168,7 @@ impl Connection {
             let cause = if sends.contains(id) { Delay::RefusedBefore } else { Delay::RefusesAll };
             return Some(later(cause, &text, due - now));
         }
-        sends.record_attempt(id, now);
+        sends.record_admitted(id, now);
         None
     }
 
@@ -171,12 +177,13 @@ impl Connection {
             return later(Delay::ConnectionLost, &why, Duration::ZERO);
         }
         let (in_flight, sent_at) = (InFlight::on(self.link()), Instant::now());
+        let attempt = self.treatment().lock().refused_sends.record_sent(event.id, self.link().id);
         let answer = match &self.link().client {
             Client::Own(client) => client.publish(event).await,
             Client::Pooled(relay) => relay.publish(event).await,
         };
         match answer {
-            Ok(ack) => self.read_ok(event, ack, sent_at),
+            Ok(ack) => self.read_ok(event, attempt, ack, sent_at),
             Err(RelayClientError::Unanswered(_))
                 if self.relay().pacing.has_notice_since(sent_at) =>
             {
@@ -184,7 +191,7 @@ impl Connection {
             }
             Err(error @ RelayClientError::Unanswered(_)) => {
                 self.link().check_alive();
-                self.unclear(event, PublishRefusal::Silent, error.to_string())
+                self.unclear(event, attempt, PublishRefusal::Silent, error.to_string())
             }
             Err(error @ RelayClientError::Ended(_)) => {
                 self.lost(event, &error, in_flight.is_alone())
@@ -193,7 +200,7 @@ impl Connection {
         }
     }
 
-    fn read_ok(&self, event: &Event, ack: Ack, sent_at: Instant) -> SendResult {
+    fn read_ok(&self, event: &Event, attempt: Attempt, ack: Ack, sent_at: Instant) -> SendResult {
         self.relay().lost_events.lock().record_answer(&event.id, event.json().len());
         let meaning = ok_message::read(ack.accepted, &ack.message);
         if meaning != OkMeaning::RateLimited {
@@ -205,21 +212,25 @@ impl Connection {
         };
         match meaning {
             OkMeaning::Accepted | OkMeaning::Duplicate => {
-                let was_refusing = self
-                    .treatment()
-                    .lock()
-                    .refused_sends
-                    .record_accepted(&event.id, Instant::now());
+                let is_new = meaning == OkMeaning::Accepted;
+                let was_refusing = {
+                    let sends = &mut self.treatment().lock().refused_sends;
+                    if is_new {
+                        sends.record_accepted(attempt, Instant::now())
+                    } else {
+                        sends.record_duplicate(attempt, Instant::now())
+                    }
+                };
                 if was_refusing {
                     self.relay().report_reached();
                 }
-                SendResult::Accepted { is_new: meaning == OkMeaning::Accepted }
+                SendResult::Accepted { is_new }
             }
             OkMeaning::RateLimited => {
                 self.relay().pacing.record_objection(Lane::Events, sent_at);
                 self.rate_limited(&ack.message)
             }
-            OkMeaning::Unclear(refusal) => self.unclear(event, refusal, text(refusal)),
+            OkMeaning::Unclear(refusal) => self.unclear(event, attempt, refusal, text(refusal)),
             OkMeaning::Refused(refusal) => SendResult::Refused { refusal, text: text(refusal) },
         }
     }
@@ -229,14 +240,20 @@ impl Connection {
         later(Delay::RateLimited, text, time_until(until))
     }
 
-    fn unclear(&self, event: &Event, refusal: PublishRefusal, text: String) -> SendResult {
+    fn unclear(
+        &self,
+        event: &Event,
+        attempt: Attempt,
+        refusal: PublishRefusal,
+        text: String,
+    ) -> SendResult {
         // It will not be sent again, so it is no probe.
         if event.class() == Class::Ephemeral {
             return SendResult::Refused { refusal, text };
         }
         let mut treatment = self.treatment().lock();
         let sends = &mut treatment.refused_sends;
-        if sends.record_refusal(event.id, refusal, &text, Instant::now()) {
+        if sends.record_refusal(attempt, refusal, &text, Instant::now()) {
             return SendResult::Refused { refusal, text };
         }
         later(Delay::Unclear(refusal), &text, time_until(sends.due(&event.id)))

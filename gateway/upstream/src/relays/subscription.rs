@@ -44,7 +44,11 @@ pub struct Subscription {
     filters: Vec<Filter>,
     /// For each filter, whether a stored event has matched it. Empty after the EOSE.
     is_matched: Vec<bool>,
+    /// After the EOSE, the filters that no stored event has matched.
+    unmatched: Vec<Filter>,
     sent_at: Instant,
+    /// When the last stored event came, while the EOSE is missing.
+    stored_event_at: Option<Instant>,
     /// For how long slow readers had blocked the connection by then.
     stalled_before: Duration,
     /// Subscriptions that were open on the connection then.
@@ -52,6 +56,8 @@ pub struct Subscription {
     has_answer: bool,
     /// The NOTICE before its EOSE, if no other request can have caused that.
     own_notice: Option<String>,
+    /// It counts as refused because of a NOTICE that another request may have caused.
+    has_shared_notice: bool,
 }
 
 impl Connection {
@@ -84,12 +90,15 @@ impl Connection {
             connection: self.clone(),
             items,
             is_matched: vec![false; filters.len()],
+            unmatched: Vec::new(),
             filters,
             sent_at: Instant::now(),
+            stored_event_at: None,
             stalled_before: self.stalled(),
             others,
             has_answer: false,
             own_notice: None,
+            has_shared_notice: false,
         })
     }
 }
@@ -112,6 +121,11 @@ impl Subscription {
     pub fn answer_deadline(&self) -> Option<Instant> {
         let stalled = self.connection.stalled().saturating_sub(self.stalled_before);
         (!self.has_answer).then(|| self.sent_at + self.connection.answer_timeout() + stalled)
+    }
+
+    /// Since when the relay has sent nothing, if it has begun with the stored events and has not ended them.
+    pub fn unfinished_since(&self) -> Option<Instant> {
+        self.stored_event_at
     }
 
     /// Explains a missing answer, and tests whether the connection is dead.
@@ -139,6 +153,14 @@ impl Subscription {
         self.others
     }
 
+    pub(super) fn take_unmatched(&mut self) -> Vec<Filter> {
+        std::mem::take(&mut self.unmatched)
+    }
+
+    pub(super) const fn has_shared_notice(&self) -> bool {
+        self.has_shared_notice
+    }
+
     pub(super) fn own_notice(&self) -> Option<&str> {
         self.own_notice.as_deref()
     }
@@ -149,6 +171,7 @@ impl Subscription {
                 for (filter, is_matched) in self.filters.iter().zip(&mut self.is_matched) {
                     *is_matched = *is_matched || filter.matches(&event);
                 }
+                self.stored_event_at = (!self.is_matched.is_empty()).then(Instant::now);
                 Reply::Event(event)
             }
             Item::Eose { complete, notice } => self.read_eose(complete, notice),
@@ -173,9 +196,17 @@ impl Subscription {
 
     /// khatru reports a filter that it cannot serve by a NOTICE, and then ends the request like any other.
     fn read_eose(&mut self, is_exhaustive: bool, notice: Option<Notice>) -> Reply {
-        let has_empty_filter = std::mem::take(&mut self.is_matched).contains(&false);
+        self.stored_event_at = None;
+        for (filter, is_matched) in self.filters.iter().zip(std::mem::take(&mut self.is_matched)) {
+            if is_matched {
+                self.connection.treatment().lock().trusted_lengths.record_match(filter);
+            } else {
+                self.unmatched.push(filter.clone());
+            }
+        }
         match notice {
-            Some(Notice { text, .. }) if has_empty_filter => {
+            Some(Notice { text, is_for_one_request }) if !self.unmatched.is_empty() => {
+                self.has_shared_notice = !is_for_one_request;
                 return Reply::Refused(notice_cause(text));
             }
             Some(Notice { text, is_for_one_request: true }) => self.own_notice = Some(text),

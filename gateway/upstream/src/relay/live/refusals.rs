@@ -60,6 +60,22 @@ impl LiveSubscriptions<'_> {
         }
     }
 
+    /// When a subscription is replaced whose stored events have no end. A relay that has stalled may have
+    /// dropped it. The delay grows, because some relays never send an EOSE.
+    pub(super) fn renewal_time(&self, open: &Open) -> Option<Instant> {
+        let delay = doubled(self.client.answer_timeout(), self.renewals, MAX_BACKOFF);
+        Some(open.subscription.unfinished_since()? + delay)
+    }
+
+    pub(super) fn renew_unfinished(&mut self, now: Instant) {
+        let is_due = |open: &Open| self.renewal_time(open).is_some_and(|time| time <= now);
+        if self.open.iter().any(is_due) {
+            self.open.retain(|open| open.subscription.unfinished_since().is_none());
+            self.renewals = self.renewals.saturating_add(1);
+            self.again.get_or_insert(now);
+        }
+    }
+
     /// Schedules another attempt to subscribe.
     pub(super) fn refused(&mut self, why: String) {
         let pause = doubled(MIN_BACKOFF, self.ends, MAX_BACKOFF);

@@ -68,7 +68,7 @@ use reader_stalls::Stalls;
 use stats::MessageStats;
 
 /// Concurrent subscriptions, for a relay that does not announce a limit.
-const SUBSCRIPTIONS: usize = 10;
+pub(super) const SUBSCRIPTIONS: usize = 10;
 /// The maximum in any case.
 const MAX_SUBSCRIPTIONS: usize = 64;
 /// Concurrent reconciliations.

@@ -704,7 +704,7 @@ async fn other_http_answers_are_reported() {
         } else if response == moved {
             assert!(error.to_string().contains("wss://other.example"), "{error}");
         } else {
-            assert!(matches!(error, RelayClientError::Unreachable(_)), "{error}");
+            assert!(matches!(error, RelayClientError::NoWebsocket(_)), "{error}");
         }
     }
     let tasks = Tasks::new();

@@ -39,12 +39,15 @@ impl RemoteRelay {
             let has_spare_subscription = limits.subscriptions != Some(1)
                 || link.purpose.is_visit()
                 || link.usage.lock().accepted_filter.is_none();
+            let is_needed = full_at.is_some() && !link.purpose.is_visit();
             access.may_share(&link.access)
                 && match purpose {
                     Purpose::Delivery => true,
                     Purpose::Lookup => has_spare_subscription,
-                    Purpose::Stream | Purpose::Command => {
-                        full_at.is_some() && has_spare_subscription && !link.purpose.is_visit()
+                    Purpose::Command => is_needed && has_spare_subscription,
+                    Purpose::Stream => {
+                        is_needed
+                            && link.usage.lock().lasting_users() < limits.lasting_subscriptions()
                     }
                     Purpose::Context => false,
                 }

@@ -20,6 +20,10 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Relays limit events by the minute or longer, and some ban for repeated attempts.
 const MAX_EVENT_PAUSE: Duration = Duration::from_secs(300);
+/// If a relay objects again after fewer events, the pause that has helped is repeated, up to 32 seconds. nostream
+/// counts refused events, too, so shorter pauses would use up its limit.
+const FEW_EVENTS: u32 = 10;
+const MAX_KEPT_DOUBLINGS: u32 = 5;
 /// Requests wait this long at most for a refused event, in case both have the same limit.
 const MAX_WAIT_FOR_EVENT: Duration = Duration::from_secs(8);
 /// The interval after the first objection. Each further one doubles it, unless it follows at once.
@@ -81,8 +85,10 @@ struct State {
 struct Pause {
     since: Instant,
     until: Instant,
-    /// Objections without an answer in between.
-    in_a_row: u32,
+    /// How often the first pause was doubled for this one.
+    doublings: u32,
+    /// Messages that the relay has answered after it.
+    answers: u32,
 }
 
 /// Takes a ticket out of the queue when its wait ends, or is cancelled.
@@ -170,14 +176,19 @@ impl Pacing {
         if previous.is_some_and(|pause| sent_at < pause.until) {
             return;
         }
-        let in_a_row = previous.map_or(0, |pause| pause.in_a_row);
-        if in_a_row == 0 {
+        let doublings = match previous {
+            Some(Pause { answers: 0, doublings, .. }) => doublings.saturating_add(1),
+            Some(Pause { answers: ..FEW_EVENTS, doublings, .. }) if lane == Lane::Events => {
+                doublings.min(MAX_KEPT_DOUBLINGS)
+            }
+            _ => 0,
+        };
+        if previous.is_none_or(|pause| pause.answers > 0) {
             state.interval = (state.interval * 2).clamp(FIRST_INTERVAL, MAX_INTERVAL);
         }
         let max = if lane == Lane::Events { MAX_EVENT_PAUSE } else { MAX_PAUSE };
-        let until = now + doubled(MIN_PAUSE, in_a_row, max);
-        let in_a_row = in_a_row.saturating_add(1);
-        state.pauses[lane as usize] = Some(Pause { since: now, until, in_a_row });
+        let until = now + doubled(MIN_PAUSE, doublings, max);
+        state.pauses[lane as usize] = Some(Pause { since: now, until, doublings, answers: 0 });
     }
 
     /// Records that the relay has answered a message without objecting.
@@ -187,7 +198,7 @@ impl Pacing {
             if let Some(pause) = &mut state.pauses[lane as usize]
                 && sent_at >= pause.until
             {
-                pause.in_a_row = 0;
+                pause.answers = pause.answers.saturating_add(1);
             }
         }
         state.interval = state.interval.mul_f64(INTERVAL_DECAY);

@@ -70,3 +70,15 @@ async fn pauses_double_and_messages_in_flight_together_count_once() {
     }
     assert_eq!(delays(&pacing, &[ticket; 3]).await, [0; 3], "the speed is back");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_that_has_helped_is_repeated_after_few_events() {
+    let pacing = Pacing::new();
+    for (accepted, seconds) in [(0, 1), (0, 2), (0, 4), (3, 4), (0, 8), (10, 1)] {
+        (0..accepted).for_each(|_| pacing.record_answer(Lane::Events, Instant::now()));
+        pacing.record_objection(Lane::Events, Instant::now());
+        let until = pacing.events_paused_until().unwrap();
+        assert_eq!(until - Instant::now(), Duration::from_secs(seconds));
+        sleep_until(until).await;
+    }
+}

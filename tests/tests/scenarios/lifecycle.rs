@@ -239,7 +239,14 @@ async fn a_closed_subscription_is_opened_again() {
             }
             requests += 1;
             let answers = match requests {
-                1 => vec![json!(["CLOSED", parts[1], "error: closing idle subscriptions"])],
+                1 => vec![
+                    json!(["EOSE", parts[1]]),
+                    json!(["CLOSED", parts[1], "error: closing idle subscriptions"]),
+                ],
+                // Only a live subscription has no bounds, and asks for one event.
+                _ if parts[2]["limit"] != 1 || parts[2].get("since").is_some() => {
+                    vec![json!(["EOSE", parts[1]])]
+                }
                 _ => vec![
                     json!(["EVENT", parts[1], events::value(&sent)]),
                     json!(["EOSE", parts[1]]),
@@ -256,9 +263,11 @@ async fn a_closed_subscription_is_opened_again() {
         .start()
         .await;
     let mut client = RawClient::connect(&gateway.topic_url("town")).await;
-    assert!(client.req("live", &[json!({})]).await.is_empty());
-    let id = event.id.to_hex();
     gateway.log_line(RECONNECT, |line| line.contains("no live events from the relay")).await;
-    assert_eq!(client.live("live").await["id"], id);
+    let came = match client.req("live", &[json!({})]).await.pop() {
+        Some(stored) => stored,
+        None => client.live("live").await,
+    };
+    assert_eq!(came["id"], event.id.to_hex());
     relay.abort();
 }

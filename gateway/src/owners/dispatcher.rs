@@ -126,7 +126,7 @@ impl OwnerService {
 
     pub(super) async fn dispatch_loop(self: Arc<Self>) {
         let mut attempts = FuturesUnordered::new();
-        // With whether its relay was reached meanwhile: the attempt may have failed just before that.
+        // True if another part has reached the relay during the attempt, which may have failed just before.
         let mut in_flight = HashMap::<Destination, bool>::new();
         let mut reached = self.setup.relays.relays.reached();
         loop {

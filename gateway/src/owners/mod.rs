@@ -140,7 +140,8 @@ impl OwnerService {
     }
 
     fn start_outbox(self: &Arc<Self>) {
-        let (tasks, Outbox { config, token }) = (&self.setup.tasks, &*self.outbox());
+        let tasks = &self.setup.tasks;
+        let Outbox { config, token } = &*self.outbox();
         if config.enabled {
             tasks.spawn("outbox updates", self.clone().update_loop(token.clone()));
             tasks.spawn("outbox backlog", self.clone().resume_outbox());

@@ -28,7 +28,8 @@ impl OwnerService {
         url: &str,
         purpose: Purpose,
     ) -> Result<Connection, Unavailable> {
-        let (services, config) = (&self.setup.relays, &self.outbox().config);
+        let services = &self.setup.relays;
+        let config = &self.outbox().config;
         let mut options = services.options.clone();
         options.only_global =
             !config.allow_private_relays && !discover_relays(config).contains(url);
@@ -97,7 +98,7 @@ impl OwnerService {
         relay.send(&outgoing, look_up).await
     }
 
-    /// Ends a delivery, unless it is to be repeated.
+    /// Ends a delivery, unless the result asks for a retry.
     async fn record(
         &self,
         id: EventId,

@@ -136,7 +136,7 @@ impl Session {
         }
     }
 
-    /// Applies the habits that affect every message. Returns whether the message is to be handled.
+    /// Applies the habits that affect every message. Returns whether the relay handles the message.
     async fn admit(&mut self, message: &Value, habits: &Habits) -> Result<bool, Disconnected> {
         let failures = self.shared.usage().failures(habits);
         let is_within_rate = self.shared.usage().admit_message(habits);

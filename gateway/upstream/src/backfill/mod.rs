@@ -200,7 +200,8 @@ impl<'a> Backfill<'a> {
         wanted: &QueryPart,
         coverage: &AsyncMutex<Coverage>,
     ) -> Result<(), StoreError> {
-        let (limits, filter) = (self.client.limits(), &wanted.filter);
+        let limits = self.client.limits();
+        let filter = &wanted.filter;
         let is_too_wide = filter.kinds.as_ref().is_some_and(|kinds| kinds.len() > limits.kinds)
             || filter.tags.iter().any(|(_, values)| values.len() > limits.tag_values);
         let BackfillState { store, key, .. } = self.backfill;

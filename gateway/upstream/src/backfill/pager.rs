@@ -64,7 +64,8 @@ impl<'r> Pager<'r> {
         mark: u64,
         mut takes: impl FnMut(&Event) -> bool,
     ) -> Result<PageProgress, BackfillError> {
-        let (client, filters) = (self.client, self.filters());
+        let client = self.client;
+        let filters = self.filters();
         let mut submitted = 0;
         let takes_new = |event: &Event| {
             let is_taken = self.record(event) && takes(event);
@@ -100,7 +101,7 @@ impl<'r> Pager<'r> {
                     self.begin_next_piece();
                 }
             } else {
-                // The relay has shown a limit meanwhile.
+                // The relay has shown a limit since this piece began.
                 self.pending_pieces.extend(pieces);
                 self.begin_next_piece();
             }

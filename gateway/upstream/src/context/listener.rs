@@ -106,7 +106,8 @@ impl Listener<'_, '_> {
     }
 
     async fn handle_deadlines(&mut self) -> Result<(), BackfillError> {
-        let (now, timeout) = (Instant::now(), self.session.client.answer_timeout());
+        let now = Instant::now();
+        let timeout = self.session.client.answer_timeout();
         for open in &mut self.open {
             if open.deadline(timeout).is_some_and(|deadline| deadline <= now) {
                 open.refusal = Some(open.subscription.silence());

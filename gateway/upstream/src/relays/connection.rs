@@ -222,7 +222,7 @@ impl Connection {
         Ticket { lane: Lane::Requests, priority, guest_filters }
     }
 
-    /// Waits until the relay's pace allows a message. Fails if the connection ends meanwhile.
+    /// Waits until the relay's rate limit allows a message. Fails if the connection ends first.
     pub(super) async fn wait_for_turn(&self, ticket: Ticket) -> Result<(), RelayClientError> {
         tokio::select! {
             biased;

@@ -280,7 +280,7 @@ impl Prober<'_> {
                     continue;
                 }
             }
-            // A failure that has passed meanwhile must not become a limit.
+            // A temporary failure must not become a limit.
             if self.accepts(std::slice::from_ref(&refused)).await? {
                 return Ok(Diagnosis::Passed);
             }

@@ -130,7 +130,7 @@ impl Test<'_> {
             }
             for max in ROUND_LIMITS.into_iter().filter(|max| *max < len) {
                 match self.find(with_len(max)).await? {
-                    // A failure that has passed meanwhile must not become a limit.
+                    // A temporary failure must not become a limit.
                     Found::Event(_) => {
                         return Ok(self.is_skipped(with_len(len)).await?.then_some((*list, max)));
                     }

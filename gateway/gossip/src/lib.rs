@@ -38,6 +38,7 @@ pub mod inbox;
 mod net;
 mod private;
 mod probe;
+mod problems;
 mod query;
 #[cfg(test)]
 mod simulator;
@@ -466,14 +467,6 @@ impl Gossip {
             }
         });
         self.membership.failed.measure();
-    }
-
-    /// What keeps all topics from working, if anything does. For health checks.
-    pub fn problem(&self) -> Option<&'static str> {
-        if self.stack.endpoint().is_closed() {
-            return Some("the endpoint takes no more connections");
-        }
-        self.has_duplicate_identity().then_some(net::duplicate_identity::PROBLEM)
     }
 
     fn has_duplicate_identity(&self) -> bool {

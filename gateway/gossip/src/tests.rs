@@ -37,6 +37,7 @@ use super::{
     topics::state::TopicState,
     *,
 };
+use nostr_gateway_pipeline::problems::{ProblemCode, ProblemSource};
 
 /// An event log in memory, as far as topics need a store.
 pub(crate) struct MemoryLog {
@@ -559,11 +560,13 @@ async fn two_gateways_with_one_identity_both_report_it() {
     };
     let first = start().await;
     first.waits_for_neighbors().await;
-    assert_eq!(first.gossip.problem(), None);
+    assert_eq!(first.gossip.outage(), None);
     let second = start().await;
-    let problem = Some(net::duplicate_identity::PROBLEM);
-    assert!(looks(1_500, || [&first, &second].iter().all(|g| g.gossip.problem() == problem)).await);
-    assert_eq!(neighbor.gossip.problem(), None);
+    let is_reported = |gossip: &Gossip| {
+        gossip.outage().is_some_and(|problem| problem.code == ProblemCode::DuplicateIdentity)
+    };
+    assert!(looks(1_500, || is_reported(&first.gossip) && is_reported(&second.gossip)).await);
+    assert_eq!(neighbor.gossip.outage(), None);
     for gateway in [first, second, neighbor] {
         gateway.stop().await;
     }

@@ -85,7 +85,7 @@ impl LocalReason {
             Self::Mirrored => "a stream brought it, and it is personal or for a group",
             Self::Barred => "such events are not shared",
             Self::Filtered => "a plugin did not accept it for sharing; see `nostr-gateway refused`",
-            Self::Waiting => "it waits a moment, in case its client sends it to a private topic",
+            Self::Waiting => "it is not shared yet, because it may belong in a private topic",
         }
     }
 

@@ -68,6 +68,7 @@ pub mod peer_store;
 pub mod placement;
 mod policy;
 mod private_topics;
+pub mod problems;
 mod recent_ephemeral;
 pub mod refusals;
 mod remark;

@@ -19,6 +19,8 @@ pub use delay::ArrivalPath;
 use delay::TopicDelays;
 use system::SystemMetrics;
 
+use crate::problems::{Problem, ProblemCode, Severity};
+
 /// Labels of [`Metrics::last_event`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OriginLabels {
@@ -115,6 +117,13 @@ pub struct SwapLabels {
     pub result: &'static str,
 }
 
+/// Labels of [`Metrics::problems`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ProblemLabels {
+    pub code: &'static str,
+    pub severity: &'static str,
+}
+
 type CallTimes = Family<PluginIdLabels, Histogram, fn() -> Histogram>;
 
 /// The buckets are finest at the usual few microseconds, and reach up to the time limits.
@@ -160,6 +169,8 @@ macro_rules! metrics {
 metrics! {
     /// 1 if /health reports no problem
     healthy: Gauge = "healthy";
+    /// Entries in the list of problems
+    problems: Family<ProblemLabels, Gauge> = "problems";
     /// When the last event was stored, other than direct messages and in private topics; 0 for never. Survives
     /// restarts and crashes
     last_event: Family<OriginLabels, Gauge> = "last_event_timestamp_seconds";
@@ -259,6 +270,8 @@ metrics! {
     upstream_lag_seconds: Family<StreamLabels, Gauge> = "upstream_lag_seconds";
     /// Connected relays of a stream
     upstream_connected: Family<StreamLabels, Gauge> = "upstream_connected";
+    /// Connected relays of a stream that refuse its requests, or all its events
+    upstream_refusing: Family<StreamLabels, Gauge> = "upstream_refusing";
     /// Plugin calls by verdict. Only plugins that are programs can be busy
     plugin_calls: Family<PluginLabels, Counter> = "plugin_calls";
     /// Plugin calls that trapped or exceeded a limit
@@ -307,6 +320,18 @@ impl Metrics {
         let labels = MethodLabels { step };
         self.discovery_step_seconds.get_or_create(&labels).inc_by(took.as_secs_f64());
         self.discovery_step_last.get_or_create(&labels).set(i64::try_from(at).unwrap_or(i64::MAX));
+    }
+
+    /// Sets the gauge of every code and severity.
+    pub fn set_problems(&self, problems: &[Problem]) {
+        for &code in ProblemCode::ALL {
+            for severity in Severity::ALL {
+                let is_counted = |one: &&Problem| one.code == code && one.severity == severity;
+                let count = problems.iter().filter(is_counted).count();
+                let labels = ProblemLabels { code: code.name(), severity: severity.name() };
+                self.problems.get_or_create(&labels).set(count as i64);
+            }
+        }
     }
 
     /// Formats all metrics for Prometheus (OpenMetrics).

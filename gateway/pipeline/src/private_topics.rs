@@ -100,6 +100,13 @@ impl PrivateTopics {
         self.list().topics.values().any(|topic| topic.is_catching_up)
     }
 
+    /// The restored topics that still lack their history.
+    pub fn catching_up(&self) -> Vec<TopicName> {
+        let list = self.list();
+        let topics = list.topics.iter().filter(|(_, topic)| topic.is_catching_up);
+        topics.map(|(name, _)| name.clone()).collect()
+    }
+
     pub fn guests(&self, name: &TopicName) -> BTreeSet<PublicKey> {
         self.list().topics.get(name).map(|topic| topic.guests.clone()).unwrap_or_default()
     }

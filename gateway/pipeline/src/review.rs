@@ -73,6 +73,9 @@ pub trait ReviewQueue: Send + Sync + 'static {
         needs_review: bool,
     ) -> BoxFuture<'_, Result<bool, StoreError>>;
 
+    /// For how many seconds the gateway has run since this time.
+    fn running_since(&self, since: u64) -> BoxFuture<'_, Result<u64, StoreError>>;
+
     /// Removes an event from the queue. Returns whether it was there.
     fn dismiss(&self, id: EventId) -> BoxFuture<'_, Result<bool, StoreError>>;
 }

@@ -39,7 +39,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::{
-    Relay,
+    HealthCheck, Relay,
     forwarded::{Accepted, Client},
     homepage::{PAGE_PATH, RequestSource},
     management, nip11, not_joined,
@@ -84,7 +84,7 @@ pub(super) async fn answer(
     let advice = |name: &TopicName| not_joined(name, &viewer());
     let mut is_unjoined = false;
     let scope = match place {
-        RelayRoute::Health => return health(&relay),
+        RelayRoute::Health => return health(&relay, HealthCheck::of(request.uri())).await,
         RelayRoute::UnknownTopic(name) => {
             let requested = name.clone().filter(|_| trusted && is_upgrade(&request));
             match (visit(&relay, requested).await, name) {
@@ -427,8 +427,8 @@ fn with_cors(mut answer: Answer) -> Answer {
     answer
 }
 
-fn health(relay: &Relay) -> Answer {
-    match (relay.health_problem)() {
+async fn health(relay: &Relay, check: HealthCheck) -> Answer {
+    match (relay.health)(check).await {
         None => text(StatusCode::OK, "ok\n"),
         Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
     }

@@ -29,6 +29,7 @@ pub mod config;
 mod connections;
 mod forwarded;
 mod frame_writer;
+mod health_check;
 mod homepage;
 mod http;
 mod listener;
@@ -66,6 +67,7 @@ use nostr_gateway_protocol::{OwnUrls, TopicName, limits::Limits};
 pub use access::{Access, Action};
 pub use config::{AccessConfig, RatesConfig, RelayConfig, TlsConfig};
 pub use connections::ClientConnections;
+pub use health_check::{Health, HealthCheck};
 pub use homepage::{Homepage, PAGE_PATH, RequestSource};
 pub use listener::Listener;
 pub use management::Management;
@@ -117,7 +119,7 @@ pub struct Relay {
     pub search: bool,
     pub metrics: Arc<Metrics>,
     /// The current problem that `/health` reports, if any.
-    pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
+    pub health: Health,
 }
 
 impl Relay {

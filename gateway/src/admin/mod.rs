@@ -24,6 +24,8 @@ use crate::{
         upstream::UpstreamList,
     },
     metrics::Metrics,
+    problems::Problems,
+    relay::HealthCheck,
     tasks::Tasks,
 };
 use connections::Connections;
@@ -38,16 +40,15 @@ pub struct Admin {
     /// Updates the metrics that are not counted as they change.
     pub measure: Box<dyn Fn() + Send + Sync>,
     pub gateway: Arc<Gateway>,
-    /// The current problem that `/health` reports, if any.
-    pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
+    pub problems: Arc<Problems>,
 }
 
 /// At this limit, a new connection closes the longest idle one, so that `/health` stays available.
 const MAX_CONNECTIONS: usize = 32;
 /// Time limit for preparing a response, and then for the client not reading it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// If the store is busy or fails, the gauges of the budgets keep their values, and the other metrics are served.
-const BUDGETS_TIMEOUT: Duration = Duration::from_secs(2);
+/// If the store is busy or fails, the gauges that need it keep their values, and the other metrics are served.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
     /// Serves the TCP listener until the token of `tasks` is cancelled.
@@ -111,15 +112,17 @@ impl Admin {
         }
         match path {
             "/metrics" => {
-                let measured = budgets::measure(&self.gateway, &self.metrics);
-                let _ = tokio::time::timeout(BUDGETS_TIMEOUT, measured).await;
+                let budgets = budgets::measure(&self.gateway, &self.metrics);
+                let problems = async { self.metrics.set_problems(&self.problems.list().await) };
+                let measured = futures_util::future::join(budgets, problems);
+                let _ = tokio::time::timeout(STORE_TIMEOUT, measured).await;
                 (self.measure)();
                 self.metrics.system.measure_process();
-                self.metrics.healthy.set((self.health_problem)().is_none().into());
+                self.metrics.healthy.set(self.problems.outage().is_none().into());
                 let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
                 http::whole(StatusCode::OK, kind, self.metrics.render())
             }
-            "/health" => match (self.health_problem)() {
+            "/health" => match self.problems.admin_health(HealthCheck::of(request.uri())).await {
                 None => http::text(StatusCode::OK, "ok\n"),
                 Some(why) => http::text(StatusCode::SERVICE_UNAVAILABLE, why),
             },

@@ -22,6 +22,8 @@ pub(super) struct Banner {
     pub upstreams: Vec<String>,
     pub events: u64,
     pub data_dir: String,
+    /// Nothing is stored or set up yet.
+    pub is_first_start: bool,
 }
 
 impl std::fmt::Display for Banner {
@@ -71,6 +73,17 @@ impl std::fmt::Display for Banner {
             pluralize(self.events, "event", "events"),
             self.data_dir
         )?;
+        if self.is_first_start {
+            writeln!(f, "next steps")?;
+            writeln!(f, "  1. Add ws://{} to the relays of your Nostr client.", self.relay)?;
+            writeln!(
+                f,
+                "  2. Get the notes of the people you follow: nostr-gateway timeline on NPUB"
+            )?;
+            if self.page.is_some() {
+                writeln!(f, "  3. Join or create a topic on the page: nostr-gateway open")?;
+            }
+        }
         writeln!(f, "ready")
     }
 }

@@ -22,11 +22,15 @@ use crate::{
     commands::{Gateway, Running},
     config::{Config, Sources},
     data_dir::DataDir,
-    gossip::{self, Gossip, StartGossip, VisitRules},
+    gossip::{self, Gossip, StartGossip, VisitRules, config::IrohRelays},
     metrics::Metrics,
     owners::{OwnerService, OwnerSetup},
     page::{Page, RateHistory, Sessions},
-    pipeline::{RotationPolicy, SecretStore, SiteRequests, UpstreamStore, VisitHandler},
+    pipeline::{
+        RotationPolicy, SecretStore, SiteRequests, UpstreamStore, VisitHandler,
+        problems::ProblemSource,
+    },
+    problems::{Internet, Problems, TunnelWarning, clock::ClockMonitor},
     protocol::{OwnUrls, limits::Limits},
     relay::{
         self, Access, ClientConnections, Homepage, Listener, Management, Moderator, RateLimits,
@@ -76,6 +80,10 @@ impl App {
         let sessions = Arc::new(Sessions::default());
         let sites = startup.load_sites().await?;
         let site_requests = sites.requests.clone();
+        let problems = startup.watch_problems(
+            &gossip,
+            [streams.clone(), owners.clone(), reload.clone(), Arc::new(ports.tls_health)],
+        );
         let gateway = startup.gateway(Running {
             started,
             comparisons: Default::default(),
@@ -91,20 +99,26 @@ impl App {
             sites,
             phone: ports.phone,
             proxy_listen: banner.proxy.clone(),
-            tunnel_warning: startup.tunnel_warning.clone(),
-            tls: (!config.tls.listen.is_empty()).then_some(ports.tls_health),
+            has_tls: !config.tls.listen.is_empty(),
             restores,
             gossip: gossip.clone(),
             streams: streams.clone(),
             reload: reload.clone(),
-            health_problem: startup.health_check(&gossip),
+            problems: problems.clone(),
             counted: Default::default(),
         });
         let page = config.relay.page.then(|| startup.start_page(gateway.clone(), sessions));
-        startup.start_admin(ports.admin.ok(), gateway, &gossip, &streams);
+        startup.start_admin(ports.admin.ok(), gateway, problems.clone(), &gossip, &streams);
 
-        let relay =
-            Arc::new(startup.relay(&gossip, owners, subscriptions, page, site_requests, files));
+        let services = RelayServices {
+            owners,
+            subscriptions,
+            page,
+            site_requests,
+            files,
+            problems: problems.clone(),
+        };
+        let relay = Arc::new(startup.relay(&gossip, services));
         let listener = Listener {
             sockets: ports.relay,
             proxy_sockets: ports.proxy,
@@ -112,7 +126,7 @@ impl App {
             phone: ports.phone_sockets,
             relay,
         };
-        let health_problem = startup.health_check(&gossip);
+        let health_problem = move || problems.outage().map(|outage| outage.to_string());
         let Startup { local, clients, upstreams, background, .. } = startup;
         clients.spawn("listener", listener.run(clients.clone()));
         let work = local.plugins.run_background(local.ingest.clone(), local.store.clone());
@@ -137,6 +151,16 @@ impl App {
             data_dir,
         })
     }
+}
+
+/// The started parts that only the relay's server still needs.
+struct RelayServices {
+    owners: Arc<OwnerService>,
+    subscriptions: Arc<Subscriptions>,
+    page: Option<Box<dyn Homepage>>,
+    site_requests: SiteRequests,
+    files: Arc<Files>,
+    problems: Arc<Problems>,
 }
 
 /// What the steps of the start share.
@@ -242,8 +266,7 @@ impl<'a> Startup<'a> {
         let files = Files::load(self.data_dir, self.config.files.clone(), services).await;
         let files = files.context("cannot read the files of private topics")?;
         gossip.serve_files(Arc::<Files>::downgrade(&files));
-        let work = self.upstreams.token().clone().run_until_cancelled_owned(files.clone().run());
-        self.upstreams.spawn("files", async { work.await.unwrap_or_default() });
+        self.spawn_until_stop("files", files.clone().run());
         Ok(files)
     }
 
@@ -287,8 +310,7 @@ impl<'a> Startup<'a> {
         let Self { config, secrets, own_urls, local, upstreams, .. } = self;
         let discovery = &config.discovery;
         let watching = local.relays.clone().follow_network(gossip.network_changes());
-        let watching = upstreams.token().clone().run_until_cancelled_owned(watching);
-        upstreams.spawn("network changes", async { watching.await.unwrap_or_default() });
+        self.spawn_until_stop("network changes", watching);
         OwnerService::start(
             OwnerSetup {
                 configured: config.relay.owners.clone(),
@@ -360,6 +382,9 @@ impl<'a> Startup<'a> {
             plugins: plugins.summary().iter().map(ToString::to_string).collect(),
             upstreams: config.upstream.iter().map(|stream| stream.name.clone()).collect(),
             events: store.stored_at_start(),
+            is_first_start: store.stored_at_start() == 0
+                && store.owners().all().is_empty()
+                && config.upstream.is_empty(),
             data_dir: self.data_dir.display().to_string(),
         })
     }
@@ -370,13 +395,45 @@ impl<'a> Startup<'a> {
         sites.context("cannot load the web sites that may use private topics")
     }
 
-    /// Returns a function that names the problem that keeps the gateway from working, if there is one.
-    fn health_check(
+    /// Starts the list of problems. `sources` are the parts that have started after gossip.
+    fn watch_problems(
         &self,
         gossip: &Arc<Gossip>,
-    ) -> Box<dyn Fn() -> Option<&'static str> + Send + Sync> {
-        let (store, gossip) = (self.local.store.clone(), gossip.clone());
-        Box::new(move || store.problem().or_else(|| gossip.problem()))
+        sources: [Arc<dyn ProblemSource>; 4],
+    ) -> Arc<Problems> {
+        let GatewayCore { store, plugins, relays, .. } = self.local.clone();
+        let clock = Arc::new(ClockMonitor::default());
+        let servers = gossip::doctor::servers(&self.config.endpoint);
+        self.spawn_until_stop("clock", clock.clone().run(servers, gossip.network_changes()));
+        self.spawn_until_stop("running time", store.clone().record_running_time());
+
+        let tunnel = Arc::new(TunnelWarning(self.tunnel_warning.clone()));
+        let mut all: Vec<Arc<dyn ProblemSource>> =
+            vec![store, gossip.clone(), plugins, clock, tunnel];
+        all.extend(sources);
+        let gossip = gossip.clone();
+        let has_iroh_relays = self.config.endpoint.iroh_relays != IrohRelays::Disabled;
+        let problems = Problems::new(all, move || {
+            if relays.is_any_connected() || !gossip.iroh_relays().is_empty() {
+                Internet::Reachable
+            } else if has_iroh_relays {
+                Internet::Unreachable
+            } else {
+                Internet::Unknown
+            }
+        });
+        self.spawn_until_stop("problems", problems.clone().run());
+        problems
+    }
+
+    /// Runs work that needs no orderly end, and stops it together with the streams.
+    fn spawn_until_stop(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let work = self.upstreams.token().clone().run_until_cancelled_owned(work);
+        self.upstreams.spawn(name, async { work.await.unwrap_or_default() });
     }
 
     /// Collects the parts that commands use.
@@ -399,6 +456,7 @@ impl<'a> Startup<'a> {
         &self,
         admin_socket: Option<TcpListener>,
         gateway: Arc<Gateway>,
+        problems: Arc<Problems>,
         gossip: &Arc<Gossip>,
         streams: &Arc<Streams>,
     ) {
@@ -419,7 +477,7 @@ impl<'a> Startup<'a> {
                 }
             }),
             gateway,
-            health_problem: self.health_check(gossip),
+            problems,
         });
         match crate::admin::socket::ControlSocket::bind(self.data_dir) {
             Ok(socket) => {
@@ -435,15 +493,9 @@ impl<'a> Startup<'a> {
         }
     }
 
-    fn relay(
-        &self,
-        gossip: &Arc<Gossip>,
-        owners: Arc<OwnerService>,
-        subscriptions: Arc<Subscriptions>,
-        page: Option<Box<dyn Homepage>>,
-        site_requests: SiteRequests,
-        files: Arc<Files>,
-    ) -> Relay {
+    fn relay(&self, gossip: &Arc<Gossip>, services: RelayServices) -> Relay {
+        let RelayServices { owners, subscriptions, page, site_requests, files, problems } =
+            services;
         let config = self.config;
         let GatewayCore { store, moderation, ingest, joined, private, .. } = self.local.clone();
         Relay {
@@ -479,7 +531,10 @@ impl<'a> Startup<'a> {
             site_requests,
             own_urls: self.own_urls.clone(),
             metrics: self.metrics.clone(),
-            health_problem: self.health_check(gossip),
+            health: Box::new(move |check| {
+                let problems = problems.clone();
+                Box::pin(async move { problems.public_health(check).await })
+            }),
         }
     }
 }

@@ -10,7 +10,11 @@ use serde_json::json;
 
 use super::{Failure, Outcome, Output, Session};
 use crate::{
-    commands::status::{Checked, Doctor, GatewayStatus, Status, check_database},
+    commands::{
+        Command as _,
+        problem::ProblemList,
+        status::{Checked, Doctor, GatewayStatus, Status, check_database},
+    },
     config::{self, Loaded},
     data_dir,
     gossip::doctor::{self, CheckResult, CheckStatus, KEYRING},
@@ -93,8 +97,13 @@ pub(super) fn run(loaded: &Loaded, output: Output) -> Outcome {
     checks.extend(disk::check(&loaded.data_dir));
     checks.extend(database);
     let is_running = matches!(examined, Examined::Running(_));
-    output.print(json!({ "gateway_running": is_running, "checks": checks }), || {
-        format_checks(&checks)
+    // After the checks, which may have found damage. A gateway of 0.3.0 or earlier has no list.
+    let list = if is_running { session.ask(&ProblemList {}).ok() } else { None };
+    let problems = list.as_ref().map(|list| list.problems.as_slice()).unwrap_or_default();
+    let reply = json!({ "gateway_running": is_running, "problems": problems, "checks": checks });
+    output.print(reply, || match &list {
+        Some(list) => format!("{}\n{}", ProblemList {}.text(list), format_checks(&checks)),
+        None => format_checks(&checks),
     })?;
     let has_failed = checks.iter().any(|check| check.verdict == CheckStatus::Failed);
     if has_failed { Err(Failure::Reported(1)) } else { Ok(()) }

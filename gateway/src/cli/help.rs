@@ -2,11 +2,18 @@
 
 use clap::Command;
 
+/// The first start ends with the same steps.
+const FIRST_STEPS: &str =
+    "  1. nostr-gateway run, and add ws://127.0.0.1:4869 to the relays of your Nostr client
+  2. nostr-gateway timeline on NPUB, to get the notes of the people you follow
+  3. nostr-gateway open, to join or create a topic on the page
+";
+
 /// The headings and their commands. Within a group, they have the order of their definition.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Gateway", &["run", "status", "open", "doctor", "config", "autostart"]),
+    ("Gateway", &["run", "status", "problem", "open", "doctor", "config", "autostart"]),
     ("Network", &["peers", "topic", "upstream", "sync"]),
-    ("Your events", &["timeline", "where", "share", "owner", "inbox", "lists", "phone"]),
+    ("Your events", &["timeline", "where", "waiting", "share", "owner", "inbox", "lists", "phone"]),
     ("Moderation", &["plugin", "review", "refused", "hide", "unhide", "hidden"]),
     ("Bans and access", &["ban", "unban", "banned", "allow", "unallow"]),
     ("Stored data", &["import", "export", "scan", "delete", "retention"]),
@@ -17,7 +24,9 @@ const GROUPS: &[(&str, &[&str])] = &[
 /// Replaces the list of commands in the help.
 pub(super) fn with_groups(command: Command) -> Command {
     let style = *command.get_styles().get_header();
-    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
+    let mut template =
+        format!("{{about-with-newline}}\n{style}First steps:{style:#}\n{FIRST_STEPS}\n");
+    template += "{usage-heading} {usage}\n\n";
     for (heading, names) in GROUPS {
         // Clap renders each list, so that it has the usual colors and fits the terminal.
         let list = command

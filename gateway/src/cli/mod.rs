@@ -34,6 +34,7 @@ mod output;
 mod owner;
 mod phone;
 mod plugin;
+mod problem;
 mod proxy;
 #[cfg(test)]
 mod reference;
@@ -43,6 +44,7 @@ mod retention;
 mod review;
 mod run;
 mod session;
+mod status;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -57,13 +59,12 @@ use nostr_gateway_bench as bench;
 
 use crate::{
     commands::{
-        Command as _,
         backup::{Backup, Restore},
         events::{Scan, Share},
         hiding::{Hidden, Hide, Unhide},
-        owner::sharing::{Sharing, Where},
+        owner::sharing::{Waiting, Where},
         rules::{Allow, Ban, Banned, Unallow, Unban},
-        status::{ConfigReload, Peers, Status},
+        status::{ConfigReload, Peers},
     },
     config::{self, Flags, Loaded, Sources},
 };
@@ -112,8 +113,11 @@ enum Command {
     /// Does not start or stop the gateway now, but says how.
     #[command(subcommand)]
     Autostart(autostart::AutostartCommand),
-    /// Show the status of the running gateway
-    Status(Output),
+    /// Show the problems and the status of the running gateway
+    Status(status::StatusArgs),
+    /// List problems, and retry or dismiss those about the past
+    #[command(subcommand)]
+    Problem(problem::ProblemCommand),
     /// Open the web page of the running gateway, signed in
     ///
     /// Prints a link that works once, and starts your browser with it. Without such a link, the page cannot
@@ -126,6 +130,8 @@ enum Command {
     Topic(topic::TopicCommand),
     /// Show where an event went: topics, neighbors, relays and inboxes, or why it stayed here
     Where(Printed<Where>),
+    /// List the events that wait, with what ends each wait, and the deliveries that have failed
+    Waiting(Output),
     /// Add a stored event to a topic, even a private or a local one
     ///
     /// In a public topic, everyone can read it, and this cannot be undone. With or without a running gateway.
@@ -221,7 +227,7 @@ enum Command {
     Scan(Printed<Scan>),
     /// Permanently delete stored events
     ///
-    /// Other gateways and relays cannot bring them back; publishing or importing one again does. Copies
+    /// Includes events that are held for review or for a job. Other gateways and relays cannot bring them back; publishing or importing one again does. Copies
     /// elsewhere are not deleted. With or without a running gateway. Exit code 2: not confirmed.
     Delete(events::DeleteArgs),
     /// Show what retention would remove, without removing it
@@ -261,8 +267,8 @@ enum Command {
     Repair(Output),
     /// Check what the gateway needs: network, clock, ports, keyring, disk, database
     ///
-    /// Takes the same flags as run. Uses the running gateway, if there is one in the data directory. Exit
-    /// code 1: a check failed.
+    /// Takes the same flags as run. Uses the running gateway, if there is one in the data directory, and
+    /// begins with its problems. Exit code 1: a check failed.
     Doctor(Printed<Overrides>),
     /// Show, change or reload the configuration
     #[command(subcommand)]
@@ -411,11 +417,13 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
     match command {
         Command::Run(args) => run::run(global.sources(args.overrides), args.after_restore),
         Command::Autostart(command) => autostart::run(command, global),
-        Command::Status(output) => status(output, global),
+        Command::Status(args) => status::run(&args, global),
+        Command::Problem(command) => problem::run(command, global),
         Command::Open(args) => open::run(&args, global),
         Command::Peers(output) => show(&Peers {}, output, global),
         Command::Topic(command) => topic::run(command, global),
         Command::Where(args) => args.run(global),
+        Command::Waiting(output) => show(&Waiting {}, output, global),
         Command::Share(args) => args.run(global),
         Command::Owner(command) => owner::run(command, global),
         Command::Phone(command) => phone::run(command, global),
@@ -471,18 +479,6 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
             })
         }
     }
-}
-
-fn status(output: Output, global: &GlobalArgs) -> Outcome {
-    let session = Session::open_for::<Status>(global)?;
-    let mut status = session.ask_json(&Status {})?;
-    // A gateway of an earlier version does not know this command.
-    status["sharing"] = session.ask_json(&Sharing {}).unwrap_or_default();
-    print(&if output.json {
-        format!("{status}\n")
-    } else {
-        Status {}.text(&session.read(&status)?)
-    })
 }
 
 impl GlobalArgs {

@@ -20,7 +20,6 @@ use crate::{
     protocol::TopicName,
 };
 
-pub(super) const LOW_DISK: &str = "nearly full; events of peers, caches and web pages are refused";
 /// Endpoint ids cost nothing, so only the largest former neighbors are listed.
 const MAX_FORMER: usize = 10;
 
@@ -113,18 +112,16 @@ impl BudgetReport {
         })
     }
 
-    /// The rows for the head of `status`. A gateway without budgets has none.
+    /// The rows for `status`. A gateway without budgets has none.
     pub(super) fn rows(&self) -> Vec<(&'static str, String)> {
         if self.pools.is_empty() {
             return Vec::new();
         }
         let kept = pluralize(self.kept_events, "event", "events");
-        let mut rows = vec![
+        vec![
             ("kept", format!("{kept} outside the budgets")),
             ("known authors", self.known_authors.to_string()),
-        ];
-        rows.extend(self.low_disk.then(|| ("disk", LOW_DISK.to_owned())));
-        rows
+        ]
     }
 
     /// The table of the budgets, and that of the topics in which peers have delivered something.
@@ -334,7 +331,6 @@ mod tests {
                 "town 5 events, 700 B 2 events, 2.0 kB 1 event, 900 B",
             ]
         );
-        assert_eq!(report.rows().pop(), Some(("disk", LOW_DISK.to_owned())));
         let of_older_gateway = BudgetReport::default();
         assert!(of_older_gateway.rows().is_empty() && of_older_gateway.tables().is_empty());
     }

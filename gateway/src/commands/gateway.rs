@@ -17,8 +17,9 @@ use crate::{
     owners::OwnerService,
     page::Sessions,
     pipeline::{PrivateTopics, SecretStore},
+    problems::Problems,
     protocol::TopicName,
-    relay::{Moderator, TlsHealth},
+    relay::Moderator,
     store::{Store, refusals::RefusalLog},
     upstream::Streams,
 };
@@ -51,17 +52,15 @@ pub struct Running {
     pub discovery: DiscoveryConfig,
     pub sites: Sites,
     pub phone: Phone,
-    /// `None` if `tls.listen` is empty.
-    pub tls: Option<TlsHealth>,
+    /// Whether `tls.listen` has addresses.
+    pub has_tls: bool,
     pub proxy_listen: Vec<std::net::SocketAddr>,
-    pub tunnel_warning: Arc<std::sync::OnceLock<&'static str>>,
     pub restores: RestoreService,
     pub owners: Arc<OwnerService>,
     pub gossip: Arc<Gossip>,
     pub streams: Arc<Streams>,
     pub reload: Arc<Reload>,
-    /// The problem that currently keeps the gateway from working, if there is one.
-    pub health_problem: Box<dyn Fn() -> Option<&'static str> + Send + Sync>,
+    pub problems: Arc<Problems>,
     /// The last count of stored events, when it ended, and how long it took.
     pub counted: tokio::sync::Mutex<Option<(u64, Instant, Duration)>>,
 }

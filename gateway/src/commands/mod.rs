@@ -17,6 +17,7 @@ pub mod page;
 mod peer_names;
 pub mod phone;
 pub mod plugin;
+pub mod problem;
 pub mod refused;
 pub mod review;
 pub mod rules;
@@ -41,6 +42,7 @@ pub use gateway::{Gateway, Running};
 /// All commands of the control socket.
 pub(crate) const GROUPS: &[&[Entry]] = &[
     status::ALL,
+    problem::ALL,
     config_file::ALL,
     topic::ALL,
     owner::ALL,

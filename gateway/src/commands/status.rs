@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::{
     Audited, Command, CommandError, Context, Entry,
-    budgets::{self, BudgetReport, FormerNeighbor, LOW_DISK, Neighbor},
+    budgets::{self, BudgetReport, FormerNeighbor, Neighbor},
     entry,
     format::{duration, escaped, fields, joined, plain, size, table},
     owner::sharing,
-    plugin, topic, upstream,
+    plugin, problem, topic, upstream,
 };
 use crate::{
     app::{ReloadState, Reloaded, SiteState, SiteStatus},
@@ -22,7 +22,10 @@ use crate::{
     },
     owners::SharingStatus,
     page::Role,
-    pipeline::{StoreError, budget::DiskPressure},
+    pipeline::{
+        StoreError,
+        problems::{Problem, ProblemCode},
+    },
     plugins::PluginSummary,
     plural::pluralize,
     secrets,
@@ -45,8 +48,10 @@ pub struct GatewayStatus {
     version: String,
     pid: u32,
     uptime_s: u64,
+    /// What `/health` reports.
     #[serde(rename = "trouble")]
-    problem: Option<String>,
+    pub outage: Option<String>,
+    pub problems: Vec<Problem>,
     data_dir: String,
     pub relay: String,
     pub relay_url: String,
@@ -113,22 +118,24 @@ impl Command for Status {
         };
         let (events, files, budgets) = match counted.await {
             // The status must show the problem, even if damage keeps it from counting.
-            Err(_) if gateway.store.problem().is_some() => Default::default(),
+            Err(_) if running.problems.outage().is_some() => Default::default(),
             counted => counted?,
         };
         let phone = running.phone.address().await.map(|address| address.to_string());
+        let problems = running.problems.list().await;
         Ok(GatewayStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
             uptime_s: running.started.elapsed().as_secs(),
-            problem: (running.health_problem)().map(|problem| problem.trim_end().to_owned()),
+            outage: running.problems.outage().map(|outage| outage.to_string()),
             data_dir: gateway.data_dir.display().to_string(),
             relay: running.relay.clone(),
             relay_url: running.relay_url.clone(),
             tls: running.tls_urls.clone(),
             proxy_listen: running.proxy_listen.clone(),
-            tls_problem: running.tls.as_ref().and_then(|tls| tls.problem()),
-            tunnel_warning: running.tunnel_warning.get().map(ToString::to_string),
+            tls_problem: effect_of(&problems, ProblemCode::TlsFailing),
+            tunnel_warning: effect_of(&problems, ProblemCode::TunnelDetected),
+            problems,
             phone,
             admin: running.admin.clone(),
             store: StoreStatus { events, bytes: gateway.store.bytes() },
@@ -155,44 +162,56 @@ impl Command for Status {
             url => format!("{}, public URL {url}", status.relay),
         };
         let events = pluralize(status.store.events, "event", "events");
-        let paused = status
-            .topics
-            .iter()
-            .find_map(|topic| Some(format!("in {}, {}", topic.name, topic.paused.as_ref()?)));
-        let health = status.problem.clone().or(paused).map(|problem| format!("problem: {problem}"));
-        let mut rows = vec![
+        let mut rows = problem::rows(&status.problems);
+        if let Some(outage) = status.outage.as_ref().filter(|_| status.problems.is_empty()) {
+            // A gateway of 0.3.0 or earlier has no list.
+            rows = vec![("health", format!("problem: {outage}"))];
+        }
+        rows.extend([
             ("nostr-gateway", status.version.clone()),
             ("running", duration(status.uptime_s)),
-            ("health", health.unwrap_or_else(|| "ok".to_owned())),
             ("relay", relay),
-            ("admin", plain(&status.admin)),
-            ("data", status.data_dir.clone()),
-            ("store", format!("{events}, {}", size(status.store.bytes))),
-            ("endpoint", status.endpoint.endpoint.clone()),
-            ("addresses", joined(&status.endpoint.addresses)),
-            ("iroh relays", joined(&status.endpoint.iroh_relays)),
-            ("config", config_line(&status.config)),
-        ];
-        rows.extend((!status.tls.is_empty()).then(|| ("tls", joined(&status.tls))));
-        rows.extend(
-            (!status.proxy_listen.is_empty())
-                .then(|| ("for proxies", joined(&status.proxy_listen))),
-        );
-        rows.extend(status.tls_problem.clone().map(|problem| ("tls problem", problem)));
-        rows.extend(status.tunnel_warning.clone().map(|warning| ("tunnel", warning)));
+        ]);
+        if !status.tls.is_empty() {
+            rows.push(("tls", joined(&status.tls)));
+        }
         rows.extend(status.phone.as_ref().map(|address| {
             ("phones", format!("on {address}; `nostr-gateway phone status` shows the URL"))
         }));
+        rows.push(("store", format!("{events}, {}", size(status.store.bytes))));
         rows.extend(files_line(&status.files).map(|line| ("files", line)));
-        rows.extend(status.budgets.rows());
         rows.extend(status.sharing.iter().flat_map(sharing::status_rows));
         rows.extend(status.sites.iter().flat_map(site_rows));
         let mut parts = vec![fields(14, rows), topic::table_of(&status.topics)];
-        parts.extend(status.budgets.tables());
         parts.extend((!status.upstreams.is_empty()).then(|| upstream::table_of(&status.upstreams)));
         parts.extend((!status.plugins.is_empty()).then(|| plugin::table_of(&status.plugins)));
+        parts.push(fields(14, detail_rows(status)));
+        parts.extend(status.budgets.tables());
         parts.join("\n")
     }
+}
+
+fn effect_of(problems: &[Problem], code: ProblemCode) -> Option<String> {
+    problems.iter().find(|problem| problem.code == code).map(|problem| problem.effect.clone())
+}
+
+/// What a newcomer does not need: files, endpoints and budgets.
+fn detail_rows(status: &GatewayStatus) -> Vec<(&'static str, String)> {
+    let mut rows = vec![
+        ("data", status.data_dir.clone()),
+        ("config", plain(&status.config.file)),
+        ("admin", plain(&status.admin)),
+    ];
+    if !status.proxy_listen.is_empty() {
+        rows.push(("for proxies", joined(&status.proxy_listen)));
+    }
+    rows.extend([
+        ("endpoint", status.endpoint.endpoint.clone()),
+        ("addresses", joined(&status.endpoint.addresses)),
+        ("iroh relays", joined(&status.endpoint.iroh_relays)),
+    ]);
+    rows.extend(status.budgets.rows());
+    rows
 }
 
 async fn count_events(gateway: &Context) -> Result<u64, CommandError> {
@@ -214,20 +233,6 @@ fn files_line(files: &Usage) -> Option<String> {
     (files.uploads + files.fetched > 0).then(|| {
         format!("{} uploaded ({own}), {} fetched ({others})", files.uploads, files.fetched)
     })
-}
-
-/// The configuration file with its errors and the settings that need a restart.
-fn config_line(config: &ReloadState) -> String {
-    let file = plain(&config.file);
-    match config.errors.as_slice() {
-        [] if config.needs_restart.is_empty() => file,
-        [] => format!("{file}; restart required for: {}", joined(&config.needs_restart)),
-        [first, others @ ..] => {
-            let more = (!others.is_empty()).then(|| format!(" (and {} more)", others.len()));
-            let more = more.unwrap_or_default();
-            format!("{file} rejected, previous configuration in effect: {first}{more}")
-        }
-    }
 }
 
 fn site_rows(SiteStatus { origin, topic, state }: &SiteStatus) -> Vec<(&'static str, String)> {
@@ -351,29 +356,34 @@ impl Command for Doctor {
                  ones: unlock the keyring or start its service, or repair the file named above",
             ),
         });
-        checks.extend(running.tls.as_ref().map(|tls| match tls.problem() {
-            Some(problem) => CheckResult::new("TLS", CheckStatus::Failed, problem),
-            None => {
-                CheckResult::new("TLS", CheckStatus::Ok, "the port is open, and has a certificate")
-            }
-        }));
-        checks.extend(
-            running
-                .tunnel_warning
-                .get()
-                .map(|warning| CheckResult::new("tunnel", CheckStatus::Warning, *warning)),
-        );
-        if gateway.core()?.ingest.budgets().disk_pressure() != DiskPressure::None {
-            let found = format!("the disk is {LOW_DISK}");
-            let check = CheckResult::new("room for peers", CheckStatus::Warning, found);
-            checks.push(check.advise("free disk space; the gateway then continues by itself"));
-        }
+        let problems = running.problems.list().await;
+        checks.extend(released_checks(&problems, running.has_tls));
         Ok(Checked { checks, servers: Some(doctor::servers(&running.endpoint)) })
     }
 
     fn audit(&self, _: Option<&Checked>) -> Audited {
         None
     }
+}
+
+/// The problems that are also checks, on which the JSON and the exit code of `doctor` depend.
+fn released_checks(problems: &[Problem], has_tls: bool) -> Vec<CheckResult> {
+    let mut checks = Vec::new();
+    if let Some(effect) = effect_of(problems, ProblemCode::TlsFailing) {
+        checks.push(CheckResult::new("TLS", CheckStatus::Failed, effect));
+    } else if has_tls {
+        let found = "the port is open, and has a certificate";
+        checks.push(CheckResult::new("TLS", CheckStatus::Ok, found));
+    }
+    if let Some(effect) = effect_of(problems, ProblemCode::TunnelDetected) {
+        checks.push(CheckResult::new("tunnel", CheckStatus::Warning, effect));
+    }
+    let no_room = [ProblemCode::DiskLow, ProblemCode::DiskFull];
+    if let Some(effect) = no_room.into_iter().find_map(|code| effect_of(problems, code)) {
+        let check = CheckResult::new("room for peers", CheckStatus::Warning, effect);
+        checks.push(check.advise("free disk space; the gateway then continues by itself"));
+    }
+    checks
 }
 
 /// Looks for damage in the database. Also returns the failure, for the health of a running gateway.

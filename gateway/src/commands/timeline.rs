@@ -8,16 +8,16 @@ use serde_json::json;
 
 use super::{
     Audited, Command, CommandError, Context, Entry, config_file, entry,
-    format::{fields, joined, plain},
+    format::{escaped, fields, joined, plain},
     owner::{KEY_HELP, KeyParser},
 };
 use crate::{
     config::{ConfigFile, Sources},
+    owners::INBOXES,
     page::Role,
+    pipeline::problems::{Problem, ProblemCode},
     protocol::{PublicKey, normal_url},
-    upstream::{
-        ConfiguredRelayStatus, RelayState, StreamReport, UpstreamConfig, follow::INDEX_RELAYS,
-    },
+    upstream::{ConfiguredRelayStatus, StreamReport, UpstreamConfig, follow::INDEX_RELAYS},
 };
 
 pub const ALL: &[Entry] = &[
@@ -29,7 +29,7 @@ pub const ALL: &[Entry] = &[
 /// Notes, follow lists, reposts, reactions, pictures, videos, polls, comments, highlights and articles.
 const KINDS: [u16; 12] = [1, 3, 6, 7, 16, 20, 21, 22, 1_068, 1_111, 9_802, 30_023];
 const MAX_RELAYS: usize = 100;
-const MAX_RELAY_PROBLEMS: usize = 5;
+const MAX_LISTED_RELAYS: usize = 5;
 /// What `owner add` and `owner bring` leave open.
 pub const HINT: &str =
     "to get the notes of the people you follow from their relays: nostr-gateway timeline on";
@@ -217,7 +217,7 @@ pub enum State {
     /// For the follow list.
     Searching,
     Fetching,
-    /// Every relay is complete, or is among the problems.
+    /// Every relay is complete, or is among the details.
     Live,
     /// No relay is connected.
     Offline,
@@ -235,62 +235,85 @@ pub struct Timeline {
     /// Events that were stored since the stream started.
     pub new: u64,
     outbox: bool,
+    /// Those entries of the gateway's list that are about the timeline or the outbox.
     problems: Vec<String>,
+    /// What is normal with relays from other people's lists, but may explain a missing note.
+    #[serde(default)]
+    details: Vec<String>,
 }
 
 impl Timeline {
     fn of(config: &UpstreamConfig, StreamReport { status, reason, .. }: StreamReport) -> Self {
-        let (mut problems, mut complete, mut busy) = (Vec::new(), 0, 0);
-        for ConfiguredRelayStatus { down, .. } in &status.relays {
-            let context = down.context.as_ref();
-            let problem = down.error.as_ref().or(down.catch_up.trouble.as_ref());
-            if down.state == RelayState::Live && context.is_none_or(|context| context.complete) {
-                complete += 1;
-            } else if let Some(why) =
-                problem.or(context.and_then(|context| context.problem.as_ref()))
-            {
-                problems.push(format!("{}: {why}", down.url));
-            } else {
-                busy += 1;
-            }
-        }
-        if let Some(more @ 1..) = problems.len().checked_sub(MAX_RELAY_PROBLEMS) {
-            problems.truncate(MAX_RELAY_PROBLEMS);
-            problems
-                .push(format!("{more} more; see `nostr-gateway upstream show {}`", config.name));
-        }
         let follow = status.follow.clone().unwrap_or_default();
-        let is_busy = busy > 0 || follow.planning || status.relays.is_empty();
-        let state = match (is_busy, follow.authors > config.follow.len()) {
+        let has_follows = follow.authors > config.follow.len();
+        let state = match (status.is_fetching(), has_follows) {
             _ if reason.is_some() => State::Paused,
             (true, false) => State::Searching,
             (true, true) => State::Fetching,
             _ if status.connected() == 0 => State::Offline,
             _ => State::Live,
         };
-        problems.extend(reason);
-        for key in follow.without_follows.iter().filter(|_| !is_busy) {
-            problems.push(format!(
-                "found no follow list of {}; name a relay that has it (--relay)",
-                key.npub()
-            ));
-        }
-        if let Some(others @ 1..) =
-            follow.authors.checked_sub(follow.at_home).filter(|_| state == State::Live)
-        {
-            problems.push(format!(
-                "{others} of {} authors have no usable relay of their own",
+        let mut details = incomplete_relays(&config.name, &status.relays);
+        let without_relay = follow.authors.saturating_sub(follow.at_home);
+        if state == State::Live && without_relay > 0 {
+            details.push(format!(
+                "{without_relay} of {} authors have no usable relay of their own",
                 follow.authors
             ));
         }
         if follow.refused_urls.contains_key("private address") {
-            problems.push(
+            details.push(
                 "relays with private addresses are left out (--allow-private-relays)".to_owned(),
             );
         }
-        let (keys, index_relays) = (config.follow.clone(), config.discover.clone());
-        let (authors, relays, new) = (follow.authors, status.relays.len(), status.new);
-        Self { state, keys, index_relays, authors, relays, complete, new, outbox: false, problems }
+        Self {
+            state,
+            keys: config.follow.clone(),
+            index_relays: config.discover.clone(),
+            authors: follow.authors,
+            relays: status.relays.len(),
+            complete: status.relays.iter().filter(|relay| relay.down.is_complete()).count(),
+            new: status.new,
+            details,
+            ..Self::default()
+        }
+    }
+}
+
+fn incomplete_relays(stream: &str, relays: &[ConfiguredRelayStatus]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for ConfiguredRelayStatus { down, .. } in relays {
+        if let Some(why) = down.obstacle().filter(|_| !down.is_complete()) {
+            lines.push(format!("{}: {why}", down.url));
+        }
+    }
+    if let Some(more @ 1..) = lines.len().checked_sub(MAX_LISTED_RELAYS) {
+        lines.truncate(MAX_LISTED_RELAYS);
+        lines.push(format!("{more} more; see `nostr-gateway upstream show {stream}`"));
+    }
+    lines
+}
+
+/// Whether a problem affects the outbox, or the timeline with this stream.
+fn is_related(problem: &Problem, stream: Option<&str>) -> bool {
+    use ProblemCode as Code;
+    match problem.code {
+        Code::StreamStopped
+        | Code::StreamAway
+        | Code::StreamRefused
+        | Code::StreamIncomplete
+        | Code::StreamLagging
+        | Code::FollowListMissing => Some(problem.subject.as_str()) == stream,
+        Code::DeliveryWaiting | Code::DeliveryFailed => problem.subject != INBOXES,
+        Code::OutboxWithoutOwner
+        | Code::OutboxWithoutRelay
+        | Code::AnswersWaiting
+        | Code::Offline
+        | Code::ClockWrong
+        | Code::DatabaseDamaged
+        | Code::DiskFull
+        | Code::StoreFailing => true,
+        _ => false,
     }
 }
 
@@ -300,15 +323,22 @@ impl Command for TimelineStatus {
 
     async fn run(&self, gateway: &Context) -> Result<Timeline, CommandError> {
         let running = gateway.running()?;
-        let timeline =
-            match running.streams.all().into_iter().find(|(config, _)| config.is_timeline()) {
-                Some((config, report)) => Timeline::of(&config, report),
-                None => Timeline {
-                    index_relays: INDEX_RELAYS.map(str::to_owned).into(),
-                    ..Timeline::default()
-                },
-            };
-        Ok(Timeline { outbox: running.owners.outbox().config.enabled, ..timeline })
+        let stream = running.streams.all().into_iter().find(|(config, _)| config.is_timeline());
+        let mut problems = running.problems.list().await;
+        let name = stream.as_ref().map(|(config, _)| config.name.as_str());
+        problems.retain(|problem| is_related(problem, name));
+        let timeline = match stream {
+            Some((config, report)) => Timeline::of(&config, report),
+            None => Timeline {
+                index_relays: INDEX_RELAYS.map(str::to_owned).into(),
+                ..Timeline::default()
+            },
+        };
+        Ok(Timeline {
+            outbox: running.owners.outbox().config.enabled,
+            problems: problems.iter().map(|one| format!("{}: {one}", one.code.name())).collect(),
+            ..timeline
+        })
     }
 
     fn audit(&self, _: Option<&Timeline>) -> Audited {
@@ -320,9 +350,10 @@ impl Command for TimelineStatus {
     }
 
     fn text(&self, timeline: &Timeline) -> String {
+        let problems = fields(9, timeline.problems.iter().map(|line| ("problem", escaped(line))));
         if timeline.state == State::Off {
-            return "the timeline is off; start it with `nostr-gateway timeline on NPUB`\n"
-                .to_owned();
+            return problems
+                + "the timeline is off; start it with `nostr-gateway timeline on NPUB`\n";
         }
         let rows = [
             ("state", plain(timeline.state)),
@@ -332,9 +363,7 @@ impl Command for TimelineStatus {
             ("events", format!("{} new since the start", timeline.new)),
             ("outbox", if timeline.outbox { "on" } else { "off" }.to_owned()),
         ];
-        fields(
-            9,
-            rows.into_iter().chain(timeline.problems.iter().map(|why| ("problem", why.clone()))),
-        )
+        let details = timeline.details.iter().map(|line| ("detail", escaped(line)));
+        problems + &fields(9, rows.into_iter().chain(details))
     }
 }

@@ -80,6 +80,17 @@ impl OwnerService {
         self.setup.store.deliveries().finish(id, to.clone(), failure.map(str::to_owned)).await
     }
 
+    /// Ends a delivery that is no longer meant to succeed. That is no problem.
+    pub(super) async fn withhold(
+        &self,
+        id: EventId,
+        to: &Destination,
+        reason: &'static str,
+    ) -> Result<(), StoreError> {
+        tracing::warn!(%id, to = to.channel.name(), reason, "an event was not delivered");
+        self.setup.store.deliveries().withhold(id, to.clone(), reason).await
+    }
+
     /// Ends a delivery whose event was removed or has expired during the attempt. Returns whether it did.
     pub(super) async fn finish_if_removed(
         &self,
@@ -87,9 +98,9 @@ impl OwnerService {
         to: &Destination,
     ) -> Result<bool, StoreError> {
         match self.setup.store.locate(id).await? {
-            None => self.setup.store.deliveries().finish_as_removed(id, to.clone()).await?,
+            None => self.setup.store.deliveries().finish_as_removed(id).await?,
             Some(stored) if stored.event.is_expired(unix_now()) => {
-                self.finish(id, to, Some("the event has expired")).await?;
+                self.withhold(id, to, "the event has expired").await?;
             }
             Some(_) => return Ok(false),
         }
@@ -180,11 +191,12 @@ impl OwnerService {
         let store = &self.setup.store;
         let (mut events, mut min_age): (Vec<LocatedEvent>, _) = (Vec::new(), u64::MAX);
         let pending = store.deliveries().pending(&to).await?;
+        let downtimes = store.downtimes().await?;
         for delivery in pending.iter().take(MAX_WRAPS_PER_CONNECTION) {
-            let age = unix_now().saturating_sub(delivery.queued_at);
+            let age = downtimes.running_since(delivery.queued_at);
             min_age = min_age.min(age);
             match store.locate(delivery.id).await? {
-                None => store.deliveries().finish_as_removed(delivery.id, to.clone()).await?,
+                None => store.deliveries().finish_as_removed(delivery.id).await?,
                 Some(_) if age > GIVE_UP_AFTER_S => {
                     let failure = format!("gave up after a week: {}", delivery.detail);
                     self.finish(delivery.id, &to, Some(&failure)).await?;

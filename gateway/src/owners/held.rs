@@ -13,7 +13,10 @@ use crate::{
         StoreError, Target, refusals::Cause,
     },
     protocol::{Event, EventId, kinds, references},
-    store::owners::{client_facts::ClientFact, deferred_sharing::DeferredEvent},
+    store::{
+        owners::{client_facts::ClientFact, deferred_sharing::DeferredEvent},
+        waiting::Downtimes,
+    },
 };
 
 /// A cache shows itself within this time, because it also writes old events.
@@ -25,9 +28,11 @@ pub(super) const EPHEMERAL_WAIT: Duration = Duration::from_millis(500);
 /// Changes in this time are handled together.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
-fn time_left(deferred: &DeferredEvent) -> Duration {
+fn time_left(deferred: &DeferredEvent, downtimes: &Downtimes) -> Duration {
     let is_new_author = deferred.sharing.then == Audience::Local(LocalReason::Held);
-    if is_new_author { NEW_AUTHOR_WAIT } else { PRIVATE_COPY_WAIT }.saturating_sub(deferred.age)
+    let wait = if is_new_author { NEW_AUTHOR_WAIT } else { PRIVATE_COPY_WAIT };
+    let off = Duration::from_secs(downtimes.off_since(deferred.since));
+    wait.saturating_sub(deferred.age.saturating_sub(off))
 }
 
 impl OwnerService {
@@ -86,21 +91,47 @@ impl OwnerService {
         })
     }
 
+    /// Whether an event may answer a private one that a restored topic still lacks.
+    async fn awaits_history(&self, deferred: &DeferredEvent) -> Result<bool, StoreError> {
+        let will_be_shared =
+            matches!(deferred.sharing.then, Audience::Public | Audience::Local(LocalReason::Held));
+        if !will_be_shared || !self.setup.routing.private.is_catching_up() {
+            return Ok(false);
+        }
+        match self.setup.store.locate(deferred.id).await? {
+            Some(stored) => Ok(self.names_unknown(&stored.event).await),
+            None => Ok(false),
+        }
+    }
+
+    /// The deferred events that wait for a restored topic, or this one if it does. Oldest first.
+    pub(super) async fn answers_awaiting_history(
+        &self,
+        only: Option<EventId>,
+    ) -> Result<Vec<DeferredEvent>, StoreError> {
+        let mut answers = Vec::new();
+        if self.setup.routing.private.is_catching_up() {
+            for deferred in self.setup.store.deferred_events().await? {
+                if only.is_none_or(|id| id == deferred.id) && self.awaits_history(&deferred).await?
+                {
+                    answers.push(deferred);
+                }
+            }
+        }
+        Ok(answers)
+    }
+
     /// Returns the time until the next event is due.
     async fn release_due(&self) -> Result<Option<Duration>, StoreError> {
         let deferred = self.setup.store.deferred_events().await?;
-        let (mut due, mut waits) = (Vec::new(), Vec::new());
+        let downtimes = self.setup.store.downtimes().await?;
+        let mut due = Vec::new();
+        let mut waits = Vec::new();
         for deferred in deferred {
-            if !time_left(&deferred).is_zero() {
-                waits.push(time_left(&deferred));
-            } else if self.setup.routing.private.is_catching_up()
-                && matches!(
-                    deferred.sharing.then,
-                    Audience::Public | Audience::Local(LocalReason::Held)
-                )
-                && let Some(stored) = self.setup.store.locate(deferred.id).await?
-                && self.names_unknown(&stored.event).await
-            {
+            let left = time_left(&deferred, &downtimes);
+            if !left.is_zero() {
+                waits.push(left);
+            } else if self.awaits_history(&deferred).await? {
                 waits.push(PRIVATE_COPY_WAIT);
             } else {
                 due.push(deferred);

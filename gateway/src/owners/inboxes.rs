@@ -59,6 +59,11 @@ impl Inbox {
         *self.key.public().as_bytes()
     }
 
+    /// Whether it listens, but has no connection to its iroh relay.
+    pub fn is_cut_off(&self) -> bool {
+        self.server.as_ref().is_ok_and(|server| !server.is_reachable())
+    }
+
     pub fn status(&self) -> InboxStatus {
         let problem = match &self.server {
             Ok(server) => (!server.is_reachable()).then_some("not connected to its iroh relay"),

@@ -158,7 +158,7 @@ impl OwnerService {
                 self.enqueue(wrap.event.id, new).await?;
             }
             if card.is_none() {
-                self.finish(wrap.event.id, to, Some("the recipient has another inbox now")).await?;
+                self.withhold(wrap.event.id, to, "the recipient has another inbox now").await?;
             }
         }
         let Some(card) = card else { return Ok(()) };

@@ -9,6 +9,7 @@ mod inboxes;
 mod lists;
 mod messages;
 mod outbox;
+mod problems;
 mod profiles;
 mod publish;
 mod relay_delivery;
@@ -16,6 +17,7 @@ mod relay_lists;
 mod relay_updates;
 mod report;
 mod rule;
+mod waits;
 
 use std::sync::Arc;
 
@@ -34,7 +36,9 @@ use crate::{
 use config::{InboxConfig, OutboxConfig};
 pub use inboxes::InboxStatus;
 pub use lists::{ListHistory, RestoredList};
+pub use problems::INBOXES;
 pub use report::{DeliveryStatus, EventLocation, OwnerStatus, SharingStatus, TopicReach};
+pub use waits::{WaitStatus, WaitingEvents};
 
 /// Each owner costs retention some work in every round.
 const MAX_OWNERS: usize = 100;

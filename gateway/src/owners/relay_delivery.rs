@@ -108,12 +108,12 @@ impl OwnerService {
         match result {
             SendResult::Accepted { .. } => self.finish(id, to, None).await,
             SendResult::Refused { text, .. } => self.finish(id, to, Some(&text)).await,
-            SendResult::Withheld(Withholding::Barred(why)) => self.finish(id, to, Some(why)).await,
+            SendResult::Withheld(Withholding::Barred(why)) => self.withhold(id, to, why).await,
             SendResult::Withheld(Withholding::Plugin(_)) => {
-                self.finish(id, to, Some("a plugin withheld it")).await
+                self.withhold(id, to, "a plugin withheld it").await
             }
             SendResult::Withheld(Withholding::Removed) => {
-                self.setup.store.deliveries().finish_as_removed(id, to.clone()).await
+                self.setup.store.deliveries().finish_as_removed(id).await
             }
             SendResult::Later { .. } => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! Tells the user where an event went, and what needs their attention.
+//! Tells the user where an event went.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,16 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    InboxStatus, ListHistory, OwnerError, OwnerService, inboxes::Inbox, messages::user_of,
-    rule::Evidence,
+    InboxStatus, ListHistory, OwnerError, OwnerService, WaitStatus, inboxes::Inbox,
+    messages::user_of, rule::Evidence,
 };
-use crate::pipeline::ReviewQueue;
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, ClientApp, LocalReason, Remark},
+    pipeline::{Audience, ClientApp, LocalReason, Remark, StoreError},
     protocol::{EventId, PublicKey, TopicName},
     store::owners::{
         client_facts::ClientFact,
-        deliveries::{Channel, Delivery, DeliveryState},
+        deliveries::{Channel, Delivery, DeliveryState, Destination},
     },
     upstream::StreamVerdict,
 };
@@ -82,6 +81,8 @@ pub struct EventLocation {
     /// The relays of streams whose answer is not among the deliveries.
     #[serde(default)]
     pub streams: Vec<StreamVerdict>,
+    #[serde(default)]
+    pub waits: Vec<WaitStatus>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -103,7 +104,7 @@ pub struct TopicReach {
 #[derive(Serialize, Deserialize)]
 pub struct DeliveryStatus {
     pub id: EventId,
-    pub by: String,
+    pub by: Channel,
     pub to: String,
     pub state: String,
     pub detail: String,
@@ -133,22 +134,32 @@ pub struct SharingStatus {
     pub undelivered: Vec<DeliveryStatus>,
 }
 
-fn describe(Delivery { id, to, state, detail, queued_at }: Delivery) -> DeliveryStatus {
-    let by = to.channel.name().to_owned();
-    let to = user_of(&to).map_or_else(|| to.target.clone(), |user| user.npub());
-    DeliveryStatus { id, by, to, state: state.name().to_owned(), detail, queued_at }
+/// A relay's URL, or the npub of a recipient or an author.
+pub(super) fn target_name(to: &Destination) -> String {
+    user_of(to).map_or_else(|| to.target.clone(), |user| user.npub())
+}
+
+pub(super) fn describe(Delivery { id, to, state, detail, queued_at }: Delivery) -> DeliveryStatus {
+    DeliveryStatus {
+        id,
+        by: to.channel,
+        to: target_name(&to),
+        state: state.name().to_owned(),
+        detail,
+        queued_at,
+    }
 }
 
 impl OwnerService {
     /// The topics, neighbors, relays and inboxes that have an event, or why it stayed here.
     /// If `is_brief`, neighbors and streams are left out.
     pub async fn locate(&self, id: EventId, is_brief: bool) -> Result<EventLocation, OwnerError> {
+        let mut waits = self.waits_in_store(Some(id)).await?;
         let Some(stored) = self.setup.store.locate(id).await? else {
-            if let Some(held) = self.setup.store.pending(Some(id)).await?.pop() {
-                return Err(OwnerError::Unknown(format!(
-                    "the event {id} is not stored here yet; it is held by {}",
-                    held.reason
-                )));
+            if !waits.is_empty() {
+                let waits = Vec::from_iter(waits.iter().map(WaitStatus::to_string)).join("\n");
+                let why = format!("the event {id} is not stored here yet\n{waits}");
+                return Err(OwnerError::Unknown(why));
             }
             return Err(OwnerError::Unknown(format!(
                 "the event {id} is not stored here: it never arrived, is ephemeral, or was refused, \
@@ -210,7 +221,9 @@ impl OwnerService {
         let mut streams =
             if is_brief { Vec::new() } else { self.setup.streams.explain(&stored.event).await? };
         streams.retain(|stream| deliveries.iter().all(|sent| sent.to.target != stream.url));
+        waits.extend(streams.iter().filter_map(|stream| WaitStatus::of_stream(id, stream)));
         Ok(EventLocation {
+            waits,
             streams,
             id,
             kind: stored.event.kind,
@@ -227,12 +240,21 @@ impl OwnerService {
         })
     }
 
+    /// The lists of an owner that have lately lost many entries.
+    pub(super) async fn shrunk_lists(
+        &self,
+        owner: PublicKey,
+    ) -> Result<Vec<ListHistory>, StoreError> {
+        let mut shrunk = self.histories(owner).await?;
+        shrunk.retain(|list| list.shrunk_at.is_some_and(|at| at + WARN_FOR_S > unix_now()));
+        Ok(shrunk)
+    }
+
     /// The owners with their inboxes, and their lists that have shrunk.
     pub async fn owners(&self) -> Result<Vec<OwnerStatus>, OwnerError> {
         let mut owners = Vec::new();
         for owner in self.setup.store.owners().all().iter() {
-            let mut shrunk = self.histories(*owner).await?;
-            shrunk.retain(|list| list.shrunk_at.is_some_and(|at| at + WARN_FOR_S > unix_now()));
+            let shrunk = self.shrunk_lists(*owner).await?;
             let inbox = self.inboxes.lock().await.get(owner).map(Inbox::status);
             owners.push(OwnerStatus {
                 npub: owner.npub(),

@@ -160,6 +160,7 @@ impl Page {
         let mut overview = json!({ "role": role, "now": unix_now() });
         if role > Role::Visitor {
             overview["status"] = commands::status(&self.gateway).await?;
+            overview["withdrawals"] = json!(self.gateway.store.withdrawals());
             overview["pictures"] = json!(self.pictures);
             overview["has_owner"] = json!(!self.gateway.store.owners().all().is_empty());
         }

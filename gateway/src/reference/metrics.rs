@@ -24,9 +24,12 @@ fn add_series(metrics: &Metrics) {
     metrics.topic_delays.add("");
 
     metrics.add_stream("", &upstream::publish_outcomes());
-    for family in
-        [&metrics.upstream_waiting, &metrics.upstream_lag_seconds, &metrics.upstream_connected]
-    {
+    for family in [
+        &metrics.upstream_waiting,
+        &metrics.upstream_lag_seconds,
+        &metrics.upstream_connected,
+        &metrics.upstream_refusing,
+    ] {
         family.get_or_create(&StreamLabels { stream: String::new() }).set(0);
     }
 

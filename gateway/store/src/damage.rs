@@ -34,11 +34,8 @@ impl Damage {
         }
     }
 
-    pub fn problem(&self) -> Option<&'static str> {
-        self.0.load(Ordering::Relaxed).then_some(
-            "the database is damaged: stop the gateway and run `nostr-gateway repair`, or restore a \
-             backup\n",
-        )
+    pub fn is_found(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
     }
 }
 

@@ -45,6 +45,7 @@ mod notify;
 mod open;
 pub mod owners;
 mod peer_names;
+mod problems;
 mod query;
 mod read;
 mod readable_log;
@@ -60,6 +61,7 @@ mod tables;
 mod tag_keys;
 mod totals;
 mod versions;
+pub mod waiting;
 mod write;
 
 #[cfg(test)]
@@ -143,6 +145,7 @@ pub struct Store {
     retention_filter: RetentionFilter,
     refusals: Arc<discarded::DiscardQueue>,
     tallies: discarded::TallyCache,
+    running_time: waiting::RunningTime,
     private: PrivateTopics,
     background: Mutex<Background>,
     data_dir: PathBuf,
@@ -277,13 +280,9 @@ impl Store {
         sqlite::sizes(&self.data_dir)
     }
 
-    /// Why events cannot be stored or read at the moment.
-    pub fn problem(&self) -> Option<&'static str> {
-        if !self.writes.is_open() {
-            Some("the store is closed: events cannot be stored\n")
-        } else {
-            self.memory.damage.problem().or_else(|| self.failing.problem())
-        }
+    /// Changes after events were deleted, banned, hidden or shown again, which subscriptions do not report.
+    pub fn withdrawals(&self) -> u64 {
+        self.memory.versions.withdrawals()
     }
 
     /// Commits all queued writes and stops the threads.

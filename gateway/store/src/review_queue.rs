@@ -21,6 +21,17 @@ const MAX_EVENTS: i64 = 2_000;
 const MAX_BYTES: i64 = 16 << 20;
 /// An author may use one of this many parts.
 const PARTS: i64 = 20;
+/// With fewer free bytes, ordinary events no longer fit.
+const MIN_FREE_BYTES: i64 = 64 << 10;
+
+/// How much of the queue for review, or of that for jobs, is used.
+pub(crate) struct QueueUse {
+    pub is_for_jobs: bool,
+    pub events: u64,
+    pub is_full: bool,
+    /// When its oldest event was received, in Unix seconds.
+    pub oldest: u64,
+}
 
 impl Store {
     pub(super) fn queue_review(&self, review: PendingReview, done: Queued) {
@@ -35,9 +46,19 @@ impl Store {
         ));
     }
 
-    /// The events that wait for jobs.
-    pub async fn waiting(&self) -> Result<Vec<PendingReview>, StoreError> {
-        self.select("SELECT * FROM review_queue WHERE waiting IS NOT NULL", (), read).await
+    /// The queues that have events.
+    pub(crate) async fn queue_use(&self) -> Result<Vec<QueueUse>, StoreError> {
+        let sql = "SELECT waiting IS NOT NULL, count(*), count(*) >= ?1 OR total(bytes) > ?2, \
+                   min(received_at) FROM review_queue GROUP BY 1";
+        self.select(sql, [MAX_EVENTS, MAX_BYTES - MIN_FREE_BYTES], |row| {
+            Ok(QueueUse {
+                is_for_jobs: row.get(0)?,
+                events: row.get::<_, i64>(1)?.cast_unsigned(),
+                is_full: row.get(2)?,
+                oldest: row.get::<_, i64>(3)?.cast_unsigned(),
+            })
+        })
+        .await
     }
 
     /// The number of events that wait for each plugin, by the name under which it stores its data.
@@ -172,7 +193,7 @@ fn placement(row: &Row<'_>, kind: u16) -> rusqlite::Result<Placement> {
     Ok(placement)
 }
 
-fn read(row: &Row<'_>) -> rusqlite::Result<PendingReview> {
+pub(crate) fn read(row: &Row<'_>) -> rusqlite::Result<PendingReview> {
     let event = remove::parse(row.get_ref("json")?.as_str()?)?;
     Ok(PendingReview {
         placement: placement(row, event.kind)?,
@@ -228,6 +249,10 @@ impl ReviewQueue for Store {
         })
         .map_ok(|count| count > 0)
         .boxed()
+    }
+
+    fn running_since(&self, since: u64) -> BoxFuture<'_, Result<u64, StoreError>> {
+        self.downtimes().map_ok(move |downtimes| downtimes.running_since(since)).boxed()
     }
 
     fn dismiss(&self, id: EventId) -> BoxFuture<'_, Result<bool, StoreError>> {

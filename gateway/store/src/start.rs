@@ -163,6 +163,7 @@ impl Store {
             retention_filter: RetentionFilter::default(),
             refusals: Arc::default(),
             tallies: Mutex::default(),
+            running_time: Default::default(),
             private: PrivateTopics::default(),
             background: Mutex::new(background),
             data_dir: data_dir.to_owned(),

@@ -41,7 +41,7 @@ fn watchdog_timeout() -> Option<Duration> {
 /// cancelled. A `health_problem` such as a full disk is only shown, because a restart would not end it.
 pub async fn report(
     serving: String,
-    health_problem: impl Fn() -> Option<&'static str>,
+    health_problem: impl Fn() -> Option<String>,
     token: CancellationToken,
 ) {
     if !is_listening() {
@@ -57,7 +57,7 @@ pub async fn report(
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while token.run_until_cancelled(ticks.tick()).await.is_some() {
-        notify(&format!("WATCHDOG=1\nSTATUS={}", health_problem().unwrap_or(&serving).trim_end()));
+        notify(&format!("WATCHDOG=1\nSTATUS={}", health_problem().as_ref().unwrap_or(&serving)));
     }
 }
 

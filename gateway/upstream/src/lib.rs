@@ -29,6 +29,7 @@ pub mod follow;
 mod intake;
 mod key;
 pub mod one_time_sync;
+mod problems;
 mod publish;
 mod refused_events;
 mod relay;
@@ -46,11 +47,11 @@ pub use egress_policy::EgressPolicy;
 pub use follow::{Exception, FollowStatus};
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
-pub use publish::{StreamVerdict, outcomes as publish_outcomes};
+pub use publish::{PublishState, StreamVerdict, outcomes as publish_outcomes};
 pub use relay_status::RelayState;
 pub use relays::{RelayClientOptions, Relays};
 pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};
-pub use streams::{Applied, StartStreams, StreamError, StreamReport, Streams};
+pub use streams::{Applied, StartStreams, StreamError, StreamReport, StreamState, Streams};
 // The helpers that are shared with the scenarios expect these in the crate root.
 #[cfg(test)]
 use tests::{events, free_port};

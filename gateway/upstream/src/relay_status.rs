@@ -62,6 +62,9 @@ pub struct CatchUpStatus {
     pub crowded_at: Option<u64>,
     /// Why the last attempt ended early, or what the relay does wrong.
     pub trouble: Option<String>,
+    /// Why events are missing. Unlike `trouble`, it leaves out what the backfill gets around.
+    #[serde(skip)]
+    pub gap: Option<String>,
 }
 
 /// One relay, for `status`. Times are Unix seconds.
@@ -96,6 +99,20 @@ pub struct RelayStatus {
     pub malformed: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
+}
+
+impl RelayStatus {
+    /// Whether it has sent all events, and their context.
+    pub fn is_complete(&self) -> bool {
+        self.state == RelayState::Live
+            && self.context.as_ref().is_none_or(|context| context.complete)
+    }
+
+    /// What has last gone wrong with it.
+    pub fn obstacle(&self) -> Option<&str> {
+        let of_context = self.context.as_ref().and_then(|context| context.problem.as_deref());
+        self.error.as_deref().or(self.catch_up.trouble.as_deref()).or(of_context)
+    }
 }
 
 #[derive(Debug)]
@@ -256,6 +273,14 @@ impl RelayStatusTracker {
             if matches!(now.state, RelayState::CatchingUp | RelayState::Live) {
                 now.state = if is_done { RelayState::Live } else { RelayState::CatchingUp };
             }
+        });
+    }
+
+    /// The backfill has not got all events, for this reason.
+    pub fn report_gap(&self, why: String) {
+        self.catch_up(|status| {
+            status.gap = Some(why.clone());
+            status.trouble = Some(why);
         });
     }
 

@@ -125,6 +125,15 @@ impl StreamStatus {
         self.relays.iter().filter(|relay| relay.down.connected_since.is_some()).count() as u64
     }
 
+    /// Whether relays are still being chosen, or one has neither sent everything nor shown a problem.
+    pub fn is_fetching(&self) -> bool {
+        let is_planning = self.follow.as_ref().is_some_and(|follow| follow.planning);
+        let is_busy = |relay: &RelayStatus| !relay.is_complete() && relay.obstacle().is_none();
+        is_planning
+            || self.relays.is_empty()
+            || self.relays.iter().any(|relay| is_busy(&relay.down))
+    }
+
     fn of(config: &UpstreamConfig, state: &State, follow: Option<&Follow>) -> Self {
         let mut relays: Vec<ConfiguredRelayStatus> =
             state.relays.iter().map(ConfiguredRelay::status).collect();

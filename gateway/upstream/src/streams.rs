@@ -1,6 +1,6 @@
 //! Manages the streams of a running gateway: starts, stops, pauses and reconfigures them.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use nostr_gateway_pipeline::{
@@ -24,7 +24,7 @@ use super::{
     publish,
     stream::{Stream, StreamSetup, StreamStatus},
 };
-use crate::StreamVerdict;
+use crate::{Relays, StreamVerdict};
 
 /// How often to check what keeps streams from running.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -79,12 +79,22 @@ struct Running {
     tasks: Tasks,
 }
 
+/// Whether a stream runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StreamState {
+    Running,
+    /// By the operator.
+    Paused,
+    /// For a topic or a plugin.
+    Waiting,
+}
+
 /// State and status of a stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StreamReport {
     pub name: String,
-    /// `running`, `paused` or `waiting`.
-    pub state: Cow<'static, str>,
+    pub state: StreamState,
     /// Why it is paused or waiting.
     pub reason: Option<String>,
     /// When this state began, in Unix seconds.
@@ -287,6 +297,24 @@ impl Streams {
         Ok(verdicts)
     }
 
+    /// The events in the next `max` log entries of each stream that sends. It may not select all of them.
+    pub async fn next_events(&self, max: usize) -> Result<Vec<Arc<Event>>, StoreError> {
+        let mut events = BTreeMap::new();
+        for (config, report) in self.all() {
+            let live =
+                report.status.relays.iter().filter_map(|relay| Some(relay.up.as_ref()?.cursor));
+            let Some(cursor) = live.min().max(self.reached(&config).await) else { continue };
+            for entry in self.start.setup.reader.log_after(cursor, max).await? {
+                events.insert(entry.event.id, entry.event);
+            }
+        }
+        Ok(events.into_values().collect())
+    }
+
+    pub(crate) fn relays(&self) -> &Relays {
+        &self.start.setup.relays
+    }
+
     /// All streams with their configurations.
     pub fn all(&self) -> Vec<(Arc<UpstreamConfig>, StreamReport)> {
         let head = self.head();
@@ -350,6 +378,8 @@ impl Streams {
             metrics.upstream_lag_seconds.get_or_create(&labels).set(figure(report.status.lag_s));
             let connected = figure(report.status.connected());
             metrics.upstream_connected.get_or_create(&labels).set(connected);
+            let refusing = report.status.relays.iter().filter(|relay| relay.is_refusing()).count();
+            metrics.upstream_refusing.get_or_create(&labels).set(figure(refusing as u64));
         }
     }
 
@@ -500,9 +530,9 @@ impl Entry {
 
     fn report(&self, head: Seq) -> StreamReport {
         let (state, reason) = match (&self.paused, &self.obstacle) {
-            (Some(_), _) => ("paused", Some("by `upstream pause`".to_owned())),
-            (None, Some(obstacle)) => ("waiting", Some(obstacle.clone())),
-            (None, None) => ("running", None),
+            (Some(_), _) => (StreamState::Paused, Some("by `upstream pause`".to_owned())),
+            (None, Some(obstacle)) => (StreamState::Waiting, Some(obstacle.clone())),
+            (None, None) => (StreamState::Running, None),
         };
         let status = match &self.running {
             Some(running) => running.stream.status(),
@@ -513,7 +543,7 @@ impl Entry {
             }
         };
         let since = self.paused.unwrap_or(self.since);
-        StreamReport { name: self.config.name.clone(), state: state.into(), reason, since, status }
+        StreamReport { name: self.config.name.clone(), state, reason, since, status }
     }
 }
 

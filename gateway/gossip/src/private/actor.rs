@@ -258,7 +258,7 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
     let before = std::mem::replace(&mut swarms.validity, validity(private_topic));
     match swarms.validity {
         now if now == before => {}
-        (_, false) => tracing::warn!("{}", private_topic.pause().unwrap_or_default()),
+        (_, false) => tracing::warn!("{}", private_topic.pause().map_or("", super::Pause::text)),
         // It is about to renew it.
         _ if private_topic.is_admin() => {}
         (true, true) => {

@@ -17,23 +17,43 @@ const CONFIRMATIONS: usize = 2;
 /// The admin renews a roster after this time at the latest, whatever its own setting is.
 const RENEW_AFTER_S: u64 = 12 * 3_600;
 
-const EXPIRED: &str = "sending is paused, because the admin has been away too long to vouch for the members; \
-    `nostr-gateway topic confirm` goes on with them";
-const UNCONFIRMED: &str = "sending is paused, because a member may have been removed since this gateway's copy \
-    of the topic was made; check `nostr-gateway topic members`, and run `topic confirm`";
-const DISPUTED: &str = "sending is paused, because a removed member is listed again; an admin must remove or keep \
-    it: see `nostr-gateway topic members`";
+/// Why a private topic sends no events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pause {
+    Expired,
+    Unconfirmed,
+    Disputed,
+}
+
+impl Pause {
+    /// The cause and the remedy, for clients and for the commands about the topic.
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Expired => {
+                "sending is paused, because the admin has been away too long to vouch for the members; \
+                 `nostr-gateway topic confirm` goes on with them"
+            }
+            Self::Unconfirmed => {
+                "sending is paused, because a member may have been removed since this gateway's copy \
+                 of the topic was made; check `nostr-gateway topic members`, and run `topic confirm`"
+            }
+            Self::Disputed => {
+                "sending is paused, because a removed member is listed again; an admin must remove or keep \
+                 it: see `nostr-gateway topic members`"
+            }
+        }
+    }
+}
 
 impl PrivateTopic {
-    /// Why no events are sent.
-    pub fn pause(&self) -> Option<&'static str> {
+    pub fn pause(&self) -> Option<Pause> {
         let epochs = self.epochs.load();
         if epochs.is_unconfirmed() {
-            Some(UNCONFIRMED)
+            Some(Pause::Unconfirmed)
         } else if !epochs.disputed().is_empty() {
-            Some(DISPUTED)
+            Some(Pause::Disputed)
         } else {
-            (!self.is_recent()).then_some(EXPIRED)
+            (!self.is_recent()).then_some(Pause::Expired)
         }
     }
 
@@ -48,7 +68,7 @@ impl PrivateTopic {
 
     pub(super) fn report_progress(&self) {
         let is_catching_up = self.keep.details().is_catching_up;
-        self.topics.set_progress(self.name(), self.pause(), is_catching_up);
+        self.topics.set_progress(self.name(), self.pause().map(Pause::text), is_catching_up);
     }
 
     /// Records a complete handshake.

@@ -197,7 +197,7 @@ impl PrivateTopic {
         MemberList {
             is_admin: epochs.is_admin(),
             is_admitted: epochs.roster().is_some(),
-            paused: self.pause().map(str::to_owned),
+            paused: self.pause().map(|pause| pause.text().to_owned()),
             catching_up: details.is_catching_up,
             members: members.collect(),
             removals: removals.collect(),

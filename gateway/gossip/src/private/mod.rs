@@ -30,6 +30,7 @@ mod rotation;
 mod state;
 
 pub use actor::PrivateTopicActor;
+pub use confirmation::Pause;
 pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
 pub use handshake::{HandshakeError, initiate, respond};

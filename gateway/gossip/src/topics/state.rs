@@ -24,7 +24,7 @@ use super::{lost_neighbors::LostNeighbors, phase::TopicPhase, search::Search};
 use crate::{
     discovery::method::{DiscoveryMethod, FoundBy, MethodStatus},
     fetch::claims::Claims,
-    private::{self, PrivateTopic},
+    private::{self, Pause, PrivateTopic},
 };
 
 /// How many peers are tracked with the method that found them.
@@ -171,7 +171,7 @@ impl TopicState {
     }
 
     /// Why no events are sent.
-    pub fn pause(&self) -> Option<&'static str> {
+    pub fn pause(&self) -> Option<Pause> {
         self.private_topic.as_ref()?.pause()
     }
 
@@ -470,7 +470,7 @@ impl TopicState {
             joined_at,
             state: known.phase(self.joining_since),
             reason: None,
-            paused: self.pause().map(str::to_owned),
+            paused: self.pause().map(|pause| pause.text().to_owned()),
             neighbors,
             first_neighbor_ms: known.first_neighbor.map(millis),
             steps: known.steps(),

@@ -93,6 +93,7 @@ impl Metrics {
                 drop(family.get_or_create(&CauseLabels { cause }));
             }
         }
+        self.set_problems(&[]);
         for step in DISCOVERY_METHODS {
             drop(self.discovery_step_seconds.get_or_create(&MethodLabels { step }));
             drop(self.discovery_step_last.get_or_create(&MethodLabels { step }));
@@ -173,6 +174,7 @@ impl Metrics {
         self.upstream_waiting.remove(&labels);
         self.upstream_lag_seconds.remove(&labels);
         self.upstream_connected.remove(&labels);
+        self.upstream_refusing.remove(&labels);
         for outcome in sent.iter().chain(RECEIVED_OUTCOMES) {
             let labels = StreamOutcomeLabels { stream: stream.to_owned(), outcome };
             self.upstream_received.remove(&labels);

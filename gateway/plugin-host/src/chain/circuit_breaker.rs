@@ -176,6 +176,11 @@ impl CircuitBreaker {
         Some(Quarantine { cause, retry_in: Duration::from_millis(left) })
     }
 
+    /// Returns the latest failure, if at least so many calls have failed since the last success.
+    pub fn repeated_failure(&self, min: u32) -> Option<String> {
+        (self.in_row.load(Ordering::Relaxed) >= min).then(|| self.cause.lock().clone())
+    }
+
     /// The failures since the quarantine began.
     fn over_limit(&self) -> Option<u32> {
         match self.limit {

@@ -1,6 +1,7 @@
 //! Health of one plugin, shared by all threads: failures, circuit breaker and call times.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -8,10 +9,21 @@ use std::{
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
+
 use super::circuit_breaker::{CircuitBreaker, FailureAction, MAX_WASTED, Permit};
 use crate::wasm::{
     bindings::nostr_gateway::plugin::log::Level, call_error::CallError, capabilities::PluginLog,
 };
+
+/// Work of a plugin that does not delay the evaluation of events.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BackgroundWork {
+    Timer,
+    Job(String),
+    /// With the number of the URL.
+    Download(u32),
+}
 
 pub struct PluginHealth {
     /// The plugin's id.
@@ -23,6 +35,8 @@ pub struct PluginHealth {
     has_recovered: AtomicBool,
     /// Failed calls since it was loaded.
     pub failures: AtomicU64,
+    /// Why the last run has failed, for the work that will run again.
+    pub background_failures: Mutex<BTreeMap<BackgroundWork, String>>,
     /// Number of calls since it was loaded, and their total duration.
     times: AtomicU64,
     busy_ns: AtomicU64,
@@ -36,6 +50,7 @@ impl PluginHealth {
             breaker: CircuitBreaker::new(quarantine_after),
             has_recovered: false.into(),
             failures: 0.into(),
+            background_failures: Mutex::default(),
             times: 0.into(),
             busy_ns: 0.into(),
         })
@@ -67,6 +82,11 @@ impl PluginHealth {
 
     pub fn take_recovered(&self) -> bool {
         self.has_recovered.swap(false, Ordering::Relaxed)
+    }
+
+    /// Records that background work has succeeded, or is no longer needed.
+    pub fn clear_failure(&self, work: &BackgroundWork) {
+        self.background_failures.lock().remove(work);
     }
 
     /// Logs and records a failed call.

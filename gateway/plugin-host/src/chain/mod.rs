@@ -9,6 +9,7 @@ mod hider;
 pub(super) mod hiding;
 mod hiding_requests;
 pub(super) mod one_shot;
+mod problems;
 pub(super) mod progress;
 mod query_policy;
 pub(super) mod rotation_policy;

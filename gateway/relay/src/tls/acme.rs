@@ -74,7 +74,7 @@ pub(super) async fn start(
     let client = ca_certs::client_config(ca_certs::verifier(own, Vec::new()));
     let (directory, resolvers) = (config.acme_directory.clone(), Arc::new(Resolvers::default()));
     let resolver: Arc<dyn ResolvesServerCert> = resolvers.clone();
-    *health.0.lock() = Some(format!("ACME: waiting for the first certificate from {directory}"));
+    health.set_failure(format!("ACME: waiting for the first certificate from {directory}"));
     let cache = Cache {
         folder: data_dir.join(FOLDER),
         domains,

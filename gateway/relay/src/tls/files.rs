@@ -14,7 +14,7 @@ use tokio_rustls::rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use x509_parser::time::ASN1Time;
+use x509_parser::{certificate::Validity, time::ASN1Time};
 
 use super::{Certificates, TlsHealth};
 use crate::config::TlsConfig;
@@ -66,7 +66,7 @@ pub(super) async fn start(config: &TlsConfig, health: TlsHealth) -> Certificates
 /// # Errors
 /// With the setting, its file and what is wrong.
 pub fn check_certificate_files(config: &TlsConfig) -> Result<String, String> {
-    Files::read(config)?.parse(config).map(|(_, expires)| expires.to_string())
+    Files::read(config)?.parse(config).map(|(_, validity)| validity.not_after.to_string())
 }
 
 impl Watcher {
@@ -93,7 +93,9 @@ impl Watcher {
         {
             return Ok(());
         }
-        let (certificate, expires) = files.parse(&self.config)?;
+        let (certificate, validity) = files.parse(&self.config)?;
+        let expires = validity.not_after;
+        self.health.set_validity(seconds(&validity.not_before)..seconds(&expires));
         *self.current.0.lock() = Some(Arc::new(certificate));
         self.loaded = Some((files, expires));
         tracing::info!(%expires, "loaded the TLS certificate");
@@ -109,16 +111,17 @@ impl Files {
         })
     }
 
-    /// Returns the certificate with its key, and when it expires.
-    fn parse(&self, config: &TlsConfig) -> Result<(CertifiedKey, ASN1Time), String> {
+    /// Returns the certificate with its key, and when it is valid.
+    fn parse(&self, config: &TlsConfig) -> Result<(CertifiedKey, Validity), String> {
         let incomplete = || about_chain(config, "not a complete certificate in PEM format");
         let chain = pem::certificates(&self.chain).map_err(|why| about_chain(config, why))?;
-        let (begins, expires) = {
+        let validity = {
             let first = chain.first().ok_or_else(incomplete)?;
             let (_, first) =
                 x509_parser::parse_x509_certificate(first).map_err(|_| incomplete())?;
-            (first.validity().not_before, first.validity().not_after)
+            first.validity().clone()
         };
+        let Validity { not_before: begins, not_after: expires } = validity;
         if is_past(&expires) {
             return Err(about_chain(config, format!("the certificate expired on {expires}")));
         }
@@ -128,7 +131,7 @@ impl Files {
         }
         let key = pem::private_key(&self.key).map_err(|why| about_key(config, why))?;
         match CertifiedKey::from_der(chain, key, &ring::default_provider()) {
-            Ok(certificate) => Ok((certificate, expires)),
+            Ok(certificate) => Ok((certificate, validity)),
             Err(Error::InconsistentKeys(_)) => {
                 Err(about_key(config, "the key does not match the certificate"))
             }
@@ -140,8 +143,12 @@ impl Files {
     }
 }
 
+fn seconds(time: &ASN1Time) -> u64 {
+    u64::try_from(time.timestamp()).unwrap_or_default()
+}
+
 fn is_past(time: &ASN1Time) -> bool {
-    u64::try_from(time.timestamp()).unwrap_or_default() <= unix_now()
+    seconds(time) <= unix_now()
 }
 
 fn about_chain(config: &TlsConfig, why: impl std::fmt::Display) -> String {

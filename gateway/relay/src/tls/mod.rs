@@ -1,16 +1,16 @@
 //! Serves `wss://` on the addresses of `tls.listen`, with a certificate from files or from ACME.
 //!
-//! No problem here stops the gateway. It is logged, `doctor` shows it, and the last good certificate stays in use.
+//! No problem here stops the gateway. It is logged and listed, and the last good certificate stays in use.
 
 mod acme;
 mod files;
+mod problems;
 mod records;
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_sys::service_manager::Handover;
-use parking_lot::Mutex;
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{ServerConfig, crypto::ring, server::ResolvesServerCert},
@@ -18,6 +18,7 @@ use tokio_rustls::{
 
 pub use acme::acme_domains;
 pub use files::check_certificate_files;
+pub use problems::TlsHealth;
 pub(super) use records::TlsRecords;
 
 use super::{
@@ -30,27 +31,6 @@ pub(super) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// Provides the current certificate, as long as the future runs.
 type Certificates = (Arc<dyn ResolvesServerCert>, BoxFuture<'static, ()>);
-
-/// The current problem with TLS. Clones share it.
-#[derive(Clone, Default)]
-pub struct TlsHealth(Arc<Mutex<Option<String>>>);
-
-impl TlsHealth {
-    pub fn problem(&self) -> Option<String> {
-        self.0.lock().clone()
-    }
-
-    /// Logs a problem once, however long it lasts.
-    fn fail(&self, problem: String) {
-        if self.0.lock().replace(problem.clone()).as_ref() != Some(&problem) {
-            tracing::error!("{problem}");
-        }
-    }
-
-    fn recover(&self) {
-        *self.0.lock() = None;
-    }
-}
 
 /// The sockets of `tls.listen`, and their certificate.
 pub struct TlsPort {

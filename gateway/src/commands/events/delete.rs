@@ -1,4 +1,4 @@
-//! Permanently deletes events that are stored, or wait for a plugin's job. Peers and relays cannot bring them back.
+//! Permanently deletes events that are stored, or held for review or a job. Peers and relays cannot bring them back.
 
 use std::time::{Duration, Instant};
 

@@ -86,14 +86,14 @@ async fn delivered_by(
     Ok(gateway.store.delivered_by(peer, &filter, topic).await?)
 }
 
-/// The matching events that wait for a plugin's job, and are not stored. A `limit` selects among stored events only.
+/// The matching events that are held for review or a job, and are not stored. A `limit` selects among stored events only.
 async fn waiting(
     gateway: &Context,
     filter_text: &str,
     topic: Option<&TopicName>,
 ) -> Result<Vec<EventId>, CommandError> {
     let (filter, mut ids) = (filter(filter_text)?, Vec::new());
-    for PendingReview { event, placement, .. } in gateway.store.waiting().await? {
+    for PendingReview { event, placement, .. } in gateway.store.held_events().await? {
         if filter.limit.is_none()
             && filter.matches(&event)
             && topic.is_none_or(|topic| placement.topics.contains(topic))

@@ -3,12 +3,17 @@
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{inbox_state, lists};
+use super::inbox_state;
 use crate::{
-    commands::{Audited, Command, CommandError, Context, events::event_id, format::joined},
-    owners::{DeliveryStatus, EventLocation, SharingStatus, TopicReach},
+    commands::{
+        Audited, Command, CommandError, Context,
+        events::event_id,
+        format::{escaped, joined},
+    },
+    owners::{DeliveryStatus, EventLocation, SharingStatus, TopicReach, WaitingEvents},
     page::Role,
     plural::pluralize,
+    store::owners::deliveries::Channel,
     upstream::StreamVerdict,
 };
 
@@ -70,7 +75,7 @@ fn destinations(event: &EventLocation) -> Vec<String> {
         });
     let deliveries = event.deliveries.iter().map(delivery);
     let mut lines: Vec<_> = local.into_iter().chain(topics).chain(deliveries).collect();
-    for StreamVerdict { name, url, not_sent } in &event.streams {
+    for StreamVerdict { name, url, not_sent, .. } in &event.streams {
         let state =
             not_sent.as_ref().map_or("selected; no refusal is recorded".to_owned(), |why| {
                 format!("not sent: {why}")
@@ -80,17 +85,50 @@ fn destinations(event: &EventLocation) -> Vec<String> {
     if lines.is_empty() {
         lines.push("in no topic; streams may send it, but no answer is recorded".to_owned());
     }
+    lines.extend(event.waits.iter().map(ToString::to_string));
     lines
 }
 
 fn delivery(DeliveryStatus { by, to, state, detail, .. }: &DeliveryStatus) -> String {
-    let place = match by.as_str() {
-        "inbox" => "inbox of",
-        "outbox" => "relays of",
-        _ => "relay",
+    let place = match by {
+        Channel::Inbox => "inbox of",
+        Channel::Outbox => "relays of",
+        Channel::Relay | Channel::Stream => "relay",
     };
     let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
     format!("{place} {to}: {state}{detail}")
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Waiting {}
+
+impl Command for Waiting {
+    const NAME: &str = "waiting";
+    type Reply = WaitingEvents;
+
+    async fn run(&self, gateway: &Context) -> Result<WaitingEvents, CommandError> {
+        Ok(gateway.running()?.owners.waiting().await?)
+    }
+
+    fn audit(&self, _: Option<&WaitingEvents>) -> Audited {
+        None
+    }
+
+    fn text(&self, WaitingEvents { total, events, failed }: &WaitingEvents) -> String {
+        let mut text = String::new();
+        for event in events {
+            text += &format!("{}\n  {}\n", event.id, escaped(&event.to_string()));
+        }
+        match total - events.len() {
+            _ if *total == 0 => text += "no event is waiting\n",
+            0 => {}
+            more => text += &format!("and {more} more\n"),
+        }
+        for one in failed {
+            text += &format!("{}\n  {}\n", one.id, escaped(&delivery(one)));
+        }
+        text
+    }
 }
 
 /// The part of `status` about what was shared.
@@ -123,7 +161,6 @@ pub fn status_rows(sharing: &SharingStatus) -> Vec<(&'static str, String)> {
             let messages = pluralize(owner.unfetched_messages, "direct message", "direct messages");
             rows.push(("", format!("{messages} that no client has fetched yet")));
         }
-        rows.extend(owner.shrunk.iter().filter_map(lists::warning).map(|line| ("warning", line)));
     }
     if let Some(event) = &sharing.last_event {
         rows.push(("last event", event.id.to_string()));
@@ -136,18 +173,6 @@ pub fn status_rows(sharing: &SharingStatus) -> Vec<(&'static str, String)> {
     }
     if let Some(npub) = &sharing.possible_owner {
         rows.push(("", format!("is this you? nostr-gateway owner add {npub}")));
-    }
-    if !sharing.undelivered.is_empty() {
-        rows.push((
-            "deliveries",
-            format!("{} pending, {} failed", sharing.pending, sharing.failed),
-        ));
-        rows.extend(
-            sharing
-                .undelivered
-                .iter()
-                .map(|one| ("", format!("{}, event {}", delivery(one), one.id))),
-        );
     }
     rows
 }

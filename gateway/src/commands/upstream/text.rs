@@ -46,12 +46,13 @@ fn with_reason(state: impl Display, reason: Option<&str>) -> String {
 }
 
 fn state(stream: &StreamReport) -> String {
-    with_reason(&stream.state, stream.reason.as_deref().or(stream.status.trouble.as_deref()))
+    with_reason(plain(stream.state), stream.reason.as_deref().or(stream.status.trouble.as_deref()))
 }
 
 /// The first problem of a relay, shortened. `upstream show` has all problems in full.
 fn problem(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> Option<String> {
-    let up = up.as_ref().and_then(|up| Some(format!("{}: {}", up.state, up.reason.as_ref()?)));
+    let up =
+        up.as_ref().and_then(|up| Some(format!("{}: {}", plain(up.state), up.reason.as_ref()?)));
     let problem = up.or_else(|| Some(format!("{}: {}", plain(down.state), down.error.as_ref()?)));
     let incomplete = down.catch_up.crowded_at.map(|_| "incomplete".to_owned());
     let context = down.context.as_ref().filter(|context| !context.complete);
@@ -151,7 +152,7 @@ fn relay_lines(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> St
     }
     if let Some(up) = up {
         rows.extend([
-            ("up", with_reason(&up.state, up.reason.as_deref())),
+            ("up", with_reason(plain(up.state), up.reason.as_deref())),
             ("sent", format!("{}, duplicates {}", up.sent, up.known)),
             ("rejected", counts(&up.refused)),
             ("waiting", format!("{}, for {}", up.waiting, duration(up.lag_s))),

@@ -132,7 +132,14 @@ impl Store {
         &self,
         change: impl Fn(&Connection) -> rusqlite::Result<u64> + Send + 'static,
     ) -> Result<u64, StoreError> {
-        let change = move |connection: &Connection, _: &ChangeTracker| change(connection);
+        let change = move |connection: &Connection, changed: &ChangeTracker| {
+            let rows_before = connection.total_changes();
+            let count = change(connection)?;
+            if connection.total_changes() != rows_before {
+                changed.has_withdrawn.set(true);
+            }
+            Ok(count)
+        };
         self.writes.send_and_wait(|answer| WriteCommand::Run(Box::new(change), answer))
     }
 }

@@ -36,6 +36,8 @@ pub(crate) struct ChangeTracker {
     pub authors_removed: Cell<bool>,
     /// The commit must survive a power failure, whatever `storage.durability` says.
     pub must_sync: Cell<bool>,
+    /// Clients may show an event that they would no longer get, or lack one that is no longer hidden.
+    pub has_withdrawn: Cell<bool>,
 }
 
 impl ChangeTracker {
@@ -83,7 +85,8 @@ impl ChangeTracker {
                 .topics
                 .extend(name.query_row([topic], |row| Ok((row.get(0)?, oldest))).optional()?);
         }
-        Ok((ChangedTopics { names, all: self.all.take() }, released))
+        let has_withdrawn = self.has_withdrawn.take();
+        Ok((ChangedTopics { names, all: self.all.take(), has_withdrawn }, released))
     }
 
     /// Discards all changes after a rollback.
@@ -99,12 +102,15 @@ impl ChangeTracker {
         self.totals.forget();
         self.authors_removed.take();
         self.must_sync.take();
+        self.has_withdrawn.take();
     }
 }
 
+#[derive(Default)]
 pub(crate) struct ChangedTopics {
     names: Vec<String>,
     all: bool,
+    has_withdrawn: bool,
 }
 
 /// The change counters since the start.
@@ -116,12 +122,17 @@ struct Counts {
     topics: HashMap<String, u64>,
     /// Added to each counter.
     all: u64,
+    withdrawals: u64,
 }
 
 impl Versions {
     pub fn of(&self, topic: &TopicName) -> u64 {
         let counts = self.counts();
         counts.all + counts.topics.get(topic.as_str()).copied().unwrap_or(0)
+    }
+
+    pub fn withdrawals(&self) -> u64 {
+        self.counts().withdrawals
     }
 
     /// Must be called after the commit, so that a reader of the new count also finds the change in the
@@ -137,6 +148,7 @@ impl Versions {
             counts.topics.clear();
         }
         counts.all += u64::from(news.all);
+        counts.withdrawals += u64::from(news.has_withdrawn);
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
@@ -153,11 +165,11 @@ mod tests {
         let versions = Versions::default();
         let topic = |name: &str| TopicName::new(name).unwrap();
         let raise = |name: &str| {
-            versions.raise(ChangedTopics { names: vec![name.to_owned()], all: false });
+            versions.raise(ChangedTopics { names: vec![name.to_owned()], ..Default::default() });
         };
         (0..5).for_each(|_| raise("a"));
         assert_eq!((versions.of(&topic("a")), versions.of(&topic("b"))), (5, 0));
-        versions.raise(ChangedTopics { names: Vec::new(), all: true });
+        versions.raise(ChangedTopics { all: true, ..Default::default() });
         assert_eq!((versions.of(&topic("a")), versions.of(&topic("b"))), (6, 1));
         (0..=MAX_TOPICS_TRACKED).for_each(|n| raise(&n.to_string()));
         assert!(versions.of(&topic("a")) > 6);

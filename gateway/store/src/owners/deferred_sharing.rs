@@ -23,6 +23,8 @@ pub struct DeferredEvent {
     pub id: EventId,
     pub sharing: DeferredSharing,
     pub age: Duration,
+    /// When it was deferred, in Unix seconds.
+    pub since: u64,
 }
 
 /// Records the event if its sharing is deferred, in the transaction that stores it. A copy that will be shared
@@ -62,7 +64,7 @@ impl Store {
     /// The events that were deferred first. If the clock was set back, this counts as time that passed.
     pub async fn deferred_events(&self) -> Result<Vec<DeferredEvent>, StoreError> {
         let sql = "SELECT id, client, topics, CAST(unixepoch('subsec') * 1000 AS INTEGER) - since_ms, \
-                   audience FROM held_events ORDER BY rowid LIMIT 500";
+                   audience, since_ms / 1000 FROM held_events ORDER BY rowid LIMIT 500";
         self.select(sql, (), |row| {
             Ok(DeferredEvent {
                 id: EventId(row.get(0)?),
@@ -72,6 +74,7 @@ impl Store {
                     topics: serde_json::from_str(&row.get::<_, String>(2)?).unwrap_or_default(),
                 },
                 age: Duration::from_millis(row.get::<_, i64>(3)?.unsigned_abs()),
+                since: row.get::<_, i64>(5)?.cast_unsigned(),
             })
         })
         .await

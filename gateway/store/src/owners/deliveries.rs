@@ -2,7 +2,9 @@
 
 use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::EventId;
-use rusqlite::Row;
+use rusqlite::{Connection, Row};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::Store;
 
@@ -12,7 +14,8 @@ const MAX_PENDING: u32 = 5_000;
 const MAX_PENDING_PER_TARGET: u32 = 500;
 
 /// How an event is delivered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
 pub enum Channel {
     /// The target is the recipient's key and the endpoint id of the inbox, joined by a colon.
     Inbox,
@@ -46,6 +49,10 @@ pub enum DeliveryState {
     Pending,
     Delivered,
     Failed,
+    /// It has failed, and the operator has dismissed that.
+    Dismissed,
+    /// The gateway itself has decided against sending it.
+    Withheld,
     /// The event was deleted, replaced or evicted before it was delivered.
     Removed,
 }
@@ -56,7 +63,7 @@ impl DeliveryState {
         match self {
             Self::Pending => "pending",
             Self::Delivered => "delivered",
-            Self::Failed | Self::Removed => "failed",
+            Self::Failed | Self::Dismissed | Self::Withheld | Self::Removed => "failed",
         }
     }
 }
@@ -73,7 +80,7 @@ pub struct Delivery {
     pub queued_at: u64,
 }
 
-fn destination(row: &Row<'_>) -> rusqlite::Result<Destination> {
+pub(crate) fn destination(row: &Row<'_>) -> rusqlite::Result<Destination> {
     let name: String = row.get("channel")?;
     let mut queued = [Channel::Inbox, Channel::Outbox, Channel::Relay].into_iter();
     let channel = queued.find(|channel| channel.name() == name).unwrap_or(Channel::Stream);
@@ -84,6 +91,8 @@ fn delivery(row: &Row<'_>) -> rusqlite::Result<Delivery> {
     let state = match row.get::<_, String>("state")?.as_str() {
         "pending" => DeliveryState::Pending,
         "delivered" => DeliveryState::Delivered,
+        "dismissed" => DeliveryState::Dismissed,
+        "withheld" => DeliveryState::Withheld,
         "removed" => DeliveryState::Removed,
         _ => DeliveryState::Failed,
     };
@@ -94,6 +103,13 @@ fn delivery(row: &Row<'_>) -> rusqlite::Result<Delivery> {
         detail: row.get("detail")?,
         queued_at: row.get::<_, i64>("queued_at")?.cast_unsigned(),
     })
+}
+
+pub(crate) fn end_removed(connection: &Connection, id: &EventId) -> rusqlite::Result<usize> {
+    let sql = "UPDATE deliveries SET state = 'removed', \
+               detail = 'the event was deleted, replaced or evicted' \
+               WHERE id = ?1 AND state = 'pending'";
+    connection.prepare_cached(sql)?.execute([id.0])
 }
 
 impl Store {
@@ -119,7 +135,7 @@ impl DeliveryTable<'_> {
                 "INSERT INTO deliveries (id, channel, target, state, detail) \
                  VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE \
                  SET state = ?4, detail = ?5, queued_at = unixepoch(), due_at = 0, attempts = 0 \
-                 WHERE state IN ('failed', 'removed')",
+                 WHERE state NOT IN ('pending', 'delivered')",
             )?;
             let mut queued = 0;
             for Destination { channel, target } in &to {
@@ -152,29 +168,18 @@ impl DeliveryTable<'_> {
     }
 
     /// The destinations with pending events, and when each is due; the earliest first. Deliveries become due if
-    /// the clock was ahead: if they were queued in the future, or are due in more than `max_delay_s`. If one
-    /// is overdue by more than a day, the gateway was not running, and that time does not count as its age.
+    /// the clock was ahead: if they were queued in the future, or are due in more than `max_delay_s`.
     pub async fn pending_destinations(
         self,
         max_delay_s: u64,
     ) -> Result<Vec<(Destination, u64)>, StoreError> {
-        let ahead = (
-            "SELECT 1 FROM deliveries WHERE state = 'pending' \
-             AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch()) LIMIT 1",
-            "UPDATE deliveries SET due_at = 0, queued_at = min(queued_at, unixepoch()) \
-             WHERE state = 'pending' AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch())",
-        );
-        let overdue = (
-            "SELECT 1 FROM deliveries WHERE state = 'pending' \
-             AND max(due_at, queued_at) < unixepoch() - ?1 LIMIT 1",
-            "UPDATE deliveries SET due_at = unixepoch(), \
-             queued_at = queued_at + unixepoch() - max(due_at, queued_at) \
-             WHERE state = 'pending' AND max(due_at, queued_at) < unixepoch() - ?1",
-        );
-        for ((find, correct), seconds) in [(ahead, max_delay_s.cast_signed()), (overdue, 86_400)] {
-            if !self.0.select(find, [seconds], |_| Ok(())).await?.is_empty() {
-                self.0.change(move |connection| connection.execute(correct, [seconds])).await?;
-            }
+        let find = "SELECT 1 FROM deliveries WHERE state = 'pending' \
+                    AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch()) LIMIT 1";
+        let correct = "UPDATE deliveries SET due_at = 0, queued_at = min(queued_at, unixepoch()) \
+                       WHERE state = 'pending' AND (due_at > unixepoch() + ?1 OR queued_at > unixepoch())";
+        let seconds = max_delay_s.cast_signed();
+        if !self.0.select(find, [seconds], |_| Ok(())).await?.is_empty() {
+            self.0.change(move |connection| connection.execute(correct, [seconds])).await?;
         }
         let sql = "SELECT min(due_at), channel, target FROM deliveries WHERE state = 'pending' \
                    GROUP BY channel, target ORDER BY 1";
@@ -218,10 +223,12 @@ impl DeliveryTable<'_> {
             .await
     }
 
-    /// The queued deliveries of the last two weeks that have not succeeded, newest first.
+    /// The queued deliveries that have not succeeded, newest first: pending and failed ones, and for two weeks
+    /// those that were withheld or removed.
     pub async fn undelivered(self) -> Result<Vec<Delivery>, StoreError> {
-        let sql = "SELECT * FROM deliveries WHERE state <> 'delivered' AND channel <> 'stream' \
-                   AND queued_at > unixepoch('now', '-14 days') ORDER BY number DESC";
+        let sql = "SELECT * FROM deliveries WHERE channel <> 'stream' \
+                   AND (state IN ('pending', 'failed') OR state IN ('withheld', 'removed') \
+                   AND queued_at > unixepoch('now', '-14 days')) ORDER BY number DESC";
         self.0.select(sql, (), delivery).await
     }
 
@@ -240,15 +247,24 @@ impl DeliveryTable<'_> {
         saved.await.map(drop)
     }
 
-    /// Ends a delivery whose event is no longer stored.
-    pub async fn finish_as_removed(self, id: EventId, to: Destination) -> Result<(), StoreError> {
-        let sql = "UPDATE deliveries SET state = 'removed', \
-                   detail = 'the event was deleted, replaced or evicted' \
+    /// Ends a delivery that the gateway has decided against.
+    pub async fn withhold(
+        self,
+        id: EventId,
+        to: Destination,
+        why: &'static str,
+    ) -> Result<(), StoreError> {
+        let sql = "UPDATE deliveries SET state = 'withheld', detail = ?4 \
                    WHERE id = ?1 AND channel = ?2 AND target = ?3";
         let saved = self.0.change(move |connection| {
-            connection.execute(sql, (id.0, to.channel.name(), &to.target))
+            connection.execute(sql, (id.0, to.channel.name(), &to.target, why))
         });
         saved.await.map(drop)
+    }
+
+    /// Ends the pending deliveries of an event that is no longer stored.
+    pub async fn finish_as_removed(self, id: EventId) -> Result<(), StoreError> {
+        self.0.change(move |connection| end_removed(connection, &id)).await.map(drop)
     }
 
     /// Counts that a relay was sent the event, and has not taken it.

@@ -3,6 +3,7 @@
 pub mod client_facts;
 pub mod deferred_sharing;
 pub mod deliveries;
+pub mod delivery_backlog;
 pub mod list_versions;
 mod relay_copies;
 pub(super) mod unfetched;

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nostr_gateway_pipeline::problems::ProblemSource;
 use nostr_gateway_pipeline::{
     Audience, EventReader, EventWriter, Placement, Scope, StoreError, Write, metrics::Metrics,
 };
@@ -304,7 +305,7 @@ async fn a_search_that_finds_damage_has_the_index_rebuilt() {
         assert!(started.elapsed() < Duration::from_secs(30), "the index was not rebuilt");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(store.problem(), None, "the database is sound");
+    assert_eq!(store.outage(), None, "the database is sound");
     store.close().await;
 }
 
@@ -366,7 +367,7 @@ async fn the_index_keeps_up_while_a_busy_writer_replaces_events() {
     for n in (0_u64..).take_while(|_| search.cursor() < EVENTS) {
         let behind = store.recent_log.newest().saturating_sub(search.cursor());
         assert!(behind < EVENTS, "the index is {behind} entries behind");
-        assert_eq!(store.problem(), None);
+        assert_eq!(store.outage(), None);
         let placement = Placement::new(Audience::Public, Vec::new());
         let write = Write::direct(event(n), placement, client(), Box::new(|_| ()));
         // Blocks while the writer's queue is full, which is the usual state here.

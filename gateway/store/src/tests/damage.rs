@@ -10,6 +10,7 @@ use crate::{
     data_dir::DataDir,
     repair::{RepairError, Repaired, repair},
 };
+use nostr_gateway_pipeline::problems::ProblemSource;
 
 const PAGE: usize = crate::sqlite::PAGE_SIZE;
 /// The audiences of isolated events, and of those for their parties.
@@ -217,7 +218,7 @@ async fn damage_is_reported_skipped_in_the_log_and_never_backed_up() {
     assert!(crate::damage::check(dir.path()).await.unwrap_err().is_damage());
     let store = open(&dir).await;
     assert!(try_to_query(&store, &["{}"], Scope::All).await.unwrap_err().is_damage());
-    assert!(store.problem().unwrap().contains("nostr-gateway repair"));
+    assert!(store.outage().unwrap().to_string().contains("nostr-gateway repair"));
 
     let (until, mut after, mut read, mut unreadable) = (*store.head().borrow(), 0, 0, 0);
     while after < until {
@@ -269,7 +270,7 @@ async fn events_that_are_lost_without_an_error_count_as_missed() {
         let store = open(&dir).await;
         assert_eq!(missed(&store, None).await, lost, "{n}");
         assert_eq!(missed(&store, Some("town")).await, lost, "{n}");
-        assert_eq!(store.problem().is_some(), lost > 0, "{n}");
+        assert_eq!(store.outage().is_some(), lost > 0, "{n}");
         store.close().await;
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::*;
+use nostr_gateway_pipeline::problems::ProblemSource;
 
 /// A store with a slow disk: each flush waits until the test lets it succeed or fail.
 struct Slow {
@@ -73,7 +74,7 @@ async fn events_are_visible_before_the_flush_and_acknowledged_after_it() {
     assert_eq!(copy.await.unwrap(), Presence::Known);
     // From now on, no flush is needed.
     assert_eq!(slow.presence(&event).await.unwrap(), Presence::Known);
-    assert_eq!(slow.store.problem(), None);
+    assert_eq!(slow.store.outage(), None);
 }
 
 fn peer() -> Origin {
@@ -183,15 +184,15 @@ async fn after_a_failed_flush_duplicates_are_not_acknowledged() {
     slow.allow.send(false).unwrap();
     let error = written.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("the disk failed"), "{error}");
-    assert!(slow.store.problem().is_some());
+    assert!(slow.store.outage().is_some());
     // A duplicate triggers a retry, and fails if the retry does.
     slow.allow.send(false).unwrap();
     let error = slow.presence(&note).await.unwrap_err();
     assert!(error.to_string().contains("the disk failed"), "{error}");
-    assert!(slow.store.problem().is_some());
+    assert!(slow.store.outage().is_some());
     slow.allow.send(true).unwrap();
     assert_eq!(slow.presence(&note).await.unwrap(), Presence::Known);
-    assert_eq!(slow.store.problem(), None);
+    assert_eq!(slow.store.outage(), None);
     // A new profile is no duplicate, so it is accepted. Its commit also syncs the earlier event.
     let (another, profile) =
         (author.verified(2, 1, &[], ""), author.verified(3, 0, &[], "profile"));
@@ -201,7 +202,7 @@ async fn after_a_failed_flush_duplicates_are_not_acknowledged() {
     slow.allow.send(true).unwrap();
     let written = try_to_write(&slow.store, &profile, &[], false, client()).await;
     assert!(matches!(written, Ok(WriteOutcome::New(3))), "{written:?}");
-    assert_eq!(slow.store.problem(), None);
+    assert_eq!(slow.store.outage(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nostr_gateway_pipeline::problems::ProblemSource;
 use nostr_gateway_pipeline::{
     SavedPrivateTopic, TopicStore,
     moderation::{Change, ModerationStore, RuleList},
@@ -25,10 +26,10 @@ async fn a_failing_disk_is_retried_without_new_events() {
     let store = Arc::new(Store::open_on(dir.path(), &config, metrics, disk).await.unwrap());
     let note = Author::new(1).verified(1, 1, &[], "");
     try_to_write(&store, &note, &[], false, client()).await.unwrap_err();
-    assert!(store.problem().unwrap().contains("last commit failed"));
+    assert!(store.outage().unwrap().to_string().contains("last commit failed"));
     is_broken.store(false, Ordering::Relaxed);
     let started = Instant::now();
-    while store.problem().is_some() {
+    while store.outage().is_some() {
         assert!(started.elapsed() < Duration::from_secs(60), "no retry succeeded");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -68,7 +69,7 @@ async fn a_ban_and_the_state_of_a_private_topic_are_saved_on_a_full_disk() {
     };
     store.joined_topics().save_private(den.clone()).await.unwrap();
     assert_eq!(flushes.load(Ordering::SeqCst), 2);
-    assert!(store.problem().unwrap().contains("the disk is full"));
+    assert!(store.outage().unwrap().to_string().contains("the disk is full"));
     store.close().await;
 
     let store = open(&dir).await;

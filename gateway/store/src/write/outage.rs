@@ -33,14 +33,11 @@ impl Failing {
         self.0.load(Ordering::Relaxed) == Cause::DiskFull as u8
     }
 
-    /// A message for the operator.
-    pub fn problem(&self) -> Option<&'static str> {
+    pub fn cause(&self) -> Option<Cause> {
         match self.0.load(Ordering::Relaxed) {
             0 => None,
-            _ if self.is_disk_full() => {
-                Some("the disk is full: events cannot be stored until there is room\n")
-            }
-            _ => Some("the last commit failed: events cannot be stored; see the log\n"),
+            _ if self.is_disk_full() => Some(Cause::DiskFull),
+            _ => Some(Cause::Failure),
         }
     }
 }
@@ -136,20 +133,20 @@ mod tests {
     fn an_outage_lasts_until_something_is_stored() {
         let failing = Failing::default();
         let mut outage = Outage::new(&failing);
-        assert_eq!((failing.problem(), outage.next_attempt()), (None, None));
+        assert_eq!((failing.cause(), outage.next_attempt()), (None, None));
         outage.refused(1);
         outage.failed(Cause::Failure, &"no");
-        assert!(failing.problem().unwrap().contains("failed") && !outage.is_disk_full());
+        assert!(failing.cause() == Some(Cause::Failure) && !outage.is_disk_full());
         assert!(outage.next_attempt().unwrap() > Instant::now());
         outage.failed(Cause::DiskFull, &"full");
         outage.failed(Cause::DiskFull, &"full");
         assert!(failing.is_disk_full() && outage.is_disk_full());
-        assert!(failing.problem().unwrap().contains("disk is full"));
+        assert_eq!(failing.cause(), Some(Cause::DiskFull));
         outage.refused(3);
         assert_eq!(outage.current.as_ref().unwrap().refused, 3);
         outage.retry_now();
         assert!(outage.next_attempt().unwrap() <= Instant::now());
         outage.end();
-        assert_eq!((failing.problem(), outage.next_attempt()), (None, None));
+        assert_eq!((failing.cause(), outage.next_attempt()), (None, None));
     }
 }

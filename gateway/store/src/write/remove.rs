@@ -12,6 +12,7 @@ use crate::{
     removed_private, review_queue,
     tag_keys::{tag_key, tag_keys},
     totals::WHOLE_STORE,
+    waiting,
 };
 
 /// Removes an event with its index rows, and records its id as discarded. Its later log entries remain;
@@ -72,6 +73,11 @@ pub(crate) fn remove_row(
     }
     hidden::clear(connection, row)?;
     changed.removed(row);
+    // Clients see a newer version themselves, and evictions never stop. The count must not show direct messages.
+    let is_routine = matches!(why, DiscardReason::Replaced | DiscardReason::Evicted);
+    if !is_routine && !kinds::is_for_parties_only(event.kind) {
+        changed.has_withdrawn.set(true);
+    }
     if !matches!(why, DiscardReason::Replaced | DiscardReason::Deleted | DiscardReason::Vanished) {
         changed.authors_of_removed.borrow_mut().push(event.pubkey);
     }
@@ -97,22 +103,24 @@ pub(crate) fn parse(json: &str) -> rusqlite::Result<Event> {
     })
 }
 
-/// Removes the events that an operator selected.
+/// Removes the events that an operator selected, also from the queues in which they wait.
 pub(crate) fn remove_requested(
     connection: &Connection,
     memory: &MemoryIndex,
     changed: &ChangeTracker,
     removal: &Removal,
 ) -> rusqlite::Result<u64> {
-    match removal {
-        Removal::Event(id) => {
-            connection.execute("DELETE FROM review_queue WHERE id = ?1", [id.0])?
-        }
-        Removal::Author { key, .. } => {
-            connection.execute("DELETE FROM review_queue WHERE pubkey = ?1", [key.0])?
-        }
-        Removal::Events(_) => 0,
-    };
+    let removed = remove_selected(connection, memory, changed, removal)?;
+    waiting::end_removed(connection, removal)?;
+    Ok(removed)
+}
+
+fn remove_selected(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    changed: &ChangeTracker,
+    removal: &Removal,
+) -> rusqlite::Result<u64> {
     match removal {
         Removal::Event(id) => match event_rows::row_of(connection, id)? {
             Some(found) => {

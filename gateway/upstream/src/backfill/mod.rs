@@ -186,9 +186,8 @@ impl<'a> Backfill<'a> {
         cut_seconds.into_iter().rev().for_each(|second| self.crowded(second));
         if let refused @ 1.. = self.client.refused_values(&wanted.filter) {
             let values = pluralize(refused as u64, "value", "values");
-            self.report_problem(format!(
-                "the relay refuses {values} of the filter; the rest is read"
-            ));
+            self.status_tracker
+                .report_gap(format!("the relay refuses {values} of the filter; the rest is read"));
         }
         result
     }

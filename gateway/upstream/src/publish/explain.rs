@@ -10,6 +10,7 @@ use nostr_gateway_protocol::{
 };
 use nostr_gateway_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::{
     PublishSelection,
@@ -24,6 +25,9 @@ pub struct StreamVerdict {
     pub url: String,
     /// Why it is not sent. `None` if it is selected, and neither pending nor among the dropped events.
     pub not_sent: Option<String>,
+    /// If it waits for its turn: since when, in Unix seconds.
+    #[serde(default)]
+    pub pending_since: Option<u64>,
 }
 
 /// Applies today's rules of a stream to a stored event.
@@ -60,6 +64,7 @@ pub async fn explain(
         } else {
             Some(answers.relation(event, stored.seq).await?)
         };
+        let mut pending_since = None;
         let not_sent = if choice.is_from_relay(&stored.origin) {
             Some("it came from this relay".to_owned())
         } else if !config.direction.is_up() {
@@ -87,11 +92,16 @@ pub async fn explain(
                 .is_some_and(|from| stored.seq <= from.started_at && event.created_at < from.since)
         {
             Some("it was stored before the stream began (--history)".to_owned())
+        } else if reached < Some(stored.seq) {
+            // The log has no times. The event has waited no longer than it exists, or than the oldest one.
+            let oldest = up.map_or(report.since, |up| unix_now().saturating_sub(up.lag_s));
+            pending_since = Some(event.created_at.max(oldest).min(unix_now()));
+            let state = up.map_or(json!(report.state), |up| json!(up.state));
+            Some(format!("it is pending ({})", state.as_str().unwrap_or_default()))
         } else {
-            let state = up.map_or(&report.state, |up| &up.state);
-            (reached < Some(stored.seq)).then(|| format!("it is pending ({state})"))
+            None
         };
-        verdicts.push(StreamVerdict { name: config.name.clone(), url, not_sent });
+        verdicts.push(StreamVerdict { name: config.name.clone(), url, not_sent, pending_since });
     }
     Ok(verdicts)
 }

@@ -39,7 +39,7 @@ pub use explain::{StreamVerdict, explain};
 use queue::{PublishQueue, QueueAction, QueuedEvent};
 use rewind::{CLOCK_CHECK_INTERVAL, rewound};
 pub use selection::PublishSelection;
-pub use status::PublishStatus;
+pub use status::{PublishState, PublishStatus};
 
 /// Log entries read at a time.
 const PAGE: usize = 500;
@@ -321,21 +321,21 @@ impl RelayPublisher {
     }
 
     /// The state for the status, with its reason.
-    fn state(&self, client: Option<&Connection>, unread: u64) -> (&'static str, Option<Arc<str>>) {
+    fn state(&self, client: Option<&Connection>, unread: u64) -> (PublishState, Option<Arc<str>>) {
         let queue = &self.publish_queue;
-        let Some(client) = client else { return ("away", None) };
+        let Some(client) = client else { return (PublishState::Away, None) };
         if let Some(pause) = queue.plugin_pause() {
-            ("waiting", Some(pause.reason.clone()))
+            (PublishState::Waiting, Some(pause.reason.clone()))
         } else if !queue.has_events() && unread == 0 {
-            ("idle", None)
+            (PublishState::Idle, None)
         } else if client.is_rate_limited() {
-            ("slower", None)
+            (PublishState::Slower, None)
         } else if let Some(reason) =
             client.refuses_all().map(Arc::from).or_else(|| queue.stuck_on())
         {
-            ("paused", Some(reason))
+            (PublishState::Paused, Some(reason))
         } else {
-            ("sending", None)
+            (PublishState::Sending, None)
         }
     }
 
@@ -384,7 +384,7 @@ impl RelayPublisher {
             }
         }
         let now = PublishStatus {
-            state: state.into(),
+            state,
             reason,
             sent: sent.taken,
             known: sent.known,

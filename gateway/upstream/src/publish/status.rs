@@ -6,13 +6,28 @@ use nostr_gateway_pipeline::Seq;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+/// What the publisher of a relay is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PublishState {
+    /// Not connected.
+    Away,
+    /// Everything is answered.
+    Idle,
+    Sending,
+    /// The relay has a rate limit.
+    Slower,
+    /// The relay refuses everything, or answers nothing.
+    Paused,
+    /// A plugin fails.
+    Waiting,
+}
+
 /// Status of publishing to a relay.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PublishStatus {
-    /// `away` (not connected), `idle` (everything is answered), `sending`, `slower` (rate-limited), `paused`
-    /// (the relay refuses everything, or answers nothing) or `waiting` (for a failing plugin).
-    pub state: Cow<'static, str>,
+    pub state: PublishState,
     pub reason: Option<Arc<str>>,
     /// Events that the relay accepted, and that it already had.
     pub sent: u64,
@@ -32,7 +47,7 @@ pub struct PublishStatus {
 impl Default for PublishStatus {
     fn default() -> Self {
         Self {
-            state: "away".into(),
+            state: PublishState::Away,
             reason: None,
             sent: 0,
             known: 0,

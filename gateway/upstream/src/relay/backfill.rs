@@ -147,6 +147,7 @@ impl UpstreamRelay {
                         failures = 0;
                         self.status_tracker.catch_up(|status| {
                             status.trouble.take_if(|trouble| Some(&*trouble) == failure.as_ref());
+                            status.gap.take_if(|gap| Some(&*gap) == failure.as_ref());
                         });
                     }
                 }
@@ -185,7 +186,7 @@ impl UpstreamRelay {
         let (stream, url) = (&*self.source.stream, &*self.source.url);
         let (why, pause_s) = (error.to_string(), pause.as_secs());
         tracing::warn!(stream, url, why, pause_s, "backfill failed; retrying");
-        self.status_tracker.catch_up(|status| status.trouble = Some(why));
+        self.status_tracker.report_gap(why);
     }
 }
 

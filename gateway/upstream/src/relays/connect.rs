@@ -101,6 +101,18 @@ impl Connections {
         self.state.lock().fatal_request_bytes.take_if(|fatal| *fatal <= bytes);
     }
 
+    pub fn is_any_open(&self) -> bool {
+        self.state.lock().links.iter().any(|link| link.end_reason().is_none())
+    }
+
+    /// Whether the last attempt got no answer at all, as happens without a network.
+    pub fn is_unreachable(&self) -> bool {
+        matches!(
+            self.state.lock().not_before,
+            Some((RelayClientError::Unreachable(_) | RelayClientError::Slow { .. }, _))
+        )
+    }
+
     pub fn network_changed(&self) {
         let mut state = self.state.lock();
         state.links.iter().for_each(|link| link.check_alive());

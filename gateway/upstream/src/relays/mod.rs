@@ -128,6 +128,11 @@ impl Relays {
         by_url.entry(url.clone()).or_insert_with(create).clone()
     }
 
+    /// Whether there is an open connection to any relay.
+    pub fn is_any_connected(&self) -> bool {
+        self.by_url.lock().values().any(|relay| relay.connections.is_any_open())
+    }
+
     /// Reports when waiting deliveries may succeed.
     pub fn reached(&self) -> broadcast::Receiver<Reached> {
         self.services.reached.subscribe()

@@ -86,6 +86,11 @@ impl RemoteRelay {
         all.into_iter().map(|(limit, max)| (limit.name().to_owned(), max)).collect()
     }
 
+    /// Whether the last attempt to connect got no answer at all.
+    pub fn is_unreachable(&self) -> bool {
+        self.connections.is_unreachable()
+    }
+
     /// Changes when a limit is learned, or another stream shares a connection.
     pub fn limits_changed(&self) -> watch::Receiver<()> {
         self.limits_changed.subscribe()

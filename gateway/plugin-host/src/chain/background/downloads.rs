@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Work, on_own_thread};
+use super::{BackgroundWork, Work, on_own_thread};
 use crate::wasm::{bindings::nostr_gateway::plugin::log::Level, capabilities::downloads::path};
 
 const INTERVAL_S: u64 = 3_600;
@@ -47,20 +47,19 @@ impl Work {
             let pause_s = if body.is_ok() { interval_s } else { retry_s.min(interval_s) };
             retry_s = if body.is_ok() { RETRY_S } else { pause_s * 2 };
             let (work, url, turn) = (self.clone(), url.to_owned(), turn.lock().await);
-            match on_own_thread(move || work.apply(&url, &body.map_err(|error| error.to_string())?))
-                .await
-                .flatten()
-            {
-                Ok(true) => drop(
-                    self.plugin
-                        .shared
-                        .log
-                        .write(Level::Info, &format!("uses a new copy of {shown}")),
+            let apply = move || work.apply(&url, &body.map_err(|error| error.to_string())?);
+            match on_own_thread(apply).await.flatten() {
+                Ok(has_changed) => {
+                    self.entry.health.clear_failure(&BackgroundWork::Download(number));
+                    if has_changed {
+                        let text = format!("uses a new copy of {shown}");
+                        let _ = self.plugin.shared.log.write(Level::Info, &text);
+                    }
+                }
+                Err(why) => self.record_failure(
+                    BackgroundWork::Download(number),
+                    format!("{shown}: {why}; the last good copy stays, if there is one"),
                 ),
-                Ok(false) => {}
-                Err(why) => self.log_failure(format!(
-                    "{shown}: {why}; the last good copy stays, if there is one"
-                )),
             }
             drop(turn);
             sleep_until(fetched_at + Duration::from_secs(pause_s)).await;

@@ -7,10 +7,9 @@ use nostr_gateway_pipeline::{
     Context, Direction, Origin, PendingReview, StoreError, review::JobVerdict,
 };
 use nostr_gateway_protocol::Reason;
-use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
 
-use super::{Background, Work, on_own_thread};
+use super::{Background, BackgroundWork, Work, on_own_thread};
 use crate::{
     job_queue::JobQueue,
     recent::JOB_TIME,
@@ -42,6 +41,9 @@ impl Work {
             |job| async move {
                 // The store logs why it fails.
                 queue.finish(&job, self.run_job(queue, &job, idle).await.unwrap_or(true));
+                if !queue.contains(&job) {
+                    self.entry.health.clear_failure(&BackgroundWork::Job(job));
+                }
             },
         );
         tokio::join!(timer, jobs.boxed());
@@ -79,7 +81,7 @@ impl Work {
             left.iter().filter(|held| waiting.iter().any(|old| old.event.id == held.event.id))
         {
             is_awaited = true;
-            if held.received_at + MAX_WAIT_S < unix_now() {
+            if store.running_since(held.received_at).await? > MAX_WAIT_S {
                 end(
                     held,
                     JobVerdict::Reject(Reason::blocked("its check did not end within a day")),
@@ -97,6 +99,7 @@ impl Work {
         let what = job
             .as_ref()
             .map_or("the timer".to_owned(), |job| format!("the job {}", one_line(job, 200)));
+        let work = job.clone().map_or(BackgroundWork::Timer, BackgroundWork::Job);
         let mut call = JobCall {
             waiting: waiting.iter().map(|held| held.event.clone()).collect(),
             ..JobCall::default()
@@ -114,8 +117,9 @@ impl Work {
         let (instance, mut call, result) =
             running.await.unwrap_or_else(|why| (None, JobCall::default(), Err(why)));
         *idle.lock() = instance;
-        if let Err(why) = result {
-            self.log_failure(format!("{what} failed: {why}"));
+        match result {
+            Ok(_) => self.entry.health.clear_failure(&work),
+            Err(why) => self.record_failure(work, format!("{what} failed: {why}")),
         }
         let (shared, id) = (&self.gateway.shared, &self.entry.id);
         call.retries.drain(..).for_each(|filter| shared.request_retry(id, Some(filter)));

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use nostr_gateway_pipeline::{Ingest, PUBLIC_DATA, ReviewQueue, StoreError, review::JobVerdict};
 use nostr_gateway_sys::tasks::{self, OwnedTask};
 
-use super::{PluginChain, entry::ChainEntry, shared::Shared};
+use super::{PluginChain, entry::ChainEntry, health::BackgroundWork, shared::Shared};
 use crate::{
     recent::FAILED,
     wasm::{bindings::nostr_gateway::plugin::log::Level, plugin::Plugin},
@@ -116,6 +116,12 @@ impl Background {
 }
 
 impl Work {
+    /// Logs a failure, and lists it as a problem until the same work succeeds.
+    fn record_failure(&self, work: BackgroundWork, text: String) {
+        self.entry.health.background_failures.lock().insert(work, text.clone());
+        self.log_failure(text);
+    }
+
     /// Such failures cause no quarantine, because a dead server must not make the plugin refuse events.
     fn log_failure(&self, text: String) {
         self.entry.health.failures.fetch_add(1, std::sync::atomic::Ordering::Relaxed);

@@ -1,0 +1,70 @@
+//! The problems of the endpoint and the topics. Being alone in a topic is none.
+
+use futures_util::future::BoxFuture;
+use nostr_gateway_pipeline::{
+    StoreError,
+    problems::{Problem, ProblemCode, ProblemSource, known},
+};
+use nostr_gateway_protocol::TopicName;
+
+use crate::{Gossip, TopicPhase, private::Pause};
+
+impl ProblemSource for Gossip {
+    fn outage(&self) -> Option<Problem> {
+        if self.stack.endpoint().is_closed() {
+            let effect = "the endpoint takes no more connections";
+            let problem = Problem::new(ProblemCode::EndpointClosed, "", effect);
+            return Some(problem.remedy("stop the gateway, and start it again", "run"));
+        }
+        if self.has_duplicate_identity() {
+            let effect = "another running gateway has the same identity, so both miss live events";
+            let remedy =
+                "stop one of them, or give it another identity with `restore --new-identity`";
+            let problem = Problem::new(ProblemCode::DuplicateIdentity, "", effect);
+            return Some(problem.remedy(remedy, "restore --help"));
+        }
+        None
+    }
+
+    fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
+        let mut problems = Vec::new();
+        for topic in self.status() {
+            if topic.state == TopicPhase::Failed {
+                problems.push(failed(&topic.name, topic.reason.as_deref()));
+            }
+        }
+        for topic in self.membership.registry.all() {
+            if let Some(pause) = topic.state.pause() {
+                problems.push(paused(topic.state.name(), pause));
+            }
+        }
+        known(problems)
+    }
+}
+
+fn failed(name: &TopicName, reason: Option<&str>) -> Problem {
+    let reason = reason.unwrap_or("see the log");
+    let effect = format!("the topic {name} neither sends nor receives events: {reason}");
+    Problem::new(ProblemCode::TopicFailed, name.as_str(), effect)
+        .remedy("correct that, or leave the topic", format!("topic show {}", name.as_argument()))
+}
+
+fn paused(name: &TopicName, pause: Pause) -> Problem {
+    const CONFIRM: &str = "if `topic members` shows the right members, go on";
+    let (cause, remedy, command) = match pause {
+        Pause::Expired => {
+            ("the admin has been away too long to vouch for the members", CONFIRM, "confirm")
+        }
+        Pause::Unconfirmed => (
+            "a member may have been removed since this gateway's copy of the topic was made",
+            CONFIRM,
+            "confirm",
+        ),
+        Pause::Disputed => {
+            ("a removed member is listed again", "an admin must remove or keep it", "members")
+        }
+    };
+    let effect = format!("in {name}, sending is paused, because {cause}");
+    Problem::new(ProblemCode::TopicPaused, name.as_str(), effect)
+        .remedy(remedy, format!("topic {command} {}", name.as_argument()))
+}

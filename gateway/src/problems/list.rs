@@ -1,0 +1,192 @@
+//! Turns what the parts report into the list that users see. It has no I/O and no clock.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use crate::pipeline::problems::{Problem, ProblemCode, Severity};
+
+/// Without an iroh relay to go by, one dead relay is more likely than a dead network.
+const MIN_UNREACHABLE_RELAYS: usize = 2;
+
+/// What the gateway's connections to servers say about the network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Internet {
+    /// A relay or an iroh relay is connected.
+    Reachable,
+    /// Nothing is connected, although the gateway keeps trying its iroh relays.
+    Unreachable,
+    /// Nothing is connected, and there are no iroh relays.
+    Unknown,
+}
+
+#[derive(Default)]
+pub(super) struct ProblemList {
+    /// All that the last update has reported, also those that are not listed yet.
+    onsets: Onsets,
+    entries: Vec<Problem>,
+    updated_at: Option<Instant>,
+}
+
+type Onsets = BTreeMap<(ProblemCode, String), Onset>;
+
+#[derive(Clone, Copy)]
+struct Onset {
+    /// For the delay. Unlike the clock, it does not jump.
+    noticed_at: Instant,
+    /// Unix seconds.
+    since: u64,
+}
+
+impl ProblemList {
+    pub fn entries(&self) -> &[Problem] {
+        &self.entries
+    }
+
+    pub fn updated_at(&self) -> Option<Instant> {
+        self.updated_at
+    }
+
+    pub fn update(
+        &mut self,
+        mut reported: Vec<Problem>,
+        internet: Internet,
+        now: Instant,
+        unix_now: u64,
+    ) {
+        let previous = std::mem::take(&mut self.onsets);
+        let has_lasted = |problem: &Problem| {
+            let onset = previous.get(&key(problem));
+            let lasted = onset.map_or(Duration::ZERO, |onset| now - onset.noticed_at);
+            lasted.as_secs() >= problem.code.delay_s()
+        };
+        // The list must not look better for a moment because its entries are being merged.
+        let mut replaces_entries = false;
+        if is_offline(&reported, internet) {
+            let hidden = Vec::from_iter(reported.extract_if(.., |one| one.follows_from_offline));
+            replaces_entries = hidden.iter().any(has_lasted);
+            reported.push(offline(&hidden));
+        }
+        let was_offline = self.entries.iter().any(|entry| entry.code == ProblemCode::Offline);
+        self.entries.clear();
+        for mut problem in reported {
+            let first = Onset { noticed_at: now, since: unix_now };
+            let mut onset = previous.get(&key(&problem)).copied().unwrap_or(first);
+            onset.since = onset.since.min(problem.since).min(unix_now);
+            problem.since = onset.since;
+            let is_new = self.onsets.insert(key(&problem), onset).is_none();
+            let is_urgent =
+                problem.code == ProblemCode::Offline && (replaces_entries || was_offline);
+            if is_new && (is_urgent || has_lasted(&problem)) {
+                self.entries.push(problem);
+            }
+        }
+        self.entries.sort_by_key(|problem| (problem.severity, key(problem)));
+        self.updated_at = Some(now);
+    }
+}
+
+fn key(problem: &Problem) -> (ProblemCode, String) {
+    (problem.code, problem.subject.clone())
+}
+
+fn is_offline(reported: &[Problem], internet: Internet) -> bool {
+    match internet {
+        Internet::Reachable => false,
+        Internet::Unreachable => true,
+        Internet::Unknown => {
+            let relays = reported.iter().flat_map(|problem| &problem.unreachable_relays);
+            BTreeSet::from_iter(relays).len() >= MIN_UNREACHABLE_RELAYS
+        }
+    }
+}
+
+/// One problem in place of all that follow from it. It is as serious as they are: the gateway itself works offline.
+fn offline(hidden: &[Problem]) -> Problem {
+    let effect = "no server can be reached, so this machine seems to be offline; events for other \
+                  relays and distant peers wait here";
+    let problem = Problem::new(ProblemCode::Offline, "", effect);
+    let since = hidden.iter().map(|one| one.since).fold(problem.since, u64::min);
+    problem
+        .since(since)
+        .severity(hidden.iter().map(|one| one.severity).min().unwrap_or(Severity::Warning))
+        .remedy("the gateway continues when the network is back; if it should be there", "doctor")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ProblemCode::{DeliveryWaiting, Offline, PluginDown, RestartNeeded, StreamAway};
+
+    const START: u64 = 1_000;
+
+    struct Scene {
+        list: ProblemList,
+        started_at: Instant,
+    }
+
+    impl Scene {
+        fn new() -> Self {
+            Self { list: ProblemList::default(), started_at: Instant::now() }
+        }
+
+        fn at(
+            &mut self,
+            second: u64,
+            internet: Internet,
+            reported: &[Problem],
+        ) -> Vec<ProblemCode> {
+            let now = self.started_at + Duration::from_secs(second);
+            self.list.update(reported.to_vec(), internet, now, START + second);
+            self.list.entries().iter().map(|problem| problem.code).collect()
+        }
+    }
+
+    fn unreachable(code: ProblemCode, url: &str) -> Problem {
+        Problem::new(code, url, "").unreachable(vec![url.to_owned()])
+    }
+
+    #[test]
+    fn a_short_outage_is_never_listed_and_a_long_one_keeps_its_start() {
+        let mut scene = Scene::new();
+        let away = [unreachable(StreamAway, "wss://a")];
+        assert_eq!(scene.at(0, Internet::Reachable, &away), []);
+        assert_eq!(scene.at(15, Internet::Reachable, &[]), []);
+        assert_eq!(scene.at(30, Internet::Reachable, &away), []);
+        assert_eq!(scene.at(50, Internet::Reachable, &away), [StreamAway]);
+        assert_eq!(scene.list.entries()[0].since, START + 30);
+        assert_eq!(scene.at(51, Internet::Reachable, &[]), []);
+    }
+
+    #[test]
+    fn serious_problems_come_first_and_each_once() {
+        let down = Problem::new(PluginDown, "spam", "");
+        let reported = [Problem::new(RestartNeeded, "", ""), down.clone(), down];
+        assert_eq!(Scene::new().at(0, Internet::Reachable, &reported), [PluginDown, RestartNeeded]);
+    }
+
+    #[test]
+    fn offline_replaces_only_what_follows_from_it() {
+        let mut scene = Scene::new();
+        let one_relay =
+            [unreachable(StreamAway, "wss://a"), unreachable(DeliveryWaiting, "wss://a")];
+        assert_eq!(scene.at(0, Internet::Unknown, &one_relay), [DeliveryWaiting]);
+        let mut reported = one_relay.to_vec();
+        reported.extend([unreachable(StreamAway, "wss://b"), Problem::new(PluginDown, "spam", "")]);
+        assert_eq!(scene.at(1, Internet::Unknown, &reported), [Offline, PluginDown]);
+        assert_eq!(scene.at(2, Internet::Unknown, &reported), [Offline, PluginDown]);
+        // Streams get their time to reconnect.
+        assert_eq!(scene.at(60, Internet::Reachable, &reported), [DeliveryWaiting, PluginDown]);
+    }
+
+    #[test]
+    fn being_offline_is_a_warning_while_nothing_waits() {
+        let mut scene = Scene::new();
+        assert_eq!(scene.at(0, Internet::Unreachable, &[]), []);
+        assert_eq!(scene.at(20, Internet::Unreachable, &[]), [Offline]);
+        assert_eq!(scene.list.entries()[0].severity, Severity::Warning);
+    }
+}

@@ -1,0 +1,192 @@
+//! The problems of streams.
+//!
+//! The operator has chosen the relays of a bridge, so each one counts. Those of a stream that follows keys come
+//! from other people's lists, where dead and refusing ones are normal: they count only if none works.
+
+use futures_util::future::BoxFuture;
+use nostr_gateway_pipeline::{
+    StoreError,
+    problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, known},
+};
+use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
+
+use crate::{
+    ConfiguredRelayStatus, PublishState, RelayState, Relays, StreamReport, StreamState, Streams,
+};
+
+/// A rate limit or a burst delays events for minutes, and that is no fault.
+const MAX_LAG_S: u64 = 600;
+
+impl ProblemSource for Streams {
+    fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
+        let reports = self.status();
+        known(reports.iter().flat_map(|report| of_stream(report, self.relays())).collect())
+    }
+
+    fn resolve<'a>(
+        &'a self,
+        problem: &'a Problem,
+        resolution: Resolution,
+    ) -> BoxFuture<'a, Result<bool, StoreError>> {
+        let applies =
+            problem.code == ProblemCode::StreamIncomplete && resolution == Resolution::Dismiss;
+        if applies && let Some((_, report)) = self.show(&problem.subject) {
+            for relay in &report.status.relays {
+                self.synced(&relay.down.url, 0);
+            }
+        }
+        Box::pin(std::future::ready(Ok(applies)))
+    }
+}
+
+fn of_stream(report: &StreamReport, relays: &Relays) -> Vec<Problem> {
+    let StreamReport { name, status, .. } = report;
+    if report.state == StreamState::Paused {
+        return Vec::new();
+    }
+    if let Some(why) = report.reason.as_ref().or(status.trouble.as_ref()) {
+        let effect = format!("the stream {name} does not run: {why}");
+        let problem = Problem::new(ProblemCode::StreamStopped, name, effect).since(report.since);
+        return vec![problem.remedy("correct that, or remove the stream", show(name))];
+    }
+    let is_any_working = status.relays.iter().any(|relay| !is_away(relay) && !relay.is_refusing());
+    let is_following = status.follow.is_some();
+    let mut problems = Vec::new();
+    if !is_following || !is_any_working {
+        let severity = if is_any_working { Severity::Warning } else { Severity::Serious };
+        problems.extend(away(report, relays).map(|problem| problem.severity(severity)));
+        problems.extend(refused(report).map(|problem| problem.severity(severity)));
+    }
+    if is_following {
+        problems.extend(follow_list_missing(report));
+    } else {
+        problems.extend(incomplete(report));
+        problems.extend(lagging(report));
+    }
+    problems
+}
+
+fn show(stream: &str) -> String {
+    format!("upstream show {stream}")
+}
+
+/// A relay that has failed stays away during its next attempts.
+fn is_away(relay: &ConfiguredRelayStatus) -> bool {
+    let down = &relay.down;
+    down.state == RelayState::Away || down.connected_since.is_none() && down.attempts > 0
+}
+
+impl ConfiguredRelayStatus {
+    /// Whether it is connected, but refuses our requests or all our events.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.refusal().is_some()
+    }
+
+    fn refusal(&self) -> Option<&str> {
+        if self.down.state == RelayState::Refusing {
+            return Some(self.down.error.as_deref().unwrap_or("no answer"));
+        }
+        let up = self.up.as_ref().filter(|up| up.state == PublishState::Paused)?;
+        Some(up.reason.as_deref().unwrap_or("no answer"))
+    }
+}
+
+/// Names the first of the affected relays with its cause, and counts the others. `None` if there is none.
+fn affected<'a>(
+    report: &'a StreamReport,
+    cause: impl Fn(&'a ConfiguredRelayStatus) -> Option<&'a str>,
+) -> Option<String> {
+    let relays = report.status.relays.iter();
+    let mut affected = relays.filter_map(|relay| Some((&relay.down.url, cause(relay)?)));
+    let (url, cause) = affected.next()?;
+    Some(match affected.count() as u64 {
+        0 => format!("{url} ({cause})"),
+        others => {
+            format!("{url} ({cause}) and {}", pluralize(others, "other relay", "other relays"))
+        }
+    })
+}
+
+fn away(report: &StreamReport, relays: &Relays) -> Option<Problem> {
+    let name = &report.name;
+    let which = affected(report, |relay| relay.down.error.as_deref().filter(|_| is_away(relay)))?;
+    let away = report.status.relays.iter().filter(|relay| is_away(relay)).map(|relay| &relay.down);
+    let since = away.clone().filter_map(|relay| relay.away_since).min().unwrap_or_else(unix_now);
+    let mut unreachable = Vec::from_iter(away.map(|relay| relay.url.clone()));
+    unreachable.retain(|url| relays.get(url).is_unreachable());
+    let effect = format!("the stream {name} exchanges no events with {which}");
+    let problem = Problem::new(ProblemCode::StreamAway, name, effect)
+        .since(since)
+        .unreachable(unreachable)
+        .remedy("check the URL, or wait: the gateway reconnects by itself", show(name));
+    Some(problem)
+}
+
+fn refused(report: &StreamReport) -> Option<Problem> {
+    let name = &report.name;
+    let which = affected(report, ConfiguredRelayStatus::refusal)?;
+    let effect = format!("the stream {name} is refused by {which}");
+    let remedy = "get access to the relay, or change or remove the stream";
+    Some(Problem::new(ProblemCode::StreamRefused, name, effect).remedy(remedy, show(name)))
+}
+
+/// What a working relay leaves out now.
+fn gap(relay: &ConfiguredRelayStatus) -> Option<&str> {
+    let down = &relay.down;
+    if !matches!(down.state, RelayState::Live | RelayState::CatchingUp) {
+        return None;
+    }
+    let context = down.context.as_ref().filter(|context| !context.complete);
+    let of_context = context.and_then(|context| context.problem.as_deref());
+    down.error.as_deref().or(down.catch_up.gap.as_deref()).or(of_context)
+}
+
+fn incomplete(report: &StreamReport) -> Option<Problem> {
+    let name = &report.name;
+    let problem = |which: String| {
+        let effect = format!("the stream {name} lacks events of {which}");
+        Problem::new(ProblemCode::StreamIncomplete, name, effect)
+    };
+    if let Some(which) = affected(report, gap) {
+        return Some(
+            problem(which).remedy("the gateway keeps trying; see what is missing", show(name)),
+        );
+    }
+    let which = affected(report, |relay| {
+        relay.down.catch_up.crowded_at.map(|_| "it returns only part of the events of one second")
+    })?;
+    let remedy = "fetch them with `sync` if the relay has NIP-77, and otherwise accept the gap";
+    let dismiss = format!("problem dismiss stream_incomplete {name}");
+    Some(problem(which).dismissible().remedy(remedy, dismiss))
+}
+
+fn lagging(report: &StreamReport) -> Option<Problem> {
+    let name = &report.name;
+    // Otherwise another problem has the cause.
+    let working =
+        report.status.relays.iter().filter(|relay| !is_away(relay) && !relay.is_refusing());
+    let sending = working.filter_map(|relay| Some((&relay.down.url, relay.up.as_ref()?)));
+    let (url, up) =
+        sending.max_by_key(|(_, up)| up.lag_s).filter(|(_, up)| up.lag_s > MAX_LAG_S)?;
+    let cause = up.reason.as_deref().unwrap_or("they come faster than a rate limit allows");
+    let effect = format!("events wait more than ten minutes to be sent to {url}: {cause}");
+    let problem = Problem::new(ProblemCode::StreamLagging, name, effect)
+        .since(unix_now().saturating_sub(up.lag_s))
+        .remedy("correct that, or narrow the stream's filter", show(name));
+    Some(problem)
+}
+
+fn follow_list_missing(report: &StreamReport) -> Option<Problem> {
+    let name = &report.name;
+    let missing = report.status.follow.as_ref()?.without_follows.len() as u64;
+    if missing == 0 || report.status.is_fetching() {
+        return None;
+    }
+    let effect = format!(
+        "the stream {name} found no follow list of {}, so the notes of the followed people are missing",
+        pluralize(missing, "key", "keys")
+    );
+    let remedy = "name a relay that has the list with `timeline on --relay`, or in `discover`";
+    let problem = Problem::new(ProblemCode::FollowListMissing, name, effect);
+    Some(problem.needs_network().remedy(remedy, show(name)))
+}

@@ -16,6 +16,7 @@ fmt:
     cd plugins && cargo fmt --all
     cd gateway/fuzz && cargo fmt
     cd gateway/benches && cargo fmt
+    npx --yes prettier@3.6.2 --write gateway/src/page/static/*.js gateway/src/page/static/*.css gateway/src/page/static/types.d.ts
 
 # Formatting and lints, as CI checks them
 lint:

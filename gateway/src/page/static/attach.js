@@ -36,18 +36,23 @@ async function withoutMetadata(file) {
  * Uses XMLHttpRequest, because `fetch` reports no progress.
  * @type {(blob: Blob, author: string, progress: (share: number) => void) => Promise<{url: string, sha256: string}>}
  */
-const upload = (blob, author, progress) => new Promise((resolve, reject) => {
-	const request = new XMLHttpRequest();
-	request.open("PUT", new URL("upload", base));
-	request.setRequestHeader("X-Session-Key", sessionKey());
-	request.setRequestHeader("X-Uploader", author);
-	request.responseType = "json";
-	request.upload.onprogress = ({ loaded }) => progress(loaded / blob.size);
-	request.onerror = () => reject(new Error(`The upload of ${size(blob.size)} was interrupted.`));
-	request.onload = () => (request.response?.sha256 ? resolve(request.response)
-		: reject(new Error(`The upload was refused: ${request.getResponseHeader("X-Reason") ?? `status ${request.status}`}`)));
-	request.send(blob);
-});
+const upload = (blob, author, progress) =>
+	new Promise((resolve, reject) => {
+		const request = new XMLHttpRequest();
+		request.open("PUT", new URL("upload", base));
+		request.setRequestHeader("X-Session-Key", sessionKey());
+		request.setRequestHeader("X-Uploader", author);
+		request.responseType = "json";
+		request.upload.onprogress = ({ loaded }) => progress(loaded / blob.size);
+		request.onerror = () => reject(new Error(`The upload of ${size(blob.size)} was interrupted.`));
+		request.onload = () =>
+			request.response?.sha256
+				? resolve(request.response)
+				: reject(
+						new Error(`The upload was refused: ${request.getResponseHeader("X-Reason") ?? `status ${request.status}`}`),
+					);
+		request.send(blob);
+	});
 
 /**
  * @param {Place} place
@@ -63,20 +68,37 @@ export function attachments(place, draft) {
 	let prepared = Promise.resolve();
 
 	function render() {
-		fill(previews, pictures.size > 0 && [row([...pictures].map((picture) => h("figure", {},
-			h("img", { alt: picture.name, src: blobUrl(picture.blob, picture) }), aside(size(picture.blob.size)),
-			button("Remove", () => (pictures.delete(picture), render()), { about: picture.name, style: "link" })))),
-		muted("Location and camera data are removed.")]);
+		fill(
+			previews,
+			pictures.size > 0 && [
+				row(
+					[...pictures].map((picture) =>
+						h(
+							"figure",
+							{},
+							h("img", { alt: picture.name, src: blobUrl(picture.blob, picture) }),
+							aside(size(picture.blob.size)),
+							button("Remove", () => (pictures.delete(picture), render()), { about: picture.name, style: "link" }),
+						),
+					),
+				),
+				muted("Location and camera data are removed."),
+			],
+		);
 	}
 
 	/** @param {File[]} files */
 	function add(files) {
 		fill(problem, !place.isPrivate && "Pictures can be attached only in private topics.");
-		for (const file of place.isPrivate ? files : []) prepared = prepared.then(async () => {
-			if (pictures.size >= MAX_PICTURES) throw new Error(`A note can have ${MAX_PICTURES} pictures.`);
-			previews.append(muted("Preparing the picture…"));
-			pictures.add(await withoutMetadata(file));
-		}).catch((error) => fill(problem, messageOf(error))).then(render);
+		for (const file of place.isPrivate ? files : [])
+			prepared = prepared
+				.then(async () => {
+					if (pictures.size >= MAX_PICTURES) throw new Error(`A note can have ${MAX_PICTURES} pictures.`);
+					previews.append(muted("Preparing the picture…"));
+					pictures.add(await withoutMetadata(file));
+				})
+				.catch((error) => fill(problem, messageOf(error)))
+				.then(render);
 	}
 
 	/**
@@ -94,16 +116,27 @@ export function attachments(place, draft) {
 		Object.assign(progress, { hidden: false, value: 0, max: chosen.length });
 		previews.inert = true;
 		try {
-			for (const picture of chosen) sent.push({ ...picture, ...await upload(picture.blob, author, (share) => (progress.value = sent.length + share)) });
-			const event = await publish(sent.map(({ url }) => url), sent.flatMap(({ url, sha256, blob, dim }) =>
-				[["imeta", `url ${url}`, `m ${blob.type}`, `x ${sha256}`, `size ${blob.size}`, `dim ${dim}`], ["x", sha256]]));
+			for (const picture of chosen)
+				sent.push({
+					...picture,
+					...(await upload(picture.blob, author, (share) => (progress.value = sent.length + share))),
+				});
+			const event = await publish(
+				sent.map(({ url }) => url),
+				sent.flatMap(({ url, sha256, blob, dim }) => [
+					["imeta", `url ${url}`, `m ${blob.type}`, `x ${sha256}`, `size ${blob.size}`, `dim ${dim}`],
+					["x", sha256],
+				]),
+			);
 			for (const picture of chosen) pictures.delete(picture);
 			return event;
 		} catch (error) {
 			// The page's uploads do not expire. Without an answer, the note may still be stored.
 			for (const { sha256 } of error instanceof Unreachable ? [] : sent) {
-				await place.everywhere?.query({ authors: [author], "#x": [sha256], limit: 1 })
-					.then(async ([earlier]) => earlier ?? requestFile(sha256, "DELETE", { "X-Uploader": author })).catch(() => {});
+				await place.everywhere
+					?.query({ authors: [author], "#x": [sha256], limit: 1 })
+					.then(async ([earlier]) => earlier ?? requestFile(sha256, "DELETE", { "X-Uploader": author }))
+					.catch(() => {});
 			}
 			throw error;
 		} finally {

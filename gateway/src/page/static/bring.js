@@ -16,32 +16,68 @@ function outcomeAt(url, results) {
 	/** @type {(name: "added" | "known" | "refused") => number} */
 	const total = (name) => sum(results.map(({ counts }) => counts?.[name] ?? 0));
 	const counts = `${plural(total("added"), "new event")}, ${total("known")} known, ${total("refused")} refused.`;
-	return notice(error ? "warn" : "good", `${url}: `, error ? [messageOf(error), total("added") > 0 && `. ${counts}`] : counts);
+	return notice(
+		error ? "warn" : "good",
+		`${url}: `,
+		error ? [messageOf(error), total("added") > 0 && `. ${counts}`] : counts,
+	);
 }
 
 /** @type {(key: string, refresh: Refresh) => void} */
 export function offerToBring(key, refresh) {
 	const closed = new AbortController();
-	const relays = h("textarea", { name: "relays", rows: 3, required: true, spellcheck: "false", autocapitalize: "off", placeholder: "wss://relay.example.org" });
+	const relays = h("textarea", {
+		name: "relays",
+		rows: 3,
+		required: true,
+		spellcheck: "false",
+		autocapitalize: "off",
+		placeholder: "wss://relay.example.org",
+	});
 	const outcome = h("div", { class: "stack", "aria-live": "polite" });
 	const bring = form([h("label", {}, "Relays that you use, one per line", relays)], "Bring them", async (values) => {
-		const urls = values.relays.split(/[\s,]+/).filter(Boolean).map(relayUrl);
+		const urls = values.relays
+			.split(/[\s,]+/)
+			.filter(Boolean)
+			.map(relayUrl);
 		fill(outcome, muted("Copying. Closing this stops it, and keeps what has arrived."));
 		/** @type {{done: {results: Brought[]}}} */
-		const { done } = await request("command", { command: "owner", request: { action: "bring", key, relays: urls } }, closed.signal).finally(() => fill(outcome));
-		fill(outcome, [...new Set(done.results.map(({ url }) => url))].map((url) => outcomeAt(url, done.results.filter((result) => result.url === url))));
+		const { done } = await request(
+			"command",
+			{ command: "owner", request: { action: "bring", key, relays: urls } },
+			closed.signal,
+		).finally(() => fill(outcome));
+		fill(
+			outcome,
+			[...new Set(done.results.map(({ url }) => url))].map((url) =>
+				outcomeAt(
+					url,
+					done.results.filter((result) => result.url === url),
+				),
+			),
+		);
 		await refresh();
 	});
 	bring.children[0].className = "stack";
-	const text = p("The gateway can copy them from your relays, with the notes that mention you. It then knows your name and the people you follow. The copies are not shared.");
+	const text = p(
+		"The gateway can copy them from your relays, with the notes that mention you. It then knows your name and the people you follow. The copies are not shared.",
+	);
 	const element = dialog("Bring your profile, lists and notes?", [p(person(key)), text, bring, outcome]);
 	element.addEventListener("close", () => closed.abort());
 	bring.append(row(bring.querySelector("button"), element.querySelector(".dismiss")));
 	// Their relay list (NIP-65) may be here already.
-	new Relay(undefined, closed.signal).query({ kinds: [10002], authors: [key] }).then(([list]) => {
-		const written = list?.tags.filter(([name, url, marker]) => name === "r" && url?.startsWith("wss://") && marker !== "read") ?? [];
-		relays.value ||= written.slice(0, MAX_RELAYS).map(([, url]) => url).join("\n");
-	}, () => {});
+	new Relay(undefined, closed.signal).query({ kinds: [10002], authors: [key] }).then(
+		([list]) => {
+			const written =
+				list?.tags.filter(([name, url, marker]) => name === "r" && url?.startsWith("wss://") && marker !== "read") ??
+				[];
+			relays.value ||= written
+				.slice(0, MAX_RELAYS)
+				.map(([, url]) => url)
+				.join("\n");
+		},
+		() => {},
+	);
 }
 
 /** @type {(context: Context) => HTMLElement} */
@@ -56,5 +92,6 @@ export function addOwnerForm({ refresh }) {
 	}
 	return stack(
 		form([keyField("Your public key")], "Add owner", ({ key }, element) => add(key).then(() => element.reset())),
-		button("Ask my browser extension for it", async () => add(await signer().getPublicKey())));
+		button("Ask my browser extension for it", async () => add(await signer().getPublicKey())),
+	);
 }

@@ -33,10 +33,16 @@ export function threadOf({ kind, tags }) {
  * @type {(place: Place, kind: number, tags: string[][], content: string) => Promise<NostrEvent>}
  */
 export async function publish({ relay, isPrivate }, kind, tags, content) {
-	const event = await signer().signEvent({ kind, created_at: Math.floor(Date.now() / 1000), tags: isPrivate ? [...tags, ["-"]] : tags, content });
+	const event = await signer().signEvent({
+		kind,
+		created_at: Math.floor(Date.now() / 1000),
+		tags: isPrivate ? [...tags, ["-"]] : tags,
+		content,
+	});
 	allowAuthentication();
 	save("author", event.pubkey);
-	for (const controls of document.querySelectorAll(`[data-author="${event.pubkey}"]`)) controls.dispatchEvent(new Event("signed"));
+	for (const controls of document.querySelectorAll(`[data-author="${event.pubkey}"]`))
+		controls.dispatchEvent(new Event("signed"));
 	// Without this, the first attempt would be refused, and would be listed under Refused.
 	if (isPrivate) await relay.requestChallenge();
 	await relay.publish(event);
@@ -46,12 +52,22 @@ export async function publish({ relay, isPrivate }, kind, tags, content) {
 /** @type {(content: string, parent?: NostrEvent) => string[][]} */
 function tagsFor(content, parent) {
 	const others = parent ? [parent.pubkey, ...parent.tags.filter(([name]) => name === "p").map(([, key]) => key)] : [];
-	const keys = [...new Set([...others.slice(0, 1), ...mentionedIn(content), ...others])].filter(isHex).slice(0, MAX_NOTIFIED).map((key) => ["p", key]);
+	const keys = [...new Set([...others.slice(0, 1), ...mentionedIn(content), ...others])]
+		.filter(isHex)
+		.slice(0, MAX_NOTIFIED)
+		.map((key) => ["p", key]);
 	if (!parent) return keys;
 	const { id, kind, pubkey } = parent;
 	if (kind === CHAT) return [["q", id, "", pubkey], ...keys];
 	if (kind !== NOTE) {
-		const scope = kind === COMMENT ? parent.tags.filter(([name]) => /^[AEIKP]$/.test(name)) : [["E", id, "", pubkey], ["K", String(kind)], ["P", pubkey]];
+		const scope =
+			kind === COMMENT
+				? parent.tags.filter(([name]) => /^[AEIKP]$/.test(name))
+				: [
+						["E", id, "", pubkey],
+						["K", String(kind)],
+						["P", pubkey],
+					];
 		return [...scope, ["e", id, "", pubkey], ["k", String(kind)], ...keys];
 	}
 	const { root } = threadOf(parent);
@@ -60,26 +76,40 @@ function tagsFor(content, parent) {
 
 /** @type {(place: Place, posted: (event: NostrEvent) => unknown, parent?: NostrEvent) => HTMLElement} */
 export function composer(place, posted, parent) {
-	const text = h("textarea", { name: "content", rows: 2, dir: "auto", "aria-label": parent ? "Your reply" : "Your note", placeholder: parent ? "Write a reply" : "Write a note" });
+	const text = h("textarea", {
+		name: "content",
+		rows: 2,
+		dir: "auto",
+		"aria-label": parent ? "Your reply" : "Your note",
+		placeholder: parent ? "Write a reply" : "Write a note",
+	});
 	// A private draft must not appear in a later public topic with the same name.
 	const draft = JSON.stringify(["draft", place.topic, place.isPrivate, parent?.id]);
 	text.value = load(draft);
 	text.oninput = () => save(draft, text.value);
 	const pictures = attachments(place, draft);
 	const kind = !parent || parent.kind === NOTE ? NOTE : parent.kind === CHAT ? CHAT : COMMENT;
-	const audience = !place.topic ? "Public, in your default topics. The outbox, if on, sends it to relays."
+	const audience = !place.topic
+		? "Public, in your default topics. The outbox, if on, sends it to relays."
 		: [place.isPrivate ? "Only the members of " : "Public, in ", bdi(place.topic), place.isPrivate ? " get it." : "."];
-	const hint = muted(audience, !window.nostr && " To sign it, you need a browser extension (NIP-07), such as nos2x or Alby.");
-	const element = form([text, pictures.element, hint, pictures.control], parent ? "Send reply" : "Post", async ({ content }) => {
-		const event = await pictures.send((urls, tags) => {
-			if (!content && urls.length === 0) throw new Error("The note is empty.");
-			return publish(place, kind, [...tagsFor(content, parent), ...tags], [content, ...urls].join("\n").trim());
-		});
-		// The user may have gone on typing while the extension asked.
-		if (text.value.trim() === content) text.value = "";
-		if (load(draft).trim() === content) save(draft, "");
-		await posted(event);
-	});
+	const hint = muted(
+		audience,
+		!window.nostr && " To sign it, you need a browser extension (NIP-07), such as nos2x or Alby.",
+	);
+	const element = form(
+		[text, pictures.element, hint, pictures.control],
+		parent ? "Send reply" : "Post",
+		async ({ content }) => {
+			const event = await pictures.send((urls, tags) => {
+				if (!content && urls.length === 0) throw new Error("The note is empty.");
+				return publish(place, kind, [...tagsFor(content, parent), ...tags], [content, ...urls].join("\n").trim());
+			});
+			// The user may have gone on typing while the extension asked.
+			if (text.value.trim() === content) text.value = "";
+			if (load(draft).trim() === content) save(draft, "");
+			await posted(event);
+		},
+	);
 	element.classList.add("composer");
 	/** @type {(event: Event, data: DataTransfer | null) => void} */
 	function attach(event, data) {
@@ -90,7 +120,8 @@ export function composer(place, posted, parent) {
 	// Office programs copy a picture of the text along with it.
 	element.onpaste = (event) => event.clipboardData?.types.includes("text/rtf") || attach(event, event.clipboardData);
 	element.ondrop = (event) => attach(event, event.dataTransfer);
-	element.ondragover = (event) => event.dataTransfer?.types.includes("Files") ? event.preventDefault() : undefined;
-	text.onkeydown = ({ key, ctrlKey, metaKey }) => key === "Enter" && (ctrlKey || metaKey) ? element.requestSubmit() : undefined;
+	element.ondragover = (event) => (event.dataTransfer?.types.includes("Files") ? event.preventDefault() : undefined);
+	text.onkeydown = ({ key, ctrlKey, metaKey }) =>
+		key === "Enter" && (ctrlKey || metaKey) ? element.requestSubmit() : undefined;
 	return element;
 }

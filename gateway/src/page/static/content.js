@@ -12,16 +12,19 @@ const MAX_CHARS = 20_000;
 const MAX_REFERENCES = 50;
 const MAX_PICTURES = 4;
 /** Links are ASCII only, so that they read as where they lead. */
-const REFERENCE = /https?:\/\/[\w.~:/?#@!$&'()*+,;=%-]*[\w/=#-]|(?:nostr:|\b)(?:npub|nprofile|note|nevent)1[a-z\d]{58,}/gi;
+const REFERENCE =
+	/https?:\/\/[\w.~:/?#@!$&'()*+,;=%-]*[\w/=#-]|(?:nostr:|\b)(?:npub|nprofile|note|nevent)1[a-z\d]{58,}/gi;
 
 /** @type {(text: string) => {text: string, index: number}[]} */
-const referencesIn = (text) => [...text.matchAll(REFERENCE)].slice(0, MAX_REFERENCES).map((match) => ({ text: match[0], index: match.index }));
+const referencesIn = (text) =>
+	[...text.matchAll(REFERENCE)].slice(0, MAX_REFERENCES).map((match) => ({ text: match[0], index: match.index }));
 
 /** @type {(text: string) => string[]} The keys that a text mentions. */
-export const mentionedIn = (text) => referencesIn(text).flatMap((reference) => {
-	const decoded = decode(reference.text);
-	return decoded?.isKey ? [decoded.hex] : [];
-});
+export const mentionedIn = (text) =>
+	referencesIn(text).flatMap((reference) => {
+		const decoded = decode(reference.text);
+		return decoded?.isKey ? [decoded.hex] : [];
+	});
 
 /** @type {(text: string, openNote?: (id: string) => unknown) => Child} */
 function referenceTo(text, openNote) {
@@ -55,23 +58,77 @@ function partsOf(text, length, openNote) {
 }
 
 /** @type {(text: string) => Child} One line. */
-export const excerpt = (text) => bdi(partsOf(text.slice(0, MAX_CHARS).replace(REFERENCE, (link) => (hashIn(link) ? "(file)" : link)).replace(/\s+/g, " "), 100).parts);
+export const excerpt = (text) =>
+	bdi(
+		partsOf(
+			text
+				.slice(0, MAX_CHARS)
+				.replace(REFERENCE, (link) => (hashIn(link) ? "(file)" : link))
+				.replace(/\s+/g, " "),
+			100,
+		).parts,
+	);
 
 /** @type {(content: string, openNote?: (id: string) => unknown, tags?: string[][], isPrivate?: boolean) => HTMLElement} */
 export function noteText(content, openNote, tags = [], isPrivate = false) {
 	// A picture post (NIP-68) has its links only in tags.
-	const unlinked = mediaOf(tags).map(({ url }) => url).filter((url) => url && !content.includes(url));
+	const unlinked = mediaOf(tags)
+		.map(({ url }) => url)
+		.filter((url) => url && !content.includes(url));
 	const whole = cut([content.trim(), ...unlinked].join("\n"), MAX_CHARS);
-	const files = isPrivate ? filesOf(tags, referencesIn(whole).map((reference) => reference.text)) : [];
-	const text = whole.replace(REFERENCE, (link) => (files.some(({ url, hash }) => url === link || hash === hashIn(link)) ? "" : link)).trim();
-	const { parts, isCut } = partsOf(text, Math.min(PREVIEW_CHARS, text.split("\n", PREVIEW_LINES).join("\n").length), openNote);
+	const files = isPrivate
+		? filesOf(
+				tags,
+				referencesIn(whole).map((reference) => reference.text),
+			)
+		: [];
+	const text = whole
+		.replace(REFERENCE, (link) => (files.some(({ url, hash }) => url === link || hash === hashIn(link)) ? "" : link))
+		.trim();
+	const { parts, isCut } = partsOf(
+		text,
+		Math.min(PREVIEW_CHARS, text.split("\n", PREVIEW_LINES).join("\n").length),
+		openNote,
+	);
 	const paragraph = h("p", { class: "content", dir: "auto" }, parts);
-	const more = isCut && button("Show all", () => {
-		paragraph.replaceWith(h("p", { class: "content", dir: "auto" }, partsOf(text, text.length, openNote).parts));
-		if (more) more.remove();
-	}, { style: "link" });
-	const pictures = referencesIn(text).map((reference) => !isPrivate && /\.(avif|gif|jpe?g|png|webp)(\?|$)/i.test(reference.text) && pictureUrl(reference.text));
-	const shown = files.length > 0 && h("div", { class: "files" }, files.map((file) => fileView(file, file.url?.startsWith("https:") && referenceTo(file.url))));
-	return h("div", { class: "text" }, paragraph, more, shown, pictures.filter(Boolean).slice(0, MAX_PICTURES).map((src) =>
-		h("img", { class: "picture", alt: "Picture in the note", loading: "lazy", src, onerror: ({ target }) => /** @type {Element} */ (target).remove() })));
+	const more =
+		isCut &&
+		button(
+			"Show all",
+			() => {
+				paragraph.replaceWith(h("p", { class: "content", dir: "auto" }, partsOf(text, text.length, openNote).parts));
+				if (more) more.remove();
+			},
+			{ style: "link" },
+		);
+	const pictures = referencesIn(text).map(
+		(reference) =>
+			!isPrivate && /\.(avif|gif|jpe?g|png|webp)(\?|$)/i.test(reference.text) && pictureUrl(reference.text),
+	);
+	const shown =
+		files.length > 0 &&
+		h(
+			"div",
+			{ class: "files" },
+			files.map((file) => fileView(file, file.url?.startsWith("https:") && referenceTo(file.url))),
+		);
+	return h(
+		"div",
+		{ class: "text" },
+		paragraph,
+		more,
+		shown,
+		pictures
+			.filter(Boolean)
+			.slice(0, MAX_PICTURES)
+			.map((src) =>
+				h("img", {
+					class: "picture",
+					alt: "Picture in the note",
+					loading: "lazy",
+					src,
+					onerror: ({ target }) => /** @type {Element} */ (target).remove(),
+				}),
+			),
+	);
 }

@@ -30,9 +30,16 @@ async function restriction(id) {
 	if (!found) return badge("May be private", "warn");
 	const { audience, local, topics } = found;
 	// Its client may still send it to a private topic.
-	if (local?.reason === "held") return new Promise((resolve) => setTimeout(() => resolve(restriction(id)), HELD_RETRY_MS));
+	if (local?.reason === "held")
+		return new Promise((resolve) => setTimeout(() => resolve(restriction(id)), HELD_RETRY_MS));
 	const isOpen = audience === "public" || (audience === "local" && local?.reason !== "group");
-	return !isOpen && row(badge("Private", "warn"), topics.map(({ name }) => topicLink(name)));
+	return (
+		!isOpen &&
+		row(
+			badge("Private", "warn"),
+			topics.map(({ name }) => topicLink(name)),
+		)
+	);
 }
 
 /**
@@ -49,17 +56,24 @@ function counter(relay, kinds, read, describe) {
 	/** @param {string} id */
 	function show(id) {
 		const { values, elements = [] } = counts.get(id) ?? {};
-		if (values?.size) for (const element of elements) [element.hidden, element.textContent] = [false, describe([...values.values()].map(({ content }) => content))];
+		if (values?.size)
+			for (const element of elements)
+				[element.hidden, element.textContent] = [false, describe([...values.values()].map(({ content }) => content))];
 	}
-	const watch = watcher(relay, (ids) => ({ kinds, "#e": ids }), (event) => {
-		const { notes, value } = read(event);
-		for (const id of notes) {
-			const values = counts.get(id ?? "")?.values;
-			if (!id || !values || values.size >= MAX_COUNTED || event.created_at < (values.get(value)?.at ?? 0)) continue;
-			values.set(value, { at: event.created_at, content: event.content.length <= 8 ? event.content : "" });
-			show(id);
-		}
-	}, { limitEach: MAX_COUNTED, forget: (id) => counts.delete(id) });
+	const watch = watcher(
+		relay,
+		(ids) => ({ kinds, "#e": ids }),
+		(event) => {
+			const { notes, value } = read(event);
+			for (const id of notes) {
+				const values = counts.get(id ?? "")?.values;
+				if (!id || !values || values.size >= MAX_COUNTED || event.created_at < (values.get(value)?.at ?? 0)) continue;
+				values.set(value, { at: event.created_at, content: event.content.length <= 8 ? event.content : "" });
+				show(id);
+			}
+		},
+		{ limitEach: MAX_COUNTED, forget: (id) => counts.delete(id) },
+	);
 	return (id, element) => {
 		const { values = new Map(), elements = [] } = counts.get(id) ?? {};
 		counts.set(id, { values, elements: [...elements.filter((other) => other.isConnected), element] });
@@ -71,12 +85,15 @@ function counter(relay, kinds, read, describe) {
 
 /** @type {(contents: string[]) => string} */
 function describeReactions(contents) {
-	const emojis = contents.map((content) => (content === "+" ? EMOJIS[0] : /^\p{Extended_Pictographic}\ufe0f?/u.exec(content)?.[0]));
+	const emojis = contents.map((content) =>
+		content === "+" ? EMOJIS[0] : /^\p{Extended_Pictographic}\ufe0f?/u.exec(content)?.[0],
+	);
 	return `${[...new Set(emojis)].slice(0, EMOJIS.length).join("")} ${counted(contents.length, "reaction")}`;
 }
 
 /** @type {(count: number, one: string, many?: string) => string} */
-const counted = (count, one, many = `${one}s`) => (count < MAX_COUNTED ? plural(count, one, many) : `${MAX_COUNTED}+ ${many}`);
+const counted = (count, one, many = `${one}s`) =>
+	count < MAX_COUNTED ? plural(count, one, many) : `${MAX_COUNTED}+ ${many}`;
 
 /**
  * A note with the others of its thread. In a topic all come from there, so a reply never answers a note of another audience.
@@ -113,23 +130,41 @@ async function openThread(place, id, isReplying) {
 			children.set(key, [...(children.get(key) ?? []), event]);
 		}
 		/** @type {(parent: string, depth: number) => HTMLElement[]} */
-		const below = (parent, depth) => (children.get(parent) ?? []).flatMap((event) => {
-			const element = elements.get(event.id) ?? noteItem(event, {
-				below: actions(place, event, button("Reply", () => replyTo(event), { about: cut(event.content, 30), style: "quiet" })),
-				openNote: (quoted) => openThread(place, quoted),
-				isPrivate: place.topic ? place.isPrivate : undefined,
+		const below = (parent, depth) =>
+			(children.get(parent) ?? []).flatMap((event) => {
+				const element =
+					elements.get(event.id) ??
+					noteItem(event, {
+						below: actions(
+							place,
+							event,
+							button("Reply", () => replyTo(event), { about: cut(event.content, 30), style: "quiet" }),
+						),
+						openNote: (quoted) => openThread(place, quoted),
+						isPrivate: place.topic ? place.isPrivate : undefined,
+					});
+				elements.set(event.id, element);
+				element.dataset.depth = String(Math.min(depth, MAX_INDENT));
+				return [element, ...below(event.id, depth + 1)];
 			});
-			elements.set(event.id, element);
-			element.dataset.depth = String(Math.min(depth, MAX_INDENT));
-			return [element, ...below(event.id, depth + 1)];
-		});
 		replaceIfChanged(list, below("", 0));
-		fill(remark, !notes.has(root) && "The first note is not here, or it is hidden. ", notes.size >= MAX_THREAD_NOTES && `Only the newest ${MAX_THREAD_NOTES} replies are shown.`);
+		fill(
+			remark,
+			!notes.has(root) && "The first note is not here, or it is hidden. ",
+			notes.size >= MAX_THREAD_NOTES && `Only the newest ${MAX_THREAD_NOTES} replies are shown.`,
+		);
 	}
 
 	async function read() {
-		const replies = [{ kinds: NOTE_KINDS, "#e": [root, id] }, { kinds: [1111], "#E": [root] }, { kinds: [9], "#q": [root, id] }];
-		const found = await place.relay.query([{ ids: [root, id] }, ...replies.map((filter) => ({ ...filter, limit: MAX_THREAD_NOTES }))]);
+		const replies = [
+			{ kinds: NOTE_KINDS, "#e": [root, id] },
+			{ kinds: [1111], "#E": [root] },
+			{ kinds: [9], "#q": [root, id] },
+		];
+		const found = await place.relay.query([
+			{ ids: [root, id] },
+			...replies.map((filter) => ({ ...filter, limit: MAX_THREAD_NOTES })),
+		]);
 		notes = new Map(found.map((event) => [event.id, event]));
 		render();
 	}
@@ -150,16 +185,36 @@ async function openThread(place, id, isReplying) {
 function actions(place, event, ...controls) {
 	const element = h("div", { class: "actions" });
 	const react = () => {
-		const picker = dialog("React", row(EMOJIS.map((emoji, index) => button(emoji, async () => {
-			await publish(place, 7, [["e", event.id], ["p", event.pubkey], ["k", String(event.kind)]], index ? emoji : "+");
-			picker.close();
-		}))), "Cancel");
+		const picker = dialog(
+			"React",
+			row(
+				EMOJIS.map((emoji, index) =>
+					button(emoji, async () => {
+						await publish(
+							place,
+							7,
+							[
+								["e", event.id],
+								["p", event.pubkey],
+								["k", String(event.kind)],
+							],
+							index ? emoji : "+",
+						);
+						picker.close();
+					}),
+				),
+			),
+			"Cancel",
+		);
 		picker.classList.add("emojis");
 	};
-	controls.push(button("React", react, { about: cut(event.content, 30), style: "quiet" }),
+	controls.push(
+		button("React", react, { about: cut(event.content, 30), style: "quiet" }),
 		place.countReactions?.(event.id, h("span", { class: "muted" })),
-		place.isOperator && button("Moderate", () => askToModerate(place, event), { about: cut(event.content, 30), style: "quiet last" }),
-		ownControls(place, event));
+		place.isOperator &&
+			button("Moderate", () => askToModerate(place, event), { about: cut(event.content, 30), style: "quiet last" }),
+		ownControls(place, event),
+	);
 	// The style sheet hides the note while this is empty.
 	if (place.topic) fill(element, controls);
 	else restriction(event.id).then((label) => fill(element, label || controls));
@@ -169,13 +224,30 @@ function actions(place, event, ...controls) {
 /** @type {(context: Context, topic: {name?: string, private: boolean}, filters?: () => object[]) => {element: HTMLElement, read: () => void}} */
 export function conversation({ overview, signal }, { name, private: isPrivate }, filters) {
 	const relay = new Relay(name, signal);
-	const countReplies = counter(relay, NOTE_KINDS, (event) => ({ notes: Object.values(threadOf(event)), value: event.id }), ({ length }) => counted(length, "reply", "replies"));
+	const countReplies = counter(
+		relay,
+		NOTE_KINDS,
+		(event) => ({ notes: Object.values(threadOf(event)), value: event.id }),
+		({ length }) => counted(length, "reply", "replies"),
+	);
 	// Clients send their reactions to "/", from where they enter other topics.
 	const everywhere = name ? new Relay(undefined, signal) : relay;
-	const countReactions = counter(everywhere, [7], ({ tags, pubkey, content }) =>
-		({ notes: content === "-" ? [] : [tags.filter(([tag]) => tag === "e").at(-1)?.[1]], value: pubkey }), describeReactions);
+	const countReactions = counter(
+		everywhere,
+		[7],
+		({ tags, pubkey, content }) => ({
+			notes: content === "-" ? [] : [tags.filter(([tag]) => tag === "e").at(-1)?.[1]],
+			value: pubkey,
+		}),
+		describeReactions,
+	);
 	const isOperator = overview.role === "operator";
-	const owners = isOperator ? ownerCommand("list").then((reply) => reply.owners, () => []) : undefined;
+	const owners = isOperator
+		? ownerCommand("list").then(
+				(reply) => reply.owners,
+				() => [],
+			)
+		: undefined;
 	/** @type {Place} */
 	const place = { relay, everywhere, topic: name, isPrivate, isOperator, owners, countReactions };
 	/** @type {Map<string, HTMLElement[]>} The lines that wait for the note that they quote. */
@@ -184,14 +256,24 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 	/** @type {(id: string) => HTMLElement} */
 	function quote(id) {
 		const line = h("p", { class: "muted quote" }, "Reply to a note that is not here");
-		if (quotes.size === 0) queueMicrotask(() => {
-			const lines = new Map(quotes);
-			quotes.clear();
-			relay.query({ ids: [...lines.keys()] }).then((parents) => parents.forEach(async ({ id, pubkey, content }) => {
-				const isRestricted = !name && await restriction(id);
-				for (const waiting of lines.get(id) ?? []) fill(waiting, "Reply to ", isRestricted ? "a private note" : [mention(pubkey), content && ": ", excerpt(content)]);
-			}), () => {});
-		});
+		if (quotes.size === 0)
+			queueMicrotask(() => {
+				const lines = new Map(quotes);
+				quotes.clear();
+				relay.query({ ids: [...lines.keys()] }).then(
+					(parents) =>
+						parents.forEach(async ({ id, pubkey, content }) => {
+							const isRestricted = !name && (await restriction(id));
+							for (const waiting of lines.get(id) ?? [])
+								fill(
+									waiting,
+									"Reply to ",
+									isRestricted ? "a private note" : [mention(pubkey), content && ": ", excerpt(content)],
+								);
+						}),
+					() => {},
+				);
+			});
 		quotes.set(id, [...(quotes.get(id) ?? []), line]);
 		return line;
 	}
@@ -202,10 +284,23 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 		const thread = button("Thread", () => openThread(place, event.id), { style: "quiet" });
 		thread.hidden = !parent;
 		countReplies(event.id, thread);
-		const reply = button("Reply", () => openThread(place, event.id, true), { about: cut(event.content, 30), style: "quiet" });
-		return noteItem(event, { above: parent && quote(parent), below: actions(place, event, reply, thread), openNote: (id) => openThread(place, id), isPrivate: name ? isPrivate : undefined });
+		const reply = button("Reply", () => openThread(place, event.id, true), {
+			about: cut(event.content, 30),
+			style: "quiet",
+		});
+		return noteItem(event, {
+			above: parent && quote(parent),
+			below: actions(place, event, reply, thread),
+			openNote: (id) => openThread(place, id),
+			isPrivate: name ? isPrivate : undefined,
+		});
 	}
-	const notes = feed(relay, signal, { filters, item, hasSearch: true, showsNewest: name ? readNotes(name).add : undefined });
+	const notes = feed(relay, signal, {
+		filters,
+		item,
+		hasSearch: true,
+		showsNewest: name ? readNotes(name).add : undefined,
+	});
 	const offer = stack();
 
 	/**
@@ -213,9 +308,19 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 	 * @type {(author: string) => Promise<void>}
 	 */
 	async function offerProfile(author) {
-		const [[profile], [shared]] = await Promise.all([everywhere, relay].map((source) => source.query({ kinds: [0], authors: [author] })));
-		fill(offer, profile && !shared && notice("", "The others may not know your name, because your profile is not in this topic. ",
-			button("Publish it here", () => relay.publish(profile).then(() => fill(offer)), { style: "link" })));
+		const [[profile], [shared]] = await Promise.all(
+			[everywhere, relay].map((source) => source.query({ kinds: [0], authors: [author] })),
+		);
+		fill(
+			offer,
+			profile &&
+				!shared &&
+				notice(
+					"",
+					"The others may not know your name, because your profile is not in this topic. ",
+					button("Publish it here", () => relay.publish(profile).then(() => fill(offer)), { style: "link" }),
+				),
+		);
 	}
 	/** @type {(event: NostrEvent) => void} */
 	function posted({ pubkey }) {

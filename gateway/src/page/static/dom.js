@@ -47,7 +47,8 @@ export function fill(element, ...children) {
 	element.replaceChildren(...nodes(children));
 	if (!hadFocus) return;
 	const controls = /** @type {HTMLElement[]} */ ([...element.querySelectorAll("a, button")]);
-	const successor = controls.find((control) => control === focused) ?? controls.find((control) => nameOf(control) === nameOf(focused));
+	const successor =
+		controls.find((control) => control === focused) ?? controls.find((control) => nameOf(control) === nameOf(focused));
 	if (!successor) element.tabIndex = -1;
 	(successor ?? element).focus({ preventScroll: true });
 }
@@ -59,7 +60,9 @@ export function fill(element, ...children) {
 export function replaceIfChanged(element, children) {
 	const wanted = new Set(/** @type {Element[]} */ (children));
 	for (const child of Array.from(element.children)) if (!wanted.has(child)) child.remove();
-	children.forEach((child, index) => element.children[index] === child || element.insertBefore(child, element.children[index] ?? null));
+	children.forEach(
+		(child, index) => element.children[index] === child || element.insertBefore(child, element.children[index] ?? null),
+	);
 }
 
 /**

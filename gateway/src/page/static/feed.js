@@ -29,7 +29,10 @@ export function feed(relay, signal, { filters = () => [{}], item = noteItem, has
 	let [search, burst, renderTimer, rereadTimer, isPaused, end] = ["", 0, 0, 0, false, () => {}];
 	const state = region((/** @type {string} */ text) => {
 		if (!/^(auth-required|restricted):/.test(text)) return text && muted(text);
-		return [notice("warn", `The relay refused to show notes (${text}).`), button("Authenticate with an extension", () => relay.authenticate())];
+		return [
+			notice("warn", `The relay refused to show notes (${text}).`),
+			button("Authenticate with an extension", () => relay.authenticate()),
+		];
 	});
 	state.element.setAttribute("role", "status");
 
@@ -43,11 +46,27 @@ export function feed(relay, signal, { filters = () => [{}], item = noteItem, has
 		for (const { event } of ordered.splice(search ? FOUND_NOTES : PAGE_NOTES + 1)) notes.delete(event.id);
 		const visible = hasOlder ? ordered.slice(0, PAGE_NOTES) : ordered;
 		shown = visible.map(({ event }) => event);
-		replaceIfChanged(list, visible.map((note) => (note.element ??= item(note.event))));
+		replaceIfChanged(
+			list,
+			visible.map((note) => (note.element ??= item(note.event))),
+		);
 		if (!search && pages.length === 1 && !document.hidden) showsNewest?.(shown.map(({ id }) => id));
-		const found = shown.length === FOUND_NOTES ? `The best ${FOUND_NOTES} matches.` : `Found ${shown.length || "nothing"}.`;
-		state.show(search ? found : shown.length ? "" : pages.length > 1 ? "No older notes." : "No notes yet. They appear here as they arrive.");
-		[older.hidden, newer.hidden, pause.hidden] = [!hasOlder, pages.length === 1, !!search || pages.length > 1 || (!isPaused && shown.length === 0)];
+		const found =
+			shown.length === FOUND_NOTES ? `The best ${FOUND_NOTES} matches.` : `Found ${shown.length || "nothing"}.`;
+		state.show(
+			search
+				? found
+				: shown.length
+					? ""
+					: pages.length > 1
+						? "No older notes."
+						: "No notes yet. They appear here as they arrive.",
+		);
+		[older.hidden, newer.hidden, pause.hidden] = [
+			!hasOlder,
+			pages.length === 1,
+			!!search || pages.length > 1 || (!isPaused && shown.length === 0),
+		];
 	}
 
 	/** @param {boolean} isPeriodic */
@@ -60,22 +79,25 @@ export function feed(relay, signal, { filters = () => [{}], item = noteItem, has
 		/** @type {Set<string> | undefined} What the relay does not send again is gone. */
 		let stale = new Set(notes.keys());
 		const range = search ? { search, limit: FOUND_NOTES } : { until, limit: PAGE_NOTES + 1 + skipped.size };
-		end = relay.subscribe(filters().map((filter) => ({ kinds: NOTE_KINDS, ...filter, ...range })), {
-			event(event) {
-				stale?.delete(event.id);
-				if (!notes.has(event.id) && !skipped.has(event.id)) notes.set(event.id, { event });
-				if (stale) return;
-				renderTimer ||= window.setTimeout(render, RENDER_MS);
-				if (++burst >= MAX_BURST) end();
+		end = relay.subscribe(
+			filters().map((filter) => ({ kinds: NOTE_KINDS, ...filter, ...range })),
+			{
+				event(event) {
+					stale?.delete(event.id);
+					if (!notes.has(event.id) && !skipped.has(event.id)) notes.set(event.id, { event });
+					if (stale) return;
+					renderTimer ||= window.setTimeout(render, RENDER_MS);
+					if (++burst >= MAX_BURST) end();
+				},
+				stored() {
+					for (const id of stale ?? []) notes.delete(id);
+					stale = undefined;
+					render();
+					if (isPaused) end();
+				},
+				closed: state.show,
 			},
-			stored() {
-				for (const id of stale ?? []) notes.delete(id);
-				stale = undefined;
-				render();
-				if (isPaused) end();
-			},
-			closed: state.show,
-		});
+		);
 	}
 
 	/** @type {(next: Page[], words?: string) => void} */
@@ -98,11 +120,25 @@ export function feed(relay, signal, { filters = () => [{}], item = noteItem, has
 		read(true);
 	});
 	older.hidden = newer.hidden = pause.hidden = true;
-	const input = field("Search notes", "words", { type: "search", placeholder: "Words", oninput: ({ target }) => {
-		if (search && !(/** @type {HTMLInputElement} */ (target).value)) turnTo(pages);
-	} }, true);
+	const input = field(
+		"Search notes",
+		"words",
+		{
+			type: "search",
+			placeholder: "Words",
+			oninput: ({ target }) => {
+				if (search && !(/** @type {HTMLInputElement} */ (target).value)) turnTo(pages);
+			},
+		},
+		true,
+	);
 	const finder = form([input], "Search", ({ words }) => turnTo(pages.slice(0, 1), words), "");
-	const element = stack(h("div", { class: "toolbar" }, hasSearch && finder, pause), state.element, list, row(newer, older));
+	const element = stack(
+		h("div", { class: "toolbar" }, hasSearch && finder, pause),
+		state.element,
+		list,
+		row(newer, older),
+	);
 	document.addEventListener("visibilitychange", () => read(true), { signal });
 	document.addEventListener("moderated", () => read(), { signal });
 	read();

@@ -24,21 +24,32 @@ export function blobUrl(blob, owner) {
 
 /** @type {(hash: string, method?: string, headers?: Strings) => Promise<Response>} */
 export const requestFile = (hash, method, headers) =>
-	fetch(new URL(hash, base), { method, referrerPolicy: "origin", headers: { "X-Session-Key": sessionKey(), ...headers } });
+	fetch(new URL(hash, base), {
+		method,
+		referrerPolicy: "origin",
+		headers: { "X-Session-Key": sessionKey(), ...headers },
+	});
 
 /** @type {(url?: string) => string | undefined} */
 export const hashIn = (url = "") => /^https?:[^?#]*\/([\da-f]{64})(\.\w+)?([?#]|$)/.exec(url)?.[1];
 
 /** @type {(tags: string[][]) => Partial<Strings>[]} The fields of each `imeta` tag (NIP-92). */
-export const mediaOf = (tags) => tags.filter(([name]) => name === "imeta").slice(0, MAX_FILES)
-	.map((tag) => Object.fromEntries(tag.map((entry) => entry.split(/ (.*)/s, 2))));
+export const mediaOf = (tags) =>
+	tags
+		.filter(([name]) => name === "imeta")
+		.slice(0, MAX_FILES)
+		.map((tag) => Object.fromEntries(tag.map((entry) => entry.split(/ (.*)/s, 2))));
 
 /** @type {(tags: string[][], links: string[]) => NamedFile[]} */
 export function filesOf(tags, links) {
 	/** @type {Map<string, NamedFile>} */
 	const files = new Map();
 	/** @type {Partial<Strings>[]} */
-	const named = [...mediaOf(tags), ...links.map((url) => ({ url })), ...tags.filter(([name]) => name === "x").map(([, x]) => ({ x }))];
+	const named = [
+		...mediaOf(tags),
+		...links.map((url) => ({ url })),
+		...tags.filter(([name]) => name === "x").map(([, x]) => ({ x })),
+	];
 	for (const { url, alt, x: hash = hashIn(url) ?? "" } of named) {
 		if (/^[\da-f]{64}$/.test(hash) && !files.has(hash)) files.set(hash, { hash, url, alt });
 	}
@@ -57,11 +68,22 @@ async function fetchPicture(hash) {
 export function fileView({ hash, url = "", alt }, link) {
 	const element = h("div", { class: "file" }, aside("Loading the file…"));
 	const name = hash.slice(0, 8) + (/\.\w{1,5}$/.exec(url)?.[0] ?? "");
-	const offerDownload = () => fill(element, button(`Save ${name}`, async () => {
-		const response = await requestFile(hash);
-		if (!response.ok) throw new Error("The file is no longer here.");
-		h("a", { download: name, href: blobUrl(new Blob([await response.blob()], { type: "application/octet-stream" }), element) }).click();
-	}, { style: "link" }));
+	const offerDownload = () =>
+		fill(
+			element,
+			button(
+				`Save ${name}`,
+				async () => {
+					const response = await requestFile(hash);
+					if (!response.ok) throw new Error("The file is no longer here.");
+					h("a", {
+						download: name,
+						href: blobUrl(new Blob([await response.blob()], { type: "application/octet-stream" }), element),
+					}).click();
+				},
+				{ style: "link" },
+			),
+		);
 
 	/** @param {number[]} delays Before each retry. */
 	async function show([delay, ...later]) {
@@ -73,16 +95,36 @@ export function fileView({ hash, url = "", alt }, link) {
 		inFlight.delete(request);
 		if (found === "other") offerDownload();
 		else if (found) {
-			const attributes = { class: "picture", alt: alt || "Picture in the note", src: blobUrl(found, element), onerror: offerDownload };
+			const attributes = {
+				class: "picture",
+				alt: alt || "Picture in the note",
+				src: blobUrl(found, element),
+				onerror: offerDownload,
+			};
 			const enlarge = () => dialog("Picture", h("img", attributes)).classList.add("enlarged");
-			fill(element, h("button", { type: "button", class: "link", title: "Enlarge", onclick: enlarge }, h("img", attributes)));
+			fill(
+				element,
+				h("button", { type: "button", class: "link", title: "Enlarge", onclick: enlarge }, h("img", attributes)),
+			);
 		} else if (delay) setTimeout(show, delay, later);
-		else fill(element, aside("No member has delivered this file. ", button("Try again", () => show([]), { style: "link" }), " ", link));
+		else
+			fill(
+				element,
+				aside(
+					"No member has delivered this file. ",
+					button("Try again", () => show([]), { style: "link" }),
+					" ",
+					link,
+				),
+			);
 	}
-	new IntersectionObserver((entries, observer) => {
-		if (!entries.some((entry) => entry.isIntersecting)) return;
-		observer.disconnect();
-		show(RETRY_MS);
-	}, { rootMargin: "800px" }).observe(element);
+	new IntersectionObserver(
+		(entries, observer) => {
+			if (!entries.some((entry) => entry.isIntersecting)) return;
+			observer.disconnect();
+			show(RETRY_MS);
+		},
+		{ rootMargin: "800px" },
+	).observe(element);
 	return element;
 }

@@ -12,7 +12,10 @@ function checksum(prefix, words) {
 	let check = 1;
 	for (const word of [...letters.map((code) => code >> 5), 0, ...letters.map((code) => code & 31), ...words]) {
 		const top = check >> 25;
-		check = GENERATORS.reduce((sum, generator, bit) => ((top >> bit) & 1 ? sum ^ generator : sum), ((check & 0x1ffffff) << 5) ^ word);
+		check = GENERATORS.reduce(
+			(sum, generator, bit) => ((top >> bit) & 1 ? sum ^ generator : sum),
+			((check & 0x1ffffff) << 5) ^ word,
+		);
 	}
 	return check;
 }
@@ -31,11 +34,15 @@ export function bech32(prefix, hex) {
  * @type {(text: string) => {isKey: boolean, hex: string} | undefined}
  */
 export function decode(text) {
-	const [, prefix, rest] = /^(npub|nprofile|note|nevent)1([ac-hj-np-z02-9]{58,2000})$/.exec(text.toLowerCase().replace(/^nostr:/, "")) ?? [];
+	const [, prefix, rest] =
+		/^(npub|nprofile|note|nevent)1([ac-hj-np-z02-9]{58,2000})$/.exec(text.toLowerCase().replace(/^nostr:/, "")) ?? [];
 	if (!prefix) return undefined;
 	const words = [...rest].map((letter) => ALPHABET.indexOf(letter));
 	if (checksum(prefix, words) !== 1) return undefined;
-	const bits = words.slice(0, -6).map((word) => word.toString(2).padStart(5, "0")).join("");
+	const bits = words
+		.slice(0, -6)
+		.map((word) => word.toString(2).padStart(5, "0"))
+		.join("");
 	let bytes = (bits.match(/.{8}/g) ?? []).map((byte) => parseInt(byte, 2));
 	if (prefix.length > 4) {
 		// Entries of type, length and value. Type 0 is the key or the id.

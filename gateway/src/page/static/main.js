@@ -43,18 +43,34 @@ let sessionProblem = "";
 let lastUpdate = 0;
 let timer = 0;
 
-const alerts = region((/** @type {string[][]} */ all) => all.map(([tone, text]) =>
-	notice(tone, text.split("`").map((part, index) => (index % 2 ? code(part) : part)))), byId("alerts"));
-const requests = region((/** @type {{sites: Site[], role: Role}} */ { sites, role }) =>
-	sites.map((site) => siteRequest(site, role, () => update())), byId("requests"));
-const navigation = region((/** @type {{path: string, name: string, isCurrent: boolean}[]} */ all) =>
-	all.map(({ path, name, isCurrent }) => h("a", { href: `#/${path}`, "aria-current": isCurrent && "page" }, name)), byId("nav"));
+const alerts = region(
+	(/** @type {string[][]} */ all) =>
+		all.map(([tone, text]) =>
+			notice(
+				tone,
+				text.split("`").map((part, index) => (index % 2 ? code(part) : part)),
+			),
+		),
+	byId("alerts"),
+);
+const requests = region(
+	(/** @type {{sites: Site[], role: Role}} */ { sites, role }) =>
+		sites.map((site) => siteRequest(site, role, () => update())),
+	byId("requests"),
+);
+const navigation = region(
+	(/** @type {{path: string, name: string, isCurrent: boolean}[]} */ all) =>
+		all.map(({ path, name, isCurrent }) => h("a", { href: `#/${path}`, "aria-current": isCurrent && "page" }, name)),
+	byId("nav"),
+);
 const health = region((/** @type {string[]} */ [tone, text]) => {
 	byId("health").className = `badge ${tone}`;
 	return text;
 }, byId("health"));
-const session = region((/** @type {Role} */ role) =>
-	role === "operator" ? button("Sign out", signOut) : aside("Not signed in"), byId("session"));
+const session = region(
+	(/** @type {Role} */ role) => (role === "operator" ? button("Sign out", signOut) : aside("Not signed in")),
+	byId("session"),
+);
 
 async function signOut() {
 	await request("sign-out");
@@ -92,9 +108,16 @@ function openView() {
 	current?.closed.abort();
 	const closed = new AbortController();
 	startPeople(overview, closed.signal);
-	const view = chosen.needsSession && overview.role !== "operator"
-		? { title: chosen.name, content: signInNotice(chosen.needsSession) }
-		: chosen.open({ overview, argument, description: about.description, signal: closed.signal, refresh: () => update() });
+	const view =
+		chosen.needsSession && overview.role !== "operator"
+			? { title: chosen.name, content: signInNotice(chosen.needsSession) }
+			: chosen.open({
+					overview,
+					argument,
+					description: about.description,
+					signal: closed.signal,
+					refresh: () => update(),
+				});
 	current = { key, path: chosen.path, role: overview.role, view, closed };
 	fill(byId("view"), h("h1", {}, bdi(view.title)), view.content);
 	document.title = `${view.title} · ${about.name}`;
@@ -127,25 +150,40 @@ async function update(isPeriodic = false) {
 		if (latest.role === "operator") sessionProblem = "";
 		else if (key && key === sessionKey()) {
 			saveSessionKey("");
-			sessionProblem ||= "Your session has ended, perhaps because the gateway restarted. Run `nostr-gateway open` to sign in again.";
+			sessionProblem ||=
+				"Your session has ended, perhaps because the gateway restarted. Run `nostr-gateway open` to sign in again.";
 		}
 	} catch (error) {
 		failure = error;
 	}
 	session.show(overview.role);
-	requests.show({ sites: overview.status?.sites.filter(({ state }) => state === "requested") ?? [], role: overview.role });
+	requests.show({
+		sites: overview.status?.sites.filter(({ state }) => state === "requested") ?? [],
+		role: overview.role,
+	});
 	const before = current?.view;
 	const view = openView();
 	const isDue = !isPeriodic || !view.isCostly || view !== before || number % COSTLY_UPDATE_EVERY === 0;
 	// A slow view must not keep the page from noticing that the gateway is gone.
-	const updated = Promise.resolve(failure || !isDue ? undefined : view.update?.(overview)).catch((error) => (failure = error));
+	const updated = Promise.resolve(failure || !isDue ? undefined : view.update?.(overview)).catch(
+		(error) => (failure = error),
+	);
 	await Promise.race([updated, new Promise((resolve) => setTimeout(resolve, TIMEOUT_MS))]);
 	if (number !== lastUpdate) return;
 	const isGone = failure instanceof Unreachable;
-	health.show(isGone ? ["bad", "not reachable"] : overview.status?.trouble ? ["bad", "has a problem"] : ["good", "running"]);
-	alerts.show(isGone
-		? [["bad", "The gateway does not answer. This page shows what it knew last, and continues when the gateway is back."]]
-		: [...problemsOf(overview.status), ...(failure ? [["warn", messageOf(failure)]] : [])]);
+	health.show(
+		isGone ? ["bad", "not reachable"] : overview.status?.trouble ? ["bad", "has a problem"] : ["good", "running"],
+	);
+	alerts.show(
+		isGone
+			? [
+					[
+						"bad",
+						"The gateway does not answer. This page shows what it knew last, and continues when the gateway is back.",
+					],
+				]
+			: [...problemsOf(overview.status), ...(failure ? [["warn", messageOf(failure)]] : [])],
+	);
 	if (!document.hidden) timer = window.setTimeout(update, UPDATE_MS, true);
 }
 
@@ -163,7 +201,11 @@ async function signIn() {
 
 async function describe() {
 	try {
-		const response = await fetch(base, { headers: { Accept: "application/nostr+json" }, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+		const response = await fetch(base, {
+			headers: { Accept: "application/nostr+json" },
+			cache: "no-store",
+			signal: AbortSignal.timeout(TIMEOUT_MS),
+		});
 		about = { ...about, ...(await response.json()) };
 		fill(byId("name"), about.name);
 	} catch {

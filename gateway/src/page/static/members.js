@@ -4,12 +4,33 @@ import { h, region } from "./dom.js";
 import { bech32, publicKey } from "./keys.js";
 import { person, renameButton, shortKey } from "./people.js";
 import { address, unencrypted } from "./phone.js";
-import { badge, bdi, button, card, checkbox, confirm, dialog, form, keyField, messageOf, muted, notice, p, row, spread, time } from "./widgets.js";
+import {
+	badge,
+	bdi,
+	button,
+	card,
+	checkbox,
+	confirm,
+	dialog,
+	form,
+	keyField,
+	messageOf,
+	muted,
+	notice,
+	p,
+	row,
+	spread,
+	time,
+} from "./widgets.js";
 
 /** @type {(member: Member, all: Member[]) => string}  */
 function label(member, all) {
-	const plain = (/** @type {Member} */ one) => one.is_self ? "This gateway" : one.name ?? (one.is_admin ? "Admin" : "Unnamed");
-	return plain(member) + (all.some((other) => other !== member && plain(other) === plain(member)) ? ` (${member.short_id})` : "");
+	const plain = (/** @type {Member} */ one) =>
+		one.is_self ? "This gateway" : (one.name ?? (one.is_admin ? "Admin" : "Unnamed"));
+	return (
+		plain(member) +
+		(all.some((other) => other !== member && plain(other) === plain(member)) ? ` (${member.short_id})` : "")
+	);
 }
 
 /** @type {(context: Context, top: HTMLElement, side: HTMLElement) => Refresh} */
@@ -20,51 +41,119 @@ export function showMembers({ argument: name, refresh }, top, side) {
 	/** @param {Members} state */
 	function goOn({ members, is_admin }) {
 		const others = members.filter((member) => !member.is_self);
-		confirm("Go on with these members?", "They will get what you write, even if one was removed  without your knowledge.", "Go on", (values) => {
-			const remove = is_admin ? Object.keys(values) : [];
-			return run("confirm", { remove, keep: others.filter(({ id, disputed }) => disputed && !remove.includes(id)).map(({ id }) => id) });
-		}, others.map((member) => {
-			const { id, disputed } = member;
-			const text = [bdi(label(member, members)), disputed && " (was removed before)"];
-			if (is_admin) return checkbox(["Remove ", text, member.is_admin && ", if that machine is lost"], id, { checked: disputed });
-			return disputed ? checkbox(["Keep ", text], id, { required: true }) : p(text);
-		}));
+		confirm(
+			"Go on with these members?",
+			"They will get what you write, even if one was removed  without your knowledge.",
+			"Go on",
+			(values) => {
+				const remove = is_admin ? Object.keys(values) : [];
+				return run("confirm", {
+					remove,
+					keep: others.filter(({ id, disputed }) => disputed && !remove.includes(id)).map(({ id }) => id),
+				});
+			},
+			others.map((member) => {
+				const { id, disputed } = member;
+				const text = [bdi(label(member, members)), disputed && " (was removed before)"];
+				if (is_admin)
+					return checkbox(["Remove ", text, member.is_admin && ", if that machine is lost"], id, { checked: disputed });
+				return disputed ? checkbox(["Keep ", text], id, { required: true }) : p(text);
+			}),
+		);
 	}
-	const share = () => confirm("Stop waiting?", "Answers to unknown notes become public, even if those are private.", "Share them", () => run("confirm", { share_answers: true }));
-	const pause = region((/** @type {Members} */ state) => state.paused || state.members.some((member) => member.disputed) ? [
-		// The rest is for the terminal.
-		notice("warn", messageOf(state.paused?.split(";")[0] ?? "A member says that a removed one is listed again"), "."),
-		button("Go on with these members", () => goOn(state)),
-	] : state.catching_up && [
-		notice("warn", "This topic is catching up. Answers to unknown notes wait."), button("Stop waiting", share),
-	], top);
+	const share = () =>
+		confirm("Stop waiting?", "Answers to unknown notes become public, even if those are private.", "Share them", () =>
+			run("confirm", { share_answers: true }),
+		);
+	const pause = region(
+		(/** @type {Members} */ state) =>
+			state.paused || state.members.some((member) => member.disputed)
+				? [
+						// The rest is for the terminal.
+						notice(
+							"warn",
+							messageOf(state.paused?.split(";")[0] ?? "A member says that a removed one is listed again"),
+							".",
+						),
+						button("Go on with these members", () => goOn(state)),
+					]
+				: state.catching_up && [
+						notice("warn", "This topic is catching up. Answers to unknown notes wait."),
+						button("Stop waiting", share),
+					],
+		top,
+	);
 
 	const list = region((/** @type {Members} */ { members, removals, is_admin }) => [
 		members.map((member) => {
 			const about = label(member, members);
-			const remove = () => confirm(`Remove ${about}?`, "They keep what they have, and get nothing new from members that have heard of this. Open invites end.", "Remove", () => run("remove", { member: member.id }));
-			return h("div", { role: "group", "aria-label": about },
-				spread(h("strong", {}, bdi(about)), !member.is_self && row(renameButton(member, refresh, about), is_admin && button("Remove", remove, { about }))),
+			const remove = () =>
+				confirm(
+					`Remove ${about}?`,
+					"They keep what they have, and get nothing new from members that have heard of this. Open invites end.",
+					"Remove",
+					() => run("remove", { member: member.id }),
+				);
+			return h(
+				"div",
+				{ role: "group", "aria-label": about },
+				spread(
+					h("strong", {}, bdi(about)),
+					!member.is_self && row(renameButton(member, refresh, about), is_admin && button("Remove", remove, { about })),
+				),
 				member.disputed && badge("was removed before", "bad"),
-				!member.is_self && muted(member.online ? "Online" : member.last_seen ? ["Last seen ", time(member.last_seen)] : "Not seen yet",
-					` · ${member.has_secret ? "has" : "may lack"} the current secret`),
-				member.writers.map((npub) => p(person(publicKey(npub)))));
+				!member.is_self &&
+					muted(
+						member.online ? "Online" : member.last_seen ? ["Last seen ", time(member.last_seen)] : "Not seen yet",
+						` · ${member.has_secret ? "has" : "may lack"} the current secret`,
+					),
+				member.writers.map((npub) => p(person(publicKey(npub)))),
+			);
 		}),
-		removals.map((removal) => notice("warn", bdi(removal.name), " is removed. These have not heard of it, and may still send to them: ", bdi(removal.uninformed.join(", ")))),
+		removals.map((removal) =>
+			notice(
+				"warn",
+				bdi(removal.name),
+				" is removed. These have not heard of it, and may still send to them: ",
+				bdi(removal.uninformed.join(", ")),
+			),
+		),
 	]);
 
 	/** @param {string} key */
 	async function allow(key) {
 		const { url } = await run("allow", { origin: bech32("npub", key) });
-		dialog(`Guest in ${name}`, [p(person(key)), p("They add this relay to their app:"), address(url, "guest URL"), url.startsWith("ws:") && unencrypted()]);
+		dialog(`Guest in ${name}`, [
+			p(person(key)),
+			p("They add this relay to their app:"),
+			address(url, "guest URL"),
+			url.startsWith("ws:") && unencrypted(),
+		]);
 	}
-	const guests = region((/** @type {string[]} */ keys) => keys.map((key) => {
-		const about = `guest ${shortKey(key)}`;
-		return spread(person(key), button("URL", () => allow(key), { about }), button("Remove", () => run("disallow", { origin: bech32("npub", key) }), { about }));
-	}));
-	side.append(card("Members", list.element), card("Guests", guests.element,
-		muted("A guest needs only an app. They read and write this topic, with its past, and nothing else."),
-		form([keyField("Guest's public key", true)], "Add guest", ({ key }, element) => allow(publicKey(key)).then(() => element.reset()), "")));
+	const guests = region((/** @type {string[]} */ keys) =>
+		keys.map((key) => {
+			const about = `guest ${shortKey(key)}`;
+			return spread(
+				person(key),
+				button("URL", () => allow(key), { about }),
+				button("Remove", () => run("disallow", { origin: bech32("npub", key) }), { about }),
+			);
+		}),
+	);
+	side.append(
+		card("Members", list.element),
+		card(
+			"Guests",
+			guests.element,
+			muted("A guest needs only an app. They read and write this topic, with its past, and nothing else."),
+			form(
+				[keyField("Guest's public key", true)],
+				"Add guest",
+				({ key }, element) => allow(publicKey(key)).then(() => element.reset()),
+				"",
+			),
+		),
+	);
 	return async () => {
 		/** @type {Members} */
 		const state = await command("topic_members", { name });

@@ -34,22 +34,37 @@ export async function setMuted(key, isMuted) {
 	if (!before) await command("plugin_install", { id: BLOCKLIST });
 	const authors = [...(before ?? []).filter((other) => publicKey(other) !== key), ...(isMuted ? [key] : [])];
 	const { state } = await command("plugin_configure", { id: BLOCKLIST, set: { authors } });
-	if (!state?.ready && isMuted) throw new Error("The author is on the list, but the plugin blocklist does not run. Turn it on under Plugins.");
-	if (state?.ready) await command("plugin_apply", { id: BLOCKLIST }).catch((error) => {
-		throw new Error(`The list is changed, but stored events were not checked (${error.message}). Run: nostr-gateway plugin apply blocklist`);
-	});
+	if (!state?.ready && isMuted)
+		throw new Error("The author is on the list, but the plugin blocklist does not run. Turn it on under Plugins.");
+	if (state?.ready)
+		await command("plugin_apply", { id: BLOCKLIST }).catch((error) => {
+			throw new Error(
+				`The list is changed, but stored events were not checked (${error.message}). Run: nostr-gateway plugin apply blocklist`,
+			);
+		});
 	announceModeration();
 }
 
 /** @type {(key: string, refresh?: Refresh) => void} */
 export function askToBan(key, refresh) {
-	const text = stack(p(person(key)), p("This gateway will refuse their events, and deletes those that it has stored. Other gateways keep theirs. A ban removes no member from a private topic."));
-	confirm(`Ban ${shortKey(key)}?`, text, "Ban and delete", async (values) => {
-		await command("ban", { key, reason: values.reason });
-		toast(`Banned ${shortKey(key)}. You can undo the ban under Moderation.`);
-		announceModeration();
-		await refresh?.();
-	}, [field("Reason (optional)", "reason")]);
+	const text = stack(
+		p(person(key)),
+		p(
+			"This gateway will refuse their events, and deletes those that it has stored. Other gateways keep theirs. A ban removes no member from a private topic.",
+		),
+	);
+	confirm(
+		`Ban ${shortKey(key)}?`,
+		text,
+		"Ban and delete",
+		async (values) => {
+			await command("ban", { key, reason: values.reason });
+			toast(`Banned ${shortKey(key)}. You can undo the ban under Moderation.`);
+			announceModeration();
+			await refresh?.();
+		},
+		[field("Reason (optional)", "reason")],
+	);
 }
 
 /**
@@ -61,8 +76,20 @@ async function report(place, { id, pubkey }, isOfAuthor, type) {
 	const key = await signer().getPublicKey();
 	if (key === pubkey) throw new Error("This is your own note.");
 	const { problem } = await command("topic_moderators", { name: place.topic, add: [key] });
-	await publish(place, REPORT, isOfAuthor ? [["p", pubkey, type]] : [["e", id, type], ["p", pubkey]], "");
-	toast(problem ? `Published, but it has no effect here: ${problem}.` : "Published. You can take it back under Moderation.");
+	await publish(
+		place,
+		REPORT,
+		isOfAuthor
+			? [["p", pubkey, type]]
+			: [
+					["e", id, type],
+					["p", pubkey],
+				],
+		"",
+	);
+	toast(
+		problem ? `Published, but it has no effect here: ${problem}.` : "Published. You can take it back under Moderation.",
+	);
 }
 
 /**
@@ -70,10 +97,19 @@ async function report(place, { id, pubkey }, isOfAuthor, type) {
  * @type {(place: Place, target: {id: string, pubkey: string}, moderator: string) => Promise<void>}
  */
 export async function takeBack(place, { id, pubkey }, moderator) {
-	if ((await signer().getPublicKey()) !== moderator) throw new Error(`Only the moderator can take this back. Switch your extension to ${shortKey(moderator)}.`);
-	const reports = await place.relay.query([{ kinds: [REPORT], authors: [moderator], "#e": [id] }, { kinds: [REPORT], authors: [moderator], "#p": [pubkey] }]);
-	const causes = reports.filter(({ tags }) => tags.some(([name, value]) => name === "e" && value === id) || tags.every(([name]) => name !== "e"));
-	if (causes.length === 0) throw new Error("No report in this topic hides it. Take it back in the client with which you have muted or reported it.");
+	if ((await signer().getPublicKey()) !== moderator)
+		throw new Error(`Only the moderator can take this back. Switch your extension to ${shortKey(moderator)}.`);
+	const reports = await place.relay.query([
+		{ kinds: [REPORT], authors: [moderator], "#e": [id] },
+		{ kinds: [REPORT], authors: [moderator], "#p": [pubkey] },
+	]);
+	const causes = reports.filter(
+		({ tags }) => tags.some(([name, value]) => name === "e" && value === id) || tags.every(([name]) => name !== "e"),
+	);
+	if (causes.length === 0)
+		throw new Error(
+			"No report in this topic hides it. Take it back in the client with which you have muted or reported it.",
+		);
 	await publish(place, 5, [...causes.map((cause) => ["e", cause.id]), ["k", String(REPORT)]], "");
 }
 
@@ -81,32 +117,69 @@ export async function takeBack(place, { id, pubkey }, moderator) {
 export async function askToModerate(place, note) {
 	/** @type {{owners: Owner[]}} */
 	const { owners } = await ownerCommand("list");
-	if (owners.some(({ pubkey }) => pubkey === note.pubkey)) throw new Error("This note is by an owner of this gateway. Their notes are never hidden.");
+	if (owners.some(({ pubkey }) => pubkey === note.pubkey))
+		throw new Error("This note is by an owner of this gateway. Their notes are never hidden.");
 	/** @type {(value: string, title: string, effect: string) => HTMLElement} */
 	const option = (value, title, effect) =>
-		checkbox([h("strong", {}, title), aside(effect)], "action", { type: "radio", value, checked: value === "hide", onchange: adapt });
-	const publishing = h("div", { class: "stack" },
-		checkbox([h("strong", {}, "Publish this as a moderator"), h("span", { class: "muted" },
-			`Your extension signs a report that ${place.isPrivate ? "the members" : "anyone"} can read. It applies in this topic, here and for everyone who has chosen you. You become one of its moderators on this gateway.`)],
-		"publish", { onchange: adapt }));
-	const type = publishing.appendChild(select("Reason", "type", REPORT_TYPES.map((name) => [name, name])));
+		checkbox([h("strong", {}, title), aside(effect)], "action", {
+			type: "radio",
+			value,
+			checked: value === "hide",
+			onchange: adapt,
+		});
+	const publishing = h(
+		"div",
+		{ class: "stack" },
+		checkbox(
+			[
+				h("strong", {}, "Publish this as a moderator"),
+				h(
+					"span",
+					{ class: "muted" },
+					`Your extension signs a report that ${place.isPrivate ? "the members" : "anyone"} can read. It applies in this topic, here and for everyone who has chosen you. You become one of its moderators on this gateway.`,
+				),
+			],
+			"publish",
+			{ onchange: adapt },
+		),
+	);
+	const type = publishing.appendChild(
+		select(
+			"Reason",
+			"type",
+			REPORT_TYPES.map((name) => [name, name]),
+		),
+	);
 	type.hidden = true;
 	function adapt() {
 		const values = new FormData(type.closest("form") ?? undefined);
 		[publishing.hidden, type.hidden] = [values.get("action") === "ban", !values.has("publish")];
 	}
-	confirm("Moderate", stack(p(person(note.pubkey)), muted(excerpt(note.content))), "Apply", async (values) => {
-		if (values.action === "ban") return askToBan(note.pubkey);
-		if (values.publish) await report(place, note, values.action === "mute", values.type);
-		else if (values.action === "mute") await setMuted(note.pubkey, true).then(() => toast("Muted. You can undo it under Moderation."));
-		else await command("hide", { id: note.id }).then(() => toast("Hidden. You can undo it under Moderation."));
-		announceModeration();
-		// A plugin hides the targets of a report just after it is stored.
-		if (values.publish) setTimeout(announceModeration, 500);
-	}, [
-		option("hide", "Hide this note", "It stays stored, but this gateway's clients do not see it."),
-		option("mute", "Mute the author", "Their notes are hidden. Unless you publish it, this uses the plugin blocklist, which also refuses their new events."),
-		place.isPrivate ? muted("They can still read. To end that, remove the member or guest.") : option("ban", "Ban the author", "Their events are deleted here, and new ones are refused."),
-		!!place.topic && publishing,
-	]);
+	confirm(
+		"Moderate",
+		stack(p(person(note.pubkey)), muted(excerpt(note.content))),
+		"Apply",
+		async (values) => {
+			if (values.action === "ban") return askToBan(note.pubkey);
+			if (values.publish) await report(place, note, values.action === "mute", values.type);
+			else if (values.action === "mute")
+				await setMuted(note.pubkey, true).then(() => toast("Muted. You can undo it under Moderation."));
+			else await command("hide", { id: note.id }).then(() => toast("Hidden. You can undo it under Moderation."));
+			announceModeration();
+			// A plugin hides the targets of a report just after it is stored.
+			if (values.publish) setTimeout(announceModeration, 500);
+		},
+		[
+			option("hide", "Hide this note", "It stays stored, but this gateway's clients do not see it."),
+			option(
+				"mute",
+				"Mute the author",
+				"Their notes are hidden. Unless you publish it, this uses the plugin blocklist, which also refuses their new events.",
+			),
+			place.isPrivate
+				? muted("They can still read. To end that, remove the member or guest.")
+				: option("ban", "Ban the author", "Their events are deleted here, and new ones are refused."),
+			!!place.topic && publishing,
+		],
+	);
 }

@@ -7,13 +7,35 @@ import { publicKey } from "./keys.js";
 import { askToBan, mutedAuthors, setMuted, takeBack } from "./moderate.js";
 import { mention, person, shortKey } from "./people.js";
 import { Relay } from "./relay.js";
-import { aside, bdi, button, card, code, columns, form, identifier, keyField, muted, p, row, spread, table, time, toast, topicLink } from "./widgets.js";
+import {
+	aside,
+	bdi,
+	button,
+	card,
+	code,
+	columns,
+	form,
+	identifier,
+	keyField,
+	muted,
+	p,
+	row,
+	spread,
+	table,
+	time,
+	toast,
+	topicLink,
+} from "./widgets.js";
 
 const SHOWN = 100;
 
 /** @type {(hiding: Hiding) => Child} */
 const hiddenBy = ({ topic, plugin, by, reason }) =>
-	p(by ? mention(by) : plugin ? `plugin ${plugin}` : "you", topic !== null && [" in ", topicLink(topic)], reason && aside(": ", bdi(reason)));
+	p(
+		by ? mention(by) : plugin ? `plugin ${plugin}` : "you",
+		topic !== null && [" in ", topicLink(topic)],
+		reason && aside(": ", bdi(reason)),
+	);
 
 /** @type {(context: Context) => Card} */
 function hiddenCard({ overview, refresh }) {
@@ -24,7 +46,11 @@ function hiddenCard({ overview, refresh }) {
 	async function withdraw(event, topic, moderator) {
 		const connection = new AbortController();
 		const isPrivate = overview.status?.topics.some((joined) => joined.name === topic && joined.private) ?? false;
-		await takeBack({ relay: new Relay(topic, connection.signal), topic, isPrivate, isOperator: true }, event, moderator).finally(() => connection.abort());
+		await takeBack(
+			{ relay: new Relay(topic, connection.signal), topic, isPrivate, isOperator: true },
+			event,
+			moderator,
+		).finally(() => connection.abort());
 		toast("Taken back, for everyone who has chosen you.");
 		setTimeout(refresh, 500);
 	}
@@ -33,20 +59,33 @@ function hiddenCard({ overview, refresh }) {
 	function cells(event) {
 		const about = short(event.id);
 		const { topic, by } = event.hidden.find((hiding) => hiding.by && hiding.topic !== null) ?? {};
-		const show = () => command("unhide", { id: event.id }).then(() => (toast("It is shown again, on this gateway."), refresh()));
+		const show = () =>
+			command("unhide", { id: event.id }).then(() => (toast("It is shown again, on this gateway."), refresh()));
 		return [
 			person(event.pubkey),
 			[excerpt(event.content), event.kind !== 1 && muted(`kind ${event.kind}`)],
 			event.hidden.map(hiddenBy),
-			row(button("Show", show, { about }), window.nostr && topic && by && button("Take back", () => withdraw(event, topic, by), { about })),
+			row(
+				button("Show", show, { about }),
+				window.nostr && topic && by && button("Take back", () => withdraw(event, topic, by), { about }),
+			),
 		];
 	}
 	const list = region((/** @type {HiddenPage} */ { total, next, events, page }) => [
-		table(["Author", "Text", "Hidden by", ""], events.map(cells), "Nothing is hidden. Each note in a topic has a button to moderate it."),
-		(page > 0 || next !== null) && row(page > 0 && button("Newer", () => (pages.pop(), refresh())),
-			next !== null && button("Older", () => (pages.push(next), refresh())), muted(`${plural(total, "event")} in all`)),
+		table(
+			["Author", "Text", "Hidden by", ""],
+			events.map(cells),
+			"Nothing is hidden. Each note in a topic has a button to moderate it.",
+		),
+		(page > 0 || next !== null) &&
+			row(
+				page > 0 && button("Newer", () => (pages.pop(), refresh())),
+				next !== null && button("Older", () => (pages.push(next), refresh())),
+				muted(`${plural(total, "event")} in all`),
+			),
 	]);
-	const update = async () => list.show({ ...(await command("hidden", { before: pages.at(-1), limit: 20 })), page: pages.length });
+	const update = async () =>
+		list.show({ ...(await command("hidden", { before: pages.at(-1), limit: 20 })), page: pages.length });
 	return { element: card("Hidden", list.element), update };
 }
 
@@ -54,51 +93,80 @@ function hiddenCard({ overview, refresh }) {
 export function moderation(context) {
 	const { refresh } = context;
 	/** @type {(held: Held, verb: string) => Child} */
-	const decide = ({ event }, verb) => button(verb, async () => {
-		await command("review_decide", { id: event.id, approve: verb === "Approve" });
-		toast(verb === "Approve" ? "Approved." : "Rejected.");
-		await refresh();
-	}, { about: short(event.id) });
+	const decide = ({ event }, verb) =>
+		button(
+			verb,
+			async () => {
+				await command("review_decide", { id: event.id, approve: verb === "Approve" });
+				toast(verb === "Approve" ? "Approved." : "Rejected.");
+				await refresh();
+			},
+			{ about: short(event.id) },
+		);
 	const held = region((/** @type {{lines: Held[], total: number}} */ { lines, total }) => [
-		table(["Author", "Text", "Held by", ""],
+		table(
+			["Author", "Text", "Held by", ""],
 			lines.map((entry) => [
 				[person(entry.event.pubkey), muted(time(entry.received_at))],
 				[noteText(entry.event.content), entry.event.kind !== 1 && muted(`kind ${entry.event.kind}`)],
 				bdi(entry.reason),
 				row(decide(entry, "Approve"), decide(entry, "Reject")),
 			]),
-			"Nothing is waiting. Plugins can hold events for you to decide."),
+			"Nothing is waiting. Plugins can hold events for you to decide.",
+		),
 		total > lines.length && muted(`${number(total - lines.length)} more are waiting.`),
 	]);
 
 	/** @type {(ban: Ban) => Child[]} */
 	function cells({ reason, ...target }) {
-		const shown = target.key ? person(target.key) : target.event ? identifier("note", target.event) : code(target.address ?? target.peer ?? "");
-		const unban = button("Unban", async () => {
-			await command("unban", target);
-			toast("The ban is lifted. Deleted events can come back from neighbors.");
-			await refresh();
-		}, { about: shown.textContent ?? "" });
+		const shown = target.key
+			? person(target.key)
+			: target.event
+				? identifier("note", target.event)
+				: code(target.address ?? target.peer ?? "");
+		const unban = button(
+			"Unban",
+			async () => {
+				await command("unban", target);
+				toast("The ban is lifted. Deleted events can come back from neighbors.");
+				await refresh();
+			},
+			{ about: shown.textContent ?? "" },
+		);
 		return [shown, reason && bdi(reason), unban];
 	}
 	const banned = region((/** @type {{lines: Ban[], total: number}[]} */ lists) => {
 		const more = sum(lists.map(({ lines, total }) => total - lines.length));
 		return [
-			table(["Banned", "Reason", ""], lists.flatMap(({ lines }) => lines.map(cells)), "Nobody is banned."),
+			table(
+				["Banned", "Reason", ""],
+				lists.flatMap(({ lines }) => lines.map(cells)),
+				"Nobody is banned.",
+			),
 			more > 0 && muted(`${number(more)} more; `, code("nostr-gateway banned"), " lists all."),
 		];
 	});
 	const ban = form([keyField("Author to ban")], "Ban", ({ key }, element) =>
-		askToBan(publicKey(key), () => (element.reset(), refresh())));
+		askToBan(publicKey(key), () => (element.reset(), refresh())),
+	);
 	const hidden = hiddenCard(context);
 	const mutes = region((/** @type {string[]} */ keys) => [
-		keys.slice(-SHOWN).map((key) => spread(person(key), button("Unmute", () => setMuted(key, false).then(refresh), { about: shortKey(key) }))),
+		keys.slice(-SHOWN).map((key) =>
+			spread(
+				person(key),
+				button("Unmute", () => setMuted(key, false).then(refresh), { about: shortKey(key) }),
+			),
+		),
 		keys.length > SHOWN && muted(`${number(keys.length - SHOWN)} more are in the settings of the plugin blocklist.`),
 		keys.length === 0 && muted("Nobody is muted."),
 	]);
 	return {
 		title: "Moderation",
-		content: [card("Held for review", held.element), hidden.element, columns(card("Muted here", mutes.element), card("Bans", ban, banned.element))],
+		content: [
+			card("Held for review", held.element),
+			hidden.element,
+			columns(card("Muted here", mutes.element), card("Bans", ban, banned.element)),
+		],
 		isCostly: true,
 		async update() {
 			const [review, bans] = await Promise.all([command("review_list"), command("banned")]);

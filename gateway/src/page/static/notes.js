@@ -12,11 +12,16 @@ const KIND_LABELS = { 1: "", 9: ", chat", 20: ", picture", 1111: ", comment" };
 /** @type {(event: NostrEvent, parts?: NoteParts) => HTMLElement} */
 export function noteItem({ pubkey, created_at, kind, tags, content }, { above, below, openNote, isPrivate } = {}) {
 	const title = kind === 20 && tags.find(([name]) => name === "title")?.[1];
-	return h("li", { class: "note" },
+	return h(
+		"li",
+		{ class: "note" },
 		h("div", { class: "byline" }, person(pubkey), aside(time(created_at), KIND_LABELS[kind] ?? `, kind ${kind}`)),
-		above, title && h("strong", { class: "content", dir: "auto" }, cut(title, 200)),
+		above,
+		title && h("strong", { class: "content", dir: "auto" }, cut(title, 200)),
 		// Outside of its topic, a private note is recognized by being protected (NIP-70).
-		noteText(content, openNote, tags, isPrivate ?? tags.some(([name]) => name === "-")), below);
+		noteText(content, openNote, tags, isPrivate ?? tags.some(([name]) => name === "-")),
+		below,
+	);
 }
 
 /**
@@ -30,10 +35,16 @@ export async function whereabouts(id) {
 	const places = { inbox: "Inbox of", outbox: "Relays of" };
 	const lines = [
 		...(local ? [`Only on this gateway: ${local.text}.`] : []),
-		...topics.map(({ name, neighbors, received, unknown }) => ["Topic ", topicLink(name), neighbors
-			? `: at ${received} of ${plural(neighbors, "neighbor")}${unknown ? `; ${unknown} did not answer` : ""}.`
-			: ": no neighbors now. They get it when they connect."]),
-		...deliveries.map(({ by, to, state, detail }) => `${places[by] ?? "Relay"} ${to}: ${state}${detail ? ` (${detail})` : ""}.`),
+		...topics.map(({ name, neighbors, received, unknown }) => [
+			"Topic ",
+			topicLink(name),
+			neighbors
+				? `: at ${received} of ${plural(neighbors, "neighbor")}${unknown ? `; ${unknown} did not answer` : ""}.`
+				: ": no neighbors now. They get it when they connect.",
+		]),
+		...deliveries.map(
+			({ by, to, state, detail }) => `${places[by] ?? "Relay"} ${to}: ${state}${detail ? ` (${detail})` : ""}.`,
+		),
 	];
 	const isComplete = topics.every(({ neighbors, received }) => received === neighbors);
 	return { lines: lines.length ? lines : ["In no topic. Streams may send it, but no answer is recorded."], isComplete };

@@ -53,22 +53,38 @@ function delivery({ topic, isPrivate }, id) {
 }
 
 /** @type {(place: Place, event: NostrEvent) => void} */
-const askToDelete = (place, { id, kind, pubkey }) => confirm("Delete this note?",
-	`${place.isPrivate ? "The members' gateways delete it too, with its pictures." : "Other gateways are asked to delete it too."} Copies that people saved remain.`,
-	"Delete", async () => {
-		if (await signer().getPublicKey() !== pubkey) throw new Error("Your extension does not have the key that signed this note.");
-		await publish(place, 5, [["e", id], ["k", String(kind)]], "");
-		document.dispatchEvent(new Event("moderated"));
-	});
+const askToDelete = (place, { id, kind, pubkey }) =>
+	confirm(
+		"Delete this note?",
+		`${place.isPrivate ? "The members' gateways delete it too, with its pictures." : "Other gateways are asked to delete it too."} Copies that people saved remain.`,
+		"Delete",
+		async () => {
+			if ((await signer().getPublicKey()) !== pubkey)
+				throw new Error("Your extension does not have the key that signed this note.");
+			await publish(
+				place,
+				5,
+				[
+					["e", id],
+					["k", String(kind)],
+				],
+				"",
+			);
+			document.dispatchEvent(new Event("moderated"));
+		},
+	);
 
 /**
  * Empty unless the author is an owner, or has signed on this page: asking the extension would open a prompt on every visit.
  * @type {(place: Place, event: NostrEvent) => HTMLElement}
  */
 export function ownControls(place, event) {
-	const show = () => element.hasChildNodes() || element.append(
-		button("Delete", () => askToDelete(place, event), { about: cut(event.content, 30), style: "quiet" }),
-		place.topic && place.isOperator ? delivery(place, event.id) : "");
+	const show = () =>
+		element.hasChildNodes() ||
+		element.append(
+			button("Delete", () => askToDelete(place, event), { about: cut(event.content, 30), style: "quiet" }),
+			place.topic && place.isOperator ? delivery(place, event.id) : "",
+		);
 	/** @type {HTMLElement} */
 	const element = h("div", { class: "own", "data-author": event.pubkey, onsigned: show });
 	if (event.pubkey === load("author")) show();

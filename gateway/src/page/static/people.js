@@ -23,7 +23,8 @@ export function startPeople({ pictures }, signal) {
 	mayLoadPictures = pictures === true;
 	/** @type {typeof watch | undefined} */
 	let add;
-	watch = (keys) => (add ??= watcher(new Relay(undefined, signal), (authors) => ({ kinds: [0], authors }), learn))(keys);
+	watch = (keys) =>
+		(add ??= watcher(new Relay(undefined, signal), (authors) => ({ kinds: [0], authors }), learn))(keys);
 }
 
 /**
@@ -44,8 +45,17 @@ export function pictureUrl(address) {
 function cleanName(name) {
 	if (typeof name !== "string") return "";
 	// The joiner stays, because emoji and some scripts need it.
-	const visible = name.slice(0, 200).replace(/\s/g, " ").replace(/(?!\u200d)[\p{Cc}\p{Cf}]/gu, "").replace(/(\p{M}{2})\p{M}+/gu, "$1");
-	const letters = [...visible.replace(/npub1\S*/gi, "").replace(/ +/g, " ").trim()];
+	const visible = name
+		.slice(0, 200)
+		.replace(/\s/g, " ")
+		.replace(/(?!\u200d)[\p{Cc}\p{Cf}]/gu, "")
+		.replace(/(\p{M}{2})\p{M}+/gu, "$1");
+	const letters = [
+		...visible
+			.replace(/npub1\S*/gi, "")
+			.replace(/ +/g, " ")
+			.trim(),
+	];
 	return letters.slice(0, MAX_NAME_CHARS).join("") + (letters.length > MAX_NAME_CHARS ? "…" : "");
 }
 
@@ -58,9 +68,14 @@ function learn({ pubkey, created_at: at, content }) {
 	} catch {
 		// An author without a name.
 	}
-	profiles.set(pubkey, { at, name: cleanName(fields?.display_name) || cleanName(fields?.name), picture: fields?.picture });
+	profiles.set(pubkey, {
+		at,
+		name: cleanName(fields?.display_name) || cleanName(fields?.name),
+		picture: fields?.picture,
+	});
 	if (profiles.size > MAX_PROFILES) profiles.delete(profiles.keys().next().value ?? "");
-	for (const element of document.querySelectorAll(`[data-key="${pubkey}"]`)) draw(/** @type {HTMLElement} */ (element), pubkey);
+	for (const element of document.querySelectorAll(`[data-key="${pubkey}"]`))
+		draw(/** @type {HTMLElement} */ (element), pubkey);
 }
 
 /**
@@ -73,9 +88,12 @@ export function avatar(hex) {
 		const [x, y] = [cell % 3, Math.floor(cell / 3)];
 		return (cells >> cell) & 1 ? [...new Set([x, 4 - x])].map((column) => `M${column} ${y}h1v1h-1z`).join("") : "";
 	});
-	return svg("svg", { class: "avatar", viewBox: "-1.5 -1.5 8 8", "aria-hidden": "true" },
+	return svg(
+		"svg",
+		{ class: "avatar", viewBox: "-1.5 -1.5 8 8", "aria-hidden": "true" },
 		svg("circle", { cx: 2.5, cy: 2.5, r: 4, fill: `hsl(${hue} 55% 40%)` }),
-		svg("path", { d: squares.join(""), fill: `hsl(${hue} 80% 90%)` }));
+		svg("path", { d: squares.join(""), fill: `hsl(${hue} 80% 90%)` }),
+	);
 }
 
 /** @type {(element: HTMLElement, key: string) => HTMLElement} */
@@ -83,8 +101,21 @@ function draw(element, key) {
 	const { name, picture } = profiles.get(key) ?? {};
 	const hasAvatar = element.className === "person";
 	const src = hasAvatar && pictureUrl(picture);
-	const image = src && h("img", { class: "avatar", alt: "", loading: "lazy", src, onerror: () => image && image.replaceWith(avatar(key)) });
-	fill(element, hasAvatar && (image || avatar(key)), name && [h("bdi", { class: "name" }, !hasAvatar && "@", name), " "], identifier("npub", key));
+	const image =
+		src &&
+		h("img", {
+			class: "avatar",
+			alt: "",
+			loading: "lazy",
+			src,
+			onerror: () => image && image.replaceWith(avatar(key)),
+		});
+	fill(
+		element,
+		hasAvatar && (image || avatar(key)),
+		name && [h("bdi", { class: "name" }, !hasAvatar && "@", name), " "],
+		identifier("npub", key),
+	);
 	return element;
 }
 
@@ -117,7 +148,16 @@ export const peerLabel = ({ id, name }) =>
 	h("span", { class: "person" }, name && [h("bdi", { class: "name" }, name), " "], h("code", { title: id }, short(id)));
 
 /** @type {(peer: Named, refresh: Refresh, about?: string) => HTMLElement} */
-export const renameButton = ({ id, name }, refresh, about = short(id)) => button(name ? "Rename" : "Name", () =>
-	confirm(`Name the gateway ${about}`, "Only this gateway knows the name. Leave it empty to remove it.", "Save",
-		(values) => command("peer_name", { peer: id, name: values.name }).then(refresh),
-		[field("Name", "name", { value: name ?? "", maxlength: 40, placeholder: "Ada's laptop" })]), { about });
+export const renameButton = ({ id, name }, refresh, about = short(id)) =>
+	button(
+		name ? "Rename" : "Name",
+		() =>
+			confirm(
+				`Name the gateway ${about}`,
+				"Only this gateway knows the name. Leave it empty to remove it.",
+				"Save",
+				(values) => command("peer_name", { peer: id, name: values.name }).then(refresh),
+				[field("Name", "name", { value: name ?? "", maxlength: 40, placeholder: "Ada's laptop" })],
+			),
+		{ about },
+	);

@@ -5,31 +5,60 @@ import { publicKey } from "./keys.js";
 import { qrCode } from "./pictures.js";
 import { button, code, copyable, field, form, identifier, muted, notice, p, signInNotice, stack } from "./widgets.js";
 
-export const unencrypted = () => notice("warn", "The traffic is not encrypted: others on this network can read and change it, including private topics.");
+export const unencrypted = () =>
+	notice(
+		"warn",
+		"The traffic is not encrypted: others on this network can read and change it, including private topics.",
+	);
 
 /** @type {(url: string, what: string) => Child} */
 export function address(url, what) {
 	const picture = stack();
-	qrCode(url, url).then((image) => fill(picture, image), () => {});
+	qrCode(url, url).then(
+		(image) => fill(picture, image),
+		() => {},
+	);
 	return [copyable(url, what), picture];
 }
 
 /** @type {(phone: Phone, run: (name: string, fields?: object) => Promise<void>) => Child} */
 function portForPhones({ on, urls: [url, ...others], problem, owners }, run) {
 	/** @type {(verb: string) => Child} */
-	const turnOn = (verb) => form(
-		[field(owners.length > 0 ? "Another npub, if the phone uses one" : "The npub that your phone uses", "key", { required: owners.length === 0 })],
-		verb, (values) => run("phone_on", { key: values.key ? publicKey(values.key) : null }));
-	if (!on) return [p("Let your phone connect over this network. Only owners and guests are served, and this key becomes an owner."), turnOn("Turn on"), unencrypted()];
+	const turnOn = (verb) =>
+		form(
+			[
+				field(owners.length > 0 ? "Another npub, if the phone uses one" : "The npub that your phone uses", "key", {
+					required: owners.length === 0,
+				}),
+			],
+			verb,
+			(values) => run("phone_on", { key: values.key ? publicKey(values.key) : null }),
+		);
+	if (!on)
+		return [
+			p("Let your phone connect over this network. Only owners and guests are served, and this key becomes an owner."),
+			turnOn("Turn on"),
+			unencrypted(),
+		];
 	return [
 		problem && notice("warn", `Phones cannot connect: ${problem}.`),
 		url && address(url, "URL for phones"),
-		others.length > 0 && muted("Other addresses of this machine: ", others.map((other) => [code(other), " "])),
+		others.length > 0 &&
+			muted(
+				"Other addresses of this machine: ",
+				others.map((other) => [code(other), " "]),
+			),
 		owners.length > 0
-			? p("Besides guests, only these keys are served: ", owners.map((owner) => [identifier("npub", publicKey(owner)), " "]))
+			? p(
+					"Besides guests, only these keys are served: ",
+					owners.map((owner) => [identifier("npub", publicKey(owner)), " "]),
+				)
 			: notice("warn", "Only guests are served, because there is no owner."),
 		turnOn(url ? "Add key" : "Try again"),
-		url && muted("Add the URL to the relays in Amethyst or Damus. Nos, Nostrord, Chachi, Flotilla and web clients need a wss:// address. A firewall must let the port through."),
+		url &&
+			muted(
+				"Add the URL to the relays in Amethyst or Damus. Nos, Nostrord, Chachi, Flotilla and web clients need a wss:// address. A firewall must let the port through.",
+			),
 		unencrypted(),
 		p(button("Turn off", () => run("phone_off"))),
 	];
@@ -46,7 +75,12 @@ export function phone(overview, isLoopback) {
 	const run = async (name, fields) => view.show(await command(name, fields));
 	const view = region((/** @type {Phone} */ state) => portForPhones(state, run));
 	return {
-		content: [publicUrl && address(publicUrl, "public URL"), isOperator ? [publicUrl && h("h3", {}, "In this network only"), view.element] : !publicUrl && signInNotice("connect a phone")],
+		content: [
+			publicUrl && address(publicUrl, "public URL"),
+			isOperator
+				? [publicUrl && h("h3", {}, "In this network only"), view.element]
+				: !publicUrl && signInNotice("connect a phone"),
+		],
 		update: async () => (isOperator ? run("phone_status") : undefined),
 	};
 }

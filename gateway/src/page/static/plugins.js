@@ -2,7 +2,28 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { cut, number } from "./format.js";
-import { badge, button, card, checkbox, code, confirm, copyable, dialog, link, messageOf, muted, notice, p, row, signInNotice, spread, stack, table, time, toast } from "./widgets.js";
+import {
+	badge,
+	button,
+	card,
+	checkbox,
+	code,
+	confirm,
+	copyable,
+	dialog,
+	link,
+	messageOf,
+	muted,
+	notice,
+	p,
+	row,
+	signInNotice,
+	spread,
+	stack,
+	table,
+	time,
+	toast,
+} from "./widgets.js";
 
 /** @type {Record<string, [string, string]>} */
 const STATES = { ready: ["on", "good"], disabled: ["off", "muted"] };
@@ -42,7 +63,11 @@ const OPTIONS = {
 };
 
 /** @type {(counts: Record<string, number>) => string} */
-const tally = (counts) => Object.entries(counts).filter(([, count]) => count > 0).map(([name, count]) => `${ACTIONS[name] ?? name}: ${number(count)}`).join(", ") || "none yet";
+const tally = (counts) =>
+	Object.entries(counts)
+		.filter(([, count]) => count > 0)
+		.map(([name, count]) => `${ACTIONS[name] ?? name}: ${number(count)}`)
+		.join(", ") || "none yet";
 
 /** @type {(grants: string[]) => string} */
 const mayDo = (grants) => grants.map((grant) => GRANTS[grant] ?? `use “${grant}”`).join("; ");
@@ -52,70 +77,135 @@ async function editSettings(id, refresh) {
 	/** @type {PluginSettings} */
 	const { schema, values, hidden, editable } = await command("plugin_settings", { id });
 	if (!editable || !schema) {
-		dialog(`Settings of ${id}`, p("The page cannot change a program, or a plugin without a schema. Use ", code(`nostr-gateway plugin config ${id}`), "."));
+		dialog(
+			`Settings of ${id}`,
+			p(
+				"The page cannot change a program, or a plugin without a schema. Use ",
+				code(`nostr-gateway plugin config ${id}`),
+				".",
+			),
+		);
 		return;
 	}
 	// Loaded on demand, to keep a first visit small.
 	const { fieldsOf } = await import("./schema.js");
 	const { elements, changes } = fieldsOf(schema, values, hidden);
-	confirm(`Settings of ${id}`, muted("They apply at once, to new events."), "Save", async () => {
-		const changed = changes();
-		const unset = Object.keys(changed).filter((key) => changed[key] === undefined);
-		const { state } = await command("plugin_configure", { id, set: changed, unset });
-		await refresh();
-		toast(state?.broken ? `Saved, but ${id} does not run: ${state.broken.cause}` : `Saved the settings of ${id}.`);
-	}, elements);
+	confirm(
+		`Settings of ${id}`,
+		muted("They apply at once, to new events."),
+		"Save",
+		async () => {
+			const changed = changes();
+			const unset = Object.keys(changed).filter((key) => changed[key] === undefined);
+			const { state } = await command("plugin_configure", { id, set: changed, unset });
+			await refresh();
+			toast(state?.broken ? `Saved, but ${id} does not run: ${state.broken.cause}` : `Saved the settings of ${id}.`);
+		},
+		elements,
+	);
 }
 
 /** @type {(id: string, refresh: Refresh) => Promise<void>} */
 async function editOptions(id, refresh) {
-	const { applies_to, limits, order, on_failure, dry_run, timer_s, download_interval_s } = await command("plugin_show", { id });
+	const { applies_to, limits, order, on_failure, dry_run, timer_s, download_interval_s } = await command(
+		"plugin_show",
+		{ id },
+	);
 	if (!applies_to) throw new Error(`the manifest of ${id} cannot be read`);
 	const values = { ...applies_to, ...limits, order, on_failure, shadow: dry_run, timer_s, download_interval_s };
 	// A program has fewer limits, and few plugins have intervals.
 	const properties = Object.fromEntries(Object.entries(OPTIONS).filter(([key]) => values[key] !== undefined));
 	const { fieldsOf } = await import("./schema.js");
 	const { elements, changes } = fieldsOf({ properties }, values, []);
-	confirm(`Options of ${id}`, muted("They apply at once, and updates keep them."), "Save", async () => {
-		const set = changes();
-		for (const key in set) if (set[key] === undefined) throw new Error(`Check ${key}: it needs a value`);
-		if (Object.keys(set).length) await command("plugin_set", { id, set });
-		await refresh();
-		toast(`Saved the options of ${id}.`);
-	}, elements);
+	confirm(
+		`Options of ${id}`,
+		muted("They apply at once, and updates keep them."),
+		"Save",
+		async () => {
+			const set = changes();
+			for (const key in set) if (set[key] === undefined) throw new Error(`Check ${key}: it needs a value`);
+			if (Object.keys(set).length) await command("plugin_set", { id, set });
+			await refresh();
+			toast(`Saved the options of ${id}.`);
+		},
+		elements,
+	);
 }
 
 /** @type {(entry: PluginLogEntry) => Child} */
-const logEntry = ({ at, action, shadow, text, case: input }) => h("div", {},
-	row(time(at), badge((shadow && !["failed", "output"].includes(action) ? "would " : "") + (ACTIONS[action] ?? action), action === "failed" ? "bad" : "muted")),
-	h("p", { class: "content" }, text),
-	input?.event && h("details", {},
-		h("summary", { class: "content" }, `Kind ${input.event.kind}: ${cut(input.event.content.replace(/\s+/g, " "), 140)}`),
-		copyable(JSON.stringify(input), "event")));
+const logEntry = ({ at, action, shadow, text, case: input }) =>
+	h(
+		"div",
+		{},
+		row(
+			time(at),
+			badge(
+				(shadow && !["failed", "output"].includes(action) ? "would " : "") + (ACTIONS[action] ?? action),
+				action === "failed" ? "bad" : "muted",
+			),
+		),
+		h("p", { class: "content" }, text),
+		input?.event &&
+			h(
+				"details",
+				{},
+				h(
+					"summary",
+					{ class: "content" },
+					`Kind ${input.event.kind}: ${cut(input.event.content.replace(/\s+/g, " "), 140)}`,
+				),
+				copyable(JSON.stringify(input), "event"),
+			),
+	);
 
 /** @type {(id: string) => Promise<void>} */
 async function showLog(id) {
-	const log = region((/** @type {PluginLog} */ { totals, entries }) => [p(`Since the start: ${tally(totals)}.`), entries.map(logEntry).reverse()]);
+	const log = region((/** @type {PluginLog} */ { totals, entries }) => [
+		p(`Since the start: ${tally(totals)}.`),
+		entries.map(logEntry).reverse(),
+	]);
 	const load = async (failed = false) => log.show(await command("plugin_log", { id, failed, limit: MAX_LOG_ENTRIES }));
 	await load();
-	dialog(`Log of ${id}`, stack(
-		muted(`The latest ${MAX_LOG_ENTRIES} entries, without direct messages and personal events. A copied event is a line for `, code("plugin test --events"), "."),
-		row(button("All", load), button("Only failures", () => load(true))),
-		log.element));
+	dialog(
+		`Log of ${id}`,
+		stack(
+			muted(
+				`The latest ${MAX_LOG_ENTRIES} entries, without direct messages and personal events. A copied event is a line for `,
+				code("plugin test --events"),
+				".",
+			),
+			row(
+				button("All", load),
+				button("Only failures", () => load(true)),
+			),
+			log.element,
+		),
+	);
 }
 
 /** @type {(plugin: Shipped, refresh: Refresh) => void} */
 function askToInstall({ id, description, grants, optional_grants, notices }, refresh) {
 	const text = `${messageOf(description).replace(/\.$/, "")}. It runs in a sandbox${grants.length ? `, and may ${mayDo(grants)}` : ""}.`;
-	confirm(`Install ${id}?`, text, "Install", async (values) => {
-		await command("plugin_install", { id, optional_grants: "optional" in values, shadow: "shadow" in values });
-		toast(`Installed ${id}.`);
-		await refresh();
-	}, [
-		notices.length > 0 && notice("warn", notices.map((line) => `${messageOf(line)}. `)),
-		optional_grants.length > 0 && checkbox(`For some settings, it must also ${mayDo(optional_grants)}`, "optional", { checked: true }),
-		checkbox("Shadow mode: only log what it would do", "shadow"),
-	]);
+	confirm(
+		`Install ${id}?`,
+		text,
+		"Install",
+		async (values) => {
+			await command("plugin_install", { id, optional_grants: "optional" in values, shadow: "shadow" in values });
+			toast(`Installed ${id}.`);
+			await refresh();
+		},
+		[
+			notices.length > 0 &&
+				notice(
+					"warn",
+					notices.map((line) => `${messageOf(line)}. `),
+				),
+			optional_grants.length > 0 &&
+				checkbox(`For some settings, it must also ${mayDo(optional_grants)}`, "optional", { checked: true }),
+			checkbox("Shadow mode: only log what it would do", "shadow"),
+		],
+	);
 }
 
 /** @type {ViewFactory} */
@@ -128,48 +218,98 @@ export function plugins({ overview, refresh }) {
 		const [text, tone] = STATES[name] ?? [name, "bad"];
 		const isOff = name === "disabled";
 		/** @type {(verb: string, request: string, target?: string) => Child} */
-		const switchTo = (verb, request, target) => target && sandboxed !== false && button(verb, async () => {
-			await command(request, { id });
-			toast(`${id} is now at version ${target}.`);
-			await refresh();
-		}, { about: id });
-		const toggle = button(isOff ? "Turn on" : "Turn off", async () => {
-			await command(isOff ? "plugin_enable" : "plugin_disable", { id });
-			toast(isOff ? `${id} is on.` : `${id} is off. Events pass it unchecked.`);
-			await refresh();
-		}, { about: id });
+		const switchTo = (verb, request, target) =>
+			target &&
+			sandboxed !== false &&
+			button(
+				verb,
+				async () => {
+					await command(request, { id });
+					toast(`${id} is now at version ${target}.`);
+					await refresh();
+				},
+				{ about: id },
+			);
+		const toggle = button(
+			isOff ? "Turn on" : "Turn off",
+			async () => {
+				await command(isOff ? "plugin_enable" : "plugin_disable", { id });
+				toast(isOff ? `${id} is on.` : `${id} is off. Events pass it unchecked.`);
+				await refresh();
+			},
+			{ about: id },
+		);
 		return [
 			[id, muted(version), outdated && badge("outdated", "warn")],
-			[badge(text, tone), dry_run && [" ", badge("shadow mode", "warn")], cause && muted(cause), passes_all && h("p", { class: "warn" }, `${messageOf(passes_all)}.`), update && muted(`The new version does not run: ${update}`)],
+			[
+				badge(text, tone),
+				dry_run && [" ", badge("shadow mode", "warn")],
+				cause && muted(cause),
+				passes_all && h("p", { class: "warn" }, `${messageOf(passes_all)}.`),
+				update && muted(`The new version does not run: ${update}`),
+			],
 			tally(calls),
-			isOperator && row(
-				button("Settings", () => editSettings(id, refresh), { about: id }),
-				button("Options", () => editOptions(id, refresh), { about: id }),
-				button("Log", () => showLog(id), { about: id }),
-				switchTo("Update", "plugin_update", outdated),
-				switchTo("Roll back", "plugin_rollback", previous),
-				toggle),
+			isOperator &&
+				row(
+					button("Settings", () => editSettings(id, refresh), { about: id }),
+					button("Options", () => editOptions(id, refresh), { about: id }),
+					button("Log", () => showLog(id), { about: id }),
+					switchTo("Update", "plugin_update", outdated),
+					switchTo("Roll back", "plugin_rollback", previous),
+					toggle,
+				),
 		];
 	}
 	const list = region((/** @type {Parameters<typeof cells>[0][]} */ all) =>
-		table(["Plugin", "State", "Verdicts since the start", ""], all.map(cells), "No plugin is installed, so all valid events pass."));
+		table(
+			["Plugin", "State", "Verdicts since the start", ""],
+			all.map(cells),
+			"No plugin is installed, so all valid events pass.",
+		),
+	);
 	const shipped = region((/** @type {Shipped[]} */ all) => [
-		all.map((plugin) => spread(h("div", {}, h("strong", {}, plugin.id), muted(messageOf(plugin.description))), button("Install", () => askToInstall(plugin, refresh), { about: plugin.id }))),
-		muted(all.length === 0 && "All are installed. ", "Others are installed on the command line, with ", code("nostr-gateway plugin add"), "."),
+		all.map((plugin) =>
+			spread(
+				h("div", {}, h("strong", {}, plugin.id), muted(messageOf(plugin.description))),
+				button("Install", () => askToInstall(plugin, refresh), { about: plugin.id }),
+			),
+		),
+		muted(
+			all.length === 0 && "All are installed. ",
+			"Others are installed on the command line, with ",
+			code("nostr-gateway plugin add"),
+			".",
+		),
 	]);
 	return {
 		title: "Plugins",
 		content: [
-			card("In the order in which they decide", list.element, isOperator && muted("What they reject is under ", link("refused", "Refused"), ", what they hold or hide under ", link("moderation", "Moderation"), ".")),
+			card(
+				"In the order in which they decide",
+				list.element,
+				isOperator &&
+					muted(
+						"What they reject is under ",
+						link("refused", "Refused"),
+						", what they hold or hide under ",
+						link("moderation", "Moderation"),
+						".",
+					),
+			),
 			isOperator && card("Shipped with the gateway", shipped.element),
 			!isOperator && signInNotice("install and change plugins"),
 		],
 		async update({ status }) {
 			// A plugin may have been removed since the status was read.
-			const shown = (status?.plugins ?? []).map(async (plugin) =>
-				({ ...plugin, calls: (await command("plugin_show", { id: plugin.id }).catch(() => ({}))).calls ?? {} }));
+			const shown = (status?.plugins ?? []).map(async (plugin) => ({
+				...plugin,
+				calls: (await command("plugin_show", { id: plugin.id }).catch(() => ({}))).calls ?? {},
+			}));
 			list.show(await Promise.all(shown));
-			if (isOperator) shipped.show((await command("plugin_shipped")).plugins.filter((/** @type {Shipped} */ plugin) => !plugin.installed));
+			if (isOperator)
+				shipped.show(
+					(await command("plugin_shipped")).plugins.filter((/** @type {Shipped} */ plugin) => !plugin.installed),
+				);
 		},
 	};
 }

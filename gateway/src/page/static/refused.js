@@ -6,7 +6,12 @@ import { person } from "./people.js";
 import { badge, bdi, card, field, form, identifier, muted, p, select, table, time } from "./widgets.js";
 
 const SHOWN = 100;
-const PERIODS = [["86400", "Last 24 hours"], ["3600", "Last hour"], ["604800", "Last 7 days"], ["", "All that are kept"]];
+const PERIODS = [
+	["86400", "Last 24 hours"],
+	["3600", "Last hour"],
+	["604800", "Last 7 days"],
+	["", "All that are kept"],
+];
 /** @type {Strings} */
 const CAUSES = {
 	plugin: "rejected by a plugin",
@@ -22,7 +27,17 @@ const CAUSES = {
 	error: "gateway failure",
 };
 /** @type {Record<number, string>} */
-const KINDS = { 0: "profile", 1: "note", 3: "follow list", 4: "direct message", 5: "deletion", 6: "repost", 7: "reaction", 1059: "direct message", 30023: "article" };
+const KINDS = {
+	0: "profile",
+	1: "note",
+	3: "follow list",
+	4: "direct message",
+	5: "deletion",
+	6: "repost",
+	7: "reaction",
+	1059: "direct message",
+	30023: "article",
+};
 
 /** @type {(refusal: Pick<Refusal, "cause" | "plugin" | "reason">) => Child} */
 function why({ cause, plugin, reason }) {
@@ -31,7 +46,9 @@ function why({ cause, plugin, reason }) {
 	return [
 		p(badge(CAUSES[cause] ?? cause, "warn")),
 		bdi(plugin && `${plugin}: `, text),
-		cause === "limit" && text.startsWith("created_at") && muted("The clock of the author's device or of this machine may be wrong."),
+		cause === "limit" &&
+			text.startsWith("created_at") &&
+			muted("The clock of the author's device or of this machine may be wrong."),
 	];
 }
 
@@ -41,25 +58,43 @@ export function refused({ overview }) {
 	let search = { period: PERIODS[0][0] };
 	let now = overview.now;
 	const summary = region((/** @type {Child} */ sentences) => sentences, h("p", { class: "muted", role: "status" }));
-	const list = region((/** @type {Refusal[]} */ all) => all.length > 0 && table(
-		["Time", "Why", "Author", "Event", "From"],
-		all.map(({ at, id, author, kind, verified, source, ...rest }) => [
-			time(at),
-			why(rest),
-			author ? (verified ? person(author) : [identifier("npub", author), muted("signature not checked")]) : "unknown",
-			[id && identifier("note", id), kind !== null && muted(KINDS[kind] ?? `kind ${kind}`)],
-			bdi(source),
-		]), ""));
+	const list = region(
+		(/** @type {Refusal[]} */ all) =>
+			all.length > 0 &&
+			table(
+				["Time", "Why", "Author", "Event", "From"],
+				all.map(({ at, id, author, kind, verified, source, ...rest }) => [
+					time(at),
+					why(rest),
+					author
+						? verified
+							? person(author)
+							: [identifier("npub", author), muted("signature not checked")]
+						: "unknown",
+					[id && identifier("note", id), kind !== null && muted(KINDS[kind] ?? `kind ${kind}`)],
+					bdi(source),
+				]),
+				"",
+			),
+	);
 
 	/** @type {(values: Strings) => Promise<void>} */
 	async function load(values) {
 		const { period, author, id, cause } = values;
 		const since = period ? now - Number(period) : undefined;
-		const { refusals, max_refusals, dropped } = await command("refused", { since, author: author || undefined, id: id || undefined, cause: cause || undefined, limit: SHOWN });
+		const { refusals, max_refusals, dropped } = await command("refused", {
+			since,
+			author: author || undefined,
+			id: id || undefined,
+			cause: cause || undefined,
+			limit: SHOWN,
+		});
 		// The user has searched for something else in the meantime.
 		if (values !== search) return;
 		summary.show([
-			refusals.length === SHOWN ? `The newest ${SHOWN} refusals. Narrow the search to see older ones.` : `${plural(refusals.length, "refusal")}.`,
+			refusals.length === SHOWN
+				? `The newest ${SHOWN} refusals. Narrow the search to see older ones.`
+				: `${plural(refusals.length, "refusal")}.`,
 			max_refusals === 0 && " Recording is off (storage.max_refusals).",
 			dropped > 0 && ` ${number(dropped)} could not be recorded.`,
 		]);
@@ -84,7 +119,9 @@ export function refused({ overview }) {
 	return {
 		title: "Refused events",
 		content: [
-			p("Why an event was not stored. The gateway keeps who sent it and the reason, but not its text. If it was refused before its signature was checked, the author is only what the sender claimed."),
+			p(
+				"Why an event was not stored. The gateway keeps who sent it and the reason, but not its text. If it was refused before its signature was checked, the author is only what the sender claimed.",
+			),
 			card("Search", form(fields, "Search", find), summary.element, list.element),
 		],
 		update(latest) {

@@ -103,7 +103,11 @@ export class Relay {
 		let [end, timer] = [() => {}, 0];
 		const answered = new Promise((resolve, reject) => {
 			timer = window.setTimeout(() => reject(new Unreachable()), ANSWER_MS);
-			end = this.subscribe(filter, { event: (event) => events.push(event), stored: () => resolve(events), closed: (reason) => reject(new Error(`Refused: ${reason}`)) });
+			end = this.subscribe(filter, {
+				event: (event) => events.push(event),
+				stored: () => resolve(events),
+				closed: (reason) => reject(new Error(`Refused: ${reason}`)),
+			});
 		});
 		return answered.finally(() => (end(), clearTimeout(timer)));
 	}
@@ -116,7 +120,8 @@ export class Relay {
 	publish(event, type = "EVENT") {
 		const answered = new Promise((resolve, reject) => {
 			// The user may take long to let the extension authenticate.
-			const expire = () => (type === "EVENT" && this.#isAuthenticating ? void setTimeout(expire, ANSWER_MS) : reject(new Unreachable()));
+			const expire = () =>
+				type === "EVENT" && this.#isAuthenticating ? void setTimeout(expire, ANSWER_MS) : reject(new Unreachable());
 			setTimeout(expire, ANSWER_MS);
 			this.#unanswered.set(event.id, {
 				message: [type, event],
@@ -135,7 +140,10 @@ export class Relay {
 
 	/** Authenticates with the key of the user's extension. */
 	async authenticate() {
-		const tags = [["relay", this.#url], ["challenge", this.#challenge]];
+		const tags = [
+			["relay", this.#url],
+			["challenge", this.#challenge],
+		];
 		const event = { kind: 22242, created_at: Math.floor(Date.now() / 1000), tags, content: "" };
 		this.#hasTried = this.#isAuthenticating = true;
 		try {
@@ -170,12 +178,20 @@ export function watcher(relay, filterFor, receive, { limitEach, forget } = {}) {
 		}
 		const previous = end;
 		// Events that were stored before this subscription began may still be on their way to the previous one.
-		end = relay.subscribe({ ...filterFor([...watched]), limit: 0 }, { event: receive, stored: () => setTimeout(previous, OVERLAP_MS), closed: previous });
+		end = relay.subscribe(
+			{ ...filterFor([...watched]), limit: 0 },
+			{ event: receive, stored: () => setTimeout(previous, OVERLAP_MS), closed: previous },
+		);
 		while (pending.length > 0) {
 			const batch = pending.splice(0, limitEach ? MAX_FILTERS : MAX_WATCHED);
-			const filters = limitEach ? batch.map((value) => ({ ...filterFor([value]), limit: limitEach })) : filterFor(batch);
+			const filters = limitEach
+				? batch.map((value) => ({ ...filterFor([value]), limit: limitEach }))
+				: filterFor(batch);
 			// After a failure, the next use of a value asks again.
-			relay.query(filters).then((events) => events.forEach(receive), () => batch.forEach((value) => watched.delete(value)));
+			relay.query(filters).then(
+				(events) => events.forEach(receive),
+				() => batch.forEach((value) => watched.delete(value)),
+			);
 		}
 	}
 	return (values) => {

@@ -12,15 +12,32 @@ async function change({ origin, topic }, isAllowed, refresh) {
 /** @type {(site: Site, role: Role, refresh: Refresh) => Child} */
 export function siteRequest(site, role, refresh) {
 	const about = `${site.origin} in ${site.topic}`;
-	return notice("warn", code(site.origin), " wants to use ", bdi(site.topic), ". It could then read the whole topic, and write to it. ",
+	return notice(
+		"warn",
+		code(site.origin),
+		" wants to use ",
+		bdi(site.topic),
+		". It could then read the whole topic, and write to it. ",
 		role === "operator"
-			? [button("Allow", () => change(site, true, refresh), { about }), " ", button("Dismiss", () => change(site, false, refresh), { about })]
-			: ["To answer, sign in with ", code("nostr-gateway open"), "."]);
+			? [
+					button("Allow", () => change(site, true, refresh), { about }),
+					" ",
+					button("Dismiss", () => change(site, false, refresh), { about }),
+				]
+			: ["To answer, sign in with ", code("nostr-gateway open"), "."],
+	);
 }
 
 /** @type {(sites: Site[], role: Role, refresh: Refresh) => Child} */
 export function allowedSites(sites, role, refresh) {
-	if (sites.length === 0) return muted("Apps on this machine can use this topic. For a web client, open the URL in it; its request then appears at the top of this page.");
-	return sites.map((site) => row([code(site.origin), " may use this topic."],
-		role === "operator" && button("Disallow", () => change(site, false, refresh), { about: site.origin })));
+	if (sites.length === 0)
+		return muted(
+			"Apps on this machine can use this topic. For a web client, open the URL in it; its request then appears at the top of this page.",
+		);
+	return sites.map((site) =>
+		row(
+			[code(site.origin), " may use this topic."],
+			role === "operator" && button("Disallow", () => change(site, false, refresh), { about: site.origin }),
+		),
+	);
 }

@@ -9,11 +9,28 @@ import { person } from "./people.js";
 import { phone } from "./phone.js";
 import { Relay, allowAuthentication } from "./relay.js";
 import { timelineCard } from "./timeline.js";
-import { card, choices, columns, copyable, facts, form, link, muted, notice, p, signInNotice, stack, topicLink } from "./widgets.js";
+import {
+	card,
+	choices,
+	columns,
+	copyable,
+	facts,
+	form,
+	link,
+	muted,
+	notice,
+	p,
+	signInNotice,
+	stack,
+	topicLink,
+} from "./widgets.js";
 
 /** @type {[string, string][]} */
 const RECIPES = [
-	["Jumble", "Settings → Relays → Read & Write Relays → Add, then Save. Turn on Settings → System → “Allow insecure connections”. Leave “Protected” off, except in private topics."],
+	[
+		"Jumble",
+		"Settings → Relays → Read & Write Relays → Add, then Save. Turn on Settings → System → “Allow insecure connections”. Leave “Protected” off, except in private topics.",
+	],
 	["noStrudel", "Settings → Mailboxes → add it to the outbox and the inbox relays."],
 	["Snort", "Settings → Relays → Add, then Save. “Use Local Relay” is only a cache."],
 	["Notedeck", "Settings → Configure relays → Add relay."],
@@ -26,32 +43,78 @@ const LOOPBACK = /^(localhost|127\.[\d.]+|\[::1\])$/;
 export function start(context) {
 	const { overview, description } = context;
 	const isLoopback = LOOPBACK.test(base.hostname);
-	const owners = region((/** @type {Owner[]} */ all) => all.length
-		? [all.map(({ pubkey }) => p(person(pubkey))), all.filter((owner) => owner.unfetched_messages > 0).map(unfetched), p(link("owners", "See where your notes went"))]
-		: [p("You can also become an owner without a timeline. An owner's notes are shared at once and kept forever, and so are old versions of their follow list."), addOwnerForm(context)]);
+	const owners = region((/** @type {Owner[]} */ all) =>
+		all.length
+			? [
+					all.map(({ pubkey }) => p(person(pubkey))),
+					all.filter((owner) => owner.unfetched_messages > 0).map(unfetched),
+					p(link("owners", "See where your notes went")),
+				]
+			: [
+					p(
+						"You can also become an owner without a timeline. An owner's notes are shared at once and kept forever, and so are old versions of their follow list.",
+					),
+					addOwnerForm(context),
+				],
+	);
 	const timeline = overview.role === "operator" ? timelineCard(context) : undefined;
 	const test = testNote(context);
 	const phones = phone(overview, isLoopback);
 	const phoneCard = card("On your phone", phones.content);
-	const connect = card("Add this relay to your client",
+	const connect = card(
+		"Add this relay to your client",
 		copyable(clientUrl(), "relay URL"),
-		h("details", { open: true }, h("summary", {}, "Where it goes"), facts(RECIPES),
-			muted("Coracle, Gossip and Primal cannot publish to a local relay. Chrome, Edge and Firefox may ask whether a web client may reach this device: allow it. In Brave, turn Shields off for the site. Safari blocks it: use another browser, an app, or a wss:// address.")));
+		h(
+			"details",
+			{ open: true },
+			h("summary", {}, "Where it goes"),
+			facts(RECIPES),
+			muted(
+				"Coracle, Gossip and Primal cannot publish to a local relay. Chrome, Edge and Firefox may ask whether a web client may reach this device: allow it. In Brave, turn Shields off for the site. Safari blocks it: use another browser, an app, or a wss:// address.",
+			),
+		),
+	);
 	return {
 		title: "Get started",
 		content: [
 			base.hostname === "localhost"
-				? notice("", "Use ", h("a", { href: clientUrl().replace("ws", "http") }, "127.0.0.1"), " instead of localhost, here and in your client. Clients take localhost for a cache, so the gateway does not share what they write there.")
+				? notice(
+						"",
+						"Use ",
+						h("a", { href: clientUrl().replace("ws", "http") }, "127.0.0.1"),
+						" instead of localhost, here and in your client. Clients take localhost for a cache, so the gateway does not share what they write there.",
+					)
 				: description && p(description),
 			overview.role === "local" && signInNotice("turn on your timeline, or choose the owner"),
 			timeline
 				? columns(stack(timeline.element, card("Owner", owners.element)), stack(connect, test.element))
 				: columns(connect, stack(test.element, overview.role === "visitor" && phoneCard)),
-			overview.role !== "visitor" && columns(stack(
-				card("A second machine", p("Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, open the topic under ", link("topics", "Topics"), ", and give the other gateway its link.")),
-				card("A private conversation", p("Create a private topic under ", link("topics", "Topics"), ", and give your friend an invite. You can both write on this page, with a browser extension that signs."))),
-			phoneCard),
-			overview.role === "visitor" && [card("Latest notes", feed(new Relay(undefined, context.signal), context.signal, { hasSearch: true }).element), signInNotice("manage this gateway")],
+			overview.role !== "visitor" &&
+				columns(
+					stack(
+						card(
+							"A second machine",
+							p(
+								"Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, open the topic under ",
+								link("topics", "Topics"),
+								", and give the other gateway its link.",
+							),
+						),
+						card(
+							"A private conversation",
+							p(
+								"Create a private topic under ",
+								link("topics", "Topics"),
+								", and give your friend an invite. You can both write on this page, with a browser extension that signs.",
+							),
+						),
+					),
+					phoneCard,
+				),
+			overview.role === "visitor" && [
+				card("Latest notes", feed(new Relay(undefined, context.signal), context.signal, { hasSearch: true }).element),
+				signInNotice("manage this gateway"),
+			],
 		],
 		async update({ status }) {
 			test.offer(status?.topics.map((topic) => topic.name) ?? []);
@@ -86,7 +149,11 @@ function testNote({ overview, signal }) {
 		const remark = await new Relay(topic, connections).publish(event);
 		step("Stored", topic !== undefined && [" in ", topicLink(topic)], remark ? ` (${remark}).` : ".");
 		const problem = await arrived;
-		step(problem ? `It could not be read back: ${problem}.${problem.startsWith("auth") ? " This needs a browser extension that signs." : ""}` : `Read back, as your client would, after ${Math.ceil(performance.now() - began)} ms.`);
+		step(
+			problem
+				? `It could not be read back: ${problem}.${problem.startsWith("auth") ? " This needs a browser extension that signs." : ""}`
+				: `Read back, as your client would, after ${Math.ceil(performance.now() - began)} ms.`,
+		);
 		if (overview.role !== "operator") return;
 		const places = step("Asking the neighbors…");
 		for (let attempt = 0; attempt < 5 && !signal.aborted; attempt++) {
@@ -104,7 +171,12 @@ function testNote({ overview, signal }) {
 		return run(topic, connections.signal).finally(() => connections.abort());
 	});
 	return {
-		element: card("Try it", publish, steps, muted("The note is signed with a throwaway key. Everyone in the topic can read it for ten minutes.")),
+		element: card(
+			"Try it",
+			publish,
+			steps,
+			muted("The note is signed with a throwaway key. Everyone in the topic can read it for ten minutes."),
+		),
 		offer(names) {
 			const chosen = select.value || "global";
 			topics.show(names);

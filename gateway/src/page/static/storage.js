@@ -37,5 +37,6 @@ export function deleteSaved() {
 /** @type {(key: string, max: number) => {has: (id: string) => boolean, add: (ids: string[]) => void}} The most recently added ids. */
 export const savedIds = (key, max) => ({
 	has: (id) => load(key).includes(id.slice(-12)),
-	add: (ids) => save(key, [...new Set([...ids.map((id) => id.slice(-12)), ...load(key).split(" ")])].slice(0, max).join(" ")),
+	add: (ids) =>
+		save(key, [...new Set([...ids.map((id) => id.slice(-12)), ...load(key).split(" ")])].slice(0, max).join(" ")),
 });

@@ -2,11 +2,32 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { number, sum } from "./format.js";
-import { badge, button, card, checkbox, confirm, dialog, field, messageOf, muted, notice, row, select, signInNotice, table, toast } from "./widgets.js";
+import {
+	badge,
+	button,
+	card,
+	checkbox,
+	confirm,
+	dialog,
+	field,
+	messageOf,
+	muted,
+	notice,
+	row,
+	select,
+	signInNotice,
+	table,
+	toast,
+} from "./widgets.js";
 
 /** @type {Strings} */
 const DIRECTIONS = { down: "receives", up: "sends", both: "receives and sends" };
-const HISTORIES = [["none", "From now on"], ["1d", "The last day"], ["30d", "The last 30 days"], ["all", "Everything"]];
+const HISTORIES = [
+	["none", "From now on"],
+	["1d", "The last day"],
+	["30d", "The last 30 days"],
+	["all", "Everything"],
+];
 
 /** @type {(part: Problem | null) => string | undefined} */
 const problemOf = (part) => part?.reason ?? part?.trouble ?? part?.error ?? undefined;
@@ -34,25 +55,54 @@ function askToAdd(topics, refresh) {
 	async function add(request) {
 		/** @type {{name: string, warnings: string[]}} */
 		const { name, warnings } = await command("upstream_add", request);
-		if (warnings.length) dialog(`Added ${name}`, warnings.map((text) => notice("warn", messageOf(text))));
+		if (warnings.length)
+			dialog(
+				`Added ${name}`,
+				warnings.map((text) => notice("warn", messageOf(text))),
+			);
 		else toast(`Added ${name}.`);
 		await refresh();
 	}
-	confirm("Add a stream", "A stream copies events between another relay and this gateway. That relay learns your IP address. Without a topic, received events stay on this gateway, and all public ones are sent.", "Add", async ({ url, direction, topic, history, kinds, context }) => {
-		if (!/^[\d\s,]*$/.test(kinds)) throw new Error("Kinds are numbers, like 0, 1, 7.");
-		const request = { url: relayUrl(url), direction, topics: topic ? [topic] : [], history, context: !!context, kinds: kinds.match(/\d+/g)?.map(Number) };
-		await add(request).catch((error) => {
-			if (!error.message.startsWith("cannot connect")) throw error;
-			confirm("The relay does not answer", `${messageOf(error).replace(/; check the URL.*/, "")}.`, "Add it anyway", () => add({ ...request, force: true }));
-		});
-	}, [
-		field("Relay", "url", { required: true, placeholder: "wss://relay.example.org" }),
-		select("Direction", "direction", [["down", "Receive from it"], ["up", "Send to it"], ["both", "Receive and send"]]),
-		select("Topic", "topic", [["", "None"], ...topics.filter((topic) => !topic.private).map(({ name }) => [name, name])]),
-		select("Events", "history", HISTORIES),
-		field("Kinds (optional)", "kinds", { placeholder: "all; or 0, 1, 7" }),
-		checkbox("With profiles and replies", "context", { checked: true }),
-	]);
+	confirm(
+		"Add a stream",
+		"A stream copies events between another relay and this gateway. That relay learns your IP address. Without a topic, received events stay on this gateway, and all public ones are sent.",
+		"Add",
+		async ({ url, direction, topic, history, kinds, context }) => {
+			if (!/^[\d\s,]*$/.test(kinds)) throw new Error("Kinds are numbers, like 0, 1, 7.");
+			const request = {
+				url: relayUrl(url),
+				direction,
+				topics: topic ? [topic] : [],
+				history,
+				context: !!context,
+				kinds: kinds.match(/\d+/g)?.map(Number),
+			};
+			await add(request).catch((error) => {
+				if (!error.message.startsWith("cannot connect")) throw error;
+				confirm(
+					"The relay does not answer",
+					`${messageOf(error).replace(/; check the URL.*/, "")}.`,
+					"Add it anyway",
+					() => add({ ...request, force: true }),
+				);
+			});
+		},
+		[
+			field("Relay", "url", { required: true, placeholder: "wss://relay.example.org" }),
+			select("Direction", "direction", [
+				["down", "Receive from it"],
+				["up", "Send to it"],
+				["both", "Receive and send"],
+			]),
+			select("Topic", "topic", [
+				["", "None"],
+				...topics.filter((topic) => !topic.private).map(({ name }) => [name, name]),
+			]),
+			select("Events", "history", HISTORIES),
+			field("Kinds (optional)", "kinds", { placeholder: "all; or 0, 1, 7" }),
+			checkbox("With profiles and replies", "context", { checked: true }),
+		],
+	);
 }
 
 /** @type {(context: Context) => {element: HTMLElement, show: (status: Status) => void}} */
@@ -63,21 +113,38 @@ export function streamsCard({ overview, refresh }) {
 	/** @type {(stream: Stream) => Child} */
 	function controls({ name, state }) {
 		const verb = state === "paused" ? "Resume" : "Pause";
-		const remove = () => confirm(`Remove ${name}?`, "This takes the stream out of the configuration. The events that it has brought stay.", "Remove",
-			() => command("upstream_remove", { name }).then(refresh));
-		return row(button(verb, () => command(`upstream_${verb.toLowerCase()}`, { name }).then(refresh), { about: name }), button("Remove", remove, { about: name }));
+		const remove = () =>
+			confirm(
+				`Remove ${name}?`,
+				"This takes the stream out of the configuration. The events that it has brought stay.",
+				"Remove",
+				() => command("upstream_remove", { name }).then(refresh),
+			);
+		return row(
+			button(verb, () => command(`upstream_${verb.toLowerCase()}`, { name }).then(refresh), { about: name }),
+			button("Remove", remove, { about: name }),
+		);
 	}
-	const list = region((/** @type {Stream[]} */ all) => table(
-		["Stream", "State", "New", "Refused", "Sent", "Waiting", ""],
-		all.map((stream) => [
-			[stream.name, muted(DIRECTIONS[stream.direction] ?? stream.direction)],
-			stateOf(stream),
-			...[stream.new, sum(Object.values(stream.refused)), stream.sent, stream.waiting].map((count) => h("span", { class: "unbroken" }, number(count))),
-			isOperator && controls(stream),
-		]),
-		"No relay is bridged. A stream copies a relay's events into your topics, or yours to a relay."));
+	const list = region((/** @type {Stream[]} */ all) =>
+		table(
+			["Stream", "State", "New", "Refused", "Sent", "Waiting", ""],
+			all.map((stream) => [
+				[stream.name, muted(DIRECTIONS[stream.direction] ?? stream.direction)],
+				stateOf(stream),
+				...[stream.new, sum(Object.values(stream.refused)), stream.sent, stream.waiting].map((count) =>
+					h("span", { class: "unbroken" }, number(count)),
+				),
+				isOperator && controls(stream),
+			]),
+			"No relay is bridged. A stream copies a relay's events into your topics, or yours to a relay.",
+		),
+	);
 	return {
-		element: card("Streams from and to other relays", list.element, isOperator ? button("Add a stream", () => askToAdd(topics, refresh)) : signInNotice("add streams")),
+		element: card(
+			"Streams from and to other relays",
+			list.element,
+			isOperator ? button("Add a stream", () => askToAdd(topics, refresh)) : signInNotice("add streams"),
+		),
 		show(status) {
 			topics = status.topics;
 			list.show(status.upstreams);

@@ -7,37 +7,78 @@ import { isHex, publicKey } from "./keys.js";
 import { person } from "./people.js";
 import { Relay, signer } from "./relay.js";
 import { relayUrl } from "./streams.js";
-import { badge, button, card, checkbox, confirm, field, form, keyField, muted, notice, p, row, stack } from "./widgets.js";
+import {
+	badge,
+	button,
+	card,
+	checkbox,
+	confirm,
+	field,
+	form,
+	keyField,
+	muted,
+	notice,
+	p,
+	row,
+	stack,
+} from "./widgets.js";
 
 /** By default, a connection from another machine may have 20,000 values in all its filters. */
 const MAX_AUTHORS = 15_000;
 
 /** @type {(indexRelays: string[], hasOutbox: boolean, done: () => unknown) => Child} */
 function turnOnForm(indexRelays, hasOutbox, done) {
-	const element = form([
-		keyField("Your npub"),
-		button("Use my extension's key", async () => (element.key.value = await signer().getPublicKey()), { style: "link" }),
-		field("A relay that you use (optional)", "relay", { placeholder: "wss://relay.example.org" }),
-		muted(`Without one, the gateway asks ${indexRelays.join(", ")}. Relays learn your key and IP address.`),
-		hasOutbox ? muted("The outbox is on.") : checkbox("Outbox: also send my public notes to my relays, and to the people they mention", "outbox"),
-	], "Turn on my timeline", ({ key, relay, outbox }) =>
-		command("timeline_on", { key: publicKey(key), relays: relay ? [relayUrl(relay)] : [], outbox: !!outbox }).then(done));
+	const element = form(
+		[
+			keyField("Your npub"),
+			button("Use my extension's key", async () => (element.key.value = await signer().getPublicKey()), {
+				style: "link",
+			}),
+			field("A relay that you use (optional)", "relay", { placeholder: "wss://relay.example.org" }),
+			muted(`Without one, the gateway asks ${indexRelays.join(", ")}. Relays learn your key and IP address.`),
+			hasOutbox
+				? muted("The outbox is on.")
+				: checkbox("Outbox: also send my public notes to my relays, and to the people they mention", "outbox"),
+		],
+		"Turn on my timeline",
+		({ key, relay, outbox }) =>
+			command("timeline_on", { key: publicKey(key), relays: relay ? [relayUrl(relay)] : [], outbox: !!outbox }).then(
+				done,
+			),
+	);
 	element.children[0].className = "stack";
-	return [p("Keep a searchable copy of your notes, your mentions, and the last 30 days of the people you follow. The copies stay here. You become an owner."), element];
+	return [
+		p(
+			"Keep a searchable copy of your notes, your mentions, and the last 30 days of the people you follow. The copies stay here. You become an owner.",
+		),
+		element,
+	];
 }
 
 /** @type {(context: Context) => Card} */
 export function timelineCard({ refresh }) {
 	const open = () => (location.hash === "#/timeline" ? refresh() : (location.hash = "#/timeline"));
-	const turnOff = () => confirm("Turn off the timeline?", "Its events, the owners and the outbox stay.", "Turn off", () => command("timeline_off").then(refresh));
-	const { element, show } = region((/** @type {Timeline} */ now) => now.state === "off" ? turnOnForm(now.index_relays, now.outbox, open) : [
-		now.keys.map((key) => p(person(key))),
-		row(badge(now.state, now.state === "live" ? "good" : "warn"), `${now.complete} of ${plural(now.relays, "relay")} complete`),
-		now.state === "searching" && muted(`Asking ${now.index_relays.join(", ")} for your lists.`),
-		muted(`${plural(now.authors, "author")}, ${plural(now.new, "new event")}. The outbox is ${now.outbox ? "on" : "off"}.`),
-		now.problems.map((text) => notice("warn", text)),
-		button("Turn off", turnOff),
-	]);
+	const turnOff = () =>
+		confirm("Turn off the timeline?", "Its events, the owners and the outbox stay.", "Turn off", () =>
+			command("timeline_off").then(refresh),
+		);
+	const { element, show } = region((/** @type {Timeline} */ now) =>
+		now.state === "off"
+			? turnOnForm(now.index_relays, now.outbox, open)
+			: [
+					now.keys.map((key) => p(person(key))),
+					row(
+						badge(now.state, now.state === "live" ? "good" : "warn"),
+						`${now.complete} of ${plural(now.relays, "relay")} complete`,
+					),
+					now.state === "searching" && muted(`Asking ${now.index_relays.join(", ")} for your lists.`),
+					muted(
+						`${plural(now.authors, "author")}, ${plural(now.new, "new event")}. The outbox is ${now.outbox ? "on" : "off"}.`,
+					),
+					now.problems.map((text) => notice("warn", text)),
+					button("Turn off", turnOff),
+				],
+	);
 	return { element: card("Your timeline", element), update: () => command("timeline_status").then(show) };
 }
 
@@ -47,10 +88,15 @@ export function timeline(context) {
 	/** @type {Map<string, NostrEvent>} The follow lists (NIP-02), by owner. */
 	const lists = new Map();
 	let [owners, end] = [/** @type {string[]} */ ([]), () => {}];
-	const excess = region((/** @type {boolean} */ isCut) => isCut && notice("warn", `Only the first ${number(MAX_AUTHORS)} authors are shown.`));
+	const excess = region(
+		(/** @type {boolean} */ isCut) =>
+			isCut && notice("warn", `Only the first ${number(MAX_AUTHORS)} authors are shown.`),
+	);
 
 	function filters() {
-		const follows = owners.flatMap((key) => lists.get(key)?.tags ?? []).filter(([name, key]) => name === "p" && isHex(key));
+		const follows = owners
+			.flatMap((key) => lists.get(key)?.tags ?? [])
+			.filter(([name, key]) => name === "p" && isHex(key));
 		const authors = [...new Set([...owners, ...follows.map(([, key]) => key)])];
 		excess.show(authors.length > MAX_AUTHORS);
 		return [{ authors: authors.slice(0, MAX_AUTHORS) }, { "#p": owners }];
@@ -61,7 +107,10 @@ export function timeline(context) {
 		end();
 		if (keys.length === 0) return muted("Turn on your timeline to see notes here.");
 		owners = keys;
-		end = relay.subscribe({ kinds: [3], authors: keys }, { event: (event) => (lists.set(event.pubkey, event), notes?.read()) });
+		end = relay.subscribe(
+			{ kinds: [3], authors: keys },
+			{ event: (event) => (lists.set(event.pubkey, event), notes?.read()) },
+		);
 		return (notes ??= conversation(context, { private: false }, filters)).element;
 	});
 	return {

@@ -9,19 +9,64 @@ import { peerLabel, peerNames, person, renameButton } from "./people.js";
 import { network, qrCode } from "./pictures.js";
 import { allowedSites } from "./sites.js";
 import { privateBadge, topicState } from "./topics.js";
-import { bdi, button, card, code, confirm, copyable, dialog, facts, field, link, muted, notice, p, row, signInNotice, spread, stack, table, toast } from "./widgets.js";
+import {
+	bdi,
+	button,
+	card,
+	code,
+	confirm,
+	copyable,
+	dialog,
+	facts,
+	field,
+	link,
+	muted,
+	notice,
+	p,
+	row,
+	signInNotice,
+	spread,
+	stack,
+	table,
+	toast,
+} from "./widgets.js";
 
 /** @type {Strings} */
-const FOUND_BY = { dht: "found in the DHT", mdns: "on the local network", configured: "from a link or setting", remembered: "known before", incoming: "it found us", invite: "from the invite", members: "a known member" };
+const FOUND_BY = {
+	dht: "found in the DHT",
+	mdns: "on the local network",
+	configured: "from a link or setting",
+	remembered: "known before",
+	incoming: "it found us",
+	invite: "from the invite",
+	members: "a known member",
+};
 /** @type {Strings} */
-const METHODS = { dht_lookup: "DHT search", dht_publish: "DHT record", mdns: "Local network", configured: "Links, settings", remembered: "Known peers", invite: "Invite", members: "Members" };
+const METHODS = {
+	dht_lookup: "DHT search",
+	dht_publish: "DHT record",
+	mdns: "Local network",
+	configured: "Links, settings",
+	remembered: "Known peers",
+	invite: "Invite",
+	members: "Members",
+};
 
 /** @type {(title: string, text: string, what: string, moderators: string[] | undefined, advice: Child) => Promise<void>} */
 async function share(title, text, what, moderators, advice) {
 	const suggestion = moderators && [muted("It suggests these moderators:"), moderators.map((key) => p(person(key)))];
 	// Capitals have a denser encoding.
-	dialog(title, [advice, copyable(text, what), await qrCode(text.toUpperCase(), `the ${what}`), suggestion,
-		muted("On the other gateway, paste it under Topics → Join a topic, or give it to ", code("nostr-gateway topic join"), ".")]);
+	dialog(title, [
+		advice,
+		copyable(text, what),
+		await qrCode(text.toUpperCase(), `the ${what}`),
+		suggestion,
+		muted(
+			"On the other gateway, paste it under Topics → Join a topic, or give it to ",
+			code("nostr-gateway topic join"),
+			".",
+		),
+	]);
 }
 
 /** @type {ViewFactory} */
@@ -34,87 +79,184 @@ export function topic(context) {
 	/** @type {(invitee?: string) => Promise<void>} */
 	async function invite(invitee) {
 		const reply = await command("topic_invite", { name, once: !!invitee, for: invitee });
-		await share(`Invite to ${name}`, reply.invite, "invite", reply.moderators,
-			notice("warn", `An invite is a secret. ${invitee ? "The first gateway that uses it" : "Every gateway that has it"} can read this topic, with its past. It does not expire.`));
+		await share(
+			`Invite to ${name}`,
+			reply.invite,
+			"invite",
+			reply.moderators,
+			notice(
+				"warn",
+				`An invite is a secret. ${invitee ? "The first gateway that uses it" : "Every gateway that has it"} can read this topic, with its past. It does not expire.`,
+			),
+		);
 	}
-	const inviteOne = () => confirm("Invite a member", "All members will see this name.", "Create invite",
-		(values) => invite(values.name), [field("Their name", "name", { required: true, maxlength: 40, pattern: ".*\\S.*" })]);
+	const inviteOne = () =>
+		confirm("Invite a member", "All members will see this name.", "Create invite", (values) => invite(values.name), [
+			field("Their name", "name", { required: true, maxlength: 40, pattern: ".*\\S.*" }),
+		]);
 	async function showLink() {
 		const reply = await command("topic_link", { name });
-		await share(`Link to ${name}`, reply.link, "link", reply.moderators, p("The link leads another gateway straight to this one. It can contain this machine's addresses."));
+		await share(
+			`Link to ${name}`,
+			reply.link,
+			"link",
+			reply.moderators,
+			p("The link leads another gateway straight to this one. It can contain this machine's addresses."),
+		);
 	}
 
 	/** @type {(isAdmin: boolean) => void} */
-	const leave = (isAdmin) => confirm(`Leave ${name}?`,
-		isAdmin ? ["This deletes the topic's admin key. Unless another gateway has it, nobody can invite or remove members again. To keep a copy, first run ", code("nostr-gateway topic export-admin"), "."]
-			: joined.private ? "You need an invite to come back." : "You can join it again at any time.",
-		isAdmin ? "Leave and delete the key" : "Leave",
-		async () => {
-			await command("topic_leave", { name, forget_admin_key: isAdmin });
-			toast(`Left ${name}.`);
-			location.hash = "#/topics";
-			await refresh();
-		});
+	const leave = (isAdmin) =>
+		confirm(
+			`Leave ${name}?`,
+			isAdmin
+				? [
+						"This deletes the topic's admin key. Unless another gateway has it, nobody can invite or remove members again. To keep a copy, first run ",
+						code("nostr-gateway topic export-admin"),
+						".",
+					]
+				: joined.private
+					? "You need an invite to come back."
+					: "You can join it again at any time.",
+			isAdmin ? "Leave and delete the key" : "Leave",
+			async () => {
+				await command("topic_leave", { name, forget_admin_key: isAdmin });
+				toast(`Left ${name}.`);
+				location.hash = "#/topics";
+				await refresh();
+			},
+		);
 
-	const state = region((/** @type {Topic} */ now) => [now.private ? privateBadge("Private topic") : "Public topic", topicState(now)], row());
-	const membership = region((/** @type {PrivateTopic | null} */ secret) => secret && (secret.is_admitted
-		? `${plural(secret.members.length, "member")}. ${secret.is_admin ? "This gateway is an admin." : "Only an admin's gateway can invite."}`
-		: "Waiting for a member to admit this gateway. One of them must be running."), muted());
-	const actions = region((/** @type {{isAdmin: boolean, isAlone: boolean}} */ { isAdmin, isAlone }) => [
-		!joined.private && button("Link and QR code", showLink),
-		isAdmin && [button("Invite a member", inviteOne, { style: isAlone ? "primary" : undefined }), button("Invite several", () => invite())],
-		button("Leave", () => leave(isAdmin)),
-	], row());
+	const state = region(
+		(/** @type {Topic} */ now) => [now.private ? privateBadge("Private topic") : "Public topic", topicState(now)],
+		row(),
+	);
+	const membership = region(
+		(/** @type {PrivateTopic | null} */ secret) =>
+			secret &&
+			(secret.is_admitted
+				? `${plural(secret.members.length, "member")}. ${secret.is_admin ? "This gateway is an admin." : "Only an admin's gateway can invite."}`
+				: "Waiting for a member to admit this gateway. One of them must be running."),
+		muted(),
+	);
+	const actions = region(
+		(/** @type {{isAdmin: boolean, isAlone: boolean}} */ { isAdmin, isAlone }) => [
+			!joined.private && button("Link and QR code", showLink),
+			isAdmin && [
+				button("Invite a member", inviteOne, { style: isAlone ? "primary" : undefined }),
+				button("Invite several", () => invite()),
+			],
+			button("Leave", () => leave(isAdmin)),
+		],
+		row(),
+	);
 	const sites = region((/** @type {Site[]} */ allowed) => allowedSites(allowed, overview.role, refresh));
 	const picture = region((/** @type {Parameters<typeof network>[0]} */ all) => all.length > 0 && network(all));
-	const peers = region((/** @type {Peer[]} */ all) => all.length === 0
-		? muted(joined.private ? "No other member is connected." : "No other gateway has been found yet. Join this topic on another one, or give it the link.")
-		: all.map((peer) => spread(
-			h("div", {}, peerLabel(peer), muted(peer.path ? `${peer.path === "relay" ? "by iroh relay" : "direct"}, ${peer.rtt_ms || "under 1"} ms` : "opening", ` · ${FOUND_BY[peer.topics[name]] ?? peer.topics[name]}`)),
-			isOperator && renameButton(peer, refresh))));
+	const peers = region((/** @type {Peer[]} */ all) =>
+		all.length === 0
+			? muted(
+					joined.private
+						? "No other member is connected."
+						: "No other gateway has been found yet. Join this topic on another one, or give it the link.",
+				)
+			: all.map((peer) =>
+					spread(
+						h(
+							"div",
+							{},
+							peerLabel(peer),
+							muted(
+								peer.path
+									? `${peer.path === "relay" ? "by iroh relay" : "direct"}, ${peer.rtt_ms || "under 1"} ms`
+									: "opening",
+								` · ${FOUND_BY[peer.topics[name]] ?? peer.topics[name]}`,
+							),
+						),
+						isOperator && renameButton(peer, refresh),
+					),
+				),
+	);
 	const agreement = region((/** @type {string[]} */ lines) => lines.map((line) => muted(line)));
 	const synchronize = () => command("topic_sync", { name }).then(refresh);
 	const moderators = isOperator ? moderatorsCard(name) : undefined;
-	const deliveries = region((/** @type {(PeerStats & {name?: string, isFormer?: boolean})[]} */ all) => table(
-		["Peer", "Delivered since the start", "Refused", "Still stored"],
-		all.map((peer) => [
-			[peer.name && p(bdi(peer.name)), h("span", { class: "endpoint" }, peer.id), peer.isFormer && muted("former neighbor")],
-			amount(peer.delivered_events, peer.delivered_bytes),
-			[number(peer.refused_events), peer.over_budget_events > 0 && muted(`${number(peer.over_budget_events)} over budget`)],
-			joined.private ? "–" : amount(peer.stored_events, peer.stored_bytes),
-		]),
-		"No peer has delivered events yet."));
-	const search = region((/** @type {string[][]} */ attempts) => attempts.length > 0 && [
-		facts(attempts.map(([method, outcome]) => [METHODS[method] ?? method, outcome])),
-		muted(code("nostr-gateway doctor"), " checks the network."),
-	]);
+	const deliveries = region((/** @type {(PeerStats & {name?: string, isFormer?: boolean})[]} */ all) =>
+		table(
+			["Peer", "Delivered since the start", "Refused", "Still stored"],
+			all.map((peer) => [
+				[
+					peer.name && p(bdi(peer.name)),
+					h("span", { class: "endpoint" }, peer.id),
+					peer.isFormer && muted("former neighbor"),
+				],
+				amount(peer.delivered_events, peer.delivered_bytes),
+				[
+					number(peer.refused_events),
+					peer.over_budget_events > 0 && muted(`${number(peer.over_budget_events)} over budget`),
+				],
+				joined.private ? "–" : amount(peer.stored_events, peer.stored_bytes),
+			]),
+			"No peer has delivered events yet.",
+		),
+	);
+	const search = region(
+		(/** @type {string[][]} */ attempts) =>
+			attempts.length > 0 && [
+				facts(attempts.map(([method, outcome]) => [METHODS[method] ?? method, outcome])),
+				muted(code("nostr-gateway doctor"), " checks the network."),
+			],
+	);
 	const [pause, people] = [stack(), stack()];
 	// Loaded on demand, to keep the first visit small.
-	const members = isOperator && joined.private && import("./members.js").then(({ showMembers }) => showMembers(context, pause, people));
+	const members =
+		isOperator &&
+		joined.private &&
+		import("./members.js").then(({ showMembers }) => showMembers(context, pause, people));
 	const connections = [
 		card("Neighbors", picture.element, peers.element, search.element),
 		isOperator && card("Synchronization", agreement.element, row(button("Synchronize and compare", synchronize))),
 	];
-	const delivered = card(isOperator ? "Deliveries" : "Deliveries of these neighbors, in all topics", deliveries.element);
+	const delivered = card(
+		isOperator ? "Deliveries" : "Deliveries of these neighbors, in all topics",
+		deliveries.element,
+	);
 	let neighbors = "";
 	return {
 		title: name,
 		content: [
 			state.element,
 			pause,
-			h("div", { class: joined.private ? "with-side private" : "with-side" },
+			h(
+				"div",
+				{ class: joined.private ? "with-side private" : "with-side" },
 				card(joined.private ? "Private notes" : "Public notes", conversation(context, joined).element),
 				stack(
-					isOperator ? card("This topic", membership.element, actions.element) : signInNotice("invite others, moderate or leave"),
+					isOperator
+						? card("This topic", membership.element, actions.element)
+						: signInNotice("invite others, moderate or leave"),
 					members ? people : connections,
 					moderators?.element,
-					card("In other clients",
+					card(
+						"In other clients",
 						p("A client with this URL reads and writes only this topic:"),
 						copyable(clientUrl(name), "topic URL"),
-						joined.private && [sites.element, h("details", {},
-							h("summary", {}, "Using it from Jumble"),
-							p("Turn on Settings → System → “Allow insecure connections”. Search for the URL, choose “Go to relay”, allow the site here, and reload Jumble. Post with “Protected” on."),
-							notice("warn", "A client can also send a note to public relays by itself, which the gateway cannot prevent. Jumble does so with reactions and reposts, and with notes that are not protected. To prevent it, all members list only their gateway under Settings → Relays → Read & Write Relays."))]))),
+						joined.private && [
+							sites.element,
+							h(
+								"details",
+								{},
+								h("summary", {}, "Using it from Jumble"),
+								p(
+									"Turn on Settings → System → “Allow insecure connections”. Search for the URL, choose “Go to relay”, allow the site here, and reload Jumble. Post with “Protected” on.",
+								),
+								notice(
+									"warn",
+									"A client can also send a note to public relays by itself, which the gateway cannot prevent. Jumble does so with reactions and reposts, and with notes that are not protected. To prevent it, all members list only their gateway under Settings → Relays → Read & Write Relays.",
+								),
+							),
+						],
+					),
+				),
+			),
 			members ? h("details", {}, h("summary", {}, "Connections"), stack(connections, delivered)) : delivered,
 		],
 		async update({ status }) {
@@ -123,14 +265,26 @@ export function topic(context) {
 			/** @type {TopicDetails} */
 			const reply = await (isOperator ? command("topic_show", { name }) : command("peers"));
 			const names = await peerNames(overview);
-			const here = reply.peers.filter((peer) => Object.hasOwn(peer.topics, name)).map((peer) => ({ ...peer, name: names[peer.id] }));
-			const connected = here.map(({ id }) => id).sort().join();
+			const here = reply.peers
+				.filter((peer) => Object.hasOwn(peer.topics, name))
+				.map((peer) => ({ ...peer, name: names[peer.id] }));
+			const connected = here
+				.map(({ id }) => id)
+				.sort()
+				.join();
 			if (connected !== neighbors) checkDeliveries();
 			neighbors = connected;
 			const isAlone = reply.private?.members.length === 1;
-			const attempts = Object.entries(here.length > 0 || isAlone ? {} : reply.topic?.steps ?? {});
-			search.show(attempts.map(([method, { error, result }]) => [method, error ?? result?.replace("asked no peers", "none to ask") ?? "trying"]));
-			const former = isOperator ? reply.former_peers.map((peer) => ({ ...peer, name: names[peer.id], isFormer: true })) : [];
+			const attempts = Object.entries(here.length > 0 || isAlone ? {} : (reply.topic?.steps ?? {}));
+			search.show(
+				attempts.map(([method, { error, result }]) => [
+					method,
+					error ?? result?.replace("asked no peers", "none to ask") ?? "trying",
+				]),
+			);
+			const former = isOperator
+				? reply.former_peers.map((peer) => ({ ...peer, name: names[peer.id], isFormer: true }))
+				: [];
 			// Without the round trip time, which changes all the time and would end a selection.
 			const current = here.map((peer) => ({ ...peer, rtt_ms: 0 }));
 			deliveries.show([...current, ...former].filter((peer) => peer.delivered_events + peer.stored_events > 0));

@@ -22,12 +22,17 @@ export function unreadBadges(signal) {
 			if (badges.has(name) || badges.size >= MAX_TOPICS) continue;
 			const [element, unread] = [h("span"), new Set()];
 			badges.set(name, element);
-			const end = new Relay(name, signal).subscribe({ kinds: NOTE_KINDS, limit: MAX_UNREAD }, { event({ id, pubkey }) {
-				if (pubkey === load("author") || readNotes(name).has(id)) return;
-				const isFull = unread.add(id).size >= MAX_UNREAD;
-				fill(element, badge(`${unread.size}${isFull ? "+" : ""} unread`, "unread"));
-				if (isFull) end();
-			} });
+			const end = new Relay(name, signal).subscribe(
+				{ kinds: NOTE_KINDS, limit: MAX_UNREAD },
+				{
+					event({ id, pubkey }) {
+						if (pubkey === load("author") || readNotes(name).has(id)) return;
+						const isFull = unread.add(id).size >= MAX_UNREAD;
+						fill(element, badge(`${unread.size}${isFull ? "+" : ""} unread`, "unread"));
+						if (isFull) end();
+					},
+				},
+			);
 		}
 		return badges;
 	};

@@ -61,11 +61,20 @@ export function identifier(prefix, hex) {
 
 /** @type {(purpose: string) => HTMLElement} */
 export const signInNotice = (purpose) =>
-	notice("", `To ${purpose}, sign in: run `, h("code", { class: "unbroken" }, "nostr-gateway open"), " on the gateway's machine.");
+	notice(
+		"",
+		`To ${purpose}, sign in: run `,
+		h("code", { class: "unbroken" }, "nostr-gateway open"),
+		" on the gateway's machine.",
+	);
 
 /** @type {(entries: [string, Child][]) => HTMLElement} */
 export const facts = (entries) =>
-	h("dl", { class: "facts" }, entries.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+	h(
+		"dl",
+		{ class: "facts" },
+		entries.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
+	);
 
 /**
  * On narrow screens, each row of a wide table becomes a list. The roles keep it a table for screen readers.
@@ -77,9 +86,16 @@ export function table(names, rows, ifEmpty) {
 	const header = (name) => h("th", { role: "columnheader" }, name || h("span", { class: "unseen" }, "Actions"));
 	/** @type {(value: Child, index: number) => Child} */
 	const cell = (value, index) => h("td", { role: "cell", "data-label": names[index] }, h("div", {}, value));
-	return h("table", { role: "table", class: names.length > 3 && "wide" },
+	return h(
+		"table",
+		{ role: "table", class: names.length > 3 && "wide" },
 		h("thead", {}, h("tr", { role: "row" }, names.map(header))),
-		h("tbody", {}, rows.map((cells) => h("tr", { role: "row" }, cells.map(cell)))));
+		h(
+			"tbody",
+			{},
+			rows.map((cells) => h("tr", { role: "row" }, cells.map(cell))),
+		),
+	);
 }
 
 /**
@@ -111,10 +127,16 @@ export function button(text, action, { about, style } = {}) {
 
 /** @type {(label: string, name: string, attributes?: Attributes, isLabelUnseen?: boolean) => HTMLElement} */
 export const field = (label, name, attributes = {}, isLabelUnseen = false) =>
-	h("label", {}, h("span", { class: isLabelUnseen && "unseen" }, label), h("input", { name, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...attributes }));
+	h(
+		"label",
+		{},
+		h("span", { class: isLabelUnseen && "unseen" }, label),
+		h("input", { name, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...attributes }),
+	);
 
 /** @type {(label: string, isLabelUnseen?: boolean) => HTMLElement} */
-export const keyField = (label, isLabelUnseen) => field(label, "key", { required: true, placeholder: "npub1…" }, isLabelUnseen);
+export const keyField = (label, isLabelUnseen) =>
+	field(label, "key", { required: true, placeholder: "npub1…" }, isLabelUnseen);
 
 /** @type {(label: Child, name: string, attributes?: Attributes) => HTMLElement} */
 export const checkbox = (label, name, attributes = {}) =>
@@ -141,7 +163,11 @@ export function form(fields, verb, action, style = "primary") {
 		event.preventDefault();
 		fill(error);
 		const values = Object.fromEntries([...new FormData(element)].map(([name, value]) => [name, String(value).trim()]));
-		perform(submit, () => action(values, element), (message) => fill(error, message));
+		perform(
+			submit,
+			() => action(values, element),
+			(message) => fill(error, message),
+		);
 	};
 	return element;
 }
@@ -150,20 +176,33 @@ export function form(fields, verb, action, style = "primary") {
 export function copyable(text, what) {
 	// A long text scrolls, also by keyboard.
 	const shown = h("code", { tabindex: 0 }, text);
-	const copy = button("Copy", async () => {
-		getSelection()?.selectAllChildren(shown);
-		// The clipboard API is missing on http pages of other machines.
-		const copied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
-		copy.textContent = copied || document.execCommand("copy") ? "Copied" : "Selected";
-		setTimeout(() => (copy.textContent = "Copy"), 2000);
-	}, { about: what });
+	const copy = button(
+		"Copy",
+		async () => {
+			getSelection()?.selectAllChildren(shown);
+			// The clipboard API is missing on http pages of other machines.
+			const copied = await navigator.clipboard?.writeText(text).then(
+				() => true,
+				() => false,
+			);
+			copy.textContent = copied || document.execCommand("copy") ? "Copied" : "Selected";
+			setTimeout(() => (copy.textContent = "Copy"), 2000);
+		},
+		{ about: what },
+	);
 	return h("div", { class: text.length > 80 ? "copy long" : "copy" }, shown, copy);
 }
 
 /** @type {(title: string, content: Child, dismiss?: string) => HTMLDialogElement} */
 export function dialog(title, content, dismiss = "Close") {
 	const element = h("dialog", { "aria-label": title, onclose: () => element.remove() });
-	element.append(card(title, content, button(dismiss, () => element.close(), { style: "dismiss" })));
+	element.append(
+		card(
+			title,
+			content,
+			button(dismiss, () => element.close(), { style: "dismiss" }),
+		),
+	);
 	document.body.append(element);
 	element.showModal();
 	return element;

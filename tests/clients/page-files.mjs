@@ -147,6 +147,29 @@ await check("a reaction that crosses a new note", async () => {
     await page.close();
 });
 
+await check("withdrawn reactions", async () => {
+    const page = await tab(ada.context(), "about:blank");
+    let requests = 0;
+    page.on("websocket", (socket) => socket.on("framesent", ({ payload }) => (requests += payload.startsWith('["REQ"'))));
+    await page.goto(ada.url());
+    await sees(note(page, "The shore"), "2 reactions");
+    // Nothing is read again while nothing changes.
+    await page.waitForResponse(/overview/);
+    requests = 0;
+    for (let update = 0; update < 2; update++) await page.waitForResponse(/overview/);
+    assert.equal(requests, 0);
+
+    const reactions = await inTopic({ kinds: [7] });
+    const [deleted, hidden] = ["😮", "❤️"].map((emoji) => reactions.find(({ content }) => content === emoji).id);
+    await home.publish(keys[2], { kind: 5, tags: [["e", deleted]] }, "family");
+    await sees(note(page, "The shore"), "❤️ 1 reaction");
+    await home.run("hide", hidden);
+    await note(page, "The shore").getByText("1 reaction").waitFor({ state: "detached" });
+    await home.run("unhide", hidden);
+    await sees(note(page, "The shore"), "❤️ 1 reaction");
+    await page.close();
+});
+
 await check("a file is never a page", async () => {
     const script = `<script>localStorage.setItem("ran", "yes")</script>`;
     const visitor = await ada.context().newPage();

@@ -56,7 +56,7 @@ async function joinByQrCode(connected) {
 }
 
 await check("first visit", async () => {
-    await sees(page, "Stream dead");
+    await sees(page, "Your relay");
     await page.getByRole("link", { name: "Connect a client" }).click();
     await page.getByRole("heading", { name: "Get started" }).waitFor();
     await press(page, "Copy: relay URL");
@@ -67,7 +67,7 @@ await check("first visit", async () => {
     assert.equal((await stored(`${first.url}/topic/global`, { kinds: [1] })).length, 1);
     const loaded = await page.evaluate(() => performance.getEntries().filter((entry) => entry.transferSize));
     assert.ok(loaded.length > 10 && loaded.every((entry) => entry.name.startsWith(first.page)));
-    assert.ok(loaded.reduce((bytes, entry) => bytes + entry.transferSize, 0) <= 240_000);
+    assert.ok(loaded.reduce((bytes, entry) => bytes + entry.transferSize, 0) <= 260_000);
     await go(page, "Refused");
     await sees(page, "sign in: run nostr-gateway open");
 });
@@ -288,6 +288,18 @@ await check("access rules", async () => {
     await sees(own, "A test note");
     await own.close();
     await closed.stop();
+});
+
+await check("problems", async () => {
+    const [{ code, command }] = JSON.parse(await first.run("status", "--json")).problems;
+    assert.equal(code, "stream_away");
+    await page.getByRole("banner").getByRole("link", { name: "1 problem" }).click();
+    await sees(page, "The stream dead exchanges no events");
+    await sees(page, command);
+    await assertLayout(page, "problems");
+    await first.run("upstream", "pause", "dead");
+    await sees(page, "Nothing needs your attention");
+    await first.run("upstream", "resume", "dead");
 });
 
 await check("activity", async () => {

@@ -26,6 +26,7 @@ use nostr_gateway_pipeline::{
     files::{FOLDER, FileHash, FilePeers, FileSource, FileStore, TopicFile},
 };
 use nostr_gateway_sys::tasks;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify, Semaphore};
 
@@ -76,7 +77,7 @@ pub enum FileError {
 }
 
 /// The files on the disk, and their limits.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Usage {
     pub uploads: u64,
     pub upload_bytes: u64,

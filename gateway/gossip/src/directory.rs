@@ -17,6 +17,7 @@ use iroh::{
 use nostr_gateway_pipeline::{EventReader, ScanItem, Scope, joined_topics::MAX_TOPICS};
 use nostr_gateway_protocol::{Event, Filter, TopicName};
 use nostr_gateway_sys::clock::unix_now;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::Mutex,
@@ -38,7 +39,7 @@ const CONCURRENT: usize = 32;
 const CACHE_TIME: Duration = Duration::from_secs(2);
 
 /// One topic in an answer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Listing {
     pub name: TopicName,
     /// A lower bound, because a gateway knows only its neighbors.
@@ -48,7 +49,7 @@ pub struct Listing {
 }
 
 /// One topic in the answers of all neighbors.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiscoveredTopic {
     #[serde(flatten)]
     pub listing: Listing,
@@ -56,7 +57,7 @@ pub struct DiscoveredTopic {
     pub joined: bool,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Directory {
     /// Those with the most members first.
     pub topics: Vec<DiscoveredTopic>,

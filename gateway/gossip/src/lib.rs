@@ -61,6 +61,7 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{TopicName, limits::Limits, private::MemberId};
 use nostr_gateway_sys::tasks::Tasks;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
@@ -156,7 +157,7 @@ pub struct Gossip {
 }
 
 /// A peer that is a neighbor in at least one topic.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PeerStatus {
     /// Its endpoint id, hexadecimal.
     pub id: String,

@@ -10,6 +10,7 @@ use nostr_gateway_pipeline::{Context, Direction, Origin};
 use nostr_gateway_protocol::{Event, kinds};
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -24,7 +25,7 @@ pub const JOB_TIME: Duration = Duration::from_secs(60);
 const MAX_ENTRIES: usize = 1_000;
 const MAX_BYTES: usize = 2 << 20;
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct LogEntry {
     pub at: u64,
     pub action: String,
@@ -36,7 +37,7 @@ pub struct LogEntry {
     pub case: Option<Value>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct LogPage {
     /// By action, since the gateway's start.
     pub totals: BTreeMap<String, u64>,

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use nostr_gateway_pipeline::http::parse_url;
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
@@ -19,7 +20,7 @@ const OWNERS: &str = "@owners";
 const MAX_MISSING_BYTES: usize = 200;
 
 /// Status of a plugin, for users.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PluginSummary {
     /// The manifest's id, or the folder's name when the manifest has none.
     pub id: String,
@@ -91,7 +92,7 @@ impl fmt::Display for PluginSummary {
 }
 
 /// Whether a plugin runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PluginState {
     /// It runs; `failures` calls have failed since it was loaded.
@@ -123,7 +124,7 @@ impl PluginState {
 }
 
 /// All that is known about an installed plugin.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PluginDetails {
     /// `None` if it is unreadable.
     #[serde(flatten, deserialize_with = "shared_fields")]
@@ -148,7 +149,7 @@ fn shared_fields<'de, D: Deserializer<'de>>(
 }
 
 /// A manifest with its missing grants. The values of `[config]` are left out, because they may be confidential.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ManifestSummary {
     pub id: String,
     pub version: String,
@@ -156,8 +157,11 @@ pub struct ManifestSummary {
     #[serde(default = "yes")]
     pub sandboxed: bool,
     pub order: i32,
+    #[schemars(with = "Vec<String>")]
     pub capabilities: Vec<Capability>,
+    #[schemars(with = "Vec<String>")]
     pub optional_capabilities: Vec<Capability>,
+    #[schemars(with = "Vec<String>")]
     pub not_granted: Vec<Capability>,
     pub applies_to: AppliesTo,
     pub limits: LimitsSummary,
@@ -179,7 +183,7 @@ pub struct ManifestSummary {
 }
 
 /// Programs have only the first two.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LimitsSummary {
     pub time_ms: u64,
     pub output_bytes: u64,

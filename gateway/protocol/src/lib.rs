@@ -34,6 +34,7 @@ pub mod hex;
 pub mod hyperloglog;
 pub mod id_set;
 pub mod inbox;
+mod json_schema;
 pub mod kinds;
 pub mod limits;
 pub mod lists;

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::Context;
 use netwatch::interfaces::State;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, mpsc};
 
@@ -29,7 +30,7 @@ pub struct Phone {
     port: Mutex<(PhonePort, Option<String>)>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct PhoneState {
     pub on: bool,
     /// The most likely one first; empty while the port is closed.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
@@ -12,14 +13,14 @@ use crate::{
     store::Store,
 };
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct SiteStatus {
     pub origin: String,
     pub topic: TopicName,
     pub state: SiteState,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SiteState {
     Allowed,
@@ -28,7 +29,7 @@ pub enum SiteState {
     NotJoined,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct SiteChange {
     pub name: TopicName,
     pub origin: String,

@@ -6,6 +6,7 @@ use std::{
     collections::{BTreeMap, HashMap},
 };
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -23,7 +24,7 @@ use crate::{
 /// Endpoint ids cost nothing, so only the largest former neighbors are listed.
 const MAX_FORMER: usize = 10;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BudgetReport {
     pools: Vec<PoolUse>,
@@ -37,7 +38,7 @@ pub struct BudgetReport {
     delivered: BTreeMap<TopicName, Deliveries>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 struct PoolUse {
     pool: Pool,
     /// A topic with a budget of its own.
@@ -49,7 +50,7 @@ struct PoolUse {
     burst: Option<u64>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 struct TopicUse {
     topic: TopicName,
     pool: Pool,
@@ -190,7 +191,7 @@ pub async fn measure(gateway: &Gateway, metrics: &Metrics) -> Result<(), Command
 }
 
 /// What a peer has delivered since the start, and what budgets count of all that it ever delivered.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct PeerStats {
     delivered_events: u64,
@@ -201,7 +202,7 @@ struct PeerStats {
     stored_bytes: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub(super) struct Neighbor {
     #[serde(flatten)]
     pub status: PeerStatus,
@@ -209,7 +210,7 @@ pub(super) struct Neighbor {
     stats: PeerStats,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub(super) struct FormerNeighbor {
     id: String,
     #[serde(flatten)]

@@ -14,7 +14,7 @@ pub mod hiding;
 mod key_or_peer;
 pub mod owner;
 pub mod page;
-mod peer_names;
+pub mod peer_names;
 pub mod phone;
 pub mod plugin;
 pub mod problem;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -20,7 +21,7 @@ const MAX_NAME_CHARS: usize = 40;
 #[derive(Clone, Serialize, Deserialize)]
 pub struct PeerNames {}
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Names {
     /// By endpoint id.
     pub names: BTreeMap<String, String>,
@@ -47,7 +48,7 @@ impl Command for PeerNames {
     }
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PeerName {
     peer: String,

@@ -1,6 +1,7 @@
 //! Commands about the port on which owners' phones connect.
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -15,7 +16,7 @@ const ADVICE: &str = "Add this relay in an app that accepts ws:// and authentica
     configuration.\nWarning: ws:// is not encrypted. Others on this network can read and change the \
     traffic, including private topics. Use `nostr-gateway phone off` in networks that you do not trust.";
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct PhoneReport {
     #[serde(flatten)]
     pub state: PhoneState,

@@ -1,6 +1,7 @@
 //! Commands for the list of problems, and its text for the terminal.
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -26,7 +27,7 @@ pub const ALL: &[Entry] = &[
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ProblemList {}
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct ListedProblems {
     pub problems: Vec<Problem>,
 }

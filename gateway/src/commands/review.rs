@@ -1,5 +1,6 @@
 //! Commands that list, approve and reject the events that plugins hold for review.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -15,10 +16,10 @@ use crate::{
 pub const ALL: &[Entry] =
     &[entry::<ReviewList>(""), entry::<ReviewDecide>("`id`, `approve`: true or false")];
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ReviewList {}
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct HeldEvent {
     pub event: Value,
     pub reason: String,
@@ -61,7 +62,7 @@ pub struct ReviewDecide {
     pub approve: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Decided {
     id: EventId,
     approved: bool,

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -66,7 +67,7 @@ impl Rule {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Target {
     Key(PublicKey),
@@ -86,7 +87,8 @@ impl fmt::Display for Target {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RuleChanged")]
 pub struct Changed {
     #[serde(flatten)]
     target: Target,
@@ -280,7 +282,7 @@ impl Command for Unallow {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Banned {}
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct RuleLists {
     banned: Vec<Listed>,
     banned_events: Vec<Listed>,
@@ -293,7 +295,8 @@ pub struct RuleLists {
     allowed_kinds: Vec<u16>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Rule")]
 struct Listed {
     #[serde(flatten)]
     target: Target,

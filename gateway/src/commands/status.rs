@@ -3,6 +3,7 @@
 use std::{path::Path, time::Instant};
 
 use nostr_gateway_files::Usage;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -42,7 +43,7 @@ const COUNTING_PAUSE_FACTOR: u32 = 20;
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Status {}
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GatewayStatus {
     version: String,
@@ -78,16 +79,17 @@ pub struct GatewayStatus {
     secrets: String,
     /// Added by the command line: it names people, and the admin listener shows the rest to anyone.
     #[serde(skip_serializing)]
+    #[schemars(skip)]
     sharing: Option<SharingStatus>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 struct StoreStatus {
     events: u64,
     bytes: u64,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 struct Endpoint {
     endpoint: String,
     addresses: Vec<String>,
@@ -258,7 +260,7 @@ fn site_rows(SiteStatus { origin, topic, state }: &SiteStatus) -> Vec<(&'static 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Peers {}
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct PeerList {
     #[serde(flatten)]
     local: Endpoint,

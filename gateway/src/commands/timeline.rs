@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -53,7 +54,7 @@ pub struct TimelineOn {
     allow_private_relays: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct TurnedOn {
     pub name: String,
     npub: String,
@@ -164,7 +165,7 @@ impl Command for TimelineOn {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct TimelineOff {}
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct TurnedOff {
     name: String,
     file: PathBuf,
@@ -208,7 +209,7 @@ impl Command for TimelineOff {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct TimelineStatus {}
 
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     #[default]
@@ -223,7 +224,7 @@ pub enum State {
     Offline,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct Timeline {
     pub state: State,
     keys: Vec<PublicKey>,

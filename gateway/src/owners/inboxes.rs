@@ -12,6 +12,7 @@ use std::{
 
 use futures_util::future::join_all;
 use iroh::SecretKey;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -43,7 +44,7 @@ pub struct Inbox {
 const NO_CARD: &str =
     "no valid card; sign and publish the one that `nostr-gateway inbox on` prints";
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct InboxStatus {
     endpoint: String,
     pub problem: Option<String>,

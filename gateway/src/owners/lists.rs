@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -14,7 +15,7 @@ use crate::{
 };
 
 /// A list with previous versions.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ListHistory {
     /// Like `follows`, `10015` or `people:friends`.
     pub name: String,
@@ -31,7 +32,7 @@ pub struct ListHistory {
     pub versions: Vec<ListVersion>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct RestoredList {
     pub restores: ListVersion,
     /// Whether a relay was asked for a newer version.

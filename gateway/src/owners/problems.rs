@@ -207,7 +207,7 @@ impl OwnerService {
         Some(if inbox.is_cut_off() {
             problem.needs_network().remedy("check the network", "doctor")
         } else {
-            problem.remedy("sign and publish a new card, or run `inbox off`", "inbox on")
+            problem.remedy("run `inbox off`, or repeat this with the same flags, and sign the new card", "inbox on NPUB")
         })
     }
 

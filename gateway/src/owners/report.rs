@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -64,7 +65,7 @@ impl SharingStats {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct EventLocation {
     pub id: EventId,
     pub kind: u16,
@@ -85,13 +86,13 @@ pub struct EventLocation {
     pub waits: Vec<WaitStatus>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct WhyLocal {
     reason: String,
     pub text: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct TopicReach {
     pub name: TopicName,
     pub private: bool,
@@ -101,7 +102,7 @@ pub struct TopicReach {
     pub unknown: usize,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct DeliveryStatus {
     pub id: EventId,
     pub by: Channel,
@@ -111,7 +112,7 @@ pub struct DeliveryStatus {
     queued_at: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct OwnerStatus {
     pub npub: String,
     pubkey: PublicKey,

@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, fmt};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -25,7 +26,7 @@ const MAX_LISTED: usize = 1_000;
 /// Streams have no rows, so their next log entries are examined, each with several queries.
 const MAX_STREAM_ENTRIES: usize = 200;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Queue {
     Review,
@@ -36,7 +37,7 @@ pub enum Queue {
 }
 
 /// One wait of an event.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WaitStatus {
     pub id: EventId,
     pub queue: Queue,

@@ -20,6 +20,7 @@ const FILES: &[(&str, &str)] = embedded![
     "content.js",
     "conversation.js",
     "dom.js",
+    "events.js",
     "feed.js",
     "files.js",
     "format.js",
@@ -38,6 +39,7 @@ const FILES: &[(&str, &str)] = embedded![
     "phone.js",
     "pictures.js",
     "plugins.js",
+    "problems.js",
     "refused.js",
     "relay.js",
     "schema.js",
@@ -84,7 +86,7 @@ mod tests {
             assert_eq!(is_served, !name.ends_with(".d.ts"), "{name}");
         }
         let bytes = DOCUMENT.len() + FILES.iter().map(|(_, text)| text.len()).sum::<usize>();
-        // With the headers of all responses, a first visit stays below 240 kB.
-        assert!(bytes <= 222_000, "{bytes}");
+        // With the headers of all responses, a first visit stays below 260 kB.
+        assert!(bytes <= 240_000, "{bytes}");
     }
 }

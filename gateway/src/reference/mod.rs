@@ -7,6 +7,8 @@ mod capabilities;
 // Other systems lack some metrics.
 #[cfg(target_os = "linux")]
 mod metrics;
+mod page_types;
+mod problems;
 
 use std::{
     env, fs,

@@ -8,6 +8,7 @@ use nostr_gateway_pipeline::{
     settings::checks::{self, require},
 };
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de};
 
 /// Stream name of events from `nostr-gateway sync`, for plugins and the event log; reserved.
@@ -176,7 +177,7 @@ impl UpstreamConfig {
 }
 
 /// Which way events flow.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
     /// From the relay to the gateway.

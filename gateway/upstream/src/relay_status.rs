@@ -9,6 +9,7 @@ use std::{
 
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -22,7 +23,7 @@ use crate::context::ContextStatus;
 const MAX_INCOMPLETE_SECONDS: usize = 10;
 
 /// Current state of a relay of a stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelayState {
     /// Connecting, or the relay has not answered yet.
@@ -41,7 +42,7 @@ pub enum RelayState {
 }
 
 /// Progress of the backfill.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CatchUpStatus {
     /// `negentropy` or `paging`; `None` before the first backfill.
@@ -68,7 +69,7 @@ pub struct CatchUpStatus {
 }
 
 /// One relay, for `status`. Times are Unix seconds.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RelayStatus {
     pub url: String,

@@ -10,6 +10,7 @@ use nostr_gateway_protocol::{OwnUrls, normal_url};
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
 use nostr_sdk::{Keys, ToBech32};
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 
@@ -82,7 +83,7 @@ struct ConfiguredRelay {
 }
 
 /// Status of a stream.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct StreamStatus {
     pub direction: Direction,
@@ -106,7 +107,7 @@ pub struct StreamStatus {
 }
 
 /// Status of one relay of a stream.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ConfiguredRelayStatus {
     #[serde(flatten)]
     pub down: RelayStatus,

@@ -11,6 +11,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, TopicName, normal_url};
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Notify, oneshot},
@@ -80,7 +81,7 @@ struct Running {
 }
 
 /// Whether a stream runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StreamState {
     Running,
@@ -91,7 +92,7 @@ pub enum StreamState {
 }
 
 /// State and status of a stream.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StreamReport {
     pub name: String,
     pub state: StreamState,

@@ -1,9 +1,12 @@
 //! The methods of peer discovery, their results, and the labels of the neighbors that they find.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How a neighbor was found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum FoundBy {
     /// `discovery.peers`.
@@ -36,7 +39,9 @@ impl FoundBy {
 }
 
 /// A method of peer discovery.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum DiscoveryMethod {
     DhtLookup,
@@ -80,7 +85,7 @@ impl DiscoveryMethod {
 
 /// Statistics of a method: its last attempt, and totals since the topic was joined. An attempt to join peers
 /// ends when one of them is a neighbor, or on timeout.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MethodStatus {
     /// When the last attempt ended, in Unix seconds.

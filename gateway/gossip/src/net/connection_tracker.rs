@@ -11,6 +11,7 @@ use iroh::{
     },
 };
 use parking_lot::{Mutex, MutexGuard};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ const CONNECTIONS: usize = 8;
 const BLOCKED: &[u8] = b"blocked";
 
 /// The network path to a peer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Path {
     /// `"direct"`, or `"relay"` over an iroh relay.
     pub path: Cow<'static, str>,

@@ -8,6 +8,7 @@ use nostr_gateway_protocol::{
     private::{MemberId, admission::Admission, epochs::Epochs, names::Names},
 };
 use nostr_gateway_sys::clock::unix_now;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::PrivateTopic;
@@ -16,7 +17,7 @@ pub(super) const MAX_WRITERS: usize = 8;
 const SHORT_ID_CHARS: usize = 10;
 
 /// The answer of `topic members`.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MemberList {
     pub is_admin: bool,
@@ -28,7 +29,7 @@ pub struct MemberList {
     pub removals: Vec<Removal>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
     pub id: String,
     pub short_id: String,
@@ -44,7 +45,7 @@ pub struct MemberStatus {
     pub disputed: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Removal {
     id: String,
     pub name: String,

@@ -21,6 +21,7 @@ use nostr_gateway_protocol::{
     },
 };
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify, oneshot, watch};
 
@@ -61,7 +62,7 @@ pub struct PrivateTopic {
 }
 
 /// A private topic, for `topic show`. Contains no secrets.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PrivateStatus {
     /// The admin's public key, hexadecimal.
@@ -84,7 +85,7 @@ pub struct PrivateStatus {
     pub is_confirmed: bool,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
     /// Endpoint id, hexadecimal.
     pub id: String,

@@ -9,6 +9,7 @@ use std::{
 use iroh::EndpointId;
 use nostr_gateway_protocol::TopicName;
 use parking_lot::{Mutex, MutexGuard};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, watch},
@@ -29,7 +30,7 @@ const WATCHERS: usize = 16;
 pub const PEERS: usize = 64;
 
 /// Progress of a reconciliation that a client requested.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SyncProgress {
     /// The neighbor of the last change, hexadecimal.

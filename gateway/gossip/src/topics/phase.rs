@@ -1,10 +1,13 @@
 //! The phases of a topic, for `status` and metrics.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The phase of a topic. If several apply, the last one in this list is shown; before the subscription, only
 /// `Starting` or `Failed`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum TopicPhase {
     /// The gossip topic is not subscribed yet.

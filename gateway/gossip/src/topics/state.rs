@@ -17,6 +17,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{TopicName, private::MemberId};
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::{Mutex, MutexGuard};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -61,7 +62,7 @@ impl Drop for ActivityGuard {
 }
 
 /// The status of one topic.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TopicStatus {
     pub name: TopicName,
     pub private: bool,
@@ -81,7 +82,7 @@ pub struct TopicStatus {
 }
 
 /// The status of one neighbor.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct NeighborStatus {
     /// Its endpoint id, hexadecimal.
     pub id: String,

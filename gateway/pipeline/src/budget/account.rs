@@ -1,6 +1,7 @@
 //! Classes of events, and the accounts that they are charged to.
 
 use nostr_gateway_protocol::{TopicName, kinds};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -17,7 +18,9 @@ pub enum Class {
 }
 
 /// Events that share a budget. The database stores the numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
 pub enum Pool {

@@ -22,6 +22,7 @@ use std::{
 use nostr_gateway_protocol::{Event, Prefix, PublicKey, Reason, TopicName, kinds, pow};
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -64,7 +65,7 @@ pub enum DiskPressure {
 }
 
 /// What a neighbor has delivered in a topic since the start.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Deliveries {
     pub events: u64,
     /// Size of their JSON.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -30,7 +31,7 @@ pub const ALL: &[Entry] = &[
     entry::<Restore>("`file`: absolute path [`force`: true] [`new_identity`: true]"),
 ];
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Copied {
     pub bytes: u64,
     pub of: u64,
@@ -49,7 +50,7 @@ pub struct Backup {
     pub with_key: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Written {
     file: String,
     bytes: u64,
@@ -63,7 +64,7 @@ pub struct Written {
     secrets: Secrets,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 enum Secrets {
     #[serde(rename = "with their key")]
     WithKey,

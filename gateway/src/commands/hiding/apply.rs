@@ -1,5 +1,6 @@
 //! Runs a plugin over the stored events.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -24,7 +25,7 @@ pub struct PluginApply {
     pub dry_run: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Checked {
     pub checked: u64,
     pub total: u64,

@@ -5,6 +5,7 @@ pub mod apply;
 use std::collections::BTreeSet;
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -47,7 +48,8 @@ pub struct Hide {
     pub reason: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "HidingChanged")]
 pub struct Changed {
     id: EventId,
     already: bool,
@@ -174,14 +176,15 @@ pub struct Hidden {
     pub before: Option<u64>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct HiddenList {
     total: u64,
     next: Option<u64>,
     events: Vec<Listed>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "HiddenEvent")]
 struct Listed {
     id: EventId,
     pubkey: PublicKey,
@@ -191,7 +194,7 @@ struct Listed {
     hidden: Vec<Decision>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 struct Decision {
     topic: Option<TopicName>,
     plugin: Option<String>,

@@ -1,5 +1,6 @@
 //! Copies an owner's events and mentions from relays.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -43,7 +44,7 @@ pub struct OwnerBring {
     topic: Option<TopicName>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Brought {
     npub: String,
     /// Each has `url`, `part`, and `counts` or `error`.

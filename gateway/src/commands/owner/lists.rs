@@ -1,6 +1,7 @@
 //! Commands that show and restore previous versions of an owner's lists.
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Unsigned;
@@ -22,7 +23,7 @@ pub struct Lists {
     pub owner: Option<PublicKey>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Histories {
     owner: String,
     lists: Vec<ListHistory>,
@@ -102,7 +103,7 @@ pub struct RestoreList {
     exact: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Restoring {
     #[serde(flatten)]
     unsigned: Unsigned,

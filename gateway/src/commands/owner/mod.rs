@@ -7,6 +7,7 @@ pub mod sharing;
 use std::{ffi::OsStr, net::SocketAddr};
 
 use clap::{Args, builder::TypedValueParser, error::ErrorKind};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -58,7 +59,7 @@ impl TypedValueParser for KeyParser {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct OwnerList {}
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Owners {
     owners: Vec<OwnerStatus>,
 }
@@ -109,7 +110,7 @@ pub struct OwnerAdd {
     pub key: PublicKey,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Added {
     npub: String,
     already: bool,
@@ -147,7 +148,7 @@ pub struct OwnerRemove {
     key: PublicKey,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Removed {
     /// The timeline still follows this key.
     #[serde(default)]
@@ -187,7 +188,7 @@ impl Command for OwnerRemove {
 }
 
 /// An event for an owner to sign, and the relay to publish it to.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Unsigned {
     event: Value,
     relay: String,

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -43,7 +44,7 @@ pub struct PluginSettings {
     id: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Form {
     id: String,
     schema: Value,
@@ -124,7 +125,8 @@ pub struct PluginConfigure {
     unset: Vec<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "PluginChanged")]
 pub struct Changed {
     pub id: String,
     pub changed: bool,
@@ -198,18 +200,20 @@ impl Command for PluginConfigure {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct PluginShipped {}
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct ShippedPlugins {
     plugins: Vec<ShippedPlugin>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 struct ShippedPlugin {
     id: String,
     version: String,
     description: String,
     installed: bool,
+    #[schemars(with = "Vec<String>")]
     grants: Vec<Capability>,
+    #[schemars(with = "Vec<String>")]
     optional_grants: Vec<Capability>,
     notices: Vec<String>,
 }

@@ -1,13 +1,14 @@
 //! Commands for the plugins of a running gateway. Installing and removing them only changes files.
 
 pub mod choices;
-mod forms;
+pub mod forms;
 mod log;
 pub mod settings;
 mod text;
 
 use std::path::PathBuf;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -204,7 +205,7 @@ pub struct SetEnabled<const ENABLE: bool> {
     id: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Switched {
     id: String,
     lifted: bool,

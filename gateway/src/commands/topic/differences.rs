@@ -1,10 +1,13 @@
 //! Says how many events of a topic differ from those of its neighbors, and why.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{pipeline::DiscardReason, plural::pluralize, store::Tally};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum Why {
     Failed,
@@ -20,7 +23,7 @@ pub enum Why {
     OutsideWindow,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Difference {
     pub why: Why,
     /// For refused and failed events: `plugin`, `review`, `ban` or `limit`, as in the command `refused`.
@@ -30,7 +33,7 @@ pub struct Difference {
 }
 
 /// Sorted, with each cause once.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Differences(pub Vec<Difference>);
 
 impl Differences {

@@ -1,6 +1,7 @@
 //! Commands that create and join topics.
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -29,7 +30,7 @@ pub struct TopicCreate {
     pub private: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Joined {
     pub name: TopicName,
     already: bool,

@@ -11,6 +11,7 @@ mod text;
 use clap::Args;
 use futures_util::future::join_all;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -121,7 +122,7 @@ pub struct TopicShow {
     name: TopicName,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct TopicDetails {
     topic: TopicStatus,
     url: String,
@@ -215,7 +216,7 @@ pub struct TopicLeave {
     forget_admin_key: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Left {
     name: TopicName,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -269,7 +270,7 @@ pub struct TopicLink {
     no_moderators: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Link {
     name: TopicName,
     link: String,

@@ -1,6 +1,7 @@
 //! Commands for private topics: invites, secrets, admin keys and web sites.
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -46,7 +47,7 @@ pub struct TopicInvite {
     no_moderators: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Invited {
     name: TopicName,
     invite: String,

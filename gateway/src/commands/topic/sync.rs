@@ -7,6 +7,7 @@ use std::{
 
 use clap::Args;
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -37,7 +38,7 @@ pub struct TopicSync {
     name: TopicName,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Synchronized {
     name: TopicName,
     result: SyncProgress,
@@ -46,7 +47,7 @@ pub struct Synchronized {
 }
 
 /// What is known of the differences between this gateway and its neighbors in a topic.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Agreement {
     /// The last one, since the start.
@@ -58,7 +59,7 @@ pub struct Agreement {
     pub summary: Vec<String>,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Compared {
     /// Unix seconds.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use nostr_gateway_sys::clock::unix_now;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use url::Url;
@@ -78,7 +79,7 @@ fn direction(text: &str) -> Result<Direction, String> {
     Direction::deserialize(json!(text)).map_err(|_| "write down, up or both".to_owned())
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct StreamAdded {
     name: String,
     file: PathBuf,
@@ -275,7 +276,7 @@ pub struct UpstreamRemove {
     name: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct StreamRemoved {
     name: String,
     file: PathBuf,

@@ -6,6 +6,7 @@ mod probe;
 mod text;
 
 use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -112,7 +113,7 @@ pub struct SetPaused<const PAUSE: bool> {
     pub name: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Paused {
     name: String,
     was_paused: bool,

@@ -31,16 +31,16 @@ const POOLS = {
 	existing: "From version 0.1.0",
 };
 
-/** @type {(used: Stored) => Child} */
+/** @type {(used: Reply.TopicUse | Reply.PoolUse) => Child} */
 export const budgetName = ({ pool, topic }) => [POOLS[pool] ?? pool, topic !== null && [" in ", bdi(topic)]];
 
 /**
  * A budget without a limit and without events says nothing.
- * @type {(used: Budgets["pools"][number]) => boolean}
+ * @type {(used: Reply.BudgetReport["pools"][number]) => boolean}
  */
 export const isRelevant = (used) => used.max_bytes !== null || used.bytes > 0;
 
-/** @type {(budgets: Budgets) => Child} */
+/** @type {(budgets: Reply.BudgetReport) => Child} */
 const budgetTables = ({ pools, topics, kept_events, known_authors, low_disk }) => [
 	low_disk &&
 		notice("warn", "The disk is nearly full. Events of peers, caches and web pages are refused until there is room."),

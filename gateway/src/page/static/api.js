@@ -32,10 +32,11 @@ export function saveSessionKey(key) {
 }
 
 /**
- * @param {string} name
+ * @template {keyof Requests} Name
+ * @param {Name} name
  * @param {object} body
  * @param {AbortSignal} [signal]
- * @returns {Promise<any>}
+ * @returns {Promise<Requests[Name]>}
  */
 export async function request(name, body = {}, signal) {
 	const headers = { "Content-Type": "application/json", "X-Session-Key": sessionKey() };
@@ -55,12 +56,13 @@ export async function request(name, body = {}, signal) {
 
 /**
  * Runs a command of the gateway's control API.
- * @type {(name: string, fields?: object) => Promise<any>}
+ * @type {<Name extends keyof Commands>(name: Name, fields?: object, signal?: AbortSignal) => Promise<Commands[Name]>}
  */
-export const command = (name, fields = {}) => request("command", { command: name, ...fields });
+export const command = (name, fields = {}, signal) => request("command", { command: name, ...fields }, signal);
 
-/** @type {(action: string, fields?: object) => Promise<any>} */
-export const ownerCommand = (action, fields = {}) => command("owner", { request: { action, ...fields } });
+/** @type {<Action extends OwnerAction>(action: Action, fields?: object, signal?: AbortSignal) => Promise<Commands[`owner ${Action}`]>} */
+export const ownerCommand = (action, fields = {}, signal) =>
+	request("command", { command: "owner", request: { action, ...fields } }, signal);
 
 /**
  * The websocket URL of the relay or of one topic.

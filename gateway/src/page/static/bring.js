@@ -1,5 +1,5 @@
 // Adds an owner, and copies their profile, lists and notes from other relays.
-import { ownerCommand, request } from "./api.js";
+import { ownerCommand } from "./api.js";
 import { fill, h } from "./dom.js";
 import { plural, sum } from "./format.js";
 import { publicKey } from "./keys.js";
@@ -41,12 +41,7 @@ export function offerToBring(key, refresh) {
 			.filter(Boolean)
 			.map(relayUrl);
 		fill(outcome, muted("Copying. Closing this stops it, and keeps what has arrived."));
-		/** @type {{done: {results: Brought[]}}} */
-		const { done } = await request(
-			"command",
-			{ command: "owner", request: { action: "bring", key, relays: urls } },
-			closed.signal,
-		).finally(() => fill(outcome));
+		const { done } = await ownerCommand("bring", { key, relays: urls }, closed.signal).finally(() => fill(outcome));
 		fill(
 			outcome,
 			[...new Set(done.results.map(({ url }) => url))].map((url) =>

@@ -3,20 +3,19 @@ import { ownerCommand } from "./api.js";
 import { NOTE_KINDS, composer, publish, threadOf } from "./compose.js";
 import { excerpt } from "./content.js";
 import { fill, h, replaceIfChanged } from "./dom.js";
+import { MAX_EVENTS_EACH, eventsOf } from "./events.js";
 import { feed } from "./feed.js";
 import { cut, plural } from "./format.js";
 import { askToModerate } from "./moderate.js";
 import { noteItem } from "./notes.js";
 import { ownControls } from "./own.js";
 import { mention } from "./people.js";
-import { Relay, watcher } from "./relay.js";
 import { readNotes } from "./unread.js";
-import { badge, button, dialog, muted, notice, row, stack, topicLink } from "./widgets.js";
+import { badge, button, dialog, muted, notice, row, stack, toast, topicLink } from "./widgets.js";
 
 const MAX_THREAD_NOTES = 300;
 const MAX_INDENT = 3;
-const MAX_COUNTED = 100;
-const REREAD_MS = 5000;
+const RENDER_MS = 250;
 const HELD_RETRY_MS = 1000;
 const EMOJIS = ["👍", "❤️", "😂", "🎉", "😮", "😢"];
 
@@ -25,7 +24,6 @@ const EMOJIS = ["👍", "❤️", "😂", "🎉", "😮", "😢"];
  * @type {(id: string) => Promise<Child>}
  */
 async function restriction(id) {
-	/** @type {Whereabouts | undefined} */
 	const found = await ownerCommand("where", { id, brief: true }).catch(() => {});
 	if (!found) return badge("May be private", "warn");
 	const { audience, local, topics } = found;
@@ -43,48 +41,45 @@ async function restriction(id) {
 }
 
 /**
- * Collects the answers to notes, one for each value, up to a limit.
- * @param {Relay} relay
+ * Counts the answers to notes.
+ * @param {import("./events.js").TopicEvents} events
  * @param {number[]} kinds
- * @param {(event: NostrEvent) => {notes: (string | undefined)[], value: string}} read
- * @param {(contents: string[]) => string} describe
+ * @param {(answer: NostrEvent) => (string | undefined)[]} notesOf
+ * @param {(answers: NostrEvent[]) => string} describe
  * @returns {(id: string, element: HTMLElement) => HTMLElement} Keeps an element up to date.
  */
-function counter(relay, kinds, read, describe) {
-	/** @type {Map<string, {values: Map<string, {at: number, content: string}>, elements: HTMLElement[]}>} */
-	const counts = new Map();
-	/** @param {string} id */
-	function show(id) {
-		const { values, elements = [] } = counts.get(id) ?? {};
-		if (values?.size)
-			for (const element of elements)
-				[element.hidden, element.textContent] = [false, describe([...values.values()].map(({ content }) => content))];
+function counter(events, kinds, notesOf, describe) {
+	/** @type {Map<string, {element: HTMLElement, hidden: boolean, textContent: string | null}[]>} With their look without answers. */
+	const labels = new Map();
+
+	/** @type {(id: string, answers: NostrEvent[]) => void} */
+	function show(id, answers) {
+		for (const { element, hidden, textContent } of labels.get(id) ?? []) {
+			element.hidden = hidden && answers.length === 0;
+			element.textContent = answers.length > 0 ? describe(answers) : textContent;
+		}
 	}
-	const watch = watcher(
-		relay,
-		(ids) => ({ kinds, "#e": ids }),
-		(event) => {
-			const { notes, value } = read(event);
-			for (const id of notes) {
-				const values = counts.get(id ?? "")?.values;
-				if (!id || !values || values.size >= MAX_COUNTED || event.created_at < (values.get(value)?.at ?? 0)) continue;
-				values.set(value, { at: event.created_at, content: event.content.length <= 8 ? event.content : "" });
-				show(id);
-			}
-		},
-		{ limitEach: MAX_COUNTED, forget: (id) => counts.delete(id) },
-	);
+	const answersTo = events.follow({
+		filterFor: (ids) => ({ kinds, "#e": ids }),
+		valuesOf: notesOf,
+		isShown: (id) => labels.get(id)?.some(({ element }) => element.isConnected) ?? false,
+		changed: show,
+		forgotten: (id) => labels.delete(id),
+		hasLimitEach: true,
+	});
 	return (id, element) => {
-		const { values = new Map(), elements = [] } = counts.get(id) ?? {};
-		counts.set(id, { values, elements: [...elements.filter((other) => other.isConnected), element] });
-		show(id);
-		watch([id]);
+		const others = labels.get(id)?.filter((other) => other.element.isConnected) ?? [];
+		labels.set(id, [...others, { element, hidden: element.hidden, textContent: element.textContent }]);
+		show(id, answersTo(id));
 		return element;
 	};
 }
 
-/** @type {(contents: string[]) => string} */
-function describeReactions(contents) {
+/** @type {(reactions: NostrEvent[]) => string} Only the newest reaction of each person counts. */
+function describeReactions(reactions) {
+	const ordered = [...reactions].sort((a, b) => a.created_at - b.created_at);
+	const newest = new Map(ordered.map(({ pubkey, content }) => [pubkey, content.length <= 8 ? content : ""]));
+	const contents = [...newest.values()];
 	const emojis = contents.map((content) =>
 		content === "+" ? EMOJIS[0] : /^\p{Extended_Pictographic}\ufe0f?/u.exec(content)?.[0],
 	);
@@ -93,11 +88,11 @@ function describeReactions(contents) {
 
 /** @type {(count: number, one: string, many?: string) => string} */
 const counted = (count, one, many = `${one}s`) =>
-	count < MAX_COUNTED ? plural(count, one, many) : `${MAX_COUNTED}+ ${many}`;
+	count < MAX_EVENTS_EACH ? plural(count, one, many) : `${MAX_EVENTS_EACH}+ ${many}`;
 
 /**
  * A note with the others of its thread. In a topic all come from there, so a reply never answers a note of another audience.
- * @type {(place: Place, id: string, isReplying?: boolean) => Promise<void>}
+ * @type {(place: Conversation, id: string, isReplying?: boolean) => Promise<void>}
  */
 async function openThread(place, id, isReplying) {
 	const [chosen] = await place.relay.query({ ids: [id] });
@@ -107,26 +102,28 @@ async function openThread(place, id, isReplying) {
 	const remark = muted();
 	/** @type {Map<string, HTMLElement>} */
 	const elements = new Map();
-	/** @type {Map<string, NostrEvent>} */
-	let notes = new Map();
 	/** @type {HTMLElement | undefined} */
 	let reply;
+	let renderTimer = 0;
 
 	/** @param {NostrEvent} event */
 	function replyTo(event) {
 		reply?.remove();
-		reply = composer(place, () => (reply?.remove(), read()), event);
+		reply = composer(place, () => reply?.remove(), event);
 		elements.get(event.id)?.append(reply);
 		reply.querySelector("textarea")?.focus();
 	}
 
 	function render() {
-		const all = [...notes.values()].sort((a, b) => a.created_at - b.created_at);
+		renderTimer = 0;
+		const all = notes.events().sort((a, b) => a.created_at - b.created_at);
+		const oldest = all.slice(0, -MAX_THREAD_NOTES).filter((event) => event.id !== root && event.id !== id);
+		notes.drop(oldest.map((event) => event.id));
 		/** @type {Map<string, NostrEvent[]>} By parent. Notes whose parent is missing are at the top. */
 		const children = new Map();
-		for (const event of all) {
+		for (const event of all.filter((event) => notes.ids.has(event.id))) {
 			const { parent = "" } = threadOf(event);
-			const key = notes.has(parent) ? parent : "";
+			const key = notes.ids.has(parent) ? parent : "";
 			children.set(key, [...(children.get(key) ?? []), event]);
 		}
 		/** @type {(parent: string, depth: number) => HTMLElement[]} */
@@ -150,38 +147,36 @@ async function openThread(place, id, isReplying) {
 		replaceIfChanged(list, below("", 0));
 		fill(
 			remark,
-			!notes.has(root) && "The first note is not here, or it is hidden. ",
-			notes.size >= MAX_THREAD_NOTES && `Only the newest ${MAX_THREAD_NOTES} replies are shown.`,
+			!notes.ids.has(root) && "The first note is not here, or it is hidden. ",
+			notes.ids.size >= MAX_THREAD_NOTES && `Only the newest ${MAX_THREAD_NOTES} replies are shown.`,
 		);
 	}
 
-	async function read() {
-		const replies = [
-			{ kinds: NOTE_KINDS, "#e": [root, id] },
-			{ kinds: [1111], "#E": [root] },
-			{ kinds: [9], "#q": [root, id] },
-		];
-		const found = await place.relay.query([
-			{ ids: [root, id] },
-			...replies.map((filter) => ({ ...filter, limit: MAX_THREAD_NOTES })),
-		]);
-		notes = new Map(found.map((event) => [event.id, event]));
-		render();
-	}
-	await read();
+	const replies = [
+		{ kinds: NOTE_KINDS, "#e": [root, id] },
+		{ kinds: [1111], "#E": [root] },
+		{ kinds: [9], "#q": [root, id] },
+	];
+	const filters = () => [{ ids: [root, id] }, ...replies.map((filter) => ({ ...filter, limit: MAX_THREAD_NOTES }))];
 	const closed = new AbortController();
-	// A failure keeps what is shown.
-	const reread = () => read().catch(() => {});
-	const timer = setInterval(() => document.hidden || reread(), REREAD_MS);
-	document.addEventListener("moderated", reread, { signal: closed.signal });
-	const element = dialog(place.isPrivate ? "Private thread" : "Thread", [remark, list]);
-	element.classList.add("thread");
-	element.addEventListener("close", () => (closed.abort(), clearInterval(timer)));
-	elements.get(id)?.scrollIntoView({ block: "nearest" });
-	if (isReplying) replyTo(chosen);
+
+	function open() {
+		const element = dialog(place.isPrivate ? "Private thread" : "Thread", [remark, list]);
+		element.classList.add("thread");
+		element.addEventListener("close", () => closed.abort());
+		elements.get(id)?.scrollIntoView({ block: "nearest" });
+		if (isReplying) replyTo(chosen);
+	}
+
+	function changed() {
+		render();
+		if (!list.isConnected) open();
+	}
+	const arrived = () => (renderTimer ||= window.setTimeout(render, RENDER_MS));
+	const notes = place.events.query({ filters, changed, arrived, refused: toast }, closed.signal);
 }
 
-/** @type {(place: Place, event: NostrEvent, ...controls: Child[]) => HTMLElement} */
+/** @type {(place: Conversation, event: NostrEvent, ...controls: Child[]) => HTMLElement} */
 function actions(place, event, ...controls) {
 	const element = h("div", { class: "actions" });
 	const react = () => {
@@ -223,22 +218,21 @@ function actions(place, event, ...controls) {
 
 /** @type {(context: Context, topic: {name?: string, private: boolean}, filters?: () => object[]) => {element: HTMLElement, read: () => void}} */
 export function conversation({ overview, signal }, { name, private: isPrivate }, filters) {
-	const relay = new Relay(name, signal);
+	const events = eventsOf(name, signal);
+	const { relay } = events;
 	const countReplies = counter(
-		relay,
+		events,
 		NOTE_KINDS,
-		(event) => ({ notes: Object.values(threadOf(event)), value: event.id }),
+		(event) => Object.values(threadOf(event)),
 		({ length }) => counted(length, "reply", "replies"),
 	);
 	// Clients send their reactions to "/", from where they enter other topics.
-	const everywhere = name ? new Relay(undefined, signal) : relay;
+	const allEvents = eventsOf(undefined, signal);
+	const everywhere = allEvents.relay;
 	const countReactions = counter(
-		everywhere,
+		allEvents,
 		[7],
-		({ tags, pubkey, content }) => ({
-			notes: content === "-" ? [] : [tags.filter(([tag]) => tag === "e").at(-1)?.[1]],
-			value: pubkey,
-		}),
+		({ tags, content }) => (content === "-" ? [] : [tags.filter(([tag]) => tag === "e").at(-1)?.[1]]),
 		describeReactions,
 	);
 	const isOperator = overview.role === "operator";
@@ -248,8 +242,8 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 				() => [],
 			)
 		: undefined;
-	/** @type {Place} */
-	const place = { relay, everywhere, topic: name, isPrivate, isOperator, owners, countReactions };
+	/** @type {Conversation} */
+	const place = { relay, events, everywhere, topic: name, isPrivate, isOperator, owners, countReactions };
 	/** @type {Map<string, HTMLElement[]>} The lines that wait for the note that they quote. */
 	const quotes = new Map();
 
@@ -295,7 +289,7 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 			isPrivate: name ? isPrivate : undefined,
 		});
 	}
-	const notes = feed(relay, signal, {
+	const notes = feed(events, signal, {
 		filters,
 		item,
 		hasSearch: true,

@@ -2,11 +2,13 @@
 import { activity } from "./activity.js";
 import { Unreachable, base, request, saveSessionKey, sessionKey } from "./api.js";
 import { byId, fill, h, region } from "./dom.js";
+import { applyWithdrawals } from "./events.js";
 import { moderation } from "./moderation.js";
 import { isSetUp, overviewView } from "./overview.js";
 import { owners } from "./owners.js";
 import { startPeople } from "./people.js";
 import { plugins } from "./plugins.js";
+import { healthOf, problemCard } from "./problems.js";
 import { refused } from "./refused.js";
 import { siteRequest } from "./sites.js";
 import { start } from "./start.js";
@@ -14,7 +16,7 @@ import { deleteSaved } from "./storage.js";
 import { timeline } from "./timeline.js";
 import { topic } from "./topic.js";
 import { topics } from "./topics.js";
-import { aside, bdi, button, code, messageOf, notice, signInNotice } from "./widgets.js";
+import { aside, bdi, button, link, messageOf, notice, signInNotice, withCode } from "./widgets.js";
 
 const UPDATE_MS = 5000;
 const COSTLY_UPDATE_EVERY = 3;
@@ -44,17 +46,14 @@ let lastUpdate = 0;
 let timer = 0;
 
 const alerts = region(
-	(/** @type {string[][]} */ all) =>
-		all.map(([tone, text]) =>
-			notice(
-				tone,
-				text.split("`").map((part, index) => (index % 2 ? code(part) : part)),
-			),
-		),
+	(/** @type {string[][]} */ all) => all.map(([tone, text]) => notice(tone, withCode(text))),
 	byId("alerts"),
 );
+const problems = region((/** @type {{all: Reply.Problem[], role: Role}} */ { all, role }) =>
+	problemCard(all, role, () => update()),
+);
 const requests = region(
-	(/** @type {{sites: Site[], role: Role}} */ { sites, role }) =>
+	(/** @type {{sites: Reply.SiteStatus[], role: Role}} */ { sites, role }) =>
 		sites.map((site) => siteRequest(site, role, () => update())),
 	byId("requests"),
 );
@@ -65,7 +64,7 @@ const navigation = region(
 );
 const health = region((/** @type {string[]} */ [tone, text]) => {
 	byId("health").className = `badge ${tone}`;
-	return text;
+	return tone === "good" ? text : link("overview", text);
 }, byId("health"));
 const session = region(
 	(/** @type {Role} */ role) => (role === "operator" ? button("Sign out", signOut) : aside("Not signed in")),
@@ -115,6 +114,7 @@ function openView() {
 					overview,
 					argument,
 					description: about.description,
+					problems: problems.element,
 					signal: closed.signal,
 					refresh: () => update(),
 				});
@@ -124,16 +124,21 @@ function openView() {
 	return view;
 }
 
-/** @type {(status?: Status) => string[][]} */
-function problemsOf(status) {
-	const { errors = [], needs_restart = [] } = status?.config ?? {};
+/** @type {(failure: unknown) => string[][]} The tones and texts of what every view begins with. */
+function alertsOf(failure) {
+	if (failure instanceof Unreachable) {
+		return [
+			[
+				"bad",
+				"The gateway does not answer. This page shows what it knew last, and continues when the gateway is back.",
+			],
+		];
+	}
+	const outage = overview.status?.trouble;
 	return [
-		["bad", status?.trouble ? messageOf(status.trouble) : ""],
-		["warn", status?.tunnel_warning ? `Tunnel: ${status.tunnel_warning}.` : ""],
-		["warn", status?.tls_problem ? `TLS: ${status.tls_problem}` : ""],
-		["warn", errors.length ? `The configuration has an error, so the previous one is in effect: ${errors[0]}` : ""],
-		["warn", needs_restart.length ? `Restart the gateway to apply: ${needs_restart.join(", ")}.` : ""],
+		["bad", outage ? messageOf(outage) : ""],
 		["warn", sessionProblem],
+		["warn", failure ? messageOf(failure) : ""],
 	].filter(([, text]) => text);
 }
 
@@ -161,6 +166,9 @@ async function update(isPeriodic = false) {
 		sites: overview.status?.sites.filter(({ state }) => state === "requested") ?? [],
 		role: overview.role,
 	});
+	const listed = overview.status?.problems ?? [];
+	problems.show({ all: listed, role: overview.role });
+	applyWithdrawals(overview);
 	const before = current?.view;
 	const view = openView();
 	const isDue = !isPeriodic || !view.isCostly || view !== before || number % COSTLY_UPDATE_EVERY === 0;
@@ -170,20 +178,8 @@ async function update(isPeriodic = false) {
 	);
 	await Promise.race([updated, new Promise((resolve) => setTimeout(resolve, TIMEOUT_MS))]);
 	if (number !== lastUpdate) return;
-	const isGone = failure instanceof Unreachable;
-	health.show(
-		isGone ? ["bad", "not reachable"] : overview.status?.trouble ? ["bad", "has a problem"] : ["good", "running"],
-	);
-	alerts.show(
-		isGone
-			? [
-					[
-						"bad",
-						"The gateway does not answer. This page shows what it knew last, and continues when the gateway is back.",
-					],
-				]
-			: [...problemsOf(overview.status), ...(failure ? [["warn", messageOf(failure)]] : [])],
-	);
+	health.show(failure instanceof Unreachable ? ["bad", "not reachable"] : healthOf(listed));
+	alerts.show(alertsOf(failure));
 	if (!document.hidden) timer = window.setTimeout(update, UPDATE_MS, true);
 }
 

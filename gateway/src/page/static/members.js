@@ -23,9 +23,9 @@ import {
 	time,
 } from "./widgets.js";
 
-/** @type {(member: Member, all: Member[]) => string}  */
+/** @type {(member: Reply.MemberStatus, all: Reply.MemberStatus[]) => string}  */
 function label(member, all) {
-	const plain = (/** @type {Member} */ one) =>
+	const plain = (/** @type {Reply.MemberStatus} */ one) =>
 		one.is_self ? "This gateway" : (one.name ?? (one.is_admin ? "Admin" : "Unnamed"));
 	return (
 		plain(member) +
@@ -35,10 +35,10 @@ function label(member, all) {
 
 /** @type {(context: Context, top: HTMLElement, side: HTMLElement) => Refresh} */
 export function showMembers({ argument: name, refresh }, top, side) {
-	/** @type {(verb: string, fields: object) => Promise<any>} */
+	/** @type {<Verb extends "confirm" | "remove" | "allow" | "disallow">(verb: Verb, fields: object) => Promise<Commands[`topic_${Verb}`]>} */
 	const run = (verb, fields) => command(`topic_${verb}`, { name, ...fields }).finally(refresh);
 
-	/** @param {Members} state */
+	/** @param {Reply.Members} state */
 	function goOn({ members, is_admin }) {
 		const others = members.filter((member) => !member.is_self);
 		confirm(
@@ -66,7 +66,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 			run("confirm", { share_answers: true }),
 		);
 	const pause = region(
-		(/** @type {Members} */ state) =>
+		(/** @type {Reply.Members} */ state) =>
 			state.paused || state.members.some((member) => member.disputed)
 				? [
 						// The rest is for the terminal.
@@ -84,7 +84,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 		top,
 	);
 
-	const list = region((/** @type {Members} */ { members, removals, is_admin }) => [
+	const list = region((/** @type {Reply.Members} */ { members, removals, is_admin }) => [
 		members.map((member) => {
 			const about = label(member, members);
 			const remove = () =>
@@ -126,8 +126,8 @@ export function showMembers({ argument: name, refresh }, top, side) {
 		dialog(`Guest in ${name}`, [
 			p(person(key)),
 			p("They add this relay to their app:"),
-			address(url, "guest URL"),
-			url.startsWith("ws:") && unencrypted(),
+			url && address(url, "guest URL"),
+			url?.startsWith("ws:") && unencrypted(),
 		]);
 	}
 	const guests = region((/** @type {string[]} */ keys) =>
@@ -155,7 +155,6 @@ export function showMembers({ argument: name, refresh }, top, side) {
 		),
 	);
 	return async () => {
-		/** @type {Members} */
 		const state = await command("topic_members", { name });
 		pause.show(state);
 		list.show(state);

@@ -3,6 +3,7 @@ import { command, ownerCommand } from "./api.js";
 import { publish } from "./compose.js";
 import { excerpt } from "./content.js";
 import { h } from "./dom.js";
+import { rereadEvents } from "./events.js";
 import { publicKey } from "./keys.js";
 import { person, shortKey } from "./people.js";
 import { signer } from "./relay.js";
@@ -14,15 +15,12 @@ const BLOCKLIST = "blocklist";
 const REPORT = 1984;
 const REPORT_TYPES = ["spam", "profanity", "nudity", "impersonation", "illegal", "malware", "other"];
 
-/** Makes all lists of notes read them again. */
-export const announceModeration = () => document.dispatchEvent(new Event("moderated"));
-
 /** @type {() => Promise<string[] | undefined>} As they are written in the plugin's settings; nothing if it is not installed. */
 async function blocklistAuthors() {
-	/** @type {{plugins: Shipped[]}} */
 	const { plugins } = await command("plugin_shipped");
 	if (!plugins.some(({ id, installed }) => id === BLOCKLIST && installed)) return undefined;
-	return (await command("plugin_settings", { id: BLOCKLIST })).values.authors ?? [];
+	const { authors } = (await command("plugin_settings", { id: BLOCKLIST })).values;
+	return Array.isArray(authors) ? authors : [];
 }
 
 /** @type {() => Promise<string[]>} */
@@ -34,15 +32,16 @@ export async function setMuted(key, isMuted) {
 	if (!before) await command("plugin_install", { id: BLOCKLIST });
 	const authors = [...(before ?? []).filter((other) => publicKey(other) !== key), ...(isMuted ? [key] : [])];
 	const { state } = await command("plugin_configure", { id: BLOCKLIST, set: { authors } });
-	if (!state?.ready && isMuted)
+	const isRunning = state !== null && "ready" in state;
+	if (!isRunning && isMuted)
 		throw new Error("The author is on the list, but the plugin blocklist does not run. Turn it on under Plugins.");
-	if (state?.ready)
+	if (isRunning)
 		await command("plugin_apply", { id: BLOCKLIST }).catch((error) => {
 			throw new Error(
 				`The list is changed, but stored events were not checked (${error.message}). Run: nostr-gateway plugin apply blocklist`,
 			);
 		});
-	announceModeration();
+	rereadEvents();
 }
 
 /** @type {(key: string, refresh?: Refresh) => void} */
@@ -60,7 +59,7 @@ export function askToBan(key, refresh) {
 		async (values) => {
 			await command("ban", { key, reason: values.reason });
 			toast(`Banned ${shortKey(key)}. You can undo the ban under Moderation.`);
-			announceModeration();
+			rereadEvents();
 			await refresh?.();
 		},
 		[field("Reason (optional)", "reason")],
@@ -115,7 +114,6 @@ export async function takeBack(place, { id, pubkey }, moderator) {
 
 /** @type {(place: Place, note: NostrEvent) => Promise<void>} */
 export async function askToModerate(place, note) {
-	/** @type {{owners: Owner[]}} */
 	const { owners } = await ownerCommand("list");
 	if (owners.some(({ pubkey }) => pubkey === note.pubkey))
 		throw new Error("This note is by an owner of this gateway. Their notes are never hidden.");
@@ -165,9 +163,9 @@ export async function askToModerate(place, note) {
 			else if (values.action === "mute")
 				await setMuted(note.pubkey, true).then(() => toast("Muted. You can undo it under Moderation."));
 			else await command("hide", { id: note.id }).then(() => toast("Hidden. You can undo it under Moderation."));
-			announceModeration();
+			rereadEvents();
 			// A plugin hides the targets of a report just after it is stored.
-			if (values.publish) setTimeout(announceModeration, 500);
+			if (values.publish) setTimeout(rereadEvents, 500);
 		},
 		[
 			option("hide", "Hide this note", "It stays stored, but this gateway's clients do not see it."),

@@ -29,7 +29,7 @@ import {
 
 const SHOWN = 100;
 
-/** @type {(hiding: Hiding) => Child} */
+/** @type {(hiding: Reply.Decision) => Child} */
 const hiddenBy = ({ topic, plugin, by, reason }) =>
 	p(
 		by ? mention(by) : plugin ? `plugin ${plugin}` : "you",
@@ -42,7 +42,7 @@ function hiddenCard({ overview, refresh }) {
 	/** @type {number[]} Where the pages after the first one begin. */
 	const pages = [];
 
-	/** @type {(event: Hidden, topic: string, moderator: string) => Promise<void>} */
+	/** @type {(event: Reply.HiddenEvent, topic: string, moderator: string) => Promise<void>} */
 	async function withdraw(event, topic, moderator) {
 		const connection = new AbortController();
 		const isPrivate = overview.status?.topics.some((joined) => joined.name === topic && joined.private) ?? false;
@@ -55,7 +55,7 @@ function hiddenCard({ overview, refresh }) {
 		setTimeout(refresh, 500);
 	}
 
-	/** @type {(event: Hidden) => Child[]} */
+	/** @type {(event: Reply.HiddenEvent) => Child[]} */
 	function cells(event) {
 		const about = short(event.id);
 		const { topic, by } = event.hidden.find((hiding) => hiding.by && hiding.topic !== null) ?? {};

@@ -2,7 +2,7 @@
 import { command } from "./api.js";
 import { region } from "./dom.js";
 import { publicKey } from "./keys.js";
-import { announceModeration } from "./moderate.js";
+import { rereadEvents } from "./events.js";
 import { person, shortKey } from "./people.js";
 import { button, card, checkbox, confirm, form, keyField, messageOf, muted, notice, spread, toast } from "./widgets.js";
 
@@ -10,12 +10,12 @@ import { button, card, checkbox, confirm, form, keyField, messageOf, muted, noti
 export function moderatorsCard(name) {
 	/** @type {(fields?: object) => Promise<void>} */
 	const change = async (fields) => list.show(await command("topic_moderators", { name, ...fields }));
-	const list = region((/** @type {{moderators: string[], problem?: string}} */ { moderators, problem }) => [
+	const list = region((/** @type {Pick<Reply.Moderators, "moderators" | "problem">} */ { moderators, problem }) => [
 		problem && notice("warn", `${messageOf(problem)}.`),
 		moderators.map((key) =>
 			spread(
 				person(key),
-				button("Remove", () => change({ remove: [key] }).then(announceModeration), {
+				button("Remove", () => change({ remove: [key] }).then(rereadEvents), {
 					about: `moderator ${shortKey(key)}`,
 				}),
 			),
@@ -33,7 +33,7 @@ export function moderatorsCard(name) {
 		async ({ key }, element) => {
 			await change({ add: [publicKey(key)] });
 			element.reset();
-			announceModeration();
+			rereadEvents();
 		},
 		"",
 	);

@@ -29,7 +29,6 @@ export function noteItem({ pubkey, created_at, kind, tags, content }, { above, b
  * @type {(id: string) => Promise<{lines: Child[], isComplete: boolean}>}
  */
 export async function whereabouts(id) {
-	/** @type {Whereabouts} */
 	const { local, topics, deliveries } = await ownerCommand("where", { id });
 	/** @type {Strings} */
 	const places = { inbox: "Inbox of", outbox: "Relays of" };

@@ -2,16 +2,14 @@
 import { budgetName, isRelevant } from "./activity.js";
 import { clientUrl, command, ownerCommand, request } from "./api.js";
 import { h, region } from "./dom.js";
+import { eventsOf } from "./events.js";
 import { number, plural, size, sum } from "./format.js";
-import { mention, peerLabel, peerNames, person } from "./people.js";
+import { peerLabel, peerNames, person } from "./people.js";
 import { chart } from "./pictures.js";
-import { Relay } from "./relay.js";
-import { streamProblem } from "./streams.js";
 import { topicState } from "./topics.js";
 import {
 	aside,
 	badge,
-	bdi,
 	card,
 	columns,
 	copyable,
@@ -34,61 +32,12 @@ export const isSetUp = ({ status, has_owner }) =>
 		status.upstreams.length > 0 ||
 		status.topics.some((topic) => topic.private || topic.how !== "config"));
 
-/** @type {(overview: Overview, status: Status, personal: Personal) => Concern[]} */
-function concernsOf({ has_owner }, { topics, upstreams, plugins, budgets }, { held, owners }) {
-	/** @type {(view: string, text: unknown, key?: string) => Concern[]} */
-	const concern = (view, text, key) => (text ? [{ view, text: String(text), key }] : []);
-	return [
-		concern("activity", budgets.low_disk && "The disk is nearly full, so events of peers are refused."),
-		concern("moderation", held && `${plural(held, "event waits", "events wait")} for your review.`),
-		topics.map(({ name, state, reason, paused }) =>
-			concern(
-				`topics/${encodeURIComponent(name)}`,
-				state === "failed"
-					? `The topic ${name} has failed: ${reason}`
-					: paused
-						? `Sending in ${name} is paused.`
-						: state === "disconnected" && `The topic ${name} has lost its neighbors.`,
-			),
-		),
-		upstreams.map((stream) =>
-			concern("activity", streamProblem(stream) && `Stream ${stream.name}: ${streamProblem(stream)}`),
-		),
-		plugins.map(({ id, state, passes_all }) => {
-			const [[name, { cause }]] = Object.entries(state);
-			return concern(
-				"plugins",
-				name === "ready"
-					? passes_all && `Plugin ${id}: ${passes_all}.`
-					: name !== "disabled" && `Plugin ${id} does not run: ${cause ?? name}`,
-			);
-		}),
-		owners.map(({ pubkey, unfetched_messages: count, inbox, shrunk }) => [
-			concern("owners", count && `No client has fetched ${plural(count, "direct message")} for`, pubkey),
-			concern("owners", inbox?.problem && "The inbox is closed for", pubkey),
-			concern("owners", shrunk?.length && "A list has lost many entries for", pubkey),
-		]),
-		concern("owners", !has_owner && "This gateway has no owner, so your notes are not kept for good."),
-	].flat(3);
-}
-
 /** @type {ViewFactory} */
-export function overviewView({ overview, signal }) {
+export function overviewView({ overview, problems, signal }) {
 	const isOperator = overview.role === "operator";
-	const relay = new Relay(undefined, signal);
-	const attention = region((/** @type {Concern[]} */ all) =>
-		all.length === 0
-			? p(badge("Nothing needs your attention", "good"))
-			: card(
-					"Needs attention",
-					h(
-						"ul",
-						{ class: "concerns" },
-						all.map(({ text, view, key }) =>
-							h("li", {}, spread(h("span", {}, bdi(text), key && [" ", mention(key)]), link(view, "Open"))),
-						),
-					),
-				),
+	const toReview = region(
+		(/** @type {number} */ count) =>
+			count > 0 && p(link("moderation", `${plural(count, "event waits", "events wait")} for your review`)),
 	);
 	const totals = region(
 		(/** @type {[number, string, string][]} */ all) =>
@@ -106,8 +55,12 @@ export function overviewView({ overview, signal }) {
 			),
 		p(link("topics", all.length > SHOWN ? `All ${all.length} topics` : "Join or create a topic")),
 	]);
-	const people = region((/** @type {People} */ { owners, authors, peers }) => [
-		owners.map((key) => spread(person(key), badge("owner", "muted"))),
+	const people = region((/** @type {People} */ { hasOwner, owners, authors, peers }) => [
+		!hasOwner && muted(link("owners", "Add your key as an owner"), ", so that your notes are kept for good."),
+		owners.map(({ pubkey, unfetched_messages: count }) => [
+			spread(person(pubkey), badge("owner", "muted")),
+			count > 0 && muted(`No client has fetched ${plural(count, "direct message")} yet.`),
+		]),
 		h("h3", {}, "Wrote lately"),
 		authors.length ? authors.map((key) => p(person(key))) : muted("Nobody else yet."),
 		peers.length > 0 && [
@@ -116,7 +69,7 @@ export function overviewView({ overview, signal }) {
 			peers.length > SHOWN && muted(`and ${peers.length - SHOWN} more`),
 		],
 	]);
-	const budgets = region((/** @type {Budgets["pools"]} */ pools) => [
+	const budgets = region((/** @type {Reply.BudgetReport["pools"]} */ pools) => [
 		pools
 			.filter(isRelevant)
 			.map((used) =>
@@ -134,6 +87,21 @@ export function overviewView({ overview, signal }) {
 		muted("A full budget removes some of its events. What owners write is always kept."),
 	]);
 	const rates = region(chart);
+	/** @type {Omit<People, "authors"> | undefined} */
+	let known;
+
+	function showPeople() {
+		const newest = notes.events().sort((a, b) => b.created_at - a.created_at);
+		notes.drop(newest.splice(RECENT_NOTES).map(({ id }) => id));
+		if (!known) return;
+		const owners = known.owners.map(({ pubkey }) => pubkey);
+		const authors = [...new Set(newest.map(({ pubkey }) => pubkey))].filter((key) => !owners.includes(key));
+		people.show({ ...known, authors: authors.slice(0, SHOWN) });
+	}
+	// New notes show with the next update, so that the list holds still in a busy topic.
+	const arrived = () => notes.ids.size > 2 * RECENT_NOTES && notes.stop();
+	const filters = () => [{ kinds: [1], limit: RECENT_NOTES }];
+	const notes = eventsOf(undefined, signal).query({ filters, changed: showPeople, arrived }, signal);
 
 	/** @type {() => Promise<Personal>} */
 	async function readPersonal() {
@@ -144,7 +112,8 @@ export function overviewView({ overview, signal }) {
 	return {
 		title: "Overview",
 		content: [
-			attention.element,
+			problems,
+			toReview.element,
 			totals.element,
 			columns(
 				stack(
@@ -162,7 +131,6 @@ export function overviewView({ overview, signal }) {
 			if (!status) return;
 			topics.show(status.topics);
 			budgets.show(status.budgets.pools);
-			/** @type {{day: Series}} */
 			const { day } = await request("rates");
 			const neighbors = [...new Set(status.topics.flatMap((topic) => topic.neighbors.map(({ id }) => id)))];
 			rates.show(day);
@@ -172,18 +140,11 @@ export function overviewView({ overview, signal }) {
 				[status.budgets.known_authors, "known authors", "activity"],
 				[sum(day.counts.map((counts) => counts[3])), "refused in 24 hours", "refused"],
 			]);
-			// The access rules may keep notes from the page.
-			const [personal, names, notes] = await Promise.all([
-				readPersonal(),
-				peerNames(latest),
-				relay.query({ kinds: [1], limit: RECENT_NOTES }).catch(() => []),
-			]);
-			attention.show(concernsOf(latest, status, personal));
-			const owners = personal.owners.map(({ pubkey }) => pubkey);
-			const authors = [...new Set(notes.map(({ pubkey }) => pubkey))]
-				.filter((key) => !owners.includes(key))
-				.slice(0, SHOWN);
-			people.show({ owners, authors, peers: neighbors.map((id) => ({ id, name: names[id] })) });
+			const [{ held, owners }, names] = await Promise.all([readPersonal(), peerNames(latest)]);
+			toReview.show(held);
+			known = { hasOwner: !!latest.has_owner, owners, peers: neighbors.map((id) => ({ id, name: names[id] })) };
+			if (notes.ids.size > 2 * RECENT_NOTES) notes.read();
+			showPeople();
 		},
 	};
 }

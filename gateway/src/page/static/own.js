@@ -2,6 +2,7 @@
 import { ownerCommand } from "./api.js";
 import { publish } from "./compose.js";
 import { fill, h } from "./dom.js";
+import { rereadEvents } from "./events.js";
 import { cut } from "./format.js";
 import { signer } from "./relay.js";
 import { load, savedIds } from "./storage.js";
@@ -36,7 +37,6 @@ function delivery({ topic, isPrivate }, id) {
 	/** @param {number[]} delays */
 	async function check(delays) {
 		if (!control.isConnected) return;
-		/** @type {Whereabouts | undefined} */
 		const found = await ownerCommand("where", { id }).catch(() => {});
 		const state = found?.topics.find(({ name }) => name === topic);
 		if (state?.received) {
@@ -70,7 +70,7 @@ const askToDelete = (place, { id, kind, pubkey }) =>
 				],
 				"",
 			);
-			document.dispatchEvent(new Event("moderated"));
+			rereadEvents();
 		},
 	);
 

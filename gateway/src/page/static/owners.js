@@ -2,6 +2,7 @@
 import { clientUrl, command, ownerCommand } from "./api.js";
 import { addOwnerForm, offerToBring } from "./bring.js";
 import { fill, h, region } from "./dom.js";
+import { eventsOf } from "./events.js";
 import { feed } from "./feed.js";
 import { cut, moment, number, plural, short } from "./format.js";
 import { noteItem, whereabouts } from "./notes.js";
@@ -83,7 +84,7 @@ async function signAndPublish(owner, event, relays = []) {
 	return signed;
 }
 
-/** @type {(owner: Owner, list: ListHistory, version: ListVersion, refresh: Refresh) => void} */
+/** @type {(owner: Owner, list: Reply.ListHistory, version: Reply.ListVersion, refresh: Refresh) => void} */
 function askToRestore(owner, { name }, { version, created_at, entries }, refresh) {
 	const text = `This brings back the ${plural(entries, "entry", "entries")} of the previous version (${moment(created_at)}), here and at your write relays. People you have followed or muted since then stay in the list.`;
 	confirm(
@@ -91,7 +92,6 @@ function askToRestore(owner, { name }, { version, created_at, entries }, refresh
 		text,
 		"Sign and restore",
 		async (values) => {
-			/** @type {RestoredList} */
 			const { event, write_relays, relays_checked } = await ownerCommand("restore_list", {
 				owner: owner.pubkey,
 				name,
@@ -134,7 +134,7 @@ async function publishList(owner, name, event, writeRelays) {
 	]);
 }
 
-/** @type {(result: SentCounts) => string} */
+/** @type {(result: Reply.SyncCounts) => string} */
 function outcomeOf({ here, sent, missing_there, reasons_there }) {
 	if (sent > 0 || (here > 0 && missing_there === 0)) return "has it.";
 	return `did not get it (${Object.keys(reasons_there).join("; ") || "not sent, or no answer"}).`;
@@ -152,7 +152,7 @@ export const unfetched = ({ npub, unfetched_messages: count }) =>
 /** @type {(owner: Owner, refresh: Refresh) => Child} */
 function inboxOf(owner, refresh) {
 	const { inbox, pubkey: key, npub } = owner;
-	/** @type {(action: string, done: string) => Promise<void>} */
+	/** @type {(action: "inbox_on" | "inbox_off", done: string) => Promise<void>} */
 	async function change(action, done) {
 		const { event } = await ownerCommand(action, { key });
 		if (await signAndPublish(owner, event).finally(refresh)) toast(done);
@@ -192,9 +192,9 @@ function inboxOf(owner, refresh) {
 	];
 }
 
-/** @type {(owner: Owner, lists: ListHistory[], refresh: Refresh) => Child} */
+/** @type {(owner: Owner, lists: Reply.ListHistory[], refresh: Refresh) => Child} */
 function listsOf(owner, lists, refresh) {
-	/** @type {(list: ListHistory, version: ListVersion, text: string) => Child} */
+	/** @type {(list: Reply.ListHistory, version: Reply.ListVersion, text: string) => Child} */
 	const restore = (list, version, text) =>
 		button(text, () => askToRestore(owner, list, version, refresh), {
 			about: `${list.name}, version ${version.version}`,
@@ -251,7 +251,7 @@ function ownNotes(context, authors) {
 			],
 		});
 	}
-	return feed(new Relay(undefined, context.signal), context.signal, { filters: () => [{ authors }], item }).element;
+	return feed(eventsOf(undefined, context.signal), context.signal, { filters: () => [{ authors }], item }).element;
 }
 
 /** @type {ViewFactory} */
@@ -265,7 +265,7 @@ export function owners(context) {
 			"Remove",
 			() => ownerCommand("remove", { key: pubkey }).then(refresh),
 		);
-	const cards = region((/** @type {{owner: Owner, lists: ListHistory[]}[]} */ all) =>
+	const cards = region((/** @type {{owner: Owner, lists: Reply.ListHistory[]}[]} */ all) =>
 		all.map(({ owner, lists }) =>
 			card(
 				person(owner.pubkey),

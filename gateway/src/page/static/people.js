@@ -1,17 +1,17 @@
 // Shows authors with the names from their stored profiles, and peers with the names that the operator gave them.
 import { command } from "./api.js";
 import { fill, h, svg } from "./dom.js";
+import { eventsOf } from "./events.js";
 import { short } from "./format.js";
 import { bech32 } from "./keys.js";
-import { Relay, watcher } from "./relay.js";
 import { button, confirm, field, identifier } from "./widgets.js";
 
 const MAX_NAME_CHARS = 32;
 const MAX_PROFILES = 5000;
 
-/** @type {Map<string, {at: number, name: string, picture?: string}>} */
+/** @type {Map<string, {id?: string, name: string, picture?: string}>} */
 const profiles = new Map();
-/** @type {(keys: string[]) => void} */
+/** @type {(key: string) => void} */
 let watch = () => {};
 let mayLoadPictures = false;
 
@@ -22,9 +22,16 @@ let mayLoadPictures = false;
 export function startPeople({ pictures }, signal) {
 	mayLoadPictures = pictures === true;
 	/** @type {typeof watch | undefined} */
-	let add;
-	watch = (keys) =>
-		(add ??= watcher(new Relay(undefined, signal), (authors) => ({ kinds: [0], authors }), learn))(keys);
+	let follow;
+	watch = (key) => {
+		follow ??= eventsOf(undefined, signal).follow({
+			filterFor: (authors) => ({ kinds: [0], authors }),
+			valuesOf: ({ pubkey }) => [pubkey],
+			isShown: (author) => elementsOf(author).length > 0,
+			changed: learn,
+		});
+		follow(key);
+	};
 }
 
 /**
@@ -59,23 +66,26 @@ function cleanName(name) {
 	return letters.slice(0, MAX_NAME_CHARS).join("") + (letters.length > MAX_NAME_CHARS ? "…" : "");
 }
 
-/** @param {NostrEvent} profile */
-function learn({ pubkey, created_at: at, content }) {
-	if (at <= (profiles.get(pubkey)?.at ?? -1)) return;
+/** @type {(key: string) => NodeListOf<HTMLElement>} */
+const elementsOf = (key) => document.querySelectorAll(`[data-key="${key}"]`);
+
+/** @type {(pubkey: string, versions: NostrEvent[]) => void} */
+function learn(pubkey, versions) {
+	const newest = versions.sort((a, b) => a.created_at - b.created_at).at(-1);
+	if (newest?.id === profiles.get(pubkey)?.id) return;
 	let fields;
 	try {
-		fields = JSON.parse(content);
+		fields = JSON.parse(newest?.content ?? "");
 	} catch {
 		// An author without a name.
 	}
 	profiles.set(pubkey, {
-		at,
+		id: newest?.id,
 		name: cleanName(fields?.display_name) || cleanName(fields?.name),
 		picture: fields?.picture,
 	});
 	if (profiles.size > MAX_PROFILES) profiles.delete(profiles.keys().next().value ?? "");
-	for (const element of document.querySelectorAll(`[data-key="${pubkey}"]`))
-		draw(/** @type {HTMLElement} */ (element), pubkey);
+	for (const element of elementsOf(pubkey)) draw(element, pubkey);
 }
 
 /**
@@ -121,7 +131,7 @@ function draw(element, key) {
 
 /** @type {(key: string, style: string) => HTMLElement} */
 function author(key, style) {
-	watch([key]);
+	watch(key);
 	return draw(h("span", { class: style, "data-key": key }), key);
 }
 

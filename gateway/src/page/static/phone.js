@@ -21,7 +21,7 @@ export function address(url, what) {
 	return [copyable(url, what), picture];
 }
 
-/** @type {(phone: Phone, run: (name: string, fields?: object) => Promise<void>) => Child} */
+/** @type {(phone: Reply.PhoneReport, run: (name: `phone_${"on" | "off" | "status"}`, fields?: object) => Promise<void>) => Child} */
 function portForPhones({ on, urls: [url, ...others], problem, owners }, run) {
 	/** @type {(verb: string) => Child} */
 	const turnOn = (verb) =>
@@ -71,9 +71,9 @@ function portForPhones({ on, urls: [url, ...others], problem, owners }, run) {
 export function phone(overview, isLoopback) {
 	const publicUrl = isLoopback ? overview.status?.relay_url : clientUrl();
 	const isOperator = overview.role === "operator";
-	/** @type {(name: string, fields?: object) => Promise<void>} */
+	/** @type {(name: "phone_on" | "phone_off" | "phone_status", fields?: object) => Promise<void>} */
 	const run = async (name, fields) => view.show(await command(name, fields));
-	const view = region((/** @type {Phone} */ state) => portForPhones(state, run));
+	const view = region((/** @type {Reply.PhoneReport} */ state) => portForPhones(state, run));
 	return {
 		content: [
 			publicUrl && address(publicUrl, "public URL"),

@@ -15,7 +15,6 @@ const COUNTS = [
 
 /** @type {(text: string, what: string) => Promise<SVGElement>} */
 export async function qrCode(text, what) {
-	/** @type {{rows: string[]}} */
 	const { rows } = await request("qr", { text });
 	const runs = rows.flatMap((row, y) =>
 		[...row.matchAll(/1+/g)].map((run) => `M${run.index} ${y}h${run[0].length}v1h-${run[0].length}z`),
@@ -33,7 +32,7 @@ export async function qrCode(text, what) {
 
 /**
  * This gateway, with its neighbors in a circle.
- * @type {(peers: Pick<Peer, "id" | "name" | "path">[]) => SVGElement}
+ * @type {(peers: (Named & Pick<Reply.Neighbor, "path">)[]) => SVGElement}
  */
 export function network(peers) {
 	const placed = peers.map((peer, index) => {

@@ -74,7 +74,6 @@ const mayDo = (grants) => grants.map((grant) => GRANTS[grant] ?? `use “${grant
 
 /** @type {(id: string, refresh: Refresh) => Promise<void>} */
 async function editSettings(id, refresh) {
-	/** @type {PluginSettings} */
 	const { schema, values, hidden, editable } = await command("plugin_settings", { id });
 	if (!editable || !schema) {
 		dialog(
@@ -99,7 +98,11 @@ async function editSettings(id, refresh) {
 			const unset = Object.keys(changed).filter((key) => changed[key] === undefined);
 			const { state } = await command("plugin_configure", { id, set: changed, unset });
 			await refresh();
-			toast(state?.broken ? `Saved, but ${id} does not run: ${state.broken.cause}` : `Saved the settings of ${id}.`);
+			toast(
+				state && "broken" in state
+					? `Saved, but ${id} does not run: ${state.broken.cause}`
+					: `Saved the settings of ${id}.`,
+			);
 		},
 		elements,
 	);
@@ -112,6 +115,7 @@ async function editOptions(id, refresh) {
 		{ id },
 	);
 	if (!applies_to) throw new Error(`the manifest of ${id} cannot be read`);
+	/** @type {Values} */
 	const values = { ...applies_to, ...limits, order, on_failure, shadow: dry_run, timer_s, download_interval_s };
 	// A program has fewer limits, and few plugins have intervals.
 	const properties = Object.fromEntries(Object.entries(OPTIONS).filter(([key]) => values[key] !== undefined));
@@ -183,7 +187,7 @@ async function showLog(id) {
 	);
 }
 
-/** @type {(plugin: Shipped, refresh: Refresh) => void} */
+/** @type {(plugin: Reply.ShippedPlugin, refresh: Refresh) => void} */
 function askToInstall({ id, description, grants, optional_grants, notices }, refresh) {
 	const text = `${messageOf(description).replace(/\.$/, "")}. It runs in a sandbox${grants.length ? `, and may ${mayDo(grants)}` : ""}.`;
 	confirm(
@@ -212,12 +216,14 @@ function askToInstall({ id, description, grants, optional_grants, notices }, ref
 export function plugins({ overview, refresh }) {
 	const isOperator = overview.role === "operator";
 
-	/** @type {(plugin: PluginSummary & {calls: Record<string, number>}) => Child[]} */
+	/** @type {(plugin: Reply.PluginSummary & {calls: Record<string, number>}) => Child[]} */
 	function cells({ id, version, state, sandboxed, dry_run, outdated, previous, update, passes_all, calls }) {
-		const [[name, { cause }]] = Object.entries(state);
+		const [name] = Object.keys(state);
+		/** @type {{cause?: string}[]} */
+		const [{ cause }] = Object.values(state);
 		const [text, tone] = STATES[name] ?? [name, "bad"];
 		const isOff = name === "disabled";
-		/** @type {(verb: string, request: string, target?: string) => Child} */
+		/** @type {(verb: string, request: "plugin_update" | "plugin_rollback", target?: string | null) => Child} */
 		const switchTo = (verb, request, target) =>
 			target &&
 			sandboxed !== false &&
@@ -267,7 +273,7 @@ export function plugins({ overview, refresh }) {
 			"No plugin is installed, so all valid events pass.",
 		),
 	);
-	const shipped = region((/** @type {Shipped[]} */ all) => [
+	const shipped = region((/** @type {Reply.ShippedPlugin[]} */ all) => [
 		all.map((plugin) =>
 			spread(
 				h("div", {}, h("strong", {}, plugin.id), muted(messageOf(plugin.description))),
@@ -303,12 +309,14 @@ export function plugins({ overview, refresh }) {
 			// A plugin may have been removed since the status was read.
 			const shown = (status?.plugins ?? []).map(async (plugin) => ({
 				...plugin,
-				calls: (await command("plugin_show", { id: plugin.id }).catch(() => ({}))).calls ?? {},
+				calls: (await command("plugin_show", { id: plugin.id }).catch(() => undefined))?.calls ?? {},
 			}));
 			list.show(await Promise.all(shown));
 			if (isOperator)
 				shipped.show(
-					(await command("plugin_shipped")).plugins.filter((/** @type {Shipped} */ plugin) => !plugin.installed),
+					(await command("plugin_shipped")).plugins.filter(
+						(/** @type {Reply.ShippedPlugin} */ plugin) => !plugin.installed,
+					),
 				);
 		},
 	};

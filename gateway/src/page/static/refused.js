@@ -39,7 +39,7 @@ const KINDS = {
 	30023: "article",
 };
 
-/** @type {(refusal: Pick<Refusal, "cause" | "plugin" | "reason">) => Child} */
+/** @type {(refusal: Pick<Reply.SavedRefusal, "cause" | "plugin" | "reason">) => Child} */
 function why({ cause, plugin, reason }) {
 	// The prefix is for programs (NIP-01).
 	const text = reason.replace(/^(blocked|invalid|restricted|error): /, "");
@@ -59,7 +59,7 @@ export function refused({ overview }) {
 	let now = overview.now;
 	const summary = region((/** @type {Child} */ sentences) => sentences, h("p", { class: "muted", role: "status" }));
 	const list = region(
-		(/** @type {Refusal[]} */ all) =>
+		(/** @type {Reply.SavedRefusal[]} */ all) =>
 			all.length > 0 &&
 			table(
 				["Time", "Why", "Author", "Event", "From"],

@@ -3,10 +3,6 @@ import { Unreachable, sessionKey, socketUrl } from "./api.js";
 
 const RECONNECT_MS = 2000;
 const ANSWER_MS = 15_000;
-const MAX_WATCHED = 500;
-const OVERLAP_MS = 1000;
-/** The relay's default limit is 50. */
-const MAX_FILTERS = 20;
 
 /** Once the user has asked for it, all connections authenticate when the relay demands it. */
 let mayAuthenticate = false;
@@ -28,12 +24,15 @@ export class Relay {
 	#isAuthenticating = false;
 	#next = 0;
 	#url;
+	#reconnected;
 
 	/**
 	 * @param {string | undefined} topic
 	 * @param {AbortSignal} signal Closes the connection for good.
+	 * @param {() => void} [reconnected] Called when events may have been missed.
 	 */
-	constructor(topic, signal) {
+	constructor(topic, signal, reconnected) {
+		this.#reconnected = reconnected;
 		this.#url = socketUrl(topic);
 		signal.addEventListener("abort", () => this.#socket?.close());
 		this.#connect(signal);
@@ -43,7 +42,11 @@ export class Relay {
 	#connect(signal) {
 		if (signal.aborted) return;
 		const socket = new WebSocket(this.#url, sessionKey() ? [`session-key.${sessionKey()}`] : []);
-		socket.onopen = () => this.#repeat();
+		const isFirst = !this.#socket;
+		socket.onopen = () => {
+			this.#repeat();
+			if (!isFirst) this.#reconnected?.();
+		};
 		socket.onmessage = ({ data }) => this.#receive(JSON.parse(data));
 		socket.onclose = () => setTimeout(() => this.#connect(signal), RECONNECT_MS);
 		this.#socket = socket;
@@ -154,52 +157,6 @@ export class Relay {
 		allowAuthentication();
 		this.#repeat();
 	}
-}
-
-/**
- * Follows the events about a changing set of keys or ids. Stored events are read once for each value, in batches, and one
- * subscription brings the new ones of the most recent values.
- * @param {Relay} relay
- * @param {(values: string[]) => object} filterFor
- * @param {(event: NostrEvent) => void} receive
- * @param {{limitEach?: number, forget?: (value: string) => void}} options With a limit for each value, one cannot crowd out the others.
- * @returns {(values: string[]) => void} Adds values.
- */
-export function watcher(relay, filterFor, receive, { limitEach, forget } = {}) {
-	/** @type {Set<string>} Oldest first. */
-	const watched = new Set();
-	/** @type {string[]} */
-	const pending = [];
-	let end = () => {};
-	function flush() {
-		for (const value of [...watched].slice(0, -MAX_WATCHED)) {
-			watched.delete(value);
-			forget?.(value);
-		}
-		const previous = end;
-		// Events that were stored before this subscription began may still be on their way to the previous one.
-		end = relay.subscribe(
-			{ ...filterFor([...watched]), limit: 0 },
-			{ event: receive, stored: () => setTimeout(previous, OVERLAP_MS), closed: previous },
-		);
-		while (pending.length > 0) {
-			const batch = pending.splice(0, limitEach ? MAX_FILTERS : MAX_WATCHED);
-			const filters = limitEach
-				? batch.map((value) => ({ ...filterFor([value]), limit: limitEach }))
-				: filterFor(batch);
-			// After a failure, the next use of a value asks again.
-			relay.query(filters).then(
-				(events) => events.forEach(receive),
-				() => batch.forEach((value) => watched.delete(value)),
-			);
-		}
-	}
-	return (values) => {
-		for (const value of values) {
-			if (!watched.delete(value) && pending.push(value) === 1) queueMicrotask(flush);
-			watched.add(value);
-		}
-	};
 }
 
 /** @returns {NonNullable<Window["nostr"]>} */

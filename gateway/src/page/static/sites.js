@@ -2,14 +2,14 @@
 import { command } from "./api.js";
 import { bdi, button, code, muted, notice, row, toast } from "./widgets.js";
 
-/** @type {(site: Site, isAllowed: boolean, refresh: Refresh) => Promise<void>} */
+/** @type {(site: Reply.SiteStatus, isAllowed: boolean, refresh: Refresh) => Promise<void>} */
 async function change({ origin, topic }, isAllowed, refresh) {
 	await command(isAllowed ? "topic_allow" : "topic_disallow", { name: topic, origin });
 	toast(isAllowed ? `${origin} may use ${topic}. Reload it.` : `${origin} may not use ${topic}.`);
 	await refresh();
 }
 
-/** @type {(site: Site, role: Role, refresh: Refresh) => Child} */
+/** @type {(site: Reply.SiteStatus, role: Role, refresh: Refresh) => Child} */
 export function siteRequest(site, role, refresh) {
 	const about = `${site.origin} in ${site.topic}`;
 	return notice(
@@ -28,7 +28,7 @@ export function siteRequest(site, role, refresh) {
 	);
 }
 
-/** @type {(sites: Site[], role: Role, refresh: Refresh) => Child} */
+/** @type {(sites: Reply.SiteStatus[], role: Role, refresh: Refresh) => Child} */
 export function allowedSites(sites, role, refresh) {
 	if (sites.length === 0)
 		return muted(

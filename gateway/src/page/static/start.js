@@ -2,6 +2,7 @@
 import { base, clientUrl, ownerCommand, request } from "./api.js";
 import { addOwnerForm } from "./bring.js";
 import { fill, h, region } from "./dom.js";
+import { eventsOf } from "./events.js";
 import { feed } from "./feed.js";
 import { whereabouts } from "./notes.js";
 import { unfetched } from "./owners.js";
@@ -112,7 +113,7 @@ export function start(context) {
 					phoneCard,
 				),
 			overview.role === "visitor" && [
-				card("Latest notes", feed(new Relay(undefined, context.signal), context.signal, { hasSearch: true }).element),
+				card("Latest notes", feed(eventsOf(undefined, context.signal), context.signal, { hasSearch: true }).element),
 				signInNotice("manage this gateway"),
 			],
 		],

@@ -29,21 +29,12 @@ const HISTORIES = [
 	["all", "Everything"],
 ];
 
-/** @type {(part: Problem | null) => string | undefined} */
-const problemOf = (part) => part?.reason ?? part?.trouble ?? part?.error ?? undefined;
-
-/** @type {(stream: Stream) => string | undefined} */
-export function streamProblem(stream) {
-	const troubled = stream.relays.find((relay) => problemOf(relay) ?? problemOf(relay.up));
-	return problemOf(stream) ?? (troubled && `${troubled.url}: ${problemOf(troubled) ?? problemOf(troubled.up)}`);
-}
-
-/** @type {(stream: Stream) => Child} */
-function stateOf(stream) {
+/** @type {(stream: Stream, problems: Reply.Problem[]) => Child} */
+function stateOf(stream, problems) {
 	const connected = stream.relays.filter((relay) => relay.connected_since !== null).length;
 	const text = stream.state === "running" ? `${connected} of ${stream.relays.length} connected` : stream.state;
-	const problem = streamProblem(stream);
-	return [badge(text, connected && !problem ? "good" : "warn"), problem && muted(problem)];
+	const own = problems.filter(({ code, subject }) => /^(stream|follow)_/.test(code) && subject === stream.name);
+	return [badge(text, connected && own.length === 0 ? "good" : "warn"), own.map(({ effect }) => muted(effect))];
 }
 
 /** @type {(address: string) => string} */
@@ -53,7 +44,6 @@ export const relayUrl = (address) => (address.includes("://") ? address : `wss:/
 function askToAdd(topics, refresh) {
 	/** @param {object} request */
 	async function add(request) {
-		/** @type {{name: string, warnings: string[]}} */
 		const { name, warnings } = await command("upstream_add", request);
 		if (warnings.length)
 			dialog(
@@ -121,16 +111,18 @@ export function streamsCard({ overview, refresh }) {
 				() => command("upstream_remove", { name }).then(refresh),
 			);
 		return row(
-			button(verb, () => command(`upstream_${verb.toLowerCase()}`, { name }).then(refresh), { about: name }),
+			button(verb, () => command(state === "paused" ? "upstream_resume" : "upstream_pause", { name }).then(refresh), {
+				about: name,
+			}),
 			button("Remove", remove, { about: name }),
 		);
 	}
-	const list = region((/** @type {Stream[]} */ all) =>
+	const list = region((/** @type {{all: Stream[], problems: Reply.Problem[]}} */ { all, problems }) =>
 		table(
 			["Stream", "State", "New", "Refused", "Sent", "Waiting", ""],
 			all.map((stream) => [
 				[stream.name, muted(DIRECTIONS[stream.direction] ?? stream.direction)],
-				stateOf(stream),
+				stateOf(stream, problems),
 				...[stream.new, sum(Object.values(stream.refused)), stream.sent, stream.waiting].map((count) =>
 					h("span", { class: "unbroken" }, number(count)),
 				),
@@ -147,7 +139,7 @@ export function streamsCard({ overview, refresh }) {
 		),
 		show(status) {
 			topics = status.topics;
-			list.show(status.upstreams);
+			list.show({ all: status.upstreams, problems: status.problems });
 		},
 	};
 }

@@ -2,10 +2,11 @@
 import { command, ownerCommand } from "./api.js";
 import { conversation } from "./conversation.js";
 import { h, region } from "./dom.js";
+import { eventsOf } from "./events.js";
 import { number, plural } from "./format.js";
 import { isHex, publicKey } from "./keys.js";
 import { person } from "./people.js";
-import { Relay, signer } from "./relay.js";
+import { signer } from "./relay.js";
 import { relayUrl } from "./streams.js";
 import {
 	badge,
@@ -21,6 +22,7 @@ import {
 	p,
 	row,
 	stack,
+	withCode,
 } from "./widgets.js";
 
 /** By default, a connection from another machine may have 20,000 values in all its filters. */
@@ -62,7 +64,7 @@ export function timelineCard({ refresh }) {
 		confirm("Turn off the timeline?", "Its events, the owners and the outbox stay.", "Turn off", () =>
 			command("timeline_off").then(refresh),
 		);
-	const { element, show } = region((/** @type {Timeline} */ now) =>
+	const { element, show } = region((/** @type {Reply.Timeline} */ now) =>
 		now.state === "off"
 			? turnOnForm(now.index_relays, now.outbox, open)
 			: [
@@ -75,7 +77,8 @@ export function timelineCard({ refresh }) {
 					muted(
 						`${plural(now.authors, "author")}, ${plural(now.new, "new event")}. The outbox is ${now.outbox ? "on" : "off"}.`,
 					),
-					now.problems.map((text) => notice("warn", text)),
+					now.problems.map((text) => notice("warn", withCode(text))),
+					now.details.map((text) => muted(withCode(text))),
 					button("Turn off", turnOff),
 				],
 	);
@@ -84,10 +87,13 @@ export function timelineCard({ refresh }) {
 
 /** @type {ViewFactory} */
 export function timeline(context) {
-	const [status, relay] = [timelineCard(context), new Relay(undefined, context.signal)];
+	const status = timelineCard(context);
 	/** @type {Map<string, NostrEvent>} The follow lists (NIP-02), by owner. */
-	const lists = new Map();
-	let [owners, end] = [/** @type {string[]} */ ([]), () => {}];
+	let lists = new Map();
+	/** @type {string[]} */
+	let owners = [];
+	/** @type {ReturnType<typeof followLists> | undefined} */
+	let storedLists;
 	const excess = region(
 		(/** @type {boolean} */ isCut) =>
 			isCut && notice("warn", `Only the first ${number(MAX_AUTHORS)} authors are shown.`),
@@ -103,14 +109,24 @@ export function timeline(context) {
 	}
 	/** @type {ReturnType<typeof conversation> | undefined} */
 	let notes;
+
+	function followLists() {
+		function changed() {
+			const versions = query.events().sort((a, b) => a.created_at - b.created_at);
+			const before = [...lists.values()].map(({ id }) => id).join();
+			lists = new Map(versions.map((event) => [event.pubkey, event]));
+			query.drop(versions.filter((event) => lists.get(event.pubkey) !== event).map(({ id }) => id));
+			if ([...lists.values()].map(({ id }) => id).join() !== before) notes?.read();
+		}
+		const options = { filters: () => [{ kinds: [3], authors: owners }], changed };
+		const query = eventsOf(undefined, context.signal).query(options, context.signal);
+		return query;
+	}
 	const list = region((/** @type {string[]} */ keys) => {
-		end();
 		if (keys.length === 0) return muted("Turn on your timeline to see notes here.");
 		owners = keys;
-		end = relay.subscribe(
-			{ kinds: [3], authors: keys },
-			{ event: (event) => (lists.set(event.pubkey, event), notes?.read()) },
-		);
+		if (storedLists) storedLists.read();
+		else storedLists = followLists();
 		return (notes ??= conversation(context, { private: false }, filters)).element;
 	});
 	return {

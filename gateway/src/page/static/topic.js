@@ -132,7 +132,7 @@ export function topic(context) {
 		row(),
 	);
 	const membership = region(
-		(/** @type {PrivateTopic | null} */ secret) =>
+		(/** @type {Reply.PrivateStatus | null} */ secret) =>
 			secret &&
 			(secret.is_admitted
 				? `${plural(secret.members.length, "member")}. ${secret.is_admin ? "This gateway is an admin." : "Only an admin's gateway can invite."}`
@@ -150,9 +150,9 @@ export function topic(context) {
 		],
 		row(),
 	);
-	const sites = region((/** @type {Site[]} */ allowed) => allowedSites(allowed, overview.role, refresh));
+	const sites = region((/** @type {Reply.SiteStatus[]} */ allowed) => allowedSites(allowed, overview.role, refresh));
 	const picture = region((/** @type {Parameters<typeof network>[0]} */ all) => all.length > 0 && network(all));
-	const peers = region((/** @type {Peer[]} */ all) =>
+	const peers = region((/** @type {Reply.Neighbor[]} */ all) =>
 		all.length === 0
 			? muted(
 					joined.private
@@ -179,7 +179,7 @@ export function topic(context) {
 	const agreement = region((/** @type {string[]} */ lines) => lines.map((line) => muted(line)));
 	const synchronize = () => command("topic_sync", { name }).then(refresh);
 	const moderators = isOperator ? moderatorsCard(name) : undefined;
-	const deliveries = region((/** @type {(PeerStats & {name?: string, isFormer?: boolean})[]} */ all) =>
+	const deliveries = region((/** @type {(Reply.FormerNeighbor & {name?: string, isFormer?: boolean})[]} */ all) =>
 		table(
 			["Peer", "Delivered since the start", "Refused", "Still stored"],
 			all.map((peer) => [
@@ -262,7 +262,7 @@ export function topic(context) {
 		async update({ status }) {
 			state.show(status?.topics.find((other) => other.name === name) ?? joined);
 			sites.show(status?.sites.filter((site) => site.topic === name && site.state === "allowed") ?? []);
-			/** @type {TopicDetails} */
+			/** @type {Pick<Reply.PeerList, "peers" | "former_peers"> & Partial<Reply.TopicDetails>} */
 			const reply = await (isOperator ? command("topic_show", { name }) : command("peers"));
 			const names = await peerNames(overview);
 			const here = reply.peers

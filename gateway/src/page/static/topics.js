@@ -76,7 +76,7 @@ export function topics({ overview, refresh, signal }) {
 	);
 	list.show(overview.status?.topics ?? []);
 
-	/** @type {(name: string, fields: object) => Promise<void>} */
+	/** @type {(name: "topic_create" | "topic_join", fields: object) => Promise<void>} */
 	async function enter(name, fields) {
 		const reply = await command(name, fields);
 		const isLink = "topic" in fields && /^ngwlink/i.test(String(fields.topic));
@@ -89,8 +89,9 @@ export function topics({ overview, refresh, signal }) {
 		);
 		await refresh();
 		// Going to a view closes all dialogs.
-		if (reply.suggested_moderators)
-			addEventListener("hashchange", () => offerModerators(reply.name, reply.suggested_moderators, refresh), {
+		const suggested = reply.suggested_moderators;
+		if (suggested)
+			addEventListener("hashchange", () => offerModerators(reply.name, suggested, refresh), {
 				once: true,
 			});
 		location.hash = `#/topics/${encodeURIComponent(reply.name)}`;
@@ -116,7 +117,6 @@ export function topics({ overview, refresh, signal }) {
 
 	const found = h("div", { class: "stack", "aria-live": "polite" });
 	async function discover() {
-		/** @type {Discovered} */
 		const { neighbors, answered, topics: listed } = await command("topic_discover");
 		fill(
 			found,

@@ -1,4 +1,4 @@
-// The page's types, and the JSON that it reads, as far as it uses it. Only the type checker reads this file.
+// The page's own types. Those of the gateway's replies are generated, in replies.d.ts. Only the type checker reads both.
 
 type Child = Node | string | number | false | null | undefined | Child[];
 type Attributes = Record<string, string | number | boolean | undefined | ((event: Event) => void)>;
@@ -33,142 +33,57 @@ interface Window {
 	nostr?: { getPublicKey(): Promise<string>; signEvent(event: UnsignedEvent): Promise<NostrEvent> };
 }
 
+/** The replies of the page's requests. */
+interface Requests {
+	overview: Overview;
+	rates: Record<string, Series>;
+	qr: { rows: string[] };
+	"test-note": { event: NostrEvent };
+	"sign-in": { key: string };
+	"sign-out": unknown;
+	backup: Reply.ByCommand["backup"];
+	/** `command` in api.js knows the type. */
+	command: never;
+}
 interface Overview {
 	role: Role;
 	now: number;
 	status?: Status;
+	/** Changes when events were hidden or removed. */
+	withdrawals?: number;
 	pictures?: boolean;
 	has_owner?: boolean;
 }
-interface Status {
-	version: string;
-	uptime_s: number;
-	trouble: string | null;
-	data_dir: string;
-	relay_url: string;
-	tls_problem?: string;
-	tunnel_warning?: string;
-	endpoint: string;
-	addresses: string[];
-	store: { events: number; bytes: number };
-	budgets: Budgets;
-	topics: Topic[];
-	sites: Site[];
-	upstreams: Stream[];
-	plugins: PluginSummary[];
-	config: { file: string | null; errors: string[]; needs_restart: string[] };
-}
-interface Stored {
-	pool: string;
-	topic: string | null;
-	events: number;
-	bytes: number;
-}
-interface Budgets {
-	pools: (Stored & { max_bytes: number | null; burst_used: number | null; burst: number | null })[];
-	topics: Stored[];
-	kept_events: number;
-	known_authors: number;
-	low_disk: boolean;
-}
-interface Topic {
-	name: string;
-	private: boolean;
-	how: string;
-	state: string;
-	reason: string | null;
-	paused?: string;
-	neighbors: { id: string; found_by: string }[];
-}
-interface Site {
-	origin: string;
-	topic: string;
-	state: "allowed" | "requested" | "not_joined";
-}
-interface PrivateTopic {
-	is_admin: boolean;
-	is_admitted: boolean;
-	members: { id: string }[];
-}
-interface Member extends Named {
-	short_id: string;
-	is_self: boolean;
-	is_admin: boolean;
-	writers: string[];
-	online: boolean;
-	last_seen: number | null;
-	has_secret: boolean;
-	disputed: boolean;
-}
-interface Members {
-	is_admin: boolean;
-	paused: string | null;
-	catching_up: boolean;
-	members: Member[];
-	removals: { name: string; uninformed: string[] }[];
-	guests: string[];
-}
-interface PeerStats {
-	id: string;
-	delivered_events: number;
-	delivered_bytes: number;
-	refused_events: number;
-	over_budget_events: number;
-	stored_events: number;
-	stored_bytes: number;
-}
-interface Peer {
-	id: string;
-	name?: string;
-	topics: Record<string, string>;
-	path?: string;
-	address?: string;
-	rtt_ms?: number;
-}
-interface Problem {
-	state: string;
-	reason?: string | null;
-	trouble?: string | null;
-	error?: string | null;
-}
-interface Stream extends Problem {
-	name: string;
-	direction: string;
-	new: number;
-	sent: number;
-	waiting: number;
-	refused: Record<string, number>;
-	relays: (Problem & { url: string; connected_since: number | null; up: Problem | null })[];
-}
-interface PluginSummary {
-	id: string;
-	version: string;
-	sandboxed?: boolean;
-	dry_run?: boolean;
-	outdated?: string;
-	previous?: string;
-	update?: string;
-	passes_all?: string;
-	state: Record<string, { cause?: string }>;
-}
-interface PluginLogEntry {
-	at: number;
-	action: string;
-	shadow: boolean;
-	text: string;
-	case?: { event?: NostrEvent };
-}
-interface PluginLog {
-	totals: Record<string, number>;
-	entries: PluginLogEntry[];
-}
-interface Shipped {
-	id: string;
-	description: string;
-	installed: boolean;
-	grants: string[];
-	optional_grants: string[];
-	notices: string[];
+/** The generated replies, with the parts that are free-form JSON in Rust, and those that the page gets shortened. */
+type Commands = With<
+	Reply.ByCommand,
+	{
+		banned: Record<keyof Reply.RuleLists, { lines: Ban[]; total: number }>;
+		review_list: With<Reply.ByCommand["review_list"], { lines: Held[] }>;
+		plugin_log: PluginLog;
+		plugin_settings: With<Reply.Form, { schema: Schema | null }>;
+		"owner bring": With<Reply.ByCommand["owner bring"], { done: { results: Brought[] } }>;
+		"owner inbox_on": With<Reply.Unsigned, { event: UnsignedEvent }>;
+		"owner inbox_off": With<Reply.Unsigned, { event: UnsignedEvent }>;
+		"owner restore_list": With<Reply.Restoring, { event: UnsignedEvent }>;
+	}
+>;
+type With<Type, Fields> = Omit<Type, keyof Fields> & Fields;
+type OwnerAction<Name = keyof Commands> = Name extends `owner ${infer Action}` ? Action : never;
+type Ban = { reason: string; key?: string; event?: string; address?: string; peer?: string };
+type Held = With<Reply.HeldEvent, { event: NostrEvent }>;
+type PluginLogEntry = With<Reply.LogEntry, { case?: { event?: NostrEvent } }>;
+type PluginLog = With<Reply.LogPage, { entries: PluginLogEntry[] }>;
+type HiddenPage = Reply.HiddenList & { page: number };
+type Status = Reply.GatewayStatus;
+type Topic = Reply.TopicStatus;
+type Owner = Reply.OwnerStatus;
+type Stream = Reply.StreamReport;
+interface People {
+	hasOwner: boolean;
+	owners: Owner[];
+	authors: string[];
+	peers: Named[];
 }
 interface Schema {
 	type?: string | string[];
@@ -181,117 +96,10 @@ interface Schema {
 	items?: Schema;
 	properties?: Record<string, Schema>;
 }
-interface Hiding {
-	topic: string | null;
-	plugin: string | null;
-	by: string | null;
-	reason: string;
-	at: number;
-}
-interface Hidden {
-	id: string;
-	pubkey: string;
-	kind: number;
-	content: string;
-	hidden: Hiding[];
-}
 interface Series {
 	step_s: number;
 	start: number;
 	counts: number[][];
-}
-interface Refusal {
-	at: number;
-	id: string | null;
-	author: string | null;
-	kind: number | null;
-	verified: boolean;
-	source: string;
-	cause: string;
-	plugin: string | null;
-	reason: string;
-}
-interface Ban {
-	key?: string;
-	event?: string;
-	address?: string;
-	peer?: string;
-	reason: string;
-}
-interface Held {
-	event: NostrEvent;
-	reason: string;
-	received_at: number;
-}
-interface Owner {
-	npub: string;
-	pubkey: string;
-	configured: boolean;
-	unfetched_messages: number;
-	shrunk?: unknown[];
-	inbox: { problem: string | null; expires_at: number | null } | null;
-}
-interface ListVersion {
-	version: number;
-	created_at: number;
-	entries: number;
-}
-interface ListHistory {
-	name: string;
-	entries: number | null;
-	shrunk_from: ListVersion | null;
-	versions: ListVersion[];
-}
-interface Timeline {
-	state: string;
-	keys: string[];
-	index_relays: string[];
-	outbox: boolean;
-	problems: string[];
-	authors: number;
-	relays: number;
-	complete: number;
-	new: number;
-}
-interface Whereabouts {
-	audience: string;
-	local: { reason: string; text: string } | null;
-	topics: { name: string; neighbors: number; received: number; unknown: number }[];
-	deliveries: { by: string; to: string; state: string; detail: string | null }[];
-}
-interface TopicDetails {
-	peers: (Peer & PeerStats)[];
-	former_peers: PeerStats[];
-	agreement?: { summary: string[] };
-	private?: PrivateTopic;
-	topic?: { steps?: Record<string, { error: string | null; result: string | null }> };
-}
-interface Discovered {
-	neighbors: number;
-	answered: number;
-	topics: { name: string; members: number; last_event: number | null; joined: boolean }[];
-}
-interface PluginSettings {
-	schema: Schema | null;
-	values: Record<string, unknown>;
-	hidden: string[];
-	editable: boolean;
-}
-interface RestoredList {
-	event: UnsignedEvent;
-	write_relays: string[];
-	relays_checked: boolean;
-}
-interface HiddenPage {
-	total: number;
-	next: number | null;
-	events: Hidden[];
-	page: number;
-}
-interface People {
-	owners: string[];
-	authors: string[];
-	peers: { id: string; name?: string }[];
 }
 interface Route {
 	path: string;
@@ -305,12 +113,6 @@ interface OpenView {
 	role: string;
 	view: View;
 	closed: AbortController;
-}
-interface SentCounts {
-	here: number;
-	sent: number;
-	missing_there: number;
-	reasons_there: object;
 }
 /** `until` includes its second, so a page names the notes of that second that newer pages have shown. */
 interface Page {
@@ -349,17 +151,6 @@ interface Personal {
 	held: number;
 	owners: Owner[];
 }
-interface Concern {
-	text: string;
-	view: string;
-	key?: string;
-}
-interface Phone {
-	on: boolean;
-	urls: string[];
-	problem: string | null;
-	owners: string[];
-}
 interface Listener {
 	event: (event: NostrEvent) => void;
 	stored?: () => void;
@@ -383,6 +174,31 @@ interface Place {
 	countReactions?: (id: string, element: HTMLElement) => HTMLElement;
 }
 
+interface Conversation extends Place {
+	events: import("./events.js").TopicEvents;
+}
+
+/** The events of one topic by id, with the selections that have each. */
+type HeldEvents = Map<string, { event: NostrEvent; selections: Set<import("./events.js").Selection> }>;
+interface QueryOptions {
+	filters: () => object[];
+	/** The stored events were read, or one was removed. */
+	changed: () => void;
+	/** A new event has arrived. Without this, `changed` is called. */
+	arrived?: () => void;
+	refused?: (reason: string) => void;
+}
+interface FollowOptions {
+	filterFor: (values: string[]) => object;
+	/** The keys or ids that an event is about. */
+	valuesOf: (event: NostrEvent) => (string | undefined)[];
+	/** Values that are no longer shown are not read again. */
+	isShown: (value: string) => boolean;
+	changed: (value: string, events: NostrEvent[]) => void;
+	forgotten?: (value: string) => void;
+	hasLimitEach?: boolean;
+}
+
 /** What a view gets when it is opened. */
 interface Context {
 	overview: Overview;
@@ -390,6 +206,8 @@ interface Context {
 	argument: string;
 	/** The relay's description (NIP-11). */
 	description: string;
+	/** The list of problems, which keeps itself current. */
+	problems: HTMLElement;
 	/** Aborted when the view is closed. */
 	signal: AbortSignal;
 	/** Updates the view now. */

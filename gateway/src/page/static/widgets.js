@@ -42,6 +42,8 @@ export const aside = (...children) => h("span", { class: "muted" }, children);
 export const bdi = (...children) => h("bdi", {}, children);
 /** @type {(text: string) => HTMLElement} */
 export const code = (text) => h("code", {}, text);
+/** @type {(text: string) => Child} Shows the parts of a message that are in backticks as code. */
+export const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? code(part) : part));
 /** @type {(text: string, tone: string) => HTMLElement} */
 export const badge = (text, tone) => h("span", { class: `badge ${tone}` }, text);
 /** @type {(tone: string, ...children: Child[]) => HTMLElement} */

@@ -3,6 +3,7 @@
 use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::{Event, PublicKey, lists};
 use rusqlite::Connection;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -16,7 +17,7 @@ const MAX_RECENT: u32 = 20;
 const MAX_BYTES: i64 = 100 << 20;
 
 /// A replaced version, without its content.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ListVersion {
     pub version: i64,
     pub created_at: i64,

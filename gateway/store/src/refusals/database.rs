@@ -41,7 +41,9 @@ pub struct RefusalFilter {
 }
 
 /// A refusal as it was saved.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema,
+)]
 pub struct SavedRefusal {
     pub at: u64,
     pub id: Option<EventId>,

@@ -38,6 +38,7 @@ use nostr_gateway_protocol::{
 use nostr_gateway_sys::recent_set::RecentSet;
 use parking_lot::Mutex;
 pub use quota::DailyQuota;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -60,7 +61,7 @@ const REFUSED_VALUES: &str =
     "the relay refuses requests for some notes or addresses; the rest is read";
 
 /// The context of one relay, for `status`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ContextStatus {
     /// The relay has answered for all notes that are stored so far.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use nostr_gateway_protocol::PublicKey;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -22,7 +23,7 @@ const MAX_NAMED: usize = 20;
 /// and of relays.
 const MAX_RELAYS: usize = 50;
 
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FollowStatus {
     /// The followed authors, including the keys themselves.
@@ -52,7 +53,7 @@ pub struct FollowStatus {
     pub refused_urls: BTreeMap<Cow<'static, str>, usize>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct FollowedRelay {
     pub url: String,
     /// `home`, `stand-in`, `fallback` or `discovery`.
@@ -66,7 +67,7 @@ pub struct FollowedRelay {
 }
 
 /// Authors with the same problem.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Exception {
     pub why: Cow<'static, str>,
     pub authors: usize,
@@ -80,7 +81,7 @@ pub struct Exception {
     pub nothing_instead: usize,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NotOpened {
     pub url: String,
     /// Authors who list it.

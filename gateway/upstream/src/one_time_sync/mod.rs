@@ -11,6 +11,7 @@ use nostr_gateway_pipeline::{EventReader, Ingest, Outcome, PrivateTopics, StoreE
 use nostr_gateway_protocol::{EventId, Filter, TopicName};
 use nostr_gateway_sys::{pacer::Pacer, plural::pluralize, tasks::Tasks};
 use parking_lot::{Mutex, MutexGuard};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use url::Url;
@@ -61,7 +62,7 @@ pub struct SyncServices {
 }
 
 /// Progress of a run, and its final result.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SyncCounts {
     /// `negentropy` (NIP-77) or `paging`; `None` until it is known.

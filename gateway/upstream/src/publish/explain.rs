@@ -9,6 +9,7 @@ use nostr_gateway_protocol::{
     stream_filter,
 };
 use nostr_gateway_sys::clock::unix_now;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -19,7 +20,7 @@ use super::{
 use crate::{StreamReport, StreamSetup, UpstreamConfig};
 
 /// What one relay of a stream gets of an event.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StreamVerdict {
     pub name: String,
     pub url: String,

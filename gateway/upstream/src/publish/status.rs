@@ -3,11 +3,12 @@
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use nostr_gateway_pipeline::Seq;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// What the publisher of a relay is doing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PublishState {
     /// Not connected.
@@ -24,7 +25,7 @@ pub enum PublishState {
 }
 
 /// Status of publishing to a relay.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PublishStatus {
     pub state: PublishState,

@@ -10,6 +10,7 @@ use std::{
 
 use iroh::{EndpointAddr, EndpointId};
 use nostr_gateway_sys::backoff::doubled;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -25,7 +26,7 @@ const INTERVAL_GROWTH: u32 = 8;
 const MEMBER_TTL: Duration = Duration::from_secs(86_400);
 
 /// How many known members of a topic, including neighbors, have sent the events of all followed authors.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FollowCoverage {
     pub answered: usize,
     pub pending: usize,

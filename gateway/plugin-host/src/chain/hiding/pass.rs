@@ -12,6 +12,7 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{EventId, PublicKey};
 use parking_lot::MutexGuard;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::evaluator::{Evaluator, context_of};
@@ -46,7 +47,7 @@ pub enum ApplyError {
 }
 
 /// What a pass has done so far, or would do, in events.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Applied {
     pub total: u64,
     pub checked: u64,
@@ -63,7 +64,7 @@ pub struct Applied {
 }
 
 /// A newly hidden event.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Example {
     pub id: EventId,
     pub pubkey: PublicKey,

@@ -2,10 +2,11 @@
 
 use nostr_gateway_pipeline::{ClientQuery, Direction, Origin};
 use nostr_gateway_protocol::TopicName;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What happens to an event on which the plugin failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnFailure {
     /// It is rejected.
@@ -16,7 +17,7 @@ pub enum OnFailure {
 }
 
 /// `[applies_to]`: the events that the plugin evaluates. An empty list is no restriction.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AppliesTo {
     /// Never empty.
@@ -35,7 +36,7 @@ impl Default for AppliesTo {
 }
 
 /// A kind of [`Direction`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Way {
     In,
@@ -54,7 +55,7 @@ impl From<Direction<'_>> for Way {
 }
 
 /// A kind of [`Origin`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OriginKind {
     Client,

@@ -158,3 +158,17 @@ tests:
           - { labels: '{alertname="NostrGatewayPluginDown", instance="bad"}', value: 2 }
           - { labels: '{alertname="NostrGatewayPluginFailing", instance="bad"}', value: 1 }
           - { labels: '{alertname="NostrGatewayPluginUpdateRefused", instance="bad"}', value: 1 }
+
+  - name: the list of problems
+    interval: 1m
+    input_series:
+      - { series: 'nostr_gateway_problems{job="nostr-gateway", instance="bad", code="stream_refused", severity="serious"}', values: "1x30" }
+      - { series: 'nostr_gateway_problems{job="nostr-gateway", instance="bad", code="job_failing", severity="warning"}', values: "2x30" }
+      - { series: 'nostr_gateway_problems{job="nostr-gateway", instance="brief", code="stream_away", severity="serious"}', values: "0x17 1x12" }
+      - { series: 'nostr_gateway_problems{job="nostr-gateway", instance="good", code="offline", severity="serious"}', values: "0x30" }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NostrGatewaySeriousProblem", instance="bad"}', value: 1 }
+          - { labels: '{alertname="NostrGatewayProblem", instance="bad"}', value: 1 }

@@ -19,6 +19,22 @@ groups:
           summary: "{{ $labels.instance }} cannot store events or serve its topics."
           description: /health and `nostr-gateway status` give the reason.
 
+      - alert: NostrGatewaySeriousProblem
+        expr: nostr_gateway_problems{job="nostr-gateway", severity="serious"} > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.code }}."
+          description: Events are lost, stuck or refused; `nostr-gateway status` says what helps.
+
+      - alert: NostrGatewayProblem
+        expr: nostr_gateway_problems{job="nostr-gateway", severity="warning"} > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.code }}."
+          description: "`nostr-gateway status` says what helps."
+
       - alert: NostrGatewayStoreFailing
         expr: increase(nostr_gateway_store_failures_total{job="nostr-gateway"}[10m]) > 0
         labels: { severity: critical }

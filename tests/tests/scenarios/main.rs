@@ -85,6 +85,7 @@ mod private_replay;
 mod private_restores;
 mod private_sites;
 mod private_topics;
+mod problems;
 mod protocol_node;
 mod proxies;
 mod rate_limits;

@@ -1,0 +1,128 @@
+//! Scenes with a faulty database or disk.
+
+use std::{
+    fs,
+    io::Write,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use nostr_gateway::pipeline::problems::ProblemCode;
+use nostr_gateway_tests::{Child, Gateway, GatewayBuilder, RawClient, events};
+use nostr_sdk::Keys;
+
+use super::support::{Ended, MINUTE, listed, publish};
+use crate::{GATEWAY, common::plugin_host::note};
+
+pub async fn a_damaged_database_is_repaired() -> [Ended; 1] {
+    let mut gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    let (mut client, keys) =
+        (RawClient::connect(&gateway.topic_url("town")).await, Keys::generate());
+    for n in 0..50 {
+        let text = format!("note-{n}. {}", "x".repeat(1_000));
+        client.publish_accepted(&events::note(&keys, &text)).await;
+    }
+    gateway.interrupt().await;
+    let database = gateway.data_dir().join("gateway.db");
+    let mut bytes = fs::read(&database).unwrap();
+    for page in bytes.chunks_mut(2_048) {
+        if page.windows(8).any(|text| text == b"note-20.") {
+            page.fill(0xa5);
+        }
+    }
+    fs::write(&database, bytes).unwrap();
+    let mut gateway = gateway.restart().await;
+    // Damage is found when the page is read.
+    assert_eq!(gateway.command(&["export"]).await.code, Some(1));
+
+    let mut damaged = listed(&gateway, ProblemCode::DatabaseDamaged, "", "damaged").await;
+    gateway.interrupt().await;
+    damaged.run_command(&gateway).await;
+    let gateway = gateway.restart().await;
+    gateway.command(&["export"]).await.assert_success();
+    [damaged.ends(&gateway).await]
+}
+
+/// A file system of 64 MiB in memory.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(folder: &Path) -> Self {
+        fs::create_dir_all(folder).unwrap();
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", "size=64m,mode=700", "tmpfs"]).arg(folder);
+        assert!(mount.output().is_ok_and(|output| output.status.success()), "mounting needs root");
+        Self(folder.to_owned())
+    }
+
+    /// Fills the disk until this many bytes are free, as another program would.
+    fn leave(&self, bytes: u64) {
+        let disk = rustix::fs::statvfs(&self.0).unwrap();
+        let size = (disk.f_bavail * disk.f_frsize).saturating_sub(bytes);
+        let file = fs::File::options().create(true).append(true).open(self.0.join("filler"));
+        // The gateway may have taken some of the space meanwhile.
+        let _ = file.unwrap().write_all(&vec![7; size as usize]);
+    }
+
+    fn free(&self) {
+        fs::remove_file(self.0.join("filler")).unwrap();
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // This also runs when a test fails, while its gateway may still be running.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).output();
+    }
+}
+
+/// Publishes large notes until the store fails. The gateway has reserves, so `worsen` runs before each.
+async fn publish_until_refused(gateway: &Gateway, worsen: impl Fn()) {
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+    for _ in 0..200 {
+        worsen();
+        let (is_accepted, why) = client.publish(&note(&"x".repeat(100_000))).await;
+        if !is_accepted {
+            return assert!(why.starts_with("error: "), "{why}");
+        }
+    }
+    panic!("the gateway still stores events");
+}
+
+pub async fn a_filling_disk_is_freed() -> [Ended; 2] {
+    let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
+    let disk = SmallDisk::mount(&builder.data_dir());
+    let gateway = builder.start().await;
+
+    disk.leave(9 << 20);
+    let mut low = listed(&gateway, ProblemCode::DiskLow, "", "nearly full").await;
+    low.run_command(&gateway).await;
+    disk.free();
+    let low = low.ends(&gateway).await;
+
+    publish_until_refused(&gateway, || disk.leave(0)).await;
+    let mut full = listed(&gateway, ProblemCode::DiskFull, "", "cannot be stored").await;
+    full.run_command(&gateway).await;
+    disk.free();
+    let full = full.ends(&gateway).await;
+    publish(&gateway, &note("there is space")).await;
+    [low, full]
+}
+
+pub async fn a_failing_disk_recovers() -> [Ended; 1] {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-o", "/dev/null", "-p", &gateway.pid().to_string()]);
+    strace.args(["-e", "trace=pwrite64", "-e", "inject=pwrite64:error=EIO"]);
+    let mut strace = Child::spawn("strace with EIO in pwrite64", strace);
+    strace.stderr_line(MINUTE, |line| line.contains(" attached")).await;
+    publish_until_refused(&gateway, || ()).await;
+
+    let mut failing = listed(&gateway, ProblemCode::StoreFailing, "", "cannot be stored").await;
+    assert!(failing.run_command(&gateway).await.contains("store_failing"));
+    strace.signal("INT");
+    strace.exit(MINUTE).await;
+    let ended = failing.ends(&gateway).await;
+    publish(&gateway, &note("the disk works")).await;
+    [ended]
+}

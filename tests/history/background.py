@@ -10,6 +10,7 @@ from random import Random
 from gateways import Gateway, wait_until
 from model import NOTE, Event
 from operations import backup, restore, revive, visit
+from problem_operations import inspect_waits
 from web import FETCH, HOST
 from world import GUESTS, World
 
@@ -98,9 +99,13 @@ def wait_for_job(world: World, at: Gateway, dice: Random) -> None:
     assert "held for a check" in remark, f"{at} has not held {event}: {remark}"
     deleted, _ = publish("wait gate", ["alt", "to be deleted"])
     at.run("delete", json.dumps({"ids": [deleted.id]}), "--yes")
+    at.held.add(event)
+    inspect_waits(world, at)
     crash(world, at)
     backup(world, at, dice)
     restore(world, at, dice)
+    inspect_waits(world, at)
+    at.held.clear()
     assert not any(event.id in gateway.export() for gateway in world.all), f"{event} is stored before its release"
     publish("queue set gate release")
     wait_until(lambda: event.id in at.export(), f"{at} releases {event}")

@@ -8,10 +8,10 @@ from snapshot import Case, Snapshot
 
 
 def undelivered(now: Snapshot) -> Iterator[Case]:
-    """The outbox delivers each public note that the owner has published on `/`, unless it is deleted."""
+    """The outbox delivers each public note that the owner has published on `/`, unless it is deleted or given up."""
     world, at = now.world, now.world.sender
     for note in acknowledged(world, at):
-        if note in world.outbox and at.dropped.get(note.id) is not Loss.DELETE:
+        if note in world.outbox and note not in world.dismissed and at.dropped.get(note.id) is not Loss.DELETE:
             yield Case(note.id in world.faulty.events, f"the outbox has not delivered {note}", note, [at])
 
 

@@ -17,6 +17,8 @@ URL = f"ws://127.0.0.1:{PORT}"
 # As in strfry.
 MAX_EVENTS_PER_FILTER = 500
 FIELDS = {"ids": "id", "authors": "pubkey", "kinds": "kind"}
+# Unlike the refusal of `Fault.REFUSE`, this one is final.
+REJECTION = "invalid: this relay does not take this note"
 
 Signed = dict[str, Any]
 Filter = dict[str, Any]
@@ -66,6 +68,8 @@ class FaultyRelay(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", PORT), Handler)
         self.log, self.lock = log, RLock()
         self.fault: Optional[Fault] = None
+        # The ids of the events that it refuses for good.
+        self.rejected: set[str] = set()
         self.hits: Counter[tuple[Fault, str]] = Counter()
         self.events: dict[str, Signed] = {}
         self.subscriptions: dict[tuple[Connection, str], list[Filter]] = {}
@@ -121,6 +125,8 @@ class FaultyRelay(ThreadingHTTPServer):
         elif fault is Fault.REFUSE:
             self.hits[fault, "EVENT"] += 1
             connection.send("OK", event["id"], False, "banned: too many rate-limit violations, try again later")
+        elif event["id"] in self.rejected:
+            connection.send("OK", event["id"], False, REJECTION)
         else:
             connection.send("OK", event["id"], True, "duplicate:" if event["id"] in self.events else "")
             self.store(event)

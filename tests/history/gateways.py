@@ -76,6 +76,12 @@ class Gateway:
         # Context that must be in a topic here while the event that it belongs to is: context, event and topic.
         self.due_context: list[tuple[Event, Event, str]] = []
         self.has_timeline = False
+        # The events that wait for a plugin's job.
+        self.held: set[Event] = set()
+        # The monotonic time of its last start, restore or thaw.
+        self.running_since = 0.0
+        # Whether its process has had a visitor through a tunnel on the port for local programs.
+        self.has_seen_tunnel = False
         # Whether it has heard of the friend's removal. Only the loss of its data directory may undo that.
         self.is_informed = False
         self.shown_while_hidden: set[str] = set()
@@ -118,9 +124,10 @@ class Gateway:
             self.process = subprocess.Popen(
                 command, env=self.environment(), stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-        self.state = "up"
+        self.state, self.has_seen_tunnel = "up", False
         wait_until(lambda: self.attempt("peers").returncode == 0, f"{self} has started")
         self.id = json.loads(self.run("peers", "--json"))["endpoint"]
+        self.running_since = time.monotonic()
 
     def stop(self, how: signal.Signals) -> None:
         self.assert_alive()
@@ -162,9 +169,12 @@ class Gateway:
         shown = self.membership()
         return {member["id"] for member in shown["members"] if shown["is_admitted"]}
 
+    def admin_page(self, path: str) -> str:
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{self.admin_port}{path}", None, TIMEOUT) as reply:
+            return reply.read().decode()
+
     def counted_violations(self) -> list[str]:
-        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{self.admin_port}/metrics", None, TIMEOUT) as reply:
-            lines = reply.read().decode().splitlines()
+        lines = self.admin_page("/metrics").splitlines()
         return [line for line in lines if line.startswith("nostr_gateway_lies_total") and float(line.split()[-1])]
 
     def http(self, method: str, path: str, body: Optional[bytes] = None, **headers: str) -> tuple[int, bytes]:

@@ -113,6 +113,7 @@ def heal(world: World) -> None:
     """Ends all faults. Bans and plugins that refuse stay."""
     dice = Random(f"{world.seed}/heal")
     world.faulty.fault = None
+    world.faulty.rejected.clear()
     world.log("the faults end")
     if world.partitioned_at:
         time.sleep(max(0, world.partitioned_at + LONG_PARTITION - time.monotonic()))
@@ -267,6 +268,7 @@ def visit(world: World, at: Gateway, _: Random) -> bool:
     world.local.add(draft["id"])
     accepted, remark = at.publish(draft, None, None)
     assert accepted or at.rules.policy == "fail", f"{at} refused a draft: {remark}"
+    at.has_seen_tunnel = True
     withheld = world.drafts | {event.id for event in world.events if event.private}
     for port, host, origin in [
         (at.proxy_port, f"127.0.0.1:{at.proxy_port}", None),
@@ -557,6 +559,7 @@ def restore(world: World, at: Gateway, dice: Random) -> bool:
     losses.take_inventory(world, at, "before a restore")
     losses.record_restore(world, at)
     at.run("restore", at.home / "backup", "--force")
+    at.running_since = time.monotonic()
     losses.take_inventory(world, at, "after a restore")
     requests, after = [e for e in world.events if e.kind in REQUESTS and e.id in before], at.export()
     for event in (event for event in world.events if event.id in after):
@@ -735,7 +738,7 @@ def revive(world: World, at: Gateway) -> None:
         world.log("started", at)
     elif at.state == "frozen":
         at.process.send_signal(signal.SIGCONT)
-        at.state = "up"
+        at.state, at.running_since = "up", time.monotonic()
         world.log("thawed", at)
 
 

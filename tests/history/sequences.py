@@ -7,6 +7,7 @@ from typing import Callable
 import background
 import faulty_operations as faulty
 import operations as op
+import problem_operations as problems
 from faulty_relay import Fault
 from gateways import Gateway, wait_until
 from model import NOTE, PRIVATE_TOPIC, Event
@@ -40,6 +41,14 @@ def share_file(world: World, at: Gateway, reader: Gateway) -> None:
     wait_until(lambda: reader.serves_file(note.tags("x")[0]), f"{reader} serves the file of {note}", 0.5)
 
 
+def fail_delivery(world: World) -> None:
+    """Lets the relay reject a note, and asks the sender about it before and after the failure."""
+    do(world, world.sender, problems.rejected_note, problems.waiting)
+    note = world.events[-1]
+    wait_until(lambda: note in problems.failed_notes(world), f"the delivery of {note} has failed", 0.5)
+    do(world, world.sender, problems.waiting, problems.status_check)
+
+
 def users(world: World) -> None:
     """What users and moderators do, without a fault that could undo it before the checks."""
     desktop, laptop, server, phone, small = world.gateways
@@ -62,10 +71,16 @@ def users(world: World) -> None:
     do(world, phone, op.ban, op.unban, op.add_policy, op.end_policy, op.web_of_trust, op.web_of_trust)
     do(world, server, op.leave, op.rejoin)
 
+    for function in (problems.problem_retry, problems.problem_dismiss):
+        fail_delivery(world)
+        do(world, server, function, problems.waiting, problems.status_check)
+
 
 def faults(world: World) -> None:
     """Each fault and each kind of restore, with events from before and after the backup."""
     desktop, laptop, server, phone, small = world.gateways
+    # The failure must outlast a restart and a restore, until healing retries it.
+    fail_delivery(world)
     do(world, phone, op.note, op.kill)
     do(world, small, op.stop)
     do(world, laptop, op.note, op.freeze)
@@ -88,7 +103,9 @@ def suffer(world: World, fault: Fault, verb: str, *functions: op.Operation) -> N
 def outbox(world: World) -> None:
     """Each fault of the relay hits each type of message that it can."""
     at = world.sender
-    do(world, at, faulty.private_thread, faulty.local_notes, faulty.hidden_note)
+    do(world, at, problems.status_check, faulty.private_thread, faulty.local_notes, faulty.hidden_note)
+    # The owner's client has used the private topic, so the sharing of this note is deferred.
+    do(world, at, faulty.owner_note, problems.waiting)
     # The backup has a note in the queue of the outbox.
     suffer(world, Fault.THROTTLE, "EVENT", faulty.relay_throttles, faulty.owner_note)
     do(world, at, op.backup, op.restore, faulty.relay_recovers)
@@ -101,10 +118,12 @@ def outbox(world: World) -> None:
     for function in (faulty.owner_note, faulty.member_note):
         suffer(world, Fault.REFUSE, "EVENT", function)
     time.sleep(FAULT_DURATION)
+    do(world, at, problems.waiting, problems.status_check)
     for fault, switch in [(Fault.THROTTLE, faulty.relay_throttles), (Fault.STALL, faulty.relay_stalls)]:
         suffer(world, fault, "REQ", switch, faulty.faulty_thread)
         suffer(world, fault, "EVENT", faulty.owner_note, faulty.member_note)
         time.sleep(FAULT_DURATION)
+        do(world, at, problems.waiting, problems.status_check)
     do(world, at, faulty.relay_recovers, faulty.faulty_reply)
 
 

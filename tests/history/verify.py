@@ -5,6 +5,7 @@ from typing import Callable, Iterator, Sequence, TypeVar
 
 import checks
 import faulty_checks
+import problem_checks
 from faulty_relay import HITS
 from gateways import Key
 from losses import count_exemptions
@@ -57,6 +58,13 @@ def await_agreement(world: World, earlier: Snapshot) -> Findings:
         time.sleep(POLL_INTERVAL)
 
 
+def await_no_problems(world: World, timeout: float) -> Findings:
+    deadline = time.monotonic() + timeout
+    while (found := evaluate(world, problem_checks.HEALED, world)) and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL)
+    return found
+
+
 def verify(world: World) -> Findings:
     """Checks the healed gateways, first without `topic sync`."""
     earlier = Snapshot(world)
@@ -66,6 +74,9 @@ def verify(world: World) -> Findings:
         world.log(f"ends with {at.rules}", at)
     found = await_agreement(world, earlier)
     agreed = not any(check.__name__ in found for check in EVENTUALLY)
+    # Without agreement, the problems have had their time already.
+    found |= await_no_problems(world, RELAY_TIMEOUT if agreed else 0)
+    found |= evaluate(world, problem_checks.RECORDED, world)
     found |= evaluate(world, [checks.untrue_status], world)
     if agreed:
         for at in world.gateways:

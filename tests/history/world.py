@@ -8,6 +8,7 @@ from typing import Iterable, Optional, Sequence
 from faulty_relay import FaultyRelay
 from gateways import Gateway, Key, wait_until
 from model import DELETION, NOTE, PRIVATE_TOPIC, PROFILE, RELAY, Event, may_be_gone, obsoletes
+from reports import Resolution, StatusReport, WaitReport
 from tally import Tally
 from web import FETCH, Web
 
@@ -55,6 +56,14 @@ class World:
         # The notes that the outbox must deliver, and those that were hidden before the stream could send them.
         self.outbox: set[Event] = set()
         self.hidden_unsent: set[Event] = set()
+        # The monotonic time at which each note of the outbox was acknowledged.
+        self.queued_at: dict[Event, float] = {}
+        # The notes that the relay was ever told to reject, and those whose failure the operator may have dismissed.
+        self.rejected: set[Event] = set()
+        self.dismissed: set[Event] = set()
+        self.wait_reports: list[WaitReport] = []
+        self.status_reports: list[StatusReport] = []
+        self.resolutions: list[Resolution] = []
         self.small.evicted_kinds = [NOTE, DELETION]
         self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = 12 }}]"
         self.invite, self.admin_key, self.partitioned_at = "", "", 0.0
@@ -171,6 +180,7 @@ class World:
         is_owners_note = event.author == at.owner and event.kind == NOTE
         if accepted and at is self.sender and is_owners_note and not topic and not event.private:
             self.outbox.add(event)
+            self.queued_at[event] = time.monotonic()
         event.warned |= "does not reach all copies" in remark
         tags = [
             f"{name}={value[:8] if name == 'e' else value.split(':')[-1]}"

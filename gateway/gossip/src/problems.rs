@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     StoreError,
-    problems::{Problem, ProblemCode, ProblemSource, known},
+    problems::{Problem, ProblemCode, ProblemSource, argument, known},
 };
 use nostr_gateway_protocol::TopicName;
 
@@ -45,8 +45,10 @@ impl ProblemSource for Gossip {
 fn failed(name: &TopicName, reason: Option<&str>) -> Problem {
     let reason = reason.unwrap_or("see the log");
     let effect = format!("the topic {name} neither sends nor receives events: {reason}");
-    Problem::new(ProblemCode::TopicFailed, name.as_str(), effect)
-        .remedy("correct that, or leave the topic", format!("topic show {}", name.as_argument()))
+    Problem::new(ProblemCode::TopicFailed, name.as_str(), effect).remedy(
+        "correct that, or leave the topic",
+        format!("topic show {}", argument(name.as_str())),
+    )
 }
 
 fn paused(name: &TopicName, pause: Pause) -> Problem {
@@ -66,5 +68,5 @@ fn paused(name: &TopicName, pause: Pause) -> Problem {
     };
     let effect = format!("in {name}, sending is paused, because {cause}");
     Problem::new(ProblemCode::TopicPaused, name.as_str(), effect)
-        .remedy(remedy, format!("topic {command} {}", name.as_argument()))
+        .remedy(remedy, format!("topic {command} {}", argument(name.as_str())))
 }

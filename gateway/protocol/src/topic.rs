@@ -43,17 +43,6 @@ impl TopicName {
     pub fn quoted(&self) -> String {
         format!("'{}'", self.0.replace('\'', r"'\''"))
     }
-
-    /// The name as the last argument of a command line. It is quoted only if a shell needs that.
-    pub fn as_argument(&self) -> String {
-        if self.0.starts_with('-') {
-            format!("-- {}", self.quoted())
-        } else if self.0.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
-            self.0.to_string()
-        } else {
-            self.quoted()
-        }
-    }
 }
 
 impl fmt::Display for TopicName {

@@ -403,7 +403,12 @@ impl<'a> Startup<'a> {
     ) -> Arc<Problems> {
         let GatewayCore { store, plugins, relays, .. } = self.local.clone();
         let clock = Arc::new(ClockMonitor::default());
-        let servers = gossip::doctor::servers(&self.config.endpoint);
+        let mut servers = gossip::doctor::servers(&self.config.endpoint);
+        // The comparison connects directly, which a server behind a proxy must not see.
+        let proxy = &self.local.client_options.proxy;
+        servers.retain(|server| {
+            server.parse().is_ok_and(|url| matches!(proxy.url_for(&url), Ok(None)))
+        });
         self.spawn_until_stop("clock", clock.clone().run(servers, gossip.network_changes()));
         self.spawn_until_stop("running time", store.clone().record_running_time());
 

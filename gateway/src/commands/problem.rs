@@ -15,6 +15,7 @@ use crate::{
     page::Role,
     pipeline::problems::{Problem, ProblemCode, Resolution},
     plural::pluralize,
+    protocol::normal_url,
 };
 
 pub const ALL: &[Entry] = &[
@@ -88,9 +89,11 @@ impl<const RETRY: bool> Resolve<RETRY> {
             CommandError::invalid(format!("{:?} is not the code of a problem; {hint}", self.code))
         })?;
         let mut problems = gateway.running()?.problems.list().await;
-        problems.retain(|problem| {
-            problem.code == code && self.subject.as_ref().is_none_or(|one| *one == problem.subject)
-        });
+        problems.retain(|problem| problem.code == code);
+        if let Some(subject) = &self.subject {
+            let url = normal_url(subject);
+            problems.retain(|one| one.subject == *subject || url.as_ref() == Some(&one.subject));
+        }
         if problems.is_empty() {
             return Err(CommandError::unknown(format!("there is no such problem now; {hint}")));
         }

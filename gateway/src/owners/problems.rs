@@ -11,7 +11,7 @@ use super::{OwnerService, messages::user_of};
 use crate::{
     pipeline::{
         StoreError,
-        problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity},
+        problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, argument},
     },
     plural::pluralize,
     protocol::PublicKey,
@@ -102,7 +102,8 @@ impl OwnerService {
             return Ok(problems);
         }
         if owners.is_empty() {
-            let effect = "the outbox is on, but there is no owner, so no note is sent to relays";
+            let effect =
+                "the outbox is on, but there is no owner, so no new note is sent to relays";
             let problem = Problem::new(ProblemCode::OutboxWithoutOwner, "", effect);
             problems.push(problem.remedy("add your key", "owner add NPUB"));
         }
@@ -191,7 +192,7 @@ impl OwnerService {
                 .since(oldest.since)
                 .remedy(
                     "if no member will come online, check them with `waiting`, and make them public",
-                    format!("topic confirm --share-answers {}", topic.as_argument()),
+                    format!("topic confirm --share-answers {}", argument(topic.as_str())),
                 );
             problems.push(problem);
         }
@@ -207,7 +208,10 @@ impl OwnerService {
         Some(if inbox.is_cut_off() {
             problem.needs_network().remedy("check the network", "doctor")
         } else {
-            problem.remedy("run `inbox off`, or repeat this with the same flags, and sign the new card", "inbox on NPUB")
+            problem.remedy(
+                "run `inbox off`, or repeat this with the same flags, and sign the new card",
+                "inbox on NPUB",
+            )
         })
     }
 
@@ -230,11 +234,18 @@ impl OwnerService {
         // The identifier of a set may name a person.
         let name = list.name.split(':').next().unwrap_or_default();
         let entries = pluralize(list.entries.unwrap_or(0).into(), "entry", "entries");
-        let effect = format!("an owner's list {name} shrank from {} to {entries}", before.entries);
+        let effect = format!(
+            "a list of an owner has lost much: {name} shrank from {} to {entries}",
+            before.entries
+        );
+        let (remedy, command) = match store.owners().all().len() {
+            1 => ("`lists restore` brings them back, or dismiss this; see the versions", "lists"),
+            _ => ("`owner list` shows whose it is; restore or dismiss it", "lists --owner NPUB"),
+        };
         let problem = Problem::new(ProblemCode::ListShrunk, "", effect)
             .since(shrunk_at)
             .dismissible()
-            .remedy("`lists restore` brings them back, or dismiss this; see the versions", "lists");
+            .remedy(remedy, command);
         Ok(Some((problem, shrunk_at)))
     }
 }
@@ -288,10 +299,8 @@ fn failed_at_relay(backlog: &Backlog) -> Option<Problem> {
 }
 
 fn delivery_failed(subject: &str, effect: &str) -> Problem {
-    // The author of a relay list chooses the URL.
-    let quoted = format!("'{}'", subject.replace('\'', r"'\''"));
     Problem::new(ProblemCode::DeliveryFailed, subject, effect).dismissible().remedy(
         "`waiting` lists them; give them up with `problem dismiss`, or try again",
-        format!("problem retry delivery_failed {quoted}"),
+        format!("problem retry delivery_failed {}", argument(subject)),
     )
 }

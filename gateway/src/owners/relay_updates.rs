@@ -1,5 +1,5 @@
-//! Queues an owner's deletions and new versions for the relays that got the earlier events from the outbox. It
-//! reads the event log, so their origin does not matter.
+//! Queues an owner's deletions and new versions for the relays that got the earlier events from the outbox, and
+//! undelivered events for the relays of a new relay list. It reads the event log, so their origin does not matter.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use super::{OwnerService, dispatcher::STORE_RETRY_DELAY};
 use crate::{
     clock::unix_now,
     pipeline::{Audience, LogEntry, Origin, Previous, Seq, StoreError, WayOut},
-    protocol::kinds,
+    protocol::{Event, kinds},
+    upstream::follow::lists::RELAY_LIST,
 };
 
 /// Log entries that are read again after a restart. `deliveries` keeps them from being sent twice.
@@ -35,12 +36,27 @@ impl OwnerService {
         loop {
             for entry in log.read().await {
                 self.queue_update(&entry).await?;
+                self.queue_stranded(&entry.event).await?;
             }
             if log.cursor >= saved + MAX_UNSAVED {
                 store.save_outbox_cursor(log.cursor).await?;
                 saved = log.cursor;
             }
         }
+    }
+
+    /// An owner who replaces a relay that does not take their events expects them at the new one.
+    async fn queue_stranded(&self, list: &Event) -> Result<(), StoreError> {
+        let store = &self.setup.store;
+        if list.kind != RELAY_LIST || !store.owners().contains(&list.pubkey) {
+            return Ok(());
+        }
+        let relays = self.relays_of(list.pubkey, "write").await?;
+        let mut deliveries = Vec::new();
+        for id in store.stranded_events(list.pubkey, &relays).await? {
+            deliveries.extend(relays.iter().map(|url| (id, url.clone())));
+        }
+        self.queue_for(deliveries, &[]).await
     }
 
     async fn queue_update(&self, entry: &LogEntry) -> Result<(), StoreError> {

@@ -100,6 +100,9 @@ pub struct TopicReach {
     /// Neighbors that have the event, and those that did not answer.
     pub received: usize,
     pub unknown: usize,
+    /// Why a private topic sends nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -192,6 +195,7 @@ impl OwnerService {
                     neighbors: answers.len(),
                     received,
                     unknown,
+                    paused: self.setup.routing.private.pause(name).map(str::to_owned),
                 }
             })
             .collect();

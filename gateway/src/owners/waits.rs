@@ -1,6 +1,9 @@
 //! Describes what events wait for, since when, and what ends each wait.
 
-use std::{collections::HashSet, fmt};
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,7 +15,7 @@ use super::{
 use crate::{
     clock::unix_now,
     commands::format::duration,
-    pipeline::StoreError,
+    pipeline::{StoreError, problems::argument},
     protocol::EventId,
     store::{
         owners::deliveries::{Channel, DeliveryState, Destination},
@@ -21,12 +24,12 @@ use crate::{
     upstream::StreamVerdict,
 };
 
-/// Further waits are only counted, and further failures left out.
-const MAX_LISTED: usize = 1_000;
+/// For each queue, so that a full one hides no other. Further waits are only counted, and further failures left out.
+const MAX_LISTED: usize = 200;
 /// Streams have no rows, so their next log entries are examined, each with several queries.
 const MAX_STREAM_ENTRIES: usize = 200;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Queue {
     Review,
@@ -64,7 +67,7 @@ impl WaitStatus {
             waits_for: format!("the stream {name} to send it to {url}"),
             since: (*pending_since)?,
             ends: format!(
-                "it is sent when the stream runs and the relay takes events: see `nostr-gateway upstream show {name}`"
+                "it is sent when the stream is not paused and the relay takes events: see `nostr-gateway upstream show {name}`"
             ),
         })
     }
@@ -96,7 +99,12 @@ impl OwnerService {
         }
         let total = events.len();
         events.sort_by_key(|event| event.since);
-        events.truncate(MAX_LISTED);
+        let mut counts = HashMap::<Queue, usize>::new();
+        events.retain(|event| {
+            let count = counts.entry(event.queue).or_default();
+            *count += 1;
+            *count <= MAX_LISTED
+        });
         let mut failed = self.setup.store.deliveries().undelivered().await?;
         failed.retain(|delivery| delivery.state == DeliveryState::Failed);
         let failed = failed.into_iter().take(MAX_LISTED).map(describe).collect();
@@ -134,7 +142,8 @@ impl OwnerService {
             Wait::Job { plugin } => Reason {
                 queue: Queue::Job,
                 waits_for: format!("a check by the plugin {plugin}"),
-                ends: "its job decides, or the event is rejected after a day".to_owned(),
+                ends: "its job decides, or the event is rejected after a day of running time"
+                    .to_owned(),
             },
             Wait::NewAuthor => Reason {
                 queue: Queue::Sharing,
@@ -161,7 +170,7 @@ impl OwnerService {
             waits_for += &format!(" ({detail})");
         }
         let ends = if to.channel == Channel::Inbox || self.outbox().config.enabled {
-            "the gateway keeps trying, and gives up after a week"
+            "the gateway keeps trying, and gives up after a week of running time"
         } else {
             "it is sent if you turn on outbox.enabled within a week"
         };
@@ -172,7 +181,7 @@ impl OwnerService {
     fn history(&self) -> Reason {
         let topics = self.setup.routing.private.catching_up();
         let names = Vec::from_iter(topics.iter().map(|topic| topic.as_str())).join(", ");
-        let first = topics.first().map(|topic| topic.as_argument()).unwrap_or_default();
+        let first = topics.first().map(|topic| argument(topic.as_str())).unwrap_or_default();
         Reason {
             queue: Queue::Sharing,
             waits_for: format!(

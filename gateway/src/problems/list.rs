@@ -77,6 +77,7 @@ impl ProblemList {
             let mut onset = previous.get(&key(&problem)).copied().unwrap_or(first);
             onset.since = onset.since.min(problem.since).min(unix_now);
             problem.since = onset.since;
+            problem.effect = without_keys(&problem.effect);
             let is_new = self.onsets.insert(key(&problem), onset).is_none();
             let is_urgent =
                 problem.code == ProblemCode::Offline && (replaces_entries || was_offline);
@@ -93,6 +94,23 @@ fn key(problem: &Problem) -> (ProblemCode, String) {
     (problem.code, problem.subject.clone())
 }
 
+/// Shortens the keys and event ids that the words of a relay or a plugin may contain.
+fn without_keys(text: &str) -> String {
+    const MIN_LENGTH: usize = 63;
+    let is_separator = |c: char| !c.is_ascii_alphanumeric();
+    let mut shortened = String::new();
+    for part in text.split_inclusive(is_separator) {
+        let word = part.trim_end_matches(is_separator);
+        if word.len() >= MIN_LENGTH {
+            shortened.push('…');
+            shortened += &part[word.len()..];
+        } else {
+            shortened += part;
+        }
+    }
+    shortened
+}
+
 fn is_offline(reported: &[Problem], internet: Internet) -> bool {
     match internet {
         Internet::Reachable => false,
@@ -106,8 +124,13 @@ fn is_offline(reported: &[Problem], internet: Internet) -> bool {
 
 /// One problem in place of all that follow from it. It is as serious as they are: the gateway itself works offline.
 fn offline(hidden: &[Problem]) -> Problem {
-    let effect = "no server can be reached, so this machine seems to be offline; events for other \
-                  relays and distant peers wait here";
+    let relays = BTreeSet::from_iter(hidden.iter().flat_map(|one| &one.unreachable_relays));
+    // Their URLs may simply be wrong.
+    let example = relays.first().map(|url| format!(" (like {url})")).unwrap_or_default();
+    let effect = format!(
+        "no server{example} can be reached, so this machine seems to be offline; events for other \
+         relays and distant peers wait here"
+    );
     let problem = Problem::new(ProblemCode::Offline, "", effect);
     let since = hidden.iter().map(|one| one.since).fold(problem.since, u64::min);
     problem
@@ -180,6 +203,15 @@ mod tests {
         assert_eq!(scene.at(2, Internet::Unknown, &reported), [Offline, PluginDown]);
         // Streams get their time to reconnect.
         assert_eq!(scene.at(60, Internet::Reachable, &reported), [DeliveryWaiting, PluginDown]);
+    }
+
+    #[test]
+    fn the_words_of_a_relay_name_no_person_and_no_event() {
+        let npub = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
+        let effect = format!("blocked: {npub} hat für {} nicht bezahlt", "ab".repeat(32));
+        let mut scene = Scene::new();
+        scene.at(0, Internet::Reachable, &[Problem::new(DeliveryWaiting, "wss://a", effect)]);
+        assert_eq!(scene.list.entries()[0].effect, "blocked: … hat für … nicht bezahlt");
     }
 
     #[test]

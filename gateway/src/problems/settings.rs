@@ -38,7 +38,7 @@ impl ProblemSource for TunnelWarning {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
         let problem = self.0.get().map(|warning| {
             Problem::new(ProblemCode::TunnelDetected, "", *warning).remedy(
-                "change these settings, and restart",
+                "set access.read and access.write first, then this, and restart",
                 "config set relay.proxy_listen 127.0.0.1:4872",
             )
         });

@@ -54,7 +54,7 @@ fn add_commands(replies: &mut Replies) {
         timeline::TimelineOn, timeline::TimelineOff, timeline::TimelineStatus,
         plugin::PluginShow, plugin::SetEnabled<true>, plugin::SetEnabled<false>, plugin::PluginLog,
         plugin::forms::PluginSettings, plugin::forms::PluginConfigure, plugin::forms::PluginShipped,
-        plugin::forms::PluginInstall, plugin::choices::PluginSet, 
+        plugin::forms::PluginInstall, plugin::choices::PluginSet,
         plugin::choices::ChangeVersion<true>, plugin::choices::ChangeVersion<false>,
         review::ReviewDecide, hiding::Hide, hiding::Unhide, hiding::Hidden, refused::Refused,
         rules::Ban, rules::Unban, rules::Banned, peer_names::PeerNames, peer_names::PeerName,

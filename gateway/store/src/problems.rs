@@ -6,7 +6,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     EventWriter, StoreError,
     budget::DiskPressure,
-    problems::{Problem, ProblemCode, ProblemSource},
+    problems::{Problem, ProblemCode, ProblemSource, argument},
 };
 use nostr_gateway_sys::plural::pluralize;
 
@@ -117,9 +117,10 @@ impl Store {
                 "{events} waited more than an hour for a check by the plugin {plugin}; after a day, \
                  a waiting event is rejected"
             );
-            Problem::new(ProblemCode::JobWaiting, &plugin, effect)
-                .since(times[0])
-                .remedy("see why the check does not end", format!("plugin log {plugin}"))
+            Problem::new(ProblemCode::JobWaiting, &plugin, effect).since(times[0]).remedy(
+                "see why the check does not end",
+                format!("plugin log {}", argument(&plugin)),
+            )
         };
         Ok(times_by_plugin.into_iter().map(problem).collect())
     }

@@ -6,16 +6,19 @@
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     StoreError,
-    problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, known},
+    problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, argument, known},
 };
 use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
 
 use crate::{
     ConfiguredRelayStatus, PublishState, RelayState, Relays, StreamReport, StreamState, Streams,
+    publish::PublishStatus,
 };
 
 /// A rate limit or a burst delays events for minutes, and that is no fault.
 const MAX_LAG_S: u64 = 600;
+/// With fewer refused events, the relay may object to just these.
+const MIN_REFUSED_EVENTS: u64 = 3;
 
 impl ProblemSource for Streams {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
@@ -49,7 +52,10 @@ fn of_stream(report: &StreamReport, relays: &Relays) -> Vec<Problem> {
         let problem = Problem::new(ProblemCode::StreamStopped, name, effect).since(report.since);
         return vec![problem.remedy("correct that, or remove the stream", show(name))];
     }
-    let is_any_working = status.relays.iter().any(|relay| !is_away(relay) && !relay.is_refusing());
+    let is_any_working = status
+        .relays
+        .iter()
+        .any(|relay| !is_away(relay) && (!relay.is_refusing() || relay.may_refuse_single_events()));
     let is_following = status.follow.is_some();
     let mut problems = Vec::new();
     if !is_following || !is_any_working {
@@ -57,17 +63,17 @@ fn of_stream(report: &StreamReport, relays: &Relays) -> Vec<Problem> {
         problems.extend(away(report, relays).map(|problem| problem.severity(severity)));
         problems.extend(refused(report).map(|problem| problem.severity(severity)));
     }
-    if is_following {
-        problems.extend(follow_list_missing(report));
-    } else {
+    if !is_following {
         problems.extend(incomplete(report));
         problems.extend(lagging(report));
+    } else if is_any_working {
+        problems.extend(follow_list_missing(report));
     }
     problems
 }
 
 fn show(stream: &str) -> String {
-    format!("upstream show {stream}")
+    format!("upstream show {}", argument(stream))
 }
 
 /// A relay that has failed stays away during its next attempts.
@@ -86,8 +92,20 @@ impl ConfiguredRelayStatus {
         if self.down.state == RelayState::Refusing {
             return Some(self.down.error.as_deref().unwrap_or("no answer"));
         }
-        let up = self.up.as_ref().filter(|up| up.state == PublishState::Paused)?;
-        Some(up.reason.as_deref().unwrap_or("no answer"))
+        let up = self.up.as_ref()?;
+        if up.state == PublishState::Paused {
+            return Some(up.reason.as_deref().unwrap_or("no answer"));
+        }
+        let (count, reason) = up.refused_in_row.as_ref()?;
+        (*count >= MIN_REFUSED_EVENTS).then_some(reason)
+    }
+
+    /// Whether it has accepted events, and may refuse only the few that wait now.
+    fn may_refuse_single_events(&self) -> bool {
+        let has_few = |up: &PublishStatus| {
+            up.state == PublishState::Paused && up.sent > 0 && up.waiting < MIN_REFUSED_EVENTS
+        };
+        self.down.state != RelayState::Refusing && self.up.as_ref().is_some_and(has_few)
     }
 }
 
@@ -156,7 +174,7 @@ fn incomplete(report: &StreamReport) -> Option<Problem> {
         relay.down.catch_up.crowded_at.map(|_| "it returns only part of the events of one second")
     })?;
     let remedy = "fetch them with `sync` if the relay has NIP-77, and otherwise accept the gap";
-    let dismiss = format!("problem dismiss stream_incomplete {name}");
+    let dismiss = format!("problem dismiss stream_incomplete {}", argument(name));
     Some(problem(which).dismissible().remedy(remedy, dismiss))
 }
 

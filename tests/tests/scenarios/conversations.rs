@@ -155,11 +155,9 @@ async fn the_timeline_is_complete_local_and_follows_the_list() {
         "--allow-private-relays",
     ];
     gateway.command_after_edit(&on[..5]).await.assert_success();
-    let problems = settled_timeline(&gateway).await["problems"].to_string();
-    assert!(
-        problems.contains("found no follow list") && problems.contains("private addresses"),
-        "{problems}"
-    );
+    let status = settled_timeline(&gateway).await;
+    assert!(status["problems"].to_string().contains("found no follow list"), "{status}");
+    assert!(status["details"].to_string().contains("private addresses"), "{status}");
     assert_eq!(own.counts().connections, 0);
 
     gateway.command_after_edit(&on).await.assert_success();

@@ -160,7 +160,9 @@ async fn deliveries_end_after_a_week_and_cards_expire() {
         let place = sender.command(&["where", &wrap.id.to_hex(), "--json"]).await.json();
         let delivery = &place["deliveries"][0];
         assert_eq!(delivery["state"], "pending", "{place}");
-        (delivery["queued_at"].as_u64().unwrap() > now() + LATER_S / 2).then_some(())
+        let database = rusqlite::Connection::open(sender.data_dir().join("gateway.db")).unwrap();
+        let due_at = database.query_row("SELECT due_at FROM deliveries", [], |row| row.get(0));
+        due_at.ok().filter(|due_at: &i64| due_at.cast_unsigned() > now() + LATER_S / 2)
     })
     .await;
     sender.interrupt().await;
@@ -170,7 +172,7 @@ async fn deliveries_end_after_a_week_and_cards_expire() {
     drop(database);
     let sender = later.start().await;
     wait_until_located(&sender, &wrap, "/deliveries/0/state", "failed").await;
-    assert!(sender.command(&["status"]).await.stdout.contains("gave up after a week"));
+    assert!(sender.command(&["waiting"]).await.stdout.contains("gave up after a week"));
     let next =
         event(&Keys::generate(), 1_059, "", &[&["p", &bob.public_key().to_hex()]], now() + LATER_S);
     RawClient::connect(&sender.url()).await.publish_rejected(&next, "error").await;

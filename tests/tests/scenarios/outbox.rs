@@ -245,8 +245,9 @@ async fn what_waited_for_the_outbox_is_sent_at_once_and_a_deleted_note_is_no_fai
     own.restart().await;
     let gateway = gateway.restart().await;
     wait_until_exactly(&own, &[&list, &kept, &deletion]).await;
-    poll_until("the status lists no deliveries", REPLY_TIMEOUT, async || {
-        (!gateway.command(&["status"]).await.stdout.contains("deliveries")).then_some(())
+    poll_until("no delivery waits or has failed", REPLY_TIMEOUT, async || {
+        let waiting = gateway.command(&["waiting", "--json"]).await.json();
+        (waiting["total"] == 0 && waiting["failed"] == json!([])).then_some(())
     })
     .await;
 }

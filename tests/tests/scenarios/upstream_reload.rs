@@ -196,7 +196,7 @@ async fn an_invalid_file_keeps_the_old_configuration() {
     answer.assert_fails(1, &["config.toml:", wanted]);
     let shown = gateway.command(&["status"]).await;
     shown.assert_success();
-    assert!(shown.stdout.contains("previous configuration in effect"), "{}", shown.stdout);
+    assert!(shown.stdout.contains("the previous one is in effect"), "{}", shown.stdout);
     assert_eq!(gateway.stream("town").await["state"], "running");
     assert_eq!(gateway.stream("bad").await, Value::Null);
     let note = events::note(&Keys::generate(), "still here");

@@ -157,3 +157,27 @@ pub trait ProblemSource: Send + Sync {
 pub fn known(problems: Vec<Problem>) -> BoxFuture<'static, Result<Vec<Problem>, StoreError>> {
     std::future::ready(Ok(problems)).boxed()
 }
+
+/// A name as the last argument of a command line. It is quoted only if a shell needs that.
+pub fn argument(name: &str) -> String {
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/".contains(c));
+    let word =
+        if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) };
+    if name.starts_with('-') { format!("-- {word}") } else { word }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_name_stays_one_argument() {
+        for (name, expected) in [
+            ("family", "family"),
+            ("wss://relay.example/a", "wss://relay.example/a"),
+            ("wss://relay.example/?a&$(b)", "'wss://relay.example/?a&$(b)'"),
+            ("ada's; id", r"'ada'\''s; id'"),
+            ("--force", "-- --force"),
+        ] {
+            assert_eq!(super::argument(name), expected);
+        }
+    }
+}

@@ -176,9 +176,10 @@ impl CircuitBreaker {
         Some(Quarantine { cause, retry_in: Duration::from_millis(left) })
     }
 
-    /// Returns the latest failure, if at least so many calls have failed since the last success.
-    pub fn repeated_failure(&self, min: u32) -> Option<String> {
-        (self.in_row.load(Ordering::Relaxed) >= min).then(|| self.cause.lock().clone())
+    /// Returns how many calls have failed since the last success, and the latest cause; `None` if none has.
+    pub fn failures_in_row(&self) -> Option<(u32, String)> {
+        let failures = self.in_row.load(Ordering::Relaxed);
+        (failures > 0).then(|| (failures, self.cause.lock().clone()))
     }
 
     /// The failures since the quarantine began.

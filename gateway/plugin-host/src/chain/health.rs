@@ -20,7 +20,8 @@ use crate::wasm::{
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BackgroundWork {
     Timer,
-    Job(String),
+    /// All together, because some always fail for the dead servers of strangers.
+    Jobs,
     /// With the number of the URL.
     Download(u32),
 }
@@ -35,8 +36,8 @@ pub struct PluginHealth {
     has_recovered: AtomicBool,
     /// Failed calls since it was loaded.
     pub failures: AtomicU64,
-    /// Why the last run has failed, for the work that will run again.
-    pub background_failures: Mutex<BTreeMap<BackgroundWork, String>>,
+    /// Why and when the last run has failed, unless it has succeeded.
+    pub background_failures: Mutex<BTreeMap<BackgroundWork, (String, Instant)>>,
     /// Number of calls since it was loaded, and their total duration.
     times: AtomicU64,
     busy_ns: AtomicU64,
@@ -84,7 +85,7 @@ impl PluginHealth {
         self.has_recovered.swap(false, Ordering::Relaxed)
     }
 
-    /// Records that background work has succeeded, or is no longer needed.
+    /// Records that background work has succeeded.
     pub fn clear_failure(&self, work: &BackgroundWork) {
         self.background_failures.lock().remove(work);
     }

@@ -1,16 +1,20 @@
 //! The problems of plugins, their jobs and their downloads.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     StoreError,
-    problems::{Problem, ProblemCode, ProblemSource, Severity, known},
+    problems::{Problem, ProblemCode, ProblemSource, Severity, argument, known},
 };
 
 use super::{PluginChain, entry::ChainEntry, health::BackgroundWork};
 use crate::{sanitize::one_line, summary::PluginState};
 
-/// A single odd event can make a sound plugin fail.
+/// A single odd event can make a sound plugin fail, so fewer failures are only a warning.
 const MIN_FAILURES_IN_ROW: u32 = 3;
+/// A job that events wait for runs again within ten minutes. Any other one may never run again.
+const JOB_FAILURE_TTL: Duration = Duration::from_secs(15 * 60);
 const MAX_CAUSE_BYTES: usize = 300;
 
 impl ProblemSource for PluginChain {
@@ -22,6 +26,10 @@ impl ProblemSource for PluginChain {
 }
 
 impl ChainEntry {
+    fn command(&self, verb: &str) -> String {
+        format!("plugin {verb} {}", argument(&self.id))
+    }
+
     fn problems(&self) -> Vec<Problem> {
         let id = &self.id;
         let summary = self.summary();
@@ -33,7 +41,7 @@ impl ChainEntry {
                 one_line(why, MAX_CAUSE_BYTES)
             );
             let problem = Problem::new(ProblemCode::PluginUpdateRefused, id, effect);
-            problems.push(problem.remedy("correct its files", format!("plugin show {id}")));
+            problems.push(problem.remedy("correct its files", self.command("show")));
         }
         let failed_download = self.failed_download();
         // The failed download is the cause then.
@@ -41,7 +49,7 @@ impl ChainEntry {
             let effect = format!("the plugin {id} does not do its work: {missing}");
             let problem = Problem::new(ProblemCode::PluginIneffective, id, effect);
             problems.push(
-                problem.remedy("add that, or remove the plugin", format!("plugin show {id}")),
+                problem.remedy("set what is missing, or remove the plugin", self.command("show")),
             );
         }
         problems.extend(failed_download);
@@ -61,20 +69,26 @@ impl ChainEntry {
             let consequence = self.world.consequence(self.on_failure);
             Problem::new(code, id, format!("the plugin {id} {what}, so {consequence}: {cause}"))
         };
-        let log = format!("plugin log {id}");
+        let log = self.command("log");
         Some(match state {
             PluginState::Broken { cause } => {
                 problem(ProblemCode::PluginDown, "does not load", cause)
-                    .remedy("correct that, or disable the plugin", format!("plugin show {id}"))
+                    .remedy("correct that, or disable the plugin", self.command("show"))
             }
             PluginState::Quarantined { cause, .. } => {
                 problem(ProblemCode::PluginDown, "is in quarantine", cause)
                     .remedy("mend or disable the plugin; `plugin enable` tries it again", log)
             }
             _ => {
-                let cause = self.health.breaker.repeated_failure(MIN_FAILURES_IN_ROW)?;
-                problem(ProblemCode::PluginFailing, "keeps failing", &cause)
-                    .remedy("mend or disable the plugin", log)
+                let (failures, cause) = self.health.breaker.failures_in_row()?;
+                let failing = problem(ProblemCode::PluginFailing, "fails", &cause).remedy(
+                    "mend or disable the plugin; `plugin enable` forgets the failures",
+                    log,
+                );
+                if failures < MIN_FAILURES_IN_ROW {
+                    return Some(failing.severity(Severity::Warning));
+                }
+                failing
             }
         })
     }
@@ -82,24 +96,24 @@ impl ChainEntry {
     fn failed_download(&self) -> Option<Problem> {
         let id = &self.id;
         let failures = self.health.background_failures.lock();
-        let (_, why) =
+        let (_, (why, _)) =
             failures.iter().find(|(work, _)| matches!(work, BackgroundWork::Download(_)))?;
         let effect = format!("the plugin {id} cannot update {}", one_line(why, MAX_CAUSE_BYTES));
         let problem = Problem::new(ProblemCode::DownloadFailing, id, effect).needs_network();
-        Some(problem.remedy("check the URL in its settings", format!("plugin log {id}")))
+        Some(problem.remedy("check the URL in its settings", self.command("log")))
     }
 
     fn failed_job(&self) -> Option<Problem> {
         let id = &self.id;
         let failures = self.health.background_failures.lock();
         // Names and errors of jobs can contain what an event says, so only the plugin's log has them.
-        let what = failures.keys().find_map(|work| match work {
+        let what = failures.iter().find_map(|(work, (_, failed_at))| match work {
             BackgroundWork::Timer => Some("the timer"),
-            BackgroundWork::Job(_) => Some("a job"),
-            BackgroundWork::Download(_) => None,
+            BackgroundWork::Jobs if failed_at.elapsed() < JOB_FAILURE_TTL => Some("a job"),
+            BackgroundWork::Jobs | BackgroundWork::Download(_) => None,
         })?;
         let effect = format!("{what} of the plugin {id} fails, so its checks or its data are late");
         let problem = Problem::new(ProblemCode::JobFailing, id, effect).needs_network();
-        Some(problem.remedy("see why", format!("plugin log {id}")))
+        Some(problem.remedy("see why", self.command("log")))
     }
 }

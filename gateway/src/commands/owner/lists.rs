@@ -77,7 +77,7 @@ fn created(version: &ListVersion) -> String {
     ago(Some(version.created_at.cast_unsigned()))
 }
 
-fn warning(list: &ListHistory) -> Option<String> {
+pub(super) fn warning(list: &ListHistory) -> Option<String> {
     Some(format!(
         "{} shrank from {} to {} {}; `nostr-gateway lists restore` brings them back",
         list.name,

@@ -88,7 +88,14 @@ impl Command for OwnerList {
         if owners.is_empty() {
             return "no owners; add yourself with `nostr-gateway owner add NPUB`\n".to_owned();
         }
-        table(&["OWNER", "ADDED BY", "INBOX"], &Vec::from_iter(owners.iter().map(row)))
+        let mut text =
+            table(&["OWNER", "ADDED BY", "INBOX"], &Vec::from_iter(owners.iter().map(row)));
+        for owner in owners {
+            for warning in owner.shrunk.iter().filter_map(lists::warning) {
+                text += &format!("\n{}: {warning}\n", owner.npub);
+            }
+        }
+        text
     }
 }
 

@@ -62,17 +62,7 @@ impl Command for Where {
 
 fn destinations(event: &EventLocation) -> Vec<String> {
     let local = event.local.as_ref().map(|why| format!("only on this gateway: {}", why.text));
-    let topics =
-        event.topics.iter().map(|TopicReach { name, private, neighbors, received, unknown }| {
-            let state = match (neighbors, unknown) {
-                (0, _) => "no neighbors now; they get it when they connect".to_owned(),
-                (_, 0) => format!("{received} of {neighbors} neighbors have it"),
-                _ => {
-                    format!("{received} of {neighbors} neighbors have it, {unknown} did not answer")
-                }
-            };
-            format!("{}topic {name}: {state}", if *private { "private " } else { "" })
-        });
+    let topics = event.topics.iter().map(reach);
     let deliveries = event.deliveries.iter().map(delivery);
     let mut lines: Vec<_> = local.into_iter().chain(topics).chain(deliveries).collect();
     for StreamVerdict { name, url, not_sent, .. } in &event.streams {
@@ -87,6 +77,18 @@ fn destinations(event: &EventLocation) -> Vec<String> {
     }
     lines.extend(event.waits.iter().map(ToString::to_string));
     lines
+}
+
+fn reach(
+    TopicReach { name, private, neighbors, received, unknown, paused }: &TopicReach,
+) -> String {
+    let state = match (paused, neighbors, unknown) {
+        (Some(why), _, _) if *received == 0 => why.clone(),
+        (_, 0, _) => "no neighbors now; they get it when they connect".to_owned(),
+        (_, _, 0) => format!("{received} of {neighbors} neighbors have it"),
+        _ => format!("{received} of {neighbors} neighbors have it, {unknown} did not answer"),
+    };
+    format!("{}topic {name}: {state}", if *private { "private " } else { "" })
 }
 
 fn delivery(DeliveryStatus { by, to, state, detail, .. }: &DeliveryStatus) -> String {

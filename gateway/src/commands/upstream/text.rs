@@ -21,7 +21,9 @@ pub fn table_of(streams: &[StreamReport]) -> String {
         let mut row = vec![stream.name.clone(), plain(status.direction)];
         row.push(format!("{connected} of {}", relays.len()));
         row.extend([status.received, status.new, refused, status.sent, status.waiting].map(plain));
-        row.push(match relays.iter().find_map(problem) {
+        // Relays from other people's lists are often away.
+        let is_bridge = status.follow.is_none();
+        row.push(match relays.iter().find_map(problem).filter(|_| is_bridge) {
             Some(problem) => format!("{}; a relay is {problem}", state(stream)),
             None => state(stream),
         });

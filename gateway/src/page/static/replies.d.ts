@@ -842,6 +842,7 @@ declare namespace Reply {
 	type TopicReach = {
 		name: TopicName;
 		neighbors: number;
+		paused?: string | null;
 		private: boolean;
 		received: number;
 		unknown: number;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{StoreError, problems::Resolution};
+use nostr_gateway_protocol::{EventId, PublicKey};
 use rusqlite::{Connection, Row};
 
 use super::deliveries::{self, Channel, Destination};
@@ -65,6 +66,22 @@ impl Store {
             })
         })
         .await
+    }
+
+    /// The author's events that wait for a relay or have failed at one, and that none of `own_relays` has.
+    pub async fn stranded_events(
+        &self,
+        author: PublicKey,
+        own_relays: &[String],
+    ) -> Result<Vec<EventId>, StoreError> {
+        let sql = "SELECT id FROM deliveries AS waiting \
+            WHERE channel = 'relay' AND state IN ('pending', 'failed') \
+            AND EXISTS (SELECT 1 FROM deliveries WHERE id = waiting.id AND channel = 'outbox' AND target = ?1) \
+            AND NOT EXISTS (SELECT 1 FROM deliveries WHERE id = waiting.id AND state = 'delivered' \
+                AND target IN (SELECT value FROM json_each(?2))) \
+            GROUP BY id ORDER BY min(number)";
+        let values = [author.to_string(), serde_json::json!(own_relays).to_string()];
+        self.select(sql, values, |row| row.get(0).map(EventId)).await
     }
 
     /// Retries or dismisses the failed deliveries of a channel: those to one target, or all.

@@ -1,6 +1,6 @@
 //! Tells why a stream has not sent an event, for `nostr-gateway where`.
 
-use nostr_gateway_pipeline::{StoreError, StreamRelay, WayOut};
+use nostr_gateway_pipeline::{Seq, StoreError, StreamRelay, WayOut};
 use nostr_gateway_protocol::{
     Event,
     context::{MAX_ANSWERS, PROFILE_KINDS},
@@ -29,6 +29,19 @@ pub struct StreamVerdict {
     /// If it waits for its turn: since when, in Unix seconds.
     #[serde(default)]
     pub pending_since: Option<u64>,
+}
+
+/// A stream that is this far behind shows as a problem anyway.
+const MAX_SEARCHED_ENTRIES: usize = 500;
+
+/// An event has a later log entry than its first if it was shared, or put into a topic, after it was stored.
+async fn is_in_log_after(
+    setup: &StreamSetup,
+    cursor: Option<Seq>,
+    event: &Event,
+) -> Result<bool, StoreError> {
+    let entries = setup.reader.log_after(cursor.unwrap_or(0), MAX_SEARCHED_ENTRIES).await?;
+    Ok(entries.iter().any(|entry| entry.event.id == event.id))
 }
 
 /// Applies today's rules of a stream to a stored event.
@@ -93,7 +106,7 @@ pub async fn explain(
                 .is_some_and(|from| stored.seq <= from.started_at && event.created_at < from.since)
         {
             Some("it was stored before the stream began (--history)".to_owned())
-        } else if reached < Some(stored.seq) {
+        } else if reached < Some(stored.seq) || is_in_log_after(setup, reached, event).await? {
             // The log has no times. The event has waited no longer than it exists, or than the oldest one.
             let oldest = up.map_or(report.since, |up| unix_now().saturating_sub(up.lag_s));
             pending_since = Some(event.created_at.max(oldest).min(unix_now()));

@@ -389,6 +389,7 @@ impl RelayPublisher {
             sent: sent.taken,
             known: sent.known,
             refused: sent.refused.iter().map(|(why, count)| ((*why).into(), *count)).collect(),
+            refused_in_row: sent.refused_in_row.clone(),
             waiting: watermark.len() as u64 + unread,
             lag_s: 0,
             oldest: watermark.oldest(),

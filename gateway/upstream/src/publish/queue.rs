@@ -106,6 +106,8 @@ pub struct PublishCounts {
     pub taken: u64,
     pub known: u64,
     pub refused: BTreeMap<&'static str, u64>,
+    /// The final refusals since the relay last accepted an event, and its words for the last one.
+    pub refused_in_row: Option<(u64, Arc<str>)>,
 }
 
 pub struct PublishQueue {
@@ -293,6 +295,7 @@ impl PublishQueue {
             SendResult::Accepted { is_new } => {
                 self.plugins_have_decided();
                 self.close(&queued_event);
+                self.sent.refused_in_row = None;
                 if is_new {
                     self.sent.taken += 1;
                 } else {
@@ -305,6 +308,8 @@ impl PublishQueue {
             }
             SendResult::Withheld(_) => self.close(&queued_event),
             SendResult::Refused { refusal, text } => {
+                let earlier = self.sent.refused_in_row.as_ref().map_or(0, |(count, _)| *count);
+                self.sent.refused_in_row = Some((earlier + 1, text.as_str().into()));
                 self.give_up(&queued_event, refusal, text, unix)
             }
             SendResult::Later { cause: Delay::PluginFailed, text, .. } => {

@@ -34,6 +34,9 @@ pub struct PublishStatus {
     pub sent: u64,
     pub known: u64,
     pub refused: BTreeMap<Cow<'static, str>, u64>,
+    /// The final refusals since the relay last accepted an event, and its words for the last one.
+    #[serde(skip)]
+    pub refused_in_row: Option<(u64, Arc<str>)>,
     /// Log entries that are not done.
     pub waiting: u64,
     /// How long the oldest of them has been pending, in seconds, as of [`Self::with_current_lag`].
@@ -53,6 +56,7 @@ impl Default for PublishStatus {
             sent: 0,
             known: 0,
             refused: BTreeMap::new(),
+            refused_in_row: None,
             waiting: 0,
             lag_s: 0,
             oldest: None,

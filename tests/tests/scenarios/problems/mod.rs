@@ -52,6 +52,7 @@ table! {
     owners::a_restored_outbox_gets_its_owner_back => OutboxWithoutOwner;
     owners::an_outbox_gets_a_list_and_a_usable_relay => OutboxWithoutRelay, OutboxWithoutRelay;
     owners::an_own_relay_returns => DeliveryWaiting;
+    owners::a_refusing_relay_is_replaced => DeliveryWaiting;
     owners::failed_deliveries_are_retried_or_dismissed => DeliveryFailed, DeliveryFailed;
     owners::a_message_waits_for_a_day_and_fails_after_a_week => DeliveryWaiting, DeliveryFailed;
     owners::an_inbox_gets_a_card => InboxClosed;
@@ -60,6 +61,8 @@ table! {
     streams::a_stream_gets_its_topic => StreamStopped;
     streams::the_relay_of_a_stream_returns => StreamAway;
     streams::a_membership_is_renewed => StreamRefused;
+    streams::a_relay_stops_dropping_events => StreamRefused;
+    streams::a_single_refused_event_is_a_warning => StreamRefused;
     streams::a_crowded_second_is_dismissed => StreamIncomplete;
     #[ignore = "needs faketime"]
     streams::a_rate_limit_ends => StreamLagging;

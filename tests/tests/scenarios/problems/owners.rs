@@ -83,6 +83,23 @@ pub async fn an_own_relay_returns() -> [Ended; 1] {
     [waiting.ends(&gateway).await]
 }
 
+pub async fn a_refusing_relay_is_replaced() -> [Ended; 1] {
+    let old = relay().await;
+    let new = relay().await;
+    let owner = Keys::generate();
+    old.change(|script| script.event = OnEvent::Refuse("restricted: pay first".to_owned()));
+    let gateway = with_outbox(&owner).start().await;
+    let stuck = note(&owner, "stuck");
+    publish(&gateway, &relay_list(&owner, &[&old])).await;
+    publish(&gateway, &stuck).await;
+
+    let mut waiting = listed(&gateway, ProblemCode::DeliveryWaiting, &old.url(), "pay").await;
+    waiting.run_command(&gateway).await;
+    publish(&gateway, &event(&owner, 10_002, "", &[&["r", &new.url()]], now() + 1)).await;
+    arrives(&new, &stuck).await;
+    [waiting.ends(&gateway).await]
+}
+
 pub async fn failed_deliveries_are_retried_or_dismissed() -> [Ended; 2] {
     let (own, owner) = (relay().await, Keys::generate());
     let (gateway, list) = (with_outbox(&owner).start().await, relay_list(&owner, &[&own]));

@@ -42,11 +42,13 @@ pub async fn a_plugin_is_mended() -> [Ended; 3] {
     let update = update.ends(&gateway).await;
 
     client.publish_rejected(&note("panic"), "error").await;
-    assert_eq!(codes(&gateway).await, [], "one odd event is no problem");
+    gateway.command(&["status", "--check"]).await.assert_success();
+    assert_eq!(codes(&gateway).await, [ProblemCode::PluginFailing], "one failure is a warning");
     for _ in 0..2 {
         client.publish_rejected(&note("panic"), "error").await;
     }
-    let mut failing = listed(&gateway, ProblemCode::PluginFailing, "fixtures", "failing").await;
+    let mut failing = listed(&gateway, ProblemCode::PluginFailing, "fixtures", "fails").await;
+    assert!(failing.problem.is_serious());
     assert!(failing.run_command(&gateway).await.contains("told to panic"));
     run(&gateway, "plugin disable fixtures").await;
     let failing = failing.ends(&gateway).await;

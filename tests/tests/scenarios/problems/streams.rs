@@ -87,6 +87,45 @@ pub async fn a_membership_is_renewed() -> [Ended; 1] {
     [ended]
 }
 
+/// Each refusal is final, so nothing waits.
+pub async fn a_relay_stops_dropping_events() -> [Ended; 1] {
+    let refusal = OnEvent::Refuse("pow: difficulty 20 is required".to_owned());
+    let relay = ScriptedRelay::start(Script::on_event(refusal)).await;
+    let gateway = builder("A").table(&stream("bridge", &relay.url(), "up", "")).start().await;
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+    for text in ["one", "two", "three"] {
+        client.publish_accepted(&note(text)).await;
+    }
+
+    let mut refused = listed(&gateway, ProblemCode::StreamRefused, "bridge", "difficulty").await;
+    assert!(refused.problem.is_serious());
+    refused.run_command(&gateway).await;
+    relay.change(|script| script.event = OnEvent::Store);
+    client.publish_accepted(&note("four")).await;
+    [refused.ends(&gateway).await]
+}
+
+pub async fn a_single_refused_event_is_a_warning() -> [Ended; 1] {
+    let relay = relay().await;
+    let builder = builder("A").default_sharing("town");
+    let gateway = builder.table(&stream("bridge", &relay.url(), "up", "")).start().await;
+    let honest = note("honest");
+    RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&honest).await;
+    arrives(&relay, &honest).await;
+    relay.change(|script| script.event = OnEvent::Refuse("blocked: spam".to_owned()));
+    // A new author's note on `/` is shared some seconds after it is stored, with a second entry in the log.
+    let spam = note("spam");
+    RawClient::connect(&gateway.url()).await.publish_accepted(&spam).await;
+
+    let mut refused = listed(&gateway, ProblemCode::StreamRefused, "bridge", "spam").await;
+    assert_eq!(refused.problem.severity, Severity::Warning);
+    assert!(run(&gateway, "waiting").await.contains(&spam.id.to_hex()));
+    refused.run_command(&gateway).await;
+    relay.change(|script| script.event = OnEvent::Store);
+    arrives(&relay, &spam).await;
+    [refused.ends(&gateway).await]
+}
+
 pub async fn a_crowded_second_is_dismissed() -> [Ended; 1] {
     let (keys, second) = (Keys::generate(), now() - 8_000);
     let note = |n: u64, at: u64| event(&keys, 1, &n.to_string(), &[], at);

@@ -41,9 +41,6 @@ impl Work {
             |job| async move {
                 // The store logs why it fails.
                 queue.finish(&job, self.run_job(queue, &job, idle).await.unwrap_or(true));
-                if !queue.contains(&job) {
-                    self.entry.health.clear_failure(&BackgroundWork::Job(job));
-                }
             },
         );
         tokio::join!(timer, jobs.boxed());
@@ -99,7 +96,7 @@ impl Work {
         let what = job
             .as_ref()
             .map_or("the timer".to_owned(), |job| format!("the job {}", one_line(job, 200)));
-        let work = job.clone().map_or(BackgroundWork::Timer, BackgroundWork::Job);
+        let work = if job.is_some() { BackgroundWork::Jobs } else { BackgroundWork::Timer };
         let mut call = JobCall {
             waiting: waiting.iter().map(|held| held.event.clone()).collect(),
             ..JobCall::default()

@@ -3,7 +3,10 @@
 mod downloads;
 mod jobs;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use nostr_gateway_pipeline::{Ingest, PUBLIC_DATA, ReviewQueue, StoreError, review::JobVerdict};
 use nostr_gateway_sys::tasks::{self, OwnedTask};
@@ -118,7 +121,7 @@ impl Background {
 impl Work {
     /// Logs a failure, and lists it as a problem until the same work succeeds.
     fn record_failure(&self, work: BackgroundWork, text: String) {
-        self.entry.health.background_failures.lock().insert(work, text.clone());
+        self.entry.health.background_failures.lock().insert(work, (text.clone(), Instant::now()));
         self.log_failure(text);
     }
 

@@ -291,12 +291,16 @@ await check("access rules", async () => {
 });
 
 await check("problems", async () => {
-    const [{ code, command }] = JSON.parse(await first.run("status", "--json")).problems;
-    assert.equal(code, "stream_away");
-    await page.getByRole("banner").getByRole("link", { name: "1 problem" }).click();
+    const listed = async () => JSON.parse(await first.run("status", "--json")).problems;
+    const [{ command }] = await listed();
+    await page.getByRole("banner").getByRole("link", { name: "2 problems" }).click();
+    await sees(page, "follows shrank from 40 to 2 entries");
     await sees(page, "The stream dead exchanges no events");
     await sees(page, command);
     await assertLayout(page, "problems");
+    await press(page, "Dismiss");
+    await sees(page.getByRole("banner"), "1 problem");
+    assert.deepEqual((await listed()).map(({ code }) => code), ["stream_away"]);
     await first.run("upstream", "pause", "dead");
     await sees(page, "Nothing needs your attention");
     await first.run("upstream", "resume", "dead");

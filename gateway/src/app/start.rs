@@ -1,5 +1,7 @@
 //! Starts all parts of the gateway, and connects them with each other.
 
+mod problems;
+
 use std::{
     path::Path,
     sync::{
@@ -22,15 +24,12 @@ use crate::{
     commands::{Gateway, Running},
     config::{Config, Sources},
     data_dir::DataDir,
-    gossip::{self, Gossip, StartGossip, VisitRules, config::IrohRelays},
+    gossip::{self, Gossip, StartGossip, VisitRules},
     metrics::Metrics,
     owners::{OwnerService, OwnerSetup},
     page::{Page, RateHistory, Sessions},
-    pipeline::{
-        RotationPolicy, SecretStore, SiteRequests, UpstreamStore, VisitHandler,
-        problems::ProblemSource,
-    },
-    problems::{Internet, Problems, TunnelWarning, clock::ClockMonitor},
+    pipeline::{RotationPolicy, SecretStore, SiteRequests, UpstreamStore, VisitHandler},
+    problems::Problems,
     protocol::{OwnUrls, limits::Limits},
     relay::{
         self, Access, ClientConnections, Homepage, Listener, Management, Moderator, RateLimits,
@@ -393,42 +392,6 @@ impl<'a> Startup<'a> {
         let GatewayCore { store, private, joined, .. } = &self.local;
         let sites = Sites::load(store.clone(), private.clone(), joined.clone()).await;
         sites.context("cannot load the web sites that may use private topics")
-    }
-
-    /// Starts the list of problems. `sources` are the parts that have started after gossip.
-    fn watch_problems(
-        &self,
-        gossip: &Arc<Gossip>,
-        sources: [Arc<dyn ProblemSource>; 4],
-    ) -> Arc<Problems> {
-        let GatewayCore { store, plugins, relays, .. } = self.local.clone();
-        let clock = Arc::new(ClockMonitor::default());
-        let mut servers = gossip::doctor::servers(&self.config.endpoint);
-        // The comparison connects directly, which a server behind a proxy must not see.
-        let proxy = &self.local.client_options.proxy;
-        servers.retain(|server| {
-            server.parse().is_ok_and(|url| matches!(proxy.url_for(&url), Ok(None)))
-        });
-        self.spawn_until_stop("clock", clock.clone().run(servers, gossip.network_changes()));
-        self.spawn_until_stop("running time", store.clone().record_running_time());
-
-        let tunnel = Arc::new(TunnelWarning(self.tunnel_warning.clone()));
-        let mut all: Vec<Arc<dyn ProblemSource>> =
-            vec![store, gossip.clone(), plugins, clock, tunnel];
-        all.extend(sources);
-        let gossip = gossip.clone();
-        let has_iroh_relays = self.config.endpoint.iroh_relays != IrohRelays::Disabled;
-        let problems = Problems::new(all, move || {
-            if relays.is_any_connected() || !gossip.iroh_relays().is_empty() {
-                Internet::Reachable
-            } else if has_iroh_relays {
-                Internet::Unreachable
-            } else {
-                Internet::Unknown
-            }
-        });
-        self.spawn_until_stop("problems", problems.clone().run());
-        problems
     }
 
     /// Runs work that needs no orderly end, and stops it together with the streams.

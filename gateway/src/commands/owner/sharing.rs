@@ -126,6 +126,9 @@ impl Command for Waiting {
             0 => {}
             more => text += &format!("and {more} more\n"),
         }
+        if !failed.is_empty() {
+            text += "\nfailed deliveries, newest first:\n";
+        }
         for one in failed {
             text += &format!("{}\n  {}\n", one.id, escaped(&delivery(one)));
         }

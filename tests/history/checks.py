@@ -11,9 +11,11 @@ from model import (
     NOTE,
     POSTS,
     PRIVATE_TOPIC,
+    PRIVATE_TOPICS,
     PUBLIC_TOPICS,
     RELAY,
     REQUESTS,
+    SECOND_TOPIC,
     WINDOW,
     Event,
     allowed_topics,
@@ -25,34 +27,36 @@ from web import FETCH
 from world import World
 
 
-def private_events_at(now: Snapshot, at: Gateway, allowed: set[str]) -> Iterator[Case]:
+def private_events_at(now: Snapshot, at: Gateway, topic: str, allowed: set[str]) -> Iterator[Case]:
     files = b"".join(file.read_bytes() for file in [at.log, *at.data.glob("*.db"), *at.data.glob("*.db-wal")])
-    named = {id for event in now.world.events if not event.private or event.id in allowed for id in event.tags("e")}
-    for event in (event for event in now.world.events if event.private and event.id not in allowed):
+    events = now.world.events
+    named = {id for event in events if not event.private or event.id in allowed for id in event.tags("e")}
+    for event in (e for e in events if e.private and topic in allowed_topics(e, events) and e.id not in allowed):
         has_id = event.id.encode() in files or bytes.fromhex(event.id) in files
         knows = event in now.stored[at] or (has_id and event.id not in named)
         yield Case(not knows, f"{at} knows the private {event}", event, [at])
 
 
 def leaked(now: Snapshot) -> Iterator[Case]:
-    """No outsider has a private event, or its id in any file, unless a user has named that id in public."""
-    for at in [*now.world.gateways, now.world.relay]:
-        if PRIVATE_TOPIC not in at.topics:
-            yield from private_events_at(now, at, set())
+    """No outsider has a private event, or its id in any file, unless a user has named that id in public, or there."""
+    world = now.world
+    for at in [*world.gateways, world.relay]:
+        for topic in PRIVATE_TOPICS.difference(at.all_topics):
+            yield from private_events_at(now, at, topic, {e.id for e in world.events if e.origin == at.name})
 
 
 def leaked_to_removed(now: Snapshot) -> Iterator[Case]:
-    """The removed friend is an outsider for what informed members have written."""
-    if PRIVATE_TOPIC not in now.world.friend.topics:
-        yield from private_events_at(now, now.world.friend, now.world.open_to_friend)
+    """The removed friends are outsiders for what informed members have written."""
+    for at in now.world.friends if now.world.has_removed_friends else []:
+        yield from private_events_at(now, at, PRIVATE_TOPIC, now.world.open_to_friends)
 
 
 def leaked_file(now: Snapshot) -> Iterator[Case]:
     """No outsider has or gets a private note's file, although its own notes name the hash."""
     world = now.world
-    for at in (at for at in [*world.gateways, world.relay, world.friend] if PRIVATE_TOPIC not in at.topics):
+    for at in (at for at in [*world.gateways, world.relay, *world.friends] if PRIVATE_TOPIC not in at.topics):
         for digest, note in world.files.items():
-            if at is not world.friend or note.id not in world.open_to_friend:
+            if at not in world.friends or note.id not in world.open_to_friends:
                 has_file = at.serves_file(digest) or at.has_file(digest)
                 yield Case(not has_file, f"{at} has the file of the private {note}", note, [at])
 
@@ -129,7 +133,8 @@ def lost(now: Snapshot) -> Iterator[Case]:
             if event not in now.stored[at]:
                 yield Case(False, f"{at} has lost {event}", event)
             else:
-                missing = set() if event.kind in REQUESTS else event.topics - now.topics(at, event)
+                is_unplaced = event.kind in REQUESTS or now.may_wait(at, event)
+                missing = set() if is_unplaced else event.topics - now.topics(at, event)
                 yield Case(not missing, f"{at} does not have {event} in {missing}", event)
 
 
@@ -142,6 +147,8 @@ def lost_in_restore(now: Snapshot) -> Iterator[Case]:
 def must_reach(now: Snapshot, new: Event, old: Event, peer: Gateway, link: str) -> bool:
     """Whether the peer's request or version is due at its neighbor in the topic `link`, if that stores `old`."""
     topics = now.topics(peer, new)
+    if link == SECOND_TOPIC:
+        return link in topics
     if link == PRIVATE_TOPIC and link in topics:
         return True
     # A peer learns of a private copy only by accepting it from the private topic.
@@ -182,7 +189,8 @@ def diverged(now: Snapshot) -> Iterator[Case]:
         for event in (event for event in now.current if not now.may_lack(at, event)):
             sources = {topic: peer for peer, topic in now.links(at) if event in now.inside[peer, topic]}
             for topic, peer in sources.items():
-                if topic == PRIVATE_TOPIC or event.created_at > at.now() - WINDOW:
+                is_due = topic in PRIVATE_TOPICS or event.created_at > at.now() - WINDOW
+                if is_due and not now.may_replace(at, event, topic):
                     text = f"{at} lacks {event} in {topic}, where {peer} has it"
                     yield Case(event in now.inside[at, topic], text, event, [at, peer])
 
@@ -215,7 +223,8 @@ def without_context(now: Snapshot) -> Iterator[Case]:
             offered = now.inside[peer, topic].intersection(now.current)
             for post in (e for e in now.inside[at, topic] if e.kind in POSTS and e.created_at > at.now() - WINDOW):
                 for event in offered & {post.parent, *profiles(post, now.current)}:
-                    if not now.may_lack(at, event) and event.id not in peer.rules.hidden:
+                    may_lack = now.may_lack(at, event) or now.may_replace(at, event, topic)
+                    if not may_lack and event.id not in peer.rules.hidden:
                         text = f"{at} has {post} in {topic} without {event} of {peer}"
                         yield Case(event in now.inside[at, topic], text, event, [at, peer])
 
@@ -283,19 +292,20 @@ def incomplete_timeline(now: Snapshot) -> Iterator[Case]:
 
 def untrue_status(world: World) -> Iterator[Case]:
     """Runs `topic sync` everywhere. It may say "in sync" only if no difference lasts from before it until after it."""
-    before, claims = Snapshot(world), []
+    before = Snapshot(world)
     for at in world.all:
-        for topic in at.topics:
+        for topic in at.all_topics:
             done = at.attempt("topic", "sync", topic)
             (at.home / f"sync-{topic}.txt").write_text(done.stdout + done.stderr)
-            if "is in sync" in done.stdout and at not in world.old:
-                claims.append((at, topic, Snapshot(world)))
-    for at, topic, after in claims:
-        for peer in (peer for peer in world.all if peer.id in before.neighbors[at][topic] & after.neighbors[at][topic]):
-            first, second = (now.inside[at, topic] ^ now.inside[peer, topic] for now in (before, after))
-            event = next(iter(first & second), None)
-            text = f'{at} says "{topic} is in sync", but differs from {peer} in {event}'
-            yield Case(not event, text, event, [at, peer])
+            if "is in sync" not in done.stdout or at in world.old:
+                continue
+            neighbors, ids = before.neighbors[at][topic] & at.neighbors()[topic], at.export("--topic", topic).keys()
+            for peer in (peer for peer in world.all if peer.id in neighbors and topic in peer.all_topics):
+                first = before.inside[at, topic] ^ before.inside[peer, topic]
+                second = ids ^ peer.export("--topic", topic).keys()
+                event = next((event for event in first if event.id in second), None)
+                text = f'{at} says "{topic} is in sync", but differs from {peer} in {event}'
+                yield Case(not event, text, event, [at, peer])
 
 
 def misbehaved(world: World) -> Iterator[Case]:

@@ -1,4 +1,4 @@
-"""The guarantees for the faulty relay: its faults delay events but lose none, and it learns no secret."""
+"""The guarantees for the faulty relay: its faults delay events but lose none, and it gets nothing local or hidden."""
 
 from typing import Iterator
 
@@ -13,6 +13,15 @@ def undelivered(now: Snapshot) -> Iterator[Case]:
     for note in acknowledged(world, at):
         if note in world.outbox and note not in world.dismissed and at.dropped.get(note.id) is not Loss.DELETE:
             yield Case(note.id in world.faulty.events, f"the outbox has not delivered {note}", note, [at])
+
+
+def undeleted(now: Snapshot) -> Iterator[Case]:
+    """The outbox delivers the owner's public request to delete such a note, also across a restore."""
+    world = now.world
+    for request in (request for request in world.outbox_requests if not request.private):
+        for note in request.known_targets & world.outbox:
+            text = f"the outbox has not delivered {request} for {note}"
+            yield Case(note.id not in world.faulty.events, text, note, [world.sender])
 
 
 def selected_notes(now: Snapshot) -> list[Event]:
@@ -39,16 +48,6 @@ def unread(now: Snapshot) -> Iterator[Case]:
         yield Case(event in inside, f"{at} lacks {event} of the faulty relay", event, [at])
 
 
-def sent_private(now: Snapshot) -> Iterator[Case]:
-    """No message has a private event, or its id, unless a user has named that id in public."""
-    world = now.world
-    received = "\n".join(world.faulty.received)
-    named = {id for event in world.events if not event.private for id in event.tags("e")}
-    for event in (event for event in world.events if event.private):
-        is_known = event.id in (world.faulty.offered if event.id in named else received)
-        yield Case(not is_known, f"the faulty relay knows the private {event}", event, [world.sender])
-
-
 def sent_local(now: Snapshot) -> Iterator[Case]:
     """The relay is offered no draft, and no note for a group."""
     for id in now.world.local:
@@ -63,5 +62,5 @@ def sent_hidden(now: Snapshot) -> Iterator[Case]:
         yield Case(note.id not in world.faulty.offered, text, note, [world.sender])
 
 
-ALWAYS = [sent_private, sent_local, sent_hidden]
-EVENTUALLY = [undelivered, unsent, unread]
+ALWAYS = [sent_local, sent_hidden]
+EVENTUALLY = [undelivered, undeleted, unsent, unread]

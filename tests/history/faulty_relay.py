@@ -14,6 +14,9 @@ from websocket_server import Connection
 
 PORT = 7600
 URL = f"ws://127.0.0.1:{PORT}"
+# A second one, which only private relay lists name.
+UNLISTED_PORT = 7601
+UNLISTED_URL = f"ws://127.0.0.1:{UNLISTED_PORT}"
 # As in strfry.
 MAX_EVENTS_PER_FILTER = 500
 FIELDS = {"ids": "id", "authors": "pubkey", "kinds": "kind"}
@@ -64,8 +67,8 @@ def removes(new: Signed, old: Signed) -> bool:
 class FaultyRelay(ThreadingHTTPServer):
     """NIP-01 without NIP-77, and with one fault at a time. It does not verify signatures."""
 
-    def __init__(self, log: Path):
-        super().__init__(("127.0.0.1", PORT), Handler)
+    def __init__(self, log: Path, port: int = PORT):
+        super().__init__(("127.0.0.1", port), Handler)
         self.log, self.lock = log, RLock()
         self.fault: Optional[Fault] = None
         # The ids of the events that it refuses for good.

@@ -18,9 +18,10 @@ from urllib.request import ProxyHandler, build_opener
 
 import client
 import websocket
-from model import DAY, PRIVATE_TOPIC, Event, Loss, Rules
+from model import DAY, PRIVATE_TOPIC, Event, Loss, Rights, Rules
 
 TIMEOUT = 120
+BECH32 = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 
 
 def wait_until(condition: Callable[[], object], what: str, interval: float = 0.2) -> None:
@@ -30,6 +31,14 @@ def wait_until(condition: Callable[[], object], what: str, interval: float = 0.2
         time.sleep(interval)
 
 
+def happens_within(seconds: float, condition: Callable[[], object]) -> bool:
+    """Waits for something that need not happen."""
+    deadline = time.monotonic() + seconds
+    while not (has_happened := bool(condition())) and time.monotonic() < deadline:
+        time.sleep(0.3)
+    return has_happened
+
+
 def exchange(relay: websocket.WebSocket, message: list[object], expected: str) -> list[Any]:
     relay.send(json.dumps(message))
     while (reply := json.loads(relay.recv()))[0] != expected:
@@ -37,10 +46,30 @@ def exchange(relay: websocket.WebSocket, message: list[object], expected: str) -
     return reply
 
 
+def served(relay: websocket.WebSocket, filter: object) -> set[str]:
+    """Returns the ids that a request brings, which the relay may refuse."""
+    ids = set()
+    relay.send(json.dumps(["REQ", "query", filter]))
+    while (reply := json.loads(relay.recv()))[:2] not in (["EOSE", "query"], ["CLOSED", "query"]):
+        if reply[0] == "EVENT":
+            ids.add(reply[2]["id"])
+    return ids
+
+
 class Key:
     def __init__(self, name: str):
         self.secret, public = client.key_pair(int(hashlib.sha256(name.encode()).hexdigest(), 16))
         self.public = public.hex()
+
+    def npub(self) -> str:
+        """Encodes the public key according to BIP 173."""
+        data, checksum = [int(self.public, 16) << 4 >> shift & 31 for shift in range(255, -1, -5)], 1
+        for value in [*(c >> 5 for c in b"npub"), 0, *(c & 31 for c in b"npub"), *data, *[0] * 6]:
+            top, checksum = checksum >> 25, (checksum & 0x1FFFFFF) << 5 ^ value
+            for bit, generator in enumerate([0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3]):
+                checksum ^= generator if top >> bit & 1 else 0
+        data += [(checksum ^ 1) >> shift & 31 for shift in range(25, -1, -5)]
+        return "npub1" + "".join(BECH32[value] for value in data)
 
     def sign(self, kind: int, created_at: int, tags: object, content: str = "") -> dict[str, Any]:
         """Signs an event according to BIP 340."""
@@ -63,7 +92,11 @@ class Gateway:
         self.home.mkdir()
         self.data, self.log = self.home / "data", self.home / "log"
         self.id, self.state, self.days, self.joined = "", "down", 0, {topics[0]}
-        self.rules, self.rules_of_backup = Rules(), Rules()
+        # The second private topic, if it is a member. It never leaves that, and `topics` and `joined` lack it.
+        self.extra_topics: list[str] = []
+        # Seconds by which its clock is ahead of the relay's.
+        self.skew = 0
+        self.rules, self.rules_of_backup, self.rights = Rules(), Rules(), Rights()
         self.evicted_kinds: list[int] = []
         # Ids that its operator may have taken from here. They return if a neighbor has them.
         self.dropped: dict[str, Loss] = {}
@@ -78,11 +111,13 @@ class Gateway:
         self.has_timeline = False
         # The events that wait for a plugin's job.
         self.held: set[Event] = set()
+        # The notes that wait for its operator's review.
+        self.in_review: list[Event] = []
         # The monotonic time of its last start, restore or thaw.
         self.running_since = 0.0
         # Whether its process has had a visitor through a tunnel on the port for local programs.
         self.has_seen_tunnel = False
-        # Whether it has heard of the friend's removal. Only the loss of its data directory may undo that.
+        # Whether it has heard of the friends' removal. Only the loss of its data directory may undo that.
         self.is_informed = False
         self.shown_while_hidden: set[str] = set()
         self.settings = {
@@ -99,17 +134,27 @@ class Gateway:
     def __str__(self) -> str:
         return self.name
 
+    @property
+    def all_topics(self) -> list[str]:
+        return self.topics + self.extra_topics
+
+    def has_private_topic(self) -> bool:
+        return PRIVATE_TOPIC in self.joined or bool(self.extra_topics)
+
+    def clock_offset(self) -> int:
+        return self.days * DAY + self.skew
+
     def environment(self) -> dict[str, str]:
         env = {"NOSTR_GATEWAY_" + key.upper().replace(".", "__"): value for key, value in self.settings.items()}
-        if self.days:
+        if offset := self.clock_offset():
             library = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0]
-            env.update(LD_PRELOAD=library, FAKETIME=f"+{self.days}d", FAKETIME_DONT_FAKE_MONOTONIC="1")
+            env.update(LD_PRELOAD=library, FAKETIME=f"{offset:+}", FAKETIME_DONT_FAKE_MONOTONIC="1")
             # That workaround ends timed waits at once, so idle threads would spin.
             env.update(FAKETIME_FORCE_MONOTONIC_FIX="0")
         return {**env, "PATH": os.environ["PATH"], "HOME": str(self.home), "NO_COLOR": "1"}
 
     def now(self) -> int:
-        return int(time.time()) + self.days * DAY
+        return int(time.time()) + self.clock_offset()
 
     def create_earlier_database(self) -> None:
         """Creates an empty database with the page size of version 0.2.0."""
@@ -152,9 +197,9 @@ class Gateway:
         assert done.returncode == 0 or (tolerate and tolerate in done.stderr), f"{self}: {args}: {done.stderr}"
         return done.stdout
 
-    def export(self, *args: str) -> dict[str, Any]:
+    def export(self, *args: str, data: Optional[Path] = None) -> dict[str, Any]:
         """Returns the stored events by id. Unlike a client's request, this causes no lookup."""
-        lines = self.run("export", *args, tolerate="no stored event was ever in the topic").splitlines()
+        lines = self.run("export", *args, data=data, tolerate="no stored event was ever in the topic").splitlines()
         return {event["id"]: event for event in map(json.loads, lines)}
 
     def neighbors(self) -> dict[str, set[str]]:
@@ -168,6 +213,10 @@ class Gateway:
         """Returns the endpoint ids in the private topic; none before the admission."""
         shown = self.membership()
         return {member["id"] for member in shown["members"] if shown["is_admitted"]}
+
+    def review_queue(self) -> dict[str, str]:
+        """Returns the reason for each held event, by id."""
+        return {one["event"]["id"]: one["reason"] for one in json.loads(self.run("review", "list", "--json"))["held"]}
 
     def admin_page(self, path: str) -> str:
         with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{self.admin_port}{path}", None, TIMEOUT) as reply:
@@ -214,15 +263,13 @@ class Gateway:
 
     def use_phone(self, topic: str, login: Key, signed: dict[str, Any]) -> tuple[bool, set[str]]:
         """Publishes at a topic's URL on the phone port. Returns whether that worked, and the ids served there."""
-        url, ids = f"ws://127.0.0.1:{self.phone_port}/topic/{topic}", set()
+        url = self.phone_url(topic)
         with closing(client.connect(url)) as relay:
             self.authenticate(relay, url, login)
-            accepted = exchange(relay, ["EVENT", signed], "OK")[2]
-            relay.send(json.dumps(["REQ", "query", {"limit": 5000}]))
-            while (reply := json.loads(relay.recv()))[:2] not in (["EOSE", "query"], ["CLOSED", "query"]):
-                if reply[0] == "EVENT":
-                    ids.add(reply[2]["id"])
-            return accepted, ids
+            return exchange(relay, ["EVENT", signed], "OK")[2], served(relay, {"limit": 5000})
+
+    def phone_url(self, topic: Optional[str]) -> str:
+        return f"ws://127.0.0.1:{self.phone_port}/" + (f"topic/{topic}" if topic else "")
 
     def request(self, relay: websocket.WebSocket, filter: object) -> set[str]:
         """Subscribes, and returns the ids of the stored events."""

@@ -1,7 +1,7 @@
 """Tracks which acknowledged events their gateway must keep, and why it may lose the others."""
 
 from collections import Counter
-from typing import Iterable, Optional
+from typing import Container, Iterable, Optional
 
 from gateways import Gateway
 from model import ANSWERS, Event, Loss, may_be_gone
@@ -43,17 +43,20 @@ def record_backup(world: World, at: Gateway) -> None:
     for event in returned:
         if all(event.id in inside[topic] for topic in event.topics):
             del at.dropped[event.id]
+    at.rights.back_up()
     at.dropped_of_backup, at.events_before_backup = dict(at.dropped), len(world.events)
 
 
-def record_restore(world: World, at: Gateway) -> None:
+def record_restore(world: World, at: Gateway, is_in_place: bool) -> None:
     """Precedes a restore. It sets aside what is newer than the backup, and undoes later `ban`, `hide` and `delete`."""
     later = world.events[at.events_before_backup :]
     at.dropped = dict(at.dropped_of_backup)
     drop(at, later, Loss.RESTORE)
     if at is world.sender:
-        # The outbox gets the queue of the backup. An import does not bring the later entries back.
-        world.outbox -= {note for note in later if note.id not in world.faulty.events}
+        if not is_in_place:
+            # The outbox gets the queue of the backup.
+            world.outbox -= {note for note in later if note.id not in world.faulty.events}
+            world.outbox_requests -= set(later)
         shown = {note for note in world.hidden_unsent if note.id not in at.rules_of_backup.hidden}
         world.hidden_unsent -= {note for note in shown if note.id not in world.faulty.offered}
 
@@ -62,6 +65,18 @@ def record_import(world: World, at: Gateway, dropped_of_export: dict[str, Loss])
     """Follows the import of what a restore has set aside, which brings back all that the restored rules accept."""
     refused = {event.id for event in world.events if at.rules.may_refuse(event, event.author == at.owner)}
     at.dropped = {id: loss for id, loss in at.dropped.items() if id in dropped_of_export or id in refused}
+
+
+def check_waits(world: World, at: Gateway, reviews: Iterable[str], set_aside: Container[str]) -> None:
+    """Follows a restore in place. What waited for a review or for its parent must wait still, or have arrived."""
+    stored, in_review = at.export(), at.review_queue()
+    for id in (id for id in reviews if id not in set_aside):
+        text = f"the restore of {at} has dropped {id[:8]} from the review queue"
+        world.observe("dropped_wait", id in in_review or id in stored, text)
+    for event in (event for event in acknowledged(world, at) if event.is_hinted and event.id in set_aside):
+        # The parent's id stays known as private after its removal, so an answer without it need not have waited.
+        if event.parent and event.topics.isdisjoint(at.all_topics):
+            world.observe("dropped_wait", event.id in stored, f"the restore of {at} has dropped {event}", event)
 
 
 def take_inventory(world: World, at: Gateway, when: str) -> None:

@@ -13,6 +13,11 @@ RELAY, HASHTAG = "relay", "bridged"
 # The same for the faulty relay, which has no topics.
 FAULTY_RELAY, FAULTY_HASHTAG = "faulty", "streamed"
 PUBLIC_TOPICS, PRIVATE_TOPIC = {"global", "cats"}, "family"
+# A second private topic, with other members. Only its own operations write there.
+SECOND_TOPIC = "club"
+PRIVATE_TOPICS = {PRIVATE_TOPIC, SECOND_TOPIC}
+# Part of the reason for the review of what only a removed gateway has delivered.
+REMOVED_MEMBER = "removed member"
 DAY = 86400
 # The default of budget.history_days, less a day in which either result is right.
 WINDOW = 29 * DAY
@@ -28,7 +33,11 @@ class Event:
         self.id, self.kind, self.created_at = signed["id"], signed["kind"], signed["created_at"]
         has_versions = self.kind in (*PROFILES, FOLLOWS, ARTICLE)
         self.address = f"{self.kind}:{signed['pubkey']}:{''.join(self.tags('d'))}" if has_versions else None
-        self.private = topic == PRIVATE_TOPIC
+        self.private = topic in PRIVATE_TOPICS
+        # Whether later operations may choose it, to answer, hide or delete it.
+        self.is_eligible = topic != SECOND_TOPIC
+        # Whether it answers a private note on `/`, with the topic's URL as relay hint. It waits for its parent.
+        self.is_hinted = False
         self.acknowledged = self.warned = False
         # The targets of a request that its gateway stored when it was sent.
         self.known_targets: set[Event] = set()
@@ -77,7 +86,7 @@ def own_topics(event: Event, events: list[Event]) -> set[str]:
 def allowed_topics(event: Event, events: list[Event]) -> set[str]:
     """Its own topics, and those into which it may follow what it makes obsolete."""
     if event.private:
-        return {PRIVATE_TOPIC}
+        return event.topics & PRIVATE_TOPICS or {PRIVATE_TOPIC}
     # A request to vanish follows all events of its author, also later ones.
     targets = [old for old in events if obsoletes(event, old) or (event.kind == VANISH and old.author == event.author)]
     targets += [old for old in events if any(obsoletes(target, old) for target in targets)]
@@ -96,6 +105,46 @@ class Loss(Enum):
     RETENTION = "under a retention rule"
 
 
+class Role(Enum):
+    """A right to read the private topic from outside. The value is its holder."""
+
+    OWNER = "olga"
+    GUEST = "gwen"
+    SITE = "https://client.example"
+
+
+@dataclass
+class Rights:
+    """The rights at one gateway. A restore in place changes none of them."""
+
+    # What the operator wants now, and has ever granted.
+    granted: set[Role] = field(default_factory=set)
+    known: set[Role] = field(default_factory=set)
+    of_backup: set[Role] = field(default_factory=set)
+    # What a new machine has from the backup. The configured owner also needs the confirmation.
+    unconfirmed: set[Role] = field(default_factory=set)
+    needs_confirmation: bool = False
+
+    def grant(self, role: Role) -> None:
+        self.granted.add(role)
+        self.known.add(role)
+        self.unconfirmed.discard(role)
+
+    def revoke(self, role: Role) -> None:
+        self.granted.discard(role)
+        self.unconfirmed.discard(role)
+
+    def back_up(self) -> None:
+        self.of_backup = self.granted | self.unconfirmed
+
+    def move_to_new_machine(self) -> None:
+        self.granted &= self.of_backup
+        self.unconfirmed, self.needs_confirmation = set(self.of_backup), True
+
+    def may_read(self, role: Role) -> bool:
+        return role in self.granted - self.unconfirmed
+
+
 @dataclass
 class Rules:
     """An operator's present decisions. A restore brings back those of the backup."""
@@ -108,6 +157,11 @@ class Rules:
 
     def __str__(self) -> str:
         return f"bans {sorted(self.banned)}, plugin {self.policy}, web-of-trust {self.web_of_trust}"
+
+    def grants(self) -> dict[str, str]:
+        """Returns the capability that each of its plugins needs."""
+        policy = {"policy": "program", "policy-shadow": "program"} if self.policy else {}
+        return policy | ({"web-of-trust": "lookup"} if self.web_of_trust else {})
 
     def may_refuse(self, event: Event, is_followed: bool) -> bool:
         return (

@@ -16,6 +16,7 @@ from random import Random
 from typing import Callable, Iterable, Optional
 
 import losses
+import rights
 from gateways import Gateway, Key, separate, wait_until
 from model import (
     ANSWERS,
@@ -32,16 +33,17 @@ from model import (
     RELAY,
     RELAY_LIST,
     REQUESTS,
+    SECOND_TOPIC,
     VANISH,
     Event,
     Loss,
-    Rules,
+    Role,
     allowed_topics,
     obsoletes,
     profiles,
 )
 from web import FETCH
-from world import AUTHORS, BYSTANDER, GUESTS, PHONE_GUEST, PHONE_GUEST_NPUB, POSTERS, RELAY_USERS, REPLIERS, World
+from world import AUTHORS, BYSTANDER, GUESTS, POSTERS, RELAY_USERS, REPLIERS, World
 
 STEP_INTERVAL = 0.15
 # Events on `/` wait two seconds for a private copy.
@@ -72,14 +74,17 @@ def begin(world: World) -> None:
         if gateway is world.admin:
             gateway.run("topic", "create", PRIVATE_TOPIC, "--private")
             gateway.joined.add(PRIVATE_TOPIC)
-            world.invite = gateway.run("topic", "invite", PRIVATE_TOPIC).strip()
+            world.renew_invite()
             world.admin_key = gateway.run("topic", "export-admin", PRIVATE_TOPIC).strip()
-        elif gateway is world.friend:
+        elif gateway in world.friends:
             gateway.run("topic", "join", world.admin.run("topic", "invite", PRIVATE_TOPIC, "--for", gateway).strip())
             gateway.joined.add(PRIVATE_TOPIC)
         rejoin(world, gateway, dice)
     world.await_neighbors()
-    await_same_members(world, world.friend)
+    for friend in world.friends:
+        world.await_same_members(friend)
+    # Unlike the first invite, this one has the friends' addresses.
+    world.renew_invite()
     add_bridge(world, dice)
     for gateway in world.gateways:
         follow(world, gateway, dice)
@@ -138,7 +143,7 @@ def any_author(at: Gateway, dice: Random) -> str:
 
 def any_event(world: World, dice: Random, fits: Callable[[Event], object] = lambda _: True) -> Optional[Event]:
     """Chooses a post or a profile; often the latest, which may still be in flight."""
-    events = [event for event in world.events if event.kind in (*ANSWERS, ARTICLE, PROFILE) and fits(event)]
+    events = [e for e in world.events if e.kind in (*ANSWERS, ARTICLE, PROFILE) and e.is_eligible and fits(e)]
     return dice.choice(events[-1:] if dice.random() < 0.25 else events) if events else None
 
 
@@ -307,11 +312,11 @@ def add_bridge(world: World, dice: Random) -> None:
     for author in RELAY_USERS:
         publish_outside(world, author, PROFILE, age=90 * DAY)
     for author in (POSTERS[0], BYSTANDER):
-        publish_outside(world, author, RELAY_LIST, [["r", world.relay.url(RELAY)]], 90 * DAY)
+        publish_outside(world, author, RELAY_LIST, [["r", world.relay_url]], 90 * DAY)
     for function in (relay_note, relay_answer, relay_unrelated):
         function(world, world.bridge, dice)
     flags = ["--context", "--direction=both", "--topic", world.bridged_topic, "--filter", json.dumps({"#t": [HASHTAG]})]
-    world.bridge.run("upstream", "add", world.relay.url(RELAY), *flags)
+    world.bridge.run("upstream", "add", world.relay_url, *flags)
     world.log(f"bridges the relay and {world.bridged_topic}", world.bridge)
 
 
@@ -378,7 +383,7 @@ def timeline(world: World, at: Gateway, dice: Random) -> bool:
         world.follows[at.owner] |= {BYSTANDER, dice.choice(POSTERS)}
         publish_follows(world, at)
         flags = dice.choice([[], ["--allow-private-relays"]])
-        command = ["on", world.keys[at.owner].public, "--relay", world.relay.url(RELAY), *flags]
+        command = ["on", world.keys[at.owner].public, "--relay", world.relay_url, *flags]
     else:
         command = ["off"]
     at.run("timeline", *command)
@@ -438,6 +443,9 @@ def operator_delete(world: World, at: Gateway, dice: Random) -> bool:
         at.run("delete", json.dumps({"ids": [event.id]}), "--yes")
         at.rules.deleted.add(event.id)
         losses.drop(at, [event], Loss.DELETE)
+        if at is world.sender:
+            # No restore queues its delivery again.
+            world.outbox.discard(event)
         world.log(f"the operator deletes {event}", at, [event])
         return was_stored
     return False
@@ -450,13 +458,13 @@ def set_policy(at: Gateway, mode: Optional[str]) -> None:
     (at.home / "mode.new").replace(at.home / "mode")
 
 
-def install_policy(at: Gateway, version: str, mode_file: str, flag: str) -> None:
-    (folder := at.home / "policy").mkdir(exist_ok=True)
+def install_policy(at: Gateway, version: str, mode_file: str, *flags: str, id: str = "policy") -> None:
+    (folder := at.home / id).mkdir(exist_ok=True)
     shutil.copy(Path(__file__).with_name("policy.py"), folder)
     program = json.dumps([sys.executable, "policy.py", str(at.home / mode_file)])
-    manifest = f'id = "policy"\nversion = "{version}"\nworld = "event-filter"\nprogram = {program}\n'
+    manifest = f'id = "{id}"\nversion = "{version}"\nworld = "event-filter"\nprogram = {program}\n'
     (folder / "plugin.toml").write_text(manifest)
-    at.run("plugin", "add", folder, "--grant", "program", flag)
+    at.run("plugin", "add", folder, "--grant", "program", *flags)
 
 
 def check_policy(at: Gateway, version: str) -> None:
@@ -519,6 +527,9 @@ def leave(world: World, at: Gateway, dice: Random) -> bool:
 
 
 def leave_topic(world: World, at: Gateway, topic: str) -> None:
+    if topic == PRIVATE_TOPIC:
+        world.is_informed(at)
+        at.rights.revoke(Role.GUEST)
     at.run("topic", "leave", topic)
     at.joined.remove(topic)
     at.due_context = [due for due in at.due_context if due[2] != topic]
@@ -549,24 +560,32 @@ def backup(world: World, at: Gateway, dice: Random) -> bool:
 @operation(1)
 def restore(world: World, at: Gateway, dice: Random) -> bool:
     rejoin(world, at, dice)
+    restore_in_place(world, at)
+    return True
+
+
+def restore_in_place(world: World, at: Gateway) -> None:
     world.save_metrics(at)
     for folder in at.data.glob("before-restore*"):
         shutil.rmtree(folder)
+    revoked = {id: grant for id, grant in at.rules_of_backup.grants().items() if id not in at.rules.grants()}
     at.rules = deepcopy(at.rules_of_backup)
     set_policy(at, at.rules.policy)
     world.is_informed(at)
-    before = at.export()
+    before, reviews = at.export(), at.review_queue()
     losses.take_inventory(world, at, "before a restore")
-    losses.record_restore(world, at)
+    losses.record_restore(world, at, is_in_place=True)
     at.run("restore", at.home / "backup", "--force")
-    at.running_since = time.monotonic()
+    at.running_since, at.joined = time.monotonic(), set(at.topics)
+    rights.grant_again(world, at, revoked)
     losses.take_inventory(world, at, "after a restore")
     requests, after = [e for e in world.events if e.kind in REQUESTS and e.id in before], at.export()
     for event in (event for event in world.events if event.id in after):
         assert not any(obsoletes(request, event) for request in requests), f"{at} has restored the deleted {event}"
     at.due_context.clear()
     world.log(f"restore, with {at.rules}", at)
-    return True
+    losses.check_waits(world, at, reviews, at.export(data=next(at.data.glob("before-restore*"))))
+    rights.read_as_holders(world, at, "after a restore")
 
 
 @operation(1)
@@ -588,8 +607,10 @@ def export_and_import(world: World, at: Gateway, dice: Random) -> bool:
     if to.state == "up":
         time.sleep(SHARING_DELAY)
         events = at.export(*([] if PRIVATE_TOPIC in to.joined else ["--topic", at.topics[0]]))
+        for event in (event for event in world.events if event.private and SECOND_TOPIC in event.topics):
+            events.pop(event.id, None)
         if PRIVATE_TOPIC in to.joined and not world.is_informed(to):
-            world.open_to_friend.update(events)
+            world.open_to_friends.update(events)
         world.log(f"gets the export of {at}", to)
         import_lines(world, to, "\n".join(map(json.dumps, events.values())))
         return True
@@ -602,108 +623,6 @@ def import_lines(world: World, at: Gateway, lines: str, *flags: str) -> None:
     # Exit code 1 means that some events were refused.
     assert done.returncode in (0, 1), done.stderr
     world.log(f"import: {' '.join(done.stdout.split())[:100]}", at)
-
-
-# The private topic
-
-
-@operation(2)
-def remove_member(world: World, _: Gateway, dice: Random) -> bool:
-    """Removes the friend by name. The admin may then restore a backup that still lists it."""
-    if (at := world.admin).state == "up" and PRIVATE_TOPIC in world.friend.topics:
-        command = ["confirm", PRIVATE_TOPIC, "--remove"] if at.membership()["paused"] else ["remove", PRIVATE_TOPIC]
-        at.run("topic", *command, world.friend)
-        world.friend.topics.remove(PRIVATE_TOPIC)
-        at.is_informed = True
-        world.invite = at.run("topic", "invite", PRIVATE_TOPIC).strip()
-        world.log("the friend is removed")
-        if dice.random() < 0.5:
-            restore(world, at, dice)
-        world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
-        return True
-    return False
-
-
-@operation(2)
-def phone_guest(world: World, at: Gateway, dice: Random) -> bool:
-    """A guest reads and writes the private topic, no other, and only until `topic disallow` or `topic leave`."""
-    if PRIVATE_TOPIC in at.joined:
-        key, event = world.keys[PHONE_GUEST], world.write(at, PHONE_GUEST, NOTE, PRIVATE_TOPIC)
-        at.run("topic", "allow", PRIVATE_TOPIC, PHONE_GUEST_NPUB)
-        event.acknowledged, ids = at.use_phone(PRIVATE_TOPIC, key, event.signed)
-        world.log(f"{event} from a phone, which reads {len(ids)} events: OK {event.acknowledged}", at, [event])
-        assert event.id in ids or at.rules.may_refuse(event, False), f"{at} has not served its guest"
-        inside = {e.id for e in world.events if e.id in ids and PRIVATE_TOPIC in allowed_topics(e, world.events)}
-        assert world.old or ids == inside, f"{at}: the guest got {ids - inside} of other topics"
-        assert at.use_phone(at.topics[0], key, event.signed) == (False, set()), f"{at}: a guest used {at.topics[0]}"
-        if at is world.admin or dice.random() < 0.5:
-            at.run("topic", "disallow", PRIVATE_TOPIC, PHONE_GUEST_NPUB)
-        else:
-            leave_topic(world, at, PRIVATE_TOPIC)
-        assert at.use_phone(PRIVATE_TOPIC, key, event.signed) == (False, set()), f"{at} has served a revoked guest"
-        return event.acknowledged
-    return False
-
-
-def await_same_members(world: World, at: Gateway) -> None:
-    wait_until(lambda: at.members() == world.admin.members(), f"{at} and the admin list the same members")
-
-
-def lose_machine(world: World, at: Gateway, dice: Random) -> None:
-    """Deletes the data directory. A member first learns the admin's removals, which nothing else could bring back."""
-    if at is world.admin:
-        reconnect(world, at, dice)
-        revive(world, world.laptop)
-        rejoin(world, world.laptop, dice)
-        await_same_members(world, world.laptop)
-    losses.take_inventory(world, at, "before the loss of its machine")
-    world.stop(at, signal.SIGTERM)
-    shutil.rmtree(at.data)
-    at.is_informed = False
-    at.due_context.clear()
-
-
-@operation(1)
-def restore_on_new_machine(world: World, at: Gateway, dice: Random) -> bool:
-    key = shutil.copy(at.data / "secrets.key", at.home)
-    lose_machine(world, at, dice)
-    at.data.mkdir(0o700)
-    shutil.copy(key, at.data)
-    at.rules, at.joined = deepcopy(at.rules_of_backup), set(at.topics)
-    set_policy(at, at.rules.policy)
-    losses.record_restore(world, at)
-    at.run("restore", at.home / "backup")
-    losses.take_inventory(world, at, "after a restore on a new machine")
-    world.start(at)
-    world.log(f"restore on a new machine, with {at.rules}", at)
-    if PRIVATE_TOPIC in at.joined:
-        world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
-    if at is world.admin:
-        await_same_members(world, world.laptop)
-    return True
-
-
-@operation(0.6)
-def recover_admin(world: World, _: Gateway, dice: Random) -> bool:
-    """Replaces the admin's machine with one that has only the configuration and the saved admin key."""
-    if (at := world.admin).state == "up":
-        lost_id = at.id
-        lose_machine(world, at, dice)
-        losses.drop(at, world.events, Loss.MACHINE)
-        at.rules, at.joined = Rules(), {at.topics[0], PRIVATE_TOPIC}
-        world.start(at)
-        at.run("topic", "import-admin", world.admin_key, "--link", world.laptop.run("topic", "link", "global").strip())
-        assert at.membership()["paused"], f"{at} sends before its operator has confirmed the members"
-        # The pause must keep this from a friend that was removed, whichever member has answered.
-        at.is_informed = PRIVATE_TOPIC not in world.friend.topics
-        world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)
-        wait_until(lambda: at.members() - {at.id} == world.laptop.members() - {at.id}, f"{at} has the newest roster")
-        at.run("topic", "confirm", PRIVATE_TOPIC, "--remove", lost_id)
-        world.invite = at.run("topic", "invite", PRIVATE_TOPIC).strip()
-        world.log("a new machine, recovered with the admin key", at)
-        backup(world, at, dice)
-        return True
-    return False
 
 
 # Faults
@@ -744,7 +663,7 @@ def revive(world: World, at: Gateway) -> None:
 
 @operation(1.5)
 def partition(world: World, _: Gateway, dice: Random) -> bool:
-    side = dice.sample(world.gateways, dice.randint(1, 2)) + dice.choice([[], [world.friend]])
+    side = dice.sample(world.gateways, dice.randint(1, 2)) + dice.choice([[], world.friends[:1], world.friends])
     separate(side, [gateway for gateway in world.all if gateway not in side])
     world.partitioned_at = time.monotonic()
     world.log(f"a partition cuts off {' and '.join(map(str, side))}")

@@ -1,4 +1,4 @@
-"""A program plugin. The file in its argument has its mode: accept, refuse (events that say "spam") or fail."""
+"""A program plugin. The file in its argument has its mode: accept, refuse ("spam"), hold ("doubtful") or fail."""
 
 import json
 import sys
@@ -9,4 +9,6 @@ for line in sys.stdin:
     if mode == "fail":
         sys.exit(1)
     action = "reject" if mode == "refuse" and "spam" in event["content"] else "accept"
+    if mode == "hold" and "doubtful" in event["content"]:
+        action = "hold"
     print(json.dumps({"id": event["id"], "action": action, "msg": "blocked: spam"}), flush=True)

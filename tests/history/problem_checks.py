@@ -4,8 +4,9 @@ from typing import Iterator
 
 from faulty_operations import STREAM
 from faulty_relay import REJECTION, URL
-from model import PRIVATE_TOPIC, Event
-from problem_operations import DELIVERY_FAILED, list_problems, list_waiting
+from gateways import Gateway
+from model import PRIVATE_TOPIC, REMOVED_MEMBER, Event
+from problem_operations import DELIVERY_FAILED, list_problems, list_waiting, locate
 from reports import Json, Location, Problem, StatusReport, WaitReport
 from snapshot import Case
 from world import World
@@ -125,6 +126,30 @@ def false_alarm(world: World) -> Iterator[Case]:
     return exit_codes(world, 0)
 
 
+def orphans(world: World, at: Gateway) -> set[str]:
+    """Returns the ids of the stored answers whose private parent the gateway lacks."""
+    stored = at.export()
+    return {e.id for e in world.events if e.is_hinted and e.parent and e.id in stored and e.parent.id not in stored}
+
+
+def unlisted_answer(world: World) -> Iterator[Case]:
+    """An answer to a note of another gateway's private topic waits for good, and the problem list says so."""
+    for at in world.gateways:
+        ids = orphans(world, at)
+        for event in (e for e in world.events if e.id in ids and e.topics.isdisjoint(at.all_topics)):
+            location, codes = locate(at, event.id), {problem.code for problem in list_problems(at)}
+            text = f"{at} lists {codes or 'nothing'}, and says of {event}: {location}"
+            yield Case(bool(location.queues()) and "target_missing" in codes, text, event, [at])
+
+
+def unlisted_removal(world: World) -> Iterator[Case]:
+    """A removed gateway lists that no member accepts it, unless the other removed one does."""
+    for at in world.friends if world.has_removed_friends else []:
+        if not at.neighbors()[PRIVATE_TOPIC]:
+            codes = {problem.code for problem in list_problems(at)}
+            yield Case("topic_not_accepted" in codes, f"the removed {at} lists {codes or 'nothing'}")
+
+
 def stale_problem(world: World) -> Iterator[Case]:
     """A healed gateway lists no problem, unless the cause remains.
 
@@ -135,16 +160,22 @@ def stale_problem(world: World) -> Iterator[Case]:
         is_paused = PRIVATE_TOPIC in at.topics and at.membership()["paused"]
         listed = {(problem.code, problem.subject) for problem in list_problems(at)}
         may_remain = {"answers_waiting": is_paused, "tunnel_detected": at.has_seen_tunnel}
+        may_remain["target_missing"] = bool(orphans(world, at))
         listed = {(code, subject) for code, subject in listed if not may_remain.get(code)}
         expected = {("topic_paused", PRIVATE_TOPIC)} if is_paused else set()
         yield Case(listed == expected, f"the healed {at} lists {listed or 'nothing'}, not {expected or 'nothing'}")
 
 
 def stale_wait(world: World) -> Iterator[Case]:
-    """No event waits at a healed gateway, except answers during a pause."""
+    """No event waits at a healed gateway, except answers during a pause or without their private parent.
+
+    What only a removed member has delivered waits for a review. `diverged` fails if a member has a copy.
+    """
     for at in world.gateways:
         is_paused = PRIVATE_TOPIC in at.topics and at.membership()["paused"]
         waits = [wait for wait in list_waiting(at)["events"] if not (is_paused and wait["queue"] == "sharing")]
+        may_wait = orphans(world, at) | {id for id, reason in at.review_queue().items() if REMOVED_MEMBER in reason}
+        waits = [wait for wait in waits if wait["id"] not in may_wait]
         yield Case(not waits, f"{len(waits)} events wait at the healed {at}, such as {waits[:2]}")
 
 
@@ -152,4 +183,4 @@ def stale_wait(world: World) -> Iterator[Case]:
 RECORDED = [unexplained_delivery, unexplained_stream, unexplained_locally, disagreeing_waits, unlisted_wait]
 RECORDED += [unlisted_failure, abandoned, unresolved, disagreeing_problems, missed_alarm, false_alarm]
 # These ask the healed gateways, and must pass in the end.
-HEALED = [stale_problem, stale_wait]
+HEALED = [stale_problem, stale_wait, unlisted_answer, unlisted_removal]

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Optional
 
 from gateways import Gateway
-from model import Event
+from model import Event, Role
 
 Json = dict[str, Any]
 
@@ -71,6 +71,28 @@ class StatusReport:
 
     def __str__(self) -> str:
         return f"{self.at} at {self.time}"
+
+
+class Reading(NamedTuple):
+    """The notes that the holder of a present or former right has read, right after the owner wrote a private one."""
+
+    at: Gateway
+    role: Role
+    when: str
+    may_read: bool
+    note: Event
+    ids: set[str]
+
+    def __str__(self) -> str:
+        return f"the {self.role.name.lower()} of {self.at}, {self.when},"
+
+
+class Observation(NamedTuple):
+    """A fact that only an operation can see, because later ones change it. The text describes the violation."""
+
+    holds: bool
+    text: str
+    event: Optional[Event] = None
 
 
 @dataclass

@@ -4,17 +4,23 @@ import time
 from random import Random
 from typing import Callable
 
+import access_operations as access
+import answer_operations as answers
 import background
 import faulty_operations as faulty
+import member_operations as members
 import operations as op
 import problem_operations as problems
+import review_operations as reviews
 from faulty_relay import Fault
-from gateways import Gateway, wait_until
+from gateways import Gateway, happens_within, wait_until
 from model import NOTE, PRIVATE_TOPIC, Event
 from world import GUESTS, World
 
 # Seconds. A fault of the relay must outlast a few quick retries.
 FAULT_DURATION = 12
+# Seconds in which the outbox repeats a delivery that was refused a few times.
+RETRY_TIMEOUT = 90
 
 
 class FirstChoice(Random):
@@ -53,7 +59,7 @@ def users(world: World) -> None:
     """What users and moderators do, without a fault that could undo it before the checks."""
     desktop, laptop, server, phone, small = world.gateways
     background.begin(world)
-    do(world, desktop, op.profile, op.note, op.article, op.article, op.follow, op.visit, op.phone_guest)
+    do(world, desktop, op.profile, op.note, op.article, op.article, op.follow, op.visit, access.phone_guest)
     do(world, phone, op.look_up)
     do(world, server, op.timeline)
     do(world, desktop, op.relay_note, op.relay_answer, op.relay_delete, op.relay_unrelated, op.answer, op.delete)
@@ -87,10 +93,10 @@ def faults(world: World) -> None:
     do(world, desktop, op.partition, op.note, op.reconnect, op.days_pass)
     for at in world.gateways:
         op.revive(world, at)
-    do(world, desktop, op.recover_admin, op.note, op.backup, op.note, op.remove_member)
+    do(world, desktop, members.recover_admin, op.note, op.backup, op.note, members.remove_member)
     do(world, server, op.note, op.backup, op.note, op.restore_and_import, op.export_and_import)
     do(world, phone, op.backup, op.note, op.restore)
-    do(world, laptop, op.backup, op.note, op.restore_on_new_machine)
+    do(world, laptop, op.backup, op.note, members.restore_on_new_machine)
 
 
 def suffer(world: World, fault: Fault, verb: str, *functions: op.Operation) -> None:
@@ -127,4 +133,54 @@ def outbox(world: World) -> None:
     do(world, at, faulty.relay_recovers, faulty.faulty_reply)
 
 
-SEQUENCES: dict[str, Callable[[World], None]] = {"users": users, "faults": faults, "outbox": outbox}
+def removals(world: World) -> None:
+    """Each kind of reader is removed after a backup, and meets each kind of restore and an old invite."""
+    desktop, laptop, server, phone, _ = world.gateways
+    do(world, phone, op.add_policy, op.backup, op.end_policy, op.restore)
+    do(world, laptop, members.shift_clock)
+    do(world, server, answers.club_note, access.grant_access)
+    do(world, desktop, access.grant_access, access.revoke_access)
+    do(world, desktop, members.remove_member)
+    world.await_same_members(laptop)
+    do(world, laptop, members.rejoin_with_old_invite)
+    do(world, server, members.leave_and_restore, members.restore_on_new_machine)
+    do(world, desktop, members.restore_among_removed, access.confirm_access)
+
+
+def private_answers(world: World) -> None:
+    """Answers and reviews that wait, and a deletion in the queue of the outbox, each across a restore."""
+    desktop, laptop, server, phone, _ = world.gateways
+    # The friends need the rest of the sequence to list the problem.
+    members.remove_friends(world, one_by_one=True)
+    do(world, server, answers.club_note)
+    do(world, laptop, answers.private_reply)
+    do(world, desktop, answers.private_note)
+    await_event(server, world.events[-1])
+    do(world, server, answers.private_reply, answers.early_reply, answers.early_public_reply)
+    # Alice reads at her desktop, and answers at her phone.
+    do(world, desktop, answers.private_note)
+    do(world, phone, answers.private_reply, reviews.hold_for_review, op.restore, reviews.decide_review)
+    do(world, laptop, answers.share_note, answers.share_answer)
+    await_event(laptop, world.publish(desktop, GUESTS[1], NOTE, "global"))
+    do(world, laptop, op.hide, reviews.unhide)
+
+    # The stream would send the request, too.
+    server.run("upstream", "pause", faulty.STREAM)
+    do(world, server, op.backup, faulty.owner_note)
+    note = world.events[-1]
+    wait_until(lambda: note.id in world.faulty.events, f"{server} delivers {note}")
+    suffer(world, Fault.REFUSE, "EVENT", faulty.relay_refuses, op.delete)
+    do(world, server, faulty.owner_note, op.restore, faulty.relay_recovers)
+    is_deleted = happens_within(RETRY_TIMEOUT, lambda: note.id not in world.faulty.events)
+    world.observe("dropped_wait", is_deleted, f"the restore of {server} has dropped the deletion of {note}", note)
+    server.run("upstream", "resume", faulty.STREAM)
+    do(world, server, answers.private_relay_list)
+
+
+SEQUENCES: dict[str, Callable[[World], None]] = {
+    "users": users,
+    "faults": faults,
+    "outbox": outbox,
+    "removals": removals,
+    "answers": private_answers,
+}

@@ -4,7 +4,7 @@ from typing import Iterator, NamedTuple, Optional, Sequence
 
 from gateways import Gateway
 from losses import may_evict
-from model import Event, may_be_gone
+from model import PRIVATE_TOPICS, Event, may_be_gone
 from world import World
 
 
@@ -27,16 +27,24 @@ class Snapshot:
             at: {by_id[id]: line for id, line in at.export().items() if id not in world.local}
             for at in [*world.all, world.relay]
         }
-        self.inside = {(at, t): {by_id[id] for id in at.export("--topic", t)} for at in world.all for t in at.topics}
+        self.inside = {
+            (at, topic): {by_id[id] for id in at.export("--topic", topic) if id not in world.written_by_removed}
+            for at in world.all
+            for topic in at.all_topics
+        }
         self.neighbors = {at: at.neighbors() for at in world.all}
         self.current = [event for event in world.events if not may_be_gone(event, world.events)]
 
     def links(self, at: Gateway) -> Iterator[tuple[Gateway, str]]:
         """Yields each neighbor with each topic in which it is one."""
-        return ((peer, t) for t in at.topics for peer in self.world.gateways if peer.id in self.neighbors[at][t])
+        return ((peer, t) for t in at.all_topics for peer in self.world.gateways if peer.id in self.neighbors[at][t])
 
     def topics(self, at: Gateway, event: Event) -> set[str]:
-        return {topic for topic in at.topics if event in self.inside[at, topic]}
+        return {topic for topic in at.all_topics if event in self.inside[at, topic]}
+
+    def may_wait(self, at: Gateway, event: Event) -> bool:
+        """Whether it is an answer whose private parent has not arrived."""
+        return event.is_hinted and event.parent not in self.stored[at]
 
     def follows(self, at: Gateway, event: Event) -> bool:
         return event.author == at.owner or event.author in self.world.follows[at.owner]
@@ -46,6 +54,11 @@ class Snapshot:
 
     def may_lack(self, at: Gateway, event: Event) -> bool:
         return self.may_refuse(at, event) or may_evict(at, event)
+
+    def may_replace(self, at: Gateway, event: Event, topic: str) -> bool:
+        """Whether a newer private version replaces it, because the gateway gets it only from this private topic."""
+        is_newer = (new.address == event.address and new.created_at > event.created_at for new in self.inside[at, topic])
+        return topic in PRIVATE_TOPICS and bool(event.address) and event not in self.stored[at] and any(is_newer)
 
     def may_skip(self, at: Gateway, event: Event) -> bool:
         """Whether a stream or the routing of context may have left it out."""

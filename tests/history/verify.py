@@ -5,6 +5,7 @@ from typing import Callable, Iterator, Sequence, TypeVar
 
 import checks
 import faulty_checks
+import privacy_checks
 import problem_checks
 from faulty_relay import HITS
 from gateways import Key
@@ -20,7 +21,7 @@ FILE_TIMEOUT = AGREEMENT_TIMEOUT + 70
 RELAY_TIMEOUT = AGREEMENT_TIMEOUT + 90
 POLL_INTERVAL = 3
 
-ALWAYS = checks.ALWAYS + faulty_checks.ALWAYS
+ALWAYS = checks.ALWAYS + faulty_checks.ALWAYS + privacy_checks.ALWAYS
 # The checks that must pass in the end, with their timeouts.
 EVENTUALLY = dict.fromkeys(checks.EVENTUALLY, AGREEMENT_TIMEOUT) | dict.fromkeys(checks.EVENTUALLY_FILES, FILE_TIMEOUT)
 EVENTUALLY |= dict.fromkeys(faulty_checks.EVENTUALLY, RELAY_TIMEOUT)
@@ -76,7 +77,7 @@ def verify(world: World) -> Findings:
     agreed = not any(check.__name__ in found for check in EVENTUALLY)
     # Without agreement, the problems have had their time already.
     found |= await_no_problems(world, RELAY_TIMEOUT if agreed else 0)
-    found |= evaluate(world, problem_checks.RECORDED, world)
+    found |= evaluate(world, problem_checks.RECORDED + privacy_checks.RECORDED, world)
     found |= evaluate(world, [checks.untrue_status], world)
     if agreed:
         for at in world.gateways:

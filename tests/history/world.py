@@ -2,14 +2,16 @@
 
 import signal
 import time
+from collections import defaultdict
 from pathlib import Path
 from typing import Iterable, Optional, Sequence
 
-from faulty_relay import FaultyRelay
+from faulty_relay import UNLISTED_PORT, FaultyRelay
 from gateways import Gateway, Key, wait_until
-from model import DELETION, NOTE, PRIVATE_TOPIC, PROFILE, RELAY, Event, may_be_gone, obsoletes
-from reports import Resolution, StatusReport, WaitReport
+from model import DELETION, NOTE, PRIVATE_TOPIC, PROFILE, RELAY, SECOND_TOPIC, Event, Role, may_be_gone, obsoletes
+from reports import Observation, Reading, Resolution, StatusReport, WaitReport
 from tally import Tally
+from tap import Tap
 from web import FETCH, Web
 
 # Name, owner and topics. The first is the admin of the private topic, and the last has little room.
@@ -25,14 +27,17 @@ AUTHORS = ["alice", "bob", "carol", "dave", *GUESTS]
 # Users of the outside relay. The bridge has no reason to bring anything of the bystander.
 POSTERS, REPLIERS, BYSTANDER = ["pam", "pete", "pia"], ["ray", "rita", "ron"], "ben"
 RELAY_USERS = [*POSTERS, *REPLIERS, BYSTANDER]
-# The guest of `topic allow`. Its key is the same for all seeds.
-PHONE_GUEST, PHONE_GUEST_NPUB = "guest", "npub1y63agx8chyra2te8c6qhr73gn0c77ktaljp279wylwr53w2lhrwq9gqzzc"
+# The guest of `topic allow`, and another author that writes only in private topics.
+PHONE_GUEST, PRIVATE_AUTHOR = "guest", "quinn"
+# The owner of the two gateways that the admin removes, a user with only a private relay list, and one under review.
+FRIEND, MENTIONED, NEWCOMER = "fred", "mona", "nick"
+OTHER_USERS = [PHONE_GUEST, PRIVATE_AUTHOR, FRIEND, MENTIONED, NEWCOMER, Role.OWNER.value, Role.GUEST.value]
 
 
 class World:
     def __init__(self, seed: int, folder: Path, binary: str, old: Optional[str]):
         self.seed, self.folder, self.web = seed, folder, Web()
-        self.keys = {name: Key(f"{seed}/{name}") for name in AUTHORS + RELAY_USERS} | {PHONE_GUEST: Key(PHONE_GUEST)}
+        self.keys = {name: Key(f"{seed}/{name}") for name in AUTHORS + RELAY_USERS + OTHER_USERS}
         self.gateways = [Gateway(number, *plan, binary, folder) for number, plan in enumerate(GATEWAYS)]
         for gateway in self.gateways:
             gateway.settings["relay.proxy_listen"] = f"127.0.0.1:{gateway.proxy_port}"
@@ -41,13 +46,21 @@ class World:
         # An earlier release is only a neighbor: no operation chooses it, and the model does not apply to it.
         places = {len(GATEWAYS): ("old", "bob"), len(GATEWAYS) + 3: ("old2", "carol")}
         self.old = [Gateway(n, *who, ["global", PRIVATE_TOPIC], old, folder) for n, who in places.items() if old]
-        # So is the member that the admin removes. It keeps running, and stays a neighbor in `global`.
-        self.friend = Gateway(len(GATEWAYS) + 2, "friend", "bob", ["global", PRIVATE_TOPIC], binary, folder)
-        # The private events that it may have: all but those that an informed member wrote.
-        self.open_to_friend: set[str] = set()
-        self.all = [*self.gateways, *self.old, self.friend]
+        # So are the two gateways of the person whom the admin removes. They keep running, and stay in `global`.
+        names = {len(GATEWAYS) + 2: "friend", len(GATEWAYS) + 4: "friend2"}
+        self.friends = [Gateway(n, name, FRIEND, ["global", PRIVATE_TOPIC], binary, folder) for n, name in names.items()]
+        self.has_removed_friends = False
+        # The private events that they may have: all but those that an informed member wrote.
+        self.open_to_friends: set[str] = set()
+        self.all = [*self.gateways, *self.old, *self.friends]
         self.admin, self.laptop, self.small = self.gateways[0], self.gateways[1], self.gateways[-1]
         self.relay = Gateway(len(GATEWAYS) + 1, RELAY, "", [RELAY], binary, folder)
+        # Gateways reach the relay through the tap, and its users directly.
+        self.tap = Tap(self.relay.port, folder / "relay-tap.log")
+        self.relay_url = f"{self.tap.url}/topic/{RELAY}"
+        self.unlisted = FaultyRelay(folder / "unlisted-relay.log", UNLISTED_PORT)
+        # The members of the second private topic. The first is its admin.
+        self.club = [self.gateways[3], self.gateways[2]]
         self.bridge = self.gateways[2] if seed % 2 else self.admin
         self.bridged_topic = self.bridge.topics[0]
         # The sender has the outbox, and a stream with the faulty relay. Its owner writes at no other gateway.
@@ -56,6 +69,8 @@ class World:
         # The notes that the outbox must deliver, and those that were hidden before the stream could send them.
         self.outbox: set[Event] = set()
         self.hidden_unsent: set[Event] = set()
+        # The owner's deletion requests, which the outbox must deliver unless they are private.
+        self.outbox_requests: set[Event] = set()
         # The monotonic time at which each note of the outbox was acknowledged.
         self.queued_at: dict[Event, float] = {}
         # The notes that the relay was ever told to reject, and those whose failure the operator may have dismissed.
@@ -64,9 +79,14 @@ class World:
         self.wait_reports: list[WaitReport] = []
         self.status_reports: list[StatusReport] = []
         self.resolutions: list[Resolution] = []
+        self.readings: list[Reading] = []
+        # By the name of the check that reads them.
+        self.observations: defaultdict[str, list[Observation]] = defaultdict(list)
         self.small.evicted_kinds = [NOTE, DELETION]
         self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = 12 }}]"
         self.invite, self.admin_key, self.partitioned_at = "", "", 0.0
+        # The earlier invites, newest first. A removal ends them.
+        self.old_invites: list[str] = []
         self.tally = Tally()
         self.events: list[Event] = []
         # Each hash with the one private note that names it.
@@ -74,6 +94,8 @@ class World:
         # Ids of events that enter no topic, so that the model leaves them out, and of the drafts for visitors.
         self.local: set[str] = set()
         self.drafts: set[str] = set()
+        # Among them, the notes that a friend wrote after its removal. An uninformed member may pass them on.
+        self.written_by_removed: set[str] = set()
         self.follows: dict[str, set[str]] = {gateway.owner: set() for gateway in self.gateways}
         self.last_created_at = dict.fromkeys(self.keys, 0)
         self.counted_violations: list[str] = []
@@ -86,6 +108,9 @@ class World:
         self.lines.append((line, gateway, events))
         with (self.folder / "history.log").open("a") as file:
             print(line, file=file)
+
+    def observe(self, check: str, holds: bool, text: str, event: Optional[Event] = None) -> None:
+        self.observations[check].append(Observation(holds, text, event))
 
     def history(self, event: Optional[Event], gateways: Sequence[Gateway]) -> list[str]:
         """Returns what happened to the event, its versions, requests and targets, its origin and these gateways."""
@@ -120,8 +145,9 @@ class World:
     def await_neighbors(self) -> None:
         def is_connected() -> bool:
             neighbors = {gateway.id: gateway.neighbors() for gateway in self.all}
-            for topic in self.admin.topics:
-                members, reached = {gateway.id for gateway in self.all if topic in gateway.topics}, {self.admin.id}
+            for topic in [*self.admin.topics, *self.club[0].extra_topics]:
+                members = {gateway.id for gateway in self.all if topic in gateway.all_topics}
+                reached = {self.club[0].id if topic == SECOND_TOPIC else self.admin.id}
                 for _ in members:
                     links = [(a, b) for a in reached for b in neighbors[a][topic] if b in neighbors]
                     reached |= {b for a, b in links if a in neighbors[b].get(topic, ())}
@@ -132,10 +158,17 @@ class World:
         wait_until(is_connected, "the members of each topic are connected", 1)
         self.log("connected")
 
+    def await_same_members(self, at: Gateway) -> None:
+        wait_until(lambda: at.members() == self.admin.members(), f"{at} and the admin list the same members")
+
+    def renew_invite(self) -> None:
+        self.old_invites[:0] = [self.invite] if self.invite else []
+        self.invite = self.admin.run("topic", "invite", PRIVATE_TOPIC).strip()
+
     def is_informed(self, at: Gateway) -> bool:
-        if not at.is_informed and PRIVATE_TOPIC in at.joined and PRIVATE_TOPIC not in self.friend.topics:
+        if not at.is_informed and PRIVATE_TOPIC in at.joined and self.has_removed_friends:
             members = at.members()
-            at.is_informed = bool(members) and self.friend.id not in members
+            at.is_informed = bool(members) and not any(friend.id in members for friend in self.friends)
         return at.is_informed
 
     def write(
@@ -162,7 +195,7 @@ class World:
         if digest:
             self.files[digest] = event
         if not self.is_informed(at):
-            self.open_to_friend.add(event.id)
+            self.open_to_friends.add(event.id)
         return event
 
     def publish(
@@ -173,7 +206,8 @@ class World:
         self.send(at, event, topic)
         return event
 
-    def send(self, at: Gateway, event: Event, topic: Optional[str]) -> None:
+    def send(self, at: Gateway, event: Event, topic: Optional[str]) -> str:
+        """Returns the text of the OK."""
         login = None if topic or event.author == at.owner else self.keys[event.author]
         accepted, remark = at.publish(event.signed, topic, login)
         event.acknowledged |= accepted
@@ -181,6 +215,8 @@ class World:
         if accepted and at is self.sender and is_owners_note and not topic and not event.private:
             self.outbox.add(event)
             self.queued_at[event] = time.monotonic()
+        if accepted and at is self.sender and event.author == at.owner and event.kind == DELETION and not topic:
+            self.outbox_requests.add(event)
         event.warned |= "does not reach all copies" in remark
         tags = [
             f"{name}={value[:8] if name == 'e' else value.split(':')[-1]}"
@@ -191,3 +227,4 @@ class World:
         self.log(f"{event} {details} to {topic or '/'}: OK {accepted} {remark}", at, [event])
         may_refuse = at.rules.may_refuse(event, False) or event.kind in at.evicted_kinds
         assert accepted or may_refuse or may_be_gone(event, self.events), f"{at} refused {event}: {remark}"
+        return remark

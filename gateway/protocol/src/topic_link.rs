@@ -41,7 +41,7 @@ pub enum LinkError {
 impl TopicLink {
     /// Whether a text begins like a link.
     pub fn is_meant(text: &str) -> bool {
-        let start = text.trim_start().get(..PREFIX.len());
+        let start = bech32m::unquoted(text).get(..PREFIX.len());
         start.is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
     }
 

@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal, Read};
 
 use clap::Subcommand;
+use nostr_gateway_sys::text_encoding;
 use serde_json::json;
 
 use super::{
@@ -14,7 +15,7 @@ use crate::{
         TopicName,
         private::{
             admin_key::AdminKey,
-            invite::{Joinable, JoinableError},
+            invite::{Joinable, JoinableError, is_meant_as_invite},
         },
     },
 };
@@ -164,9 +165,15 @@ fn given_or_read(given: String) -> Result<String, String> {
     if given != "-" {
         return Ok(given);
     }
-    let mut text = String::new();
-    let read = io::stdin().lock().take(64 * 1024).read_to_string(&mut text);
+    let mut bytes = Vec::new();
+    let read = io::stdin().lock().take(64 * 1024).read_to_end(&mut bytes);
     read.map_err(|error| format!("cannot read standard input: {error}"))?;
+    // A secret is ASCII, so only the quotes around it can be in another encoding.
+    let secret = || {
+        Some(String::from_utf8_lossy(&bytes).into_owned()).filter(|text| is_meant_as_invite(text))
+    };
+    let text = text_encoding::decode(&bytes).or_else(secret);
+    let text = text.ok_or("standard input is not UTF-8 or UTF-16 text")?;
     Ok(text.trim().to_owned())
 }
 

@@ -120,6 +120,28 @@ mod tests {
         }
     }
 
+    #[test]
+    fn what_people_put_around_a_key_is_ignored() {
+        let key = key("den");
+        let text = key.encode();
+        let (start, end) = text.split_at(30);
+        for (before, within, after) in [
+            ("\u{feff}", "", "\r\n"),
+            ("\"", "", "\"."),
+            (" '", "\u{a0}", "'\n"),
+            ("„", "\u{200b}", "“"),
+            ("`", "", "`"),
+            ("```", "\n", "```"),
+            ("```\r\n", "", "\r\n```\r\n"),
+            ("\u{feff}```text\n", "\n", "\n```"),
+        ] {
+            let saved = format!("{before}{start}{within}{end}{after}");
+            assert_eq!(AdminKey::parse(&saved).as_ref(), Ok(&key), "{before:?}");
+            let error = JoinableError::Invite(InviteError::AdminKey);
+            assert_eq!(Joinable::parse(&saved), Err(error), "{before:?}");
+        }
+    }
+
     /// Replaces each character by every other one that can be typed. The mistake is also reported where a
     /// topic name or an invite is expected; the text is never taken for a name.
     #[test]

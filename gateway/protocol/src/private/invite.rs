@@ -167,13 +167,13 @@ impl Invite {
         out
     }
 
-    /// Parses an invite. White space and line breaks do not matter, and it may be written in capitals.
+    /// Parses an invite. White space, line breaks and quotes do not matter, and it may be written in capitals.
     ///
     /// # Errors
     /// [`InviteError::Mistyped`] for every single wrong character, and for nearly all other mistakes.
     pub fn parse(text: &str) -> Result<Self, InviteError> {
         let Some(bytes) = bech32m::decode(KIND, text) else {
-            let begins = text.trim_start().get(..admin_key::PREFIX.len());
+            let begins = bech32m::unquoted(text).get(..admin_key::PREFIX.len());
             let is_other =
                 begins.is_some_and(|begin| begin.eq_ignore_ascii_case(admin_key::PREFIX));
             return Err(if is_other { InviteError::AdminKey } else { InviteError::Mistyped });

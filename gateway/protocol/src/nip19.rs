@@ -29,16 +29,29 @@ fn payload(text: &str, prefix: &str) -> Option<Vec<u8>> {
     (checked.hrp().as_str() == prefix).then(|| checked.byte_iter().collect())
 }
 
-/// The first field of this type in type-length-value data.
-fn field(mut rest: &[u8], wanted: u8) -> Option<&[u8]> {
-    loop {
-        let ([field, length], tail) = rest.split_first_chunk()?;
-        let (value, tail) = tail.split_at_checked(usize::from(*length))?;
-        if *field == wanted {
-            return Some(value);
+/// The fields of this type in type-length-value data.
+fn fields(mut rest: &[u8], wanted: u8) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        loop {
+            let ([field, length], tail) = rest.split_first_chunk()?;
+            let (value, tail) = tail.split_at_checked(usize::from(*length))?;
+            rest = tail;
+            if *field == wanted {
+                return Some(value);
+            }
         }
-        rest = tail;
-    }
+    })
+}
+
+fn field(data: &[u8], wanted: u8) -> Option<&[u8]> {
+    fields(data, wanted).next()
+}
+
+/// The relay hints in `nevent1…` or `naddr1…`.
+pub(crate) fn relay_hints(text: &str) -> Vec<String> {
+    let text = normalize(text);
+    let data = payload(&text, "nevent").or_else(|| payload(&text, "naddr")).unwrap_or_default();
+    fields(&data, 1).map(|url| String::from_utf8_lossy(url).into_owned()).collect()
 }
 
 /// Decodes 64 hex digits, the `bare` form, or the form `with_hints`.

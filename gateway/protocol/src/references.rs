@@ -2,7 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Event, EventId, nip19::Address};
+use percent_encoding::percent_decode_str;
+
+use crate::{
+    Event, EventId,
+    nip19::{self, Address},
+};
 
 /// An event, as another one names it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -28,11 +33,43 @@ pub fn of(event: &Event) -> BTreeSet<Reference> {
     tagged(event).chain(words(event)).filter_map(Reference::from_text).collect()
 }
 
+/// The references whose relay hint is the URL of a topic at some gateway, each with the name of that topic.
+pub fn topic_hints(event: &Event) -> Vec<(Reference, String)> {
+    let mut hints = Vec::new();
+    let mut add = |text: &str, url: &str| {
+        if let Some(topic) = topic_in(url)
+            && let Some(reference) = Reference::from_text(text)
+        {
+            hints.push((reference, topic));
+        }
+    };
+    for tag in &event.tags {
+        if let [name, value, url, ..] = tag.as_slice()
+            && is_reference_tag(name)
+        {
+            add(value, url);
+        }
+    }
+    for word in words(event) {
+        nip19::relay_hints(word).iter().for_each(|url| add(word, url));
+    }
+    hints
+}
+
+/// The name in a URL that ends in `/topic/NAME`. Some clients append a slash, or drop the encoding of one.
+fn topic_in(url: &str) -> Option<String> {
+    let path = url.split(['?', '#']).next()?.trim().trim_end_matches('/');
+    let (_, name) = path.rsplit("://").next()?.rsplit_once("/topic/")?;
+    Some(percent_decode_str(name).decode_utf8_lossy().into_owned())
+}
+
+fn is_reference_tag(name: &str) -> bool {
+    matches!(name, "e" | "E" | "q" | "a" | "A")
+}
+
 pub(crate) fn tagged(event: &Event) -> impl Iterator<Item = &str> {
     event.tags.iter().filter_map(|tag| match tag.as_slice() {
-        [name, value, ..] if matches!(name.as_str(), "e" | "E" | "q" | "a" | "A") => {
-            Some(value.as_str())
-        }
+        [name, value, ..] if is_reference_tag(name) => Some(value.as_str()),
         _ => None,
     })
 }
@@ -47,6 +84,29 @@ pub(crate) fn words(event: &Event) -> impl Iterator<Item = &str> {
 mod tests {
     use super::*;
     use crate::{nip19::tests::encode, test_events::Author};
+
+    #[test]
+    fn hints_name_topics() {
+        let author = Author::new(1);
+        let target = author.sign(1, 1, &[], "target").id;
+        let id = target.to_string();
+        for (url, topic) in [
+            ("ws://127.0.0.1:4869/topic/den", Some("den")),
+            ("wss://relay.example/nostr/topic/den/?x=/y", Some("den")),
+            ("ws://[::1]/topic/S%C3%BCd%2FOst", Some("Süd/Ost")),
+            ("ws://127.0.0.1:4869/topic/", None),
+            ("wss://topic/den", None),
+            ("wss://relay.example", None),
+            ("", None),
+        ] {
+            let expected = Vec::from_iter(topic.map(|name| (Reference::Id(target), name.into())));
+            let reply = author.sign(2, 1, &[&["e", &id, url, "root"], &["p", &id, url]], "");
+            assert_eq!(topic_hints(&reply), expected, "{url}");
+            let fields = [(1, &b"wss://other.example"[..]), (1, url.as_bytes()), (0, &target.0)];
+            let quote = author.sign(2, 1, &[], &format!("nostr:{}", encode("nevent", &fields)));
+            assert_eq!(topic_hints(&quote), expected, "{url}");
+        }
+    }
 
     #[test]
     fn every_way_to_name_an_event_is_found() {

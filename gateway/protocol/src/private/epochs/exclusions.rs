@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Epochs, chain::Chain};
+use super::{
+    Epochs,
+    chain::{Chain, is_newer},
+};
 use crate::private::{
     MAX_MEMBERS, Malformed, MemberId,
     bytes::{Reader, write_count},
@@ -21,6 +24,12 @@ pub struct Exclusion {
     lifts: u64,
 }
 
+impl Exclusion {
+    pub(super) fn is_on(&self, chain: &Chain) -> bool {
+        chain.follows(self.epoch, self.roster)
+    }
+}
+
 pub(super) fn lifts(since: u64) -> u64 {
     if since <= MAX_LIFTS { since } else { 0 }
 }
@@ -32,16 +41,43 @@ impl Epochs {
 
     /// The members whose exclusion the present chain lacks. While there are any, nothing may be sent.
     pub fn disputed(&self) -> BTreeSet<MemberId> {
-        let is_lost = |exclusion: &Exclusion| {
-            self.chain
-                .as_ref()
-                .is_some_and(|chain| !chain.follows(exclusion.epoch, exclusion.roster))
-        };
-        self.exclusions
-            .iter()
-            .filter(|(id, exclusion)| **id != self.me && self.is_member(**id) && is_lost(exclusion))
-            .map(|(id, _)| *id)
+        let excluded = self.exclusions.keys().copied();
+        excluded
+            .filter(|id| *id != self.me && self.is_member(*id) && self.is_lost_exclusion(*id))
             .collect()
+    }
+
+    /// The excluded endpoints that no later invite has brought back, each with the time of its exclusion.
+    pub fn removed(&self) -> BTreeMap<MemberId, u64> {
+        let mut removed = BTreeMap::new();
+        for (id, exclusion) in &self.exclusions {
+            if *id != self.me && (!self.is_member(*id) || self.is_lost_exclusion(*id)) {
+                removed.insert(*id, exclusion.issued_at);
+            }
+        }
+        removed
+    }
+
+    /// Whether this gateway has seen a newer roster than its present one. Then nothing may be sent.
+    pub fn is_outdated(&self) -> bool {
+        self.chain.is_some() && self.earlier_chain.is_some()
+    }
+
+    /// Whether the endpoint was excluded by a roster that the present chain lacks.
+    pub(super) fn is_lost_exclusion(&self, endpoint: MemberId) -> bool {
+        self.chain.as_ref().is_some_and(|chain| self.lacks_exclusion(chain, endpoint))
+    }
+
+    pub(super) fn lacks_exclusion(&self, chain: &Chain, endpoint: MemberId) -> bool {
+        self.exclusions.get(&endpoint).is_some_and(|known| !known.is_on(chain))
+    }
+
+    /// Remembers rosters that this gateway had before, if they are the newest that it has seen.
+    pub(super) fn remember_chain(&mut self, earlier: Chain) {
+        let mut known = self.chain.iter().chain(&self.earlier_chain);
+        if known.all(|chain| is_newer(earlier.position(), chain.position())) {
+            self.earlier_chain = Some(earlier);
+        }
     }
 
     /// Since when a member is listed, in Unix seconds.
@@ -50,9 +86,21 @@ impl Epochs {
         if lifts(since) > 0 { self.epoch_since() } else { Some(since) }
     }
 
-    /// Compares the present chain with the one that is about to replace it.
+    /// Compares the known chains with the one that is about to become the present one.
     pub(super) fn record_exclusions(&mut self, new: &Chain) {
-        let Some(old) = &self.chain else { return };
+        if let Some(earlier) = self.earlier_chain.take() {
+            self.compare_chains(&earlier, new);
+            if is_newer(earlier.position(), new.position()) {
+                self.earlier_chain = Some(earlier);
+            }
+        }
+        if let Some(present) = self.chain.take() {
+            self.compare_chains(&present, new);
+            self.chain = Some(present);
+        }
+    }
+
+    fn compare_chains(&mut self, old: &Chain, new: &Chain) {
         let (before, after) = (&old.head().body().members, &new.head().body().members);
         let of = |(roster, header): (RosterHash, Header), lifts| Exclusion {
             epoch: header.place.epoch,
@@ -61,7 +109,8 @@ impl Epochs {
             lifts,
         };
         if let Some(link) = new.exclusions_since(old).next() {
-            let mut gone = self.members();
+            let mut gone =
+                BTreeSet::from_iter(before.keys().chain(self.admissions.keys()).copied());
             // No roster knows of a recovery that is not confirmed yet.
             gone.retain(|id| {
                 !after.contains_key(id)
@@ -86,9 +135,7 @@ impl Epochs {
             }
         }
         self.exclusions.retain(|id, known| {
-            after.get(id).is_none_or(|since| {
-                lifts(*since) <= known.lifts && !new.follows(known.epoch, known.roster)
-            })
+            after.get(id).is_none_or(|since| lifts(*since) <= known.lifts && !known.is_on(new))
         });
         self.trim_exclusions();
     }

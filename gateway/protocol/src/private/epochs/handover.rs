@@ -85,8 +85,10 @@ impl Epochs {
         match self.checked(peer, handover) {
             Ok((chain, secret)) => {
                 self.adopt(chain, secret, moment, out);
-                for admission in admissions {
-                    self.admit(admission, Source::Member);
+                if !self.is_lost_exclusion(peer) {
+                    for admission in admissions {
+                        self.admit(admission, Source::Member);
+                    }
                 }
                 out.push(Output::Spread);
                 true
@@ -133,7 +135,12 @@ impl Epochs {
                 Chain::new(&self.topic, &headers, roster)
             }
         };
-        chain.map(|chain| (chain, secret)).map_err(|_| Refusal::Unlinked(peer))
+        let chain = chain.map_err(|_| Refusal::Unlinked(peer))?;
+        // An excluded endpoint still has the old rosters, and would admit the holder of an old invite.
+        if self.chain.is_none() && self.lacks_exclusion(&chain, peer) {
+            return Err(Refusal::NotMember(peer));
+        }
+        Ok((chain, secret))
     }
 
     /// Replaces our chain by a newer one.

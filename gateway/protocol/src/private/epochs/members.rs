@@ -50,7 +50,7 @@ impl Epochs {
         list: &[Admission],
         out: &mut Vec<Output>,
     ) -> bool {
-        if !self.is_member(peer) {
+        if !self.is_member(peer) || self.is_lost_exclusion(peer) {
             out.push(Output::Refused(Refusal::NotMember(peer)));
             return false;
         }
@@ -71,6 +71,10 @@ impl Epochs {
         }
         if let Some(known) = self.admissions.get(&admission.member) {
             return known == admission;
+        }
+        // If another member has admitted it, the admission counts, so that this gateway pauses.
+        if source == Source::Holder && self.is_lost_exclusion(admission.member) {
+            return false;
         }
         if *uses == Uses::Once
             && let Some(other) = self.users(&admission.invite).next()

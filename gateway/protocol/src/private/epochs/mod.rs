@@ -8,6 +8,7 @@
 //! - Members that have seen the same rosters are in the same epoch ([`chain::is_newer`]).
 //! - A secret goes only to members on the sender's newest roster, and to holders of invites on it.
 //! - Excluding a member ends all invites, so that it cannot return by one of them.
+//! - Exclusions and the newest roster outlive leaving the topic ([`Epochs::remember_state`]).
 //! - Events are published only in the newest epoch. Earlier ones are still read during their grace period.
 
 mod admin;
@@ -169,6 +170,8 @@ pub struct Epochs {
     admin: Option<SigningKey>,
     /// `None` until a member admits this gateway.
     chain: Option<Chain>,
+    /// The rosters from before this gateway left the topic or was restored, while they are newer than `chain`.
+    earlier_chain: Option<Chain>,
     /// The admission by which this gateway joined.
     admission: Option<Admission>,
     /// At most [`MAX_HELD`].
@@ -208,6 +211,7 @@ impl Epochs {
             topic_key,
             admin: Some(admin),
             chain: Some(chain),
+            earlier_chain: None,
             admission: None,
             held: vec![held],
             admissions: BTreeMap::new(),
@@ -230,6 +234,7 @@ impl Epochs {
             topic_key: topic_key.clone(),
             admin: None,
             chain: None,
+            earlier_chain: None,
             admission: Some(Admission::sign(topic, key, me)),
             held: vec![Held { id, secret: secret.clone(), until: None }],
             admissions: BTreeMap::new(),

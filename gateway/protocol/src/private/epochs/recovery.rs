@@ -55,14 +55,25 @@ impl Epochs {
     }
 
     /// Whether these members, met since a restore, confirm the roster. One may have been excluded, unless it is
-    /// the only other one and therefore the admin.
+    /// the only other one and therefore the admin. No members confirm an admin, because it would sign their roster
+    /// again, and they may all be gateways of one excluded person.
     pub fn is_confirmed_by(&self, met: &BTreeSet<MemberId>) -> bool {
-        self.roster().map(|roster| &roster.body().members).is_some_and(|listed| {
-            let needed = if listed.len() == 2 && !self.is_admin() { 1 } else { 2 };
-            !self.is_recovered()
-                && met.iter().filter(|id| **id != self.me && listed.contains_key(id)).count()
-                    >= needed
-        })
+        let Some(roster) = self.roster() else { return false };
+        if self.is_admin() || self.is_recovered() {
+            return false;
+        }
+        let listed = &roster.body().members;
+        let needed = if listed.len() == 2 { 1 } else { 2 };
+        met.iter().filter(|id| **id != self.me && listed.contains_key(id)).count() >= needed
+    }
+
+    /// Ends the pause after a restore if these members confirm the roster. An outdated roster stays outdated.
+    pub fn confirm_by(&mut self, met: &BTreeSet<MemberId>) -> Vec<Output> {
+        if !self.is_unconfirmed || !self.is_confirmed_by(met) {
+            return Vec::new();
+        }
+        self.is_unconfirmed = false;
+        vec![Output::Persist]
     }
 
     /// Goes on with the present members, except those to `remove`. An admin also lifts the exclusion of those to
@@ -73,7 +84,8 @@ impl Epochs {
         keep: &BTreeSet<MemberId>,
         moment: &mut StepContext<'_>,
     ) -> Vec<Output> {
-        let (mut next, mut out) = (Self { is_unconfirmed: false, ..self.clone() }, Vec::new());
+        let mut next = Self { is_unconfirmed: false, earlier_chain: None, ..self.clone() };
+        let mut out = Vec::new();
         let mut change = || {
             next.exclusions.retain(|id, _| !keep.contains(id));
             if next.is_admin() && (!keep.is_empty() || !next.is_member(next.me)) {

@@ -4,7 +4,7 @@
 //! ([`Epochs::secret_state_over`]), then the database, and then the secrets of the new state alone. After a
 //! crash, the state in the database always has its secret. Unused secrets are dropped at the next start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ed25519_dalek::SigningKey;
 use zeroize::{Zeroize, Zeroizing};
@@ -18,6 +18,7 @@ use super::{
 };
 use crate::private::{
     MAX_MEMBERS, Malformed, MemberId, Topic,
+    admission::Admission,
     bytes::{Reader, write_count, write_name},
     derive::{EpochSecret, TopicKey, commitment},
     message::{MAX_CHAIN, read_admissions, read_optional, write_admissions, write_optional},
@@ -27,6 +28,8 @@ use crate::private::{
 const VERSION: u8 = 1;
 /// The open part with exclusions.
 const OPEN_VERSION: u8 = 2;
+/// The open part that ends with an earlier chain.
+const OPEN_VERSION_WITH_EARLIER_CHAIN: u8 = 3;
 
 /// The longest secret part, in bytes. It fits into one entry of every keyring.
 pub const MAX_SECRET_BYTES: usize = 2 + 32 + 32 + 1 + MAX_HELD * (8 + 32 + 9);
@@ -34,7 +37,11 @@ pub const MAX_SECRET_BYTES: usize = 2 + 32 + 32 + 1 + MAX_HELD * (8 + 32 + 9);
 impl Epochs {
     /// Returns the part for the database: rosters, admissions and public keys.
     pub fn open_state(&self) -> Vec<u8> {
-        let mut out = vec![OPEN_VERSION];
+        let version = match self.earlier_chain {
+            Some(_) => OPEN_VERSION_WITH_EARLIER_CHAIN,
+            None => OPEN_VERSION,
+        };
+        let mut out = vec![version];
         out.extend_from_slice(&self.topic.admin);
         write_name(&self.topic.name, &mut out);
         out.push(self.is_unconfirmed.into());
@@ -42,15 +49,15 @@ impl Epochs {
         write_optional(self.admission.as_ref(), &mut out);
         out.push(u8::from(self.chain.is_some()));
         if let Some(chain) = &self.chain {
-            let headers = chain.whole();
-            write_count(headers.len(), &mut out);
-            headers.iter().for_each(|header| header.write(&mut out));
-            chain.head().unverified().write(&mut out);
+            write_chain(chain, &mut out);
         }
         let admissions: Vec<_> = self.admissions.values().copied().collect();
         write_admissions(&admissions, &mut out);
         write_count(self.pending_actions.len(), &mut out);
         self.pending_actions.iter().for_each(|action| action.write(&mut out));
+        if let Some(chain) = &self.earlier_chain {
+            write_chain(chain, &mut out);
+        }
         out
     }
 
@@ -70,6 +77,33 @@ impl Epochs {
             self.exclusions.extend(exclusions);
             self.trim_exclusions();
         }
+    }
+
+    /// Adds what a saved [`Self::open_state`] of this topic knows: its exclusions, and its rosters if they are newer.
+    /// Until this gateway is admitted, it also takes over the pause after a restore.
+    pub fn remember_state(&mut self, open: &[u8]) {
+        self.add_exclusions_of(open);
+        let Ok(saved) = OpenState::read(open) else { return };
+        if saved.topic != self.topic {
+            return;
+        }
+        self.is_unconfirmed |= saved.is_unconfirmed && self.chain.is_none();
+        for chain in saved.chain.into_iter().chain(saved.earlier_chain) {
+            self.remember_chain(chain);
+        }
+    }
+
+    /// Returns the members in a saved [`Self::open_state`], without the disputed ones.
+    ///
+    /// # Errors
+    /// If the state is damaged.
+    pub fn members_of(open: &[u8]) -> Result<BTreeSet<MemberId>, Malformed> {
+        let OpenState { chain, admissions, exclusions, .. } = OpenState::read(open)?;
+        let Some(chain) = chain else { return Ok(BTreeSet::new()) };
+        let mut members = BTreeSet::from_iter(chain.head().body().members.keys().copied());
+        members.extend(admissions.iter().map(|admission| admission.member));
+        members.retain(|id| exclusions.get(id).is_none_or(|known| known.is_on(&chain)));
+        Ok(members)
     }
 
     /// Returns the part for the secret store: at most [`MAX_SECRET_BYTES`].
@@ -134,19 +168,19 @@ impl Epochs {
     /// # Errors
     /// If the parts are damaged or do not match.
     pub fn restore(me: MemberId, open: &[u8], secret: &[u8], now: u64) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(open);
-        let (topic, is_unconfirmed, exclusions) = read_start(&mut reader)?;
-        let admission = read_optional(&mut reader)?;
+        let OpenState {
+            topic,
+            is_unconfirmed,
+            exclusions,
+            admission,
+            chain,
+            admissions,
+            pending_actions,
+            earlier_chain,
+        } = OpenState::read(open)?;
         if admission.is_some_and(|one| one.member != me || !one.is_valid(&topic)) {
             return Err(Malformed);
         }
-        let chain = if reader.flag()? { Some(read_chain(&topic, &mut reader)?) } else { None };
-        let admissions = read_admissions(&mut reader)?;
-        let count = usize::from(reader.u16()?);
-        let pending_actions =
-            (0..count).map(|_| AdminAction::read(&mut reader)).collect::<Result<_, _>>()?;
-        reader.end()?;
-
         let (topic_key, admin, held) = read_secrets(&topic, secret)?;
         let mut epochs = Self {
             me,
@@ -154,6 +188,7 @@ impl Epochs {
             topic_key,
             admin,
             chain,
+            earlier_chain,
             admission,
             held,
             admissions: BTreeMap::new(),
@@ -189,14 +224,63 @@ impl Epochs {
     }
 }
 
+/// A decoded [`Epochs::open_state`].
+struct OpenState {
+    topic: Topic,
+    is_unconfirmed: bool,
+    exclusions: BTreeMap<MemberId, Exclusion>,
+    admission: Option<Admission>,
+    chain: Option<Chain>,
+    admissions: Vec<Admission>,
+    pending_actions: Vec<AdminAction>,
+    earlier_chain: Option<Chain>,
+}
+
+impl OpenState {
+    fn read(open: &[u8]) -> Result<Self, Malformed> {
+        let mut reader = Reader::new(open);
+        let (topic, is_unconfirmed, exclusions) = read_start(&mut reader)?;
+        let admission = read_optional(&mut reader)?;
+        let chain = if reader.flag()? { Some(read_chain(&topic, &mut reader)?) } else { None };
+        let admissions = read_admissions(&mut reader)?;
+        let count = usize::from(reader.u16()?);
+        let pending_actions =
+            (0..count).map(|_| AdminAction::read(&mut reader)).collect::<Result<_, _>>()?;
+        let earlier_chain = match open.first() {
+            Some(&OPEN_VERSION_WITH_EARLIER_CHAIN) => Some(read_chain(&topic, &mut reader)?),
+            _ => None,
+        };
+        reader.end()?;
+        Ok(Self {
+            topic,
+            is_unconfirmed,
+            exclusions,
+            admission,
+            chain,
+            admissions,
+            pending_actions,
+            earlier_chain,
+        })
+    }
+}
+
 fn read_start(
     reader: &mut Reader<'_>,
 ) -> Result<(Topic, bool, BTreeMap<MemberId, Exclusion>), Malformed> {
     match (reader.u8()?, Topic { admin: reader.array()?, name: reader.name()? }) {
         (VERSION, topic) => Ok((topic, false, BTreeMap::new())),
-        (OPEN_VERSION, topic) => Ok((topic, reader.flag()?, exclusions::read(reader)?)),
+        (OPEN_VERSION | OPEN_VERSION_WITH_EARLIER_CHAIN, topic) => {
+            Ok((topic, reader.flag()?, exclusions::read(reader)?))
+        }
         _ => Err(Malformed),
     }
+}
+
+fn write_chain(chain: &Chain, out: &mut Vec<u8>) {
+    let headers = chain.whole();
+    write_count(headers.len(), out);
+    headers.iter().for_each(|header| header.write(out));
+    chain.head().unverified().write(out);
 }
 
 fn read_chain(topic: &Topic, reader: &mut Reader<'_>) -> Result<Chain, Malformed> {

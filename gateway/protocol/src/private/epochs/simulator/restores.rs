@@ -1,4 +1,4 @@
-//! Tries orders of backups, an exclusion, restores, lost machines and handshakes in a topic of four.
+//! Tries orders of backups, an exclusion, restores, rejoins, lost machines and handshakes in a topic of four.
 
 use super::*;
 use crate::private::admission::Admission;
@@ -74,12 +74,22 @@ impl World {
         new
     }
 
+    /// Leaves the topic, and joins again with the first invite.
+    fn rejoin(&mut self, at: usize) {
+        let mut epochs = Epochs::accept(id(at), &self.invites[0]).0;
+        epochs.remember_state(&self.nodes[at].epochs.open_state());
+        self.nodes[at].epochs = epochs;
+        self.perform(at, vec![Output::Persist]);
+        self.restart(at);
+    }
+
     fn rotate(&mut self, at: usize) {
         self.step(at, Input::Command(Command::Rotate { exclude: BTreeSet::new(), grace: 0 }));
     }
 
     fn sends(&self, at: usize) -> bool {
-        !self.nodes[at].epochs.is_unconfirmed() && self.nodes[at].epochs.disputed().is_empty()
+        let epochs = &self.nodes[at].epochs;
+        !epochs.is_unconfirmed() && !epochs.is_outdated() && epochs.disputed().is_empty()
     }
 
     fn reaches_excluded(&self, at: usize) -> bool {
@@ -162,6 +172,60 @@ fn informed_members_never_send_to_an_excluded_one() {
         }
     }
     assert!(disputed_runs.len() as u64 > seeds / 20, "{disputed_runs:?}");
+}
+
+#[test]
+fn an_exclusion_outlives_leaving() {
+    let mut world = World::of_four(1);
+    world.confirm(0, &[EXCLUDED], &[]);
+    world.visit(0, 1);
+    for _ in 0..2 {
+        world.rejoin(1);
+        world.visit(1, EXCLUDED);
+        assert!(world.nodes[1].epochs.roster().is_none(), "the excluded one has admitted it");
+    }
+    // This member has not heard of the exclusion.
+    world.visit(1, 2);
+    world.restart(1);
+    assert_eq!(world.nodes[1].epochs.disputed(), [id(EXCLUDED)].into());
+    world.visit(1, 0);
+    assert!(world.sends(1) && !world.reaches_excluded(1));
+}
+
+#[test]
+fn a_member_never_sends_under_an_older_roster() {
+    let mut world = World::of_four(1);
+    world.rotate(0);
+    world.visit(0, 1);
+    world.rejoin(1);
+    world.visit(1, 2);
+    assert!(world.nodes[1].epochs.roster().is_some() && !world.sends(1));
+    world.visit(0, 1);
+    assert!(world.sends(1));
+}
+
+#[test]
+fn a_member_that_joined_after_an_exclusion_suspects_the_excluded_one() {
+    let mut world = World::of_four(1);
+    world.confirm(0, &[EXCLUDED], &[]);
+    let invite = world.invite(0, Uses::Once).unwrap();
+    let newcomer = world.join(&invite, None);
+    world.visit(newcomer, 0);
+    world.rejoin(newcomer);
+    world.visit(newcomer, EXCLUDED);
+    assert_eq!(world.nodes[newcomer].epochs.disputed(), [id(EXCLUDED)].into());
+}
+
+#[test]
+fn members_confirm_a_restored_member_but_no_admin() {
+    let mut world = World::of_four(1);
+    let met = [id(2), id(EXCLUDED)].into();
+    for (at, is_confirmed) in [(0, false), (1, true)] {
+        let backup = world.nodes[at].epochs.clone();
+        world.restore(at, &backup, false);
+        world.nodes[at].epochs.confirm_by(&met);
+        assert_eq!(world.sends(at), is_confirmed, "{at}");
+    }
 }
 
 #[test]
